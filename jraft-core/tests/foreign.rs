@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::kit::nobody::Nobody;
-use crate::kit::{Sum, Unused, number, quick, within};
+use crate::kit::{Sum, Unused, in_real_time as within, number, quick};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::status::Role;

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::kit::{FAIL, LIMIT, PEERS, Sum, Trio, number, quick, tick, within};
+use crate::kit::{FAIL, LIMIT, PEERS, Sum, Trio, in_real_time as within, number, quick, tick};
 use crate::watching::Lines;
 use jraft_core::admin::CliService;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};

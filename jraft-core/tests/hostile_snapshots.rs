@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::kit::by_hand::{Answer, ByHand, Offer, gone};
 use crate::kit::follower::{Follower, Text, installed};
-use crate::kit::{PEERS, quick, tick, within};
+use crate::kit::{PEERS, in_real_time as within, quick, tick};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
 use jraft_core::message::{

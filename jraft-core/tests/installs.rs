@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::kit::by_hand::{Offer, gone};
 use crate::kit::follower::{BAD, Follower, answered, installed};
-use crate::kit::{PEERS, tick, within};
+use crate::kit::{PEERS, in_real_time as within, tick};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, RaftRequest, RaftResponse,

@@ -6,7 +6,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use crate::kit::nobody::Nobody;
-use crate::kit::{Sum, Unused, number, poll_once, quick, within};
+use crate::kit::{Sum, Unused, in_real_time as within, number, poll_once, quick};
 use jraft_core::memory::Network;
 use jraft_core::option::{ApplyPlace, ApplyTaskMode};
 use jraft_core::status::Role;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, mpsc};
 
 use crate::kit::fast::{fast_options, fast_runtime};
-use crate::kit::{PEERS, number, within};
+use crate::kit::{PEERS, in_real_time as within, number};
 use crate::watching::Lines;
 use jraft_core::memory::Network;
 use jraft_core::status::Role;

@@ -9,7 +9,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
 
-use crate::kit::{quick, within};
+use crate::kit::{in_real_time as within, quick};
 use jraft_core::members::ConfigurationChange;
 use jraft_core::{App, RaftGroupService, Runtime};
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::kit::{PEERS, Sum, number, quick, tick, within};
+use crate::kit::{PEERS, Sum, in_real_time as within, number, quick, tick};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::storage::{

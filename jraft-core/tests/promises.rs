@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 
-use crate::kit::{FAIL, PANIC, PEERS, Sum, TEXT, Trio, number, quick, tick, within};
+use crate::kit::{
+    FAIL, PANIC, PEERS, Sum, TEXT, Trio, in_real_time as within, number, quick, tick,
+};
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::option::ApplyTaskMode;
 use jraft_core::status::{Halted, Role};

@@ -1,20 +1,21 @@
 //! Reads without an entry in the log, on real nodes: they wait until the state machine has what they must see.
 
-use std::sync::mpsc::{Receiver, Sender, channel};
-
-use crate::kit::{LIMIT, PEERS, Sum, number, quick, tick, within};
+use crate::kit::{
+    LIMIT, PEERS, Sum, block, blocking_runtime, number, quick, runtime, tick, within,
+};
 use jraft_core::memory::Network;
 use jraft_core::option::ReadOnlyOption;
 use jraft_core::storage::LogIndex;
 use jraft_core::{ApplyError, Entries, Node, RaftGroupService, Refusal, Runtime, StateMachine};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// Applies an entry when the test says so, or fails.
-struct Held(Receiver<bool>);
+struct Held(UnboundedReceiver<bool>);
 
 impl StateMachine for Held {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for _ in entries {
-            if !self.0.recv().unwrap_or(true) {
+            if !block(self.0.recv()).unwrap_or(true) {
                 return Err(ApplyError::new("told to fail"));
             }
         }
@@ -23,8 +24,8 @@ impl StateMachine for Held {
 }
 
 /// A group of one with an entry that is committed and not applied.
-async fn held(most_lag: i64) -> (Runtime, RaftGroupService, Sender<bool>) {
-    let (runtime, (go_on, held)) = (Runtime::new().unwrap(), channel());
+async fn held(most_lag: i64) -> (Runtime, RaftGroupService, UnboundedSender<bool>) {
+    let (runtime, (go_on, held)) = (blocking_runtime(), unbounded_channel());
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
     let builder = builder.in_memory(&Network::new());
     let builder = builder.configure(move |options| options.raft.max_read_index_lag = most_lag);
@@ -129,7 +130,7 @@ fn members_and_learners_read_by_the_lease_of_their_leader() {
 
 fn everybody_reads(option: ReadOnlyOption) {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let mut services = Vec::new();
         for me in [&PEERS[..], &["d:1"]].concat() {
             let builder = RaftGroupService::builder("reads", me).runtime(&runtime);

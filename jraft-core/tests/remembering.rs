@@ -1,7 +1,7 @@
 //! What a node tells of its past: who wanted something of it, and how busy it was.
 
 use crate::kit::fast::{fast_options, fast_runtime};
-use crate::kit::{Sum, Trio, number, quick, tick, within};
+use crate::kit::{Sum, Trio, in_real_time as within, number, quick, tick};
 use jraft_core::admin::{Cause, explain};
 use jraft_core::memory::Network;
 use jraft_core::message::{CliCommand, CliRequest, RaftRequest};

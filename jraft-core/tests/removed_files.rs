@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::kit::fast::{fast_options, fast_runtime};
-use crate::kit::{PEERS, Sum, number, within};
+use crate::kit::{PEERS, Sum, in_real_time as within, number};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::status::Role;

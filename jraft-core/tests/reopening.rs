@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 
-use crate::kit::{LIMIT, Sum, number, quick, within};
+use crate::kit::{LIMIT, Sum, in_real_time as within, number, quick};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::status::Role;

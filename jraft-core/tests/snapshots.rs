@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::kit::{tick, within};
+use crate::kit::{in_real_time as within, tick};
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage, Network};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;

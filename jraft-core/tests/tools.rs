@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::kit::{counter::Counter, tick, within};
+use crate::kit::{counter::Counter, in_real_time as within, tick};
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::members::{Configuration, GroupId};
 use jraft_core::memory::Network;

@@ -10,7 +10,7 @@ use jraft_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::kit::{tick, within};
+use crate::kit::{in_real_time as within, tick};
 
 /// The old program.
 #[derive(Default, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::kit::nobody::Nobody;
-use crate::kit::{LIMIT, PEERS, Sum, Trio, number, poll_once, quick, tick, within};
+use crate::kit::{LIMIT, PEERS, Sum, Trio, in_real_time as within, number, poll_once, quick, tick};
 use jraft_core::admin::NodeManager;
 use jraft_core::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest, RaftResponse,

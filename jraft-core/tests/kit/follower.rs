@@ -80,7 +80,7 @@ pub(crate) struct Follower {
 impl Follower {
     /// Starts the second of [`PEERS`] in this directory.
     pub(crate) async fn start(dir: &Path) -> Self {
-        let (runtime, leader, machine) = (Runtime::new().unwrap(), ByHand::new(), Text::default());
+        let (runtime, leader, machine) = (super::runtime(), ByHand::new(), Text::default());
         let mut options = NodeOptions::default();
         // It never stands for election: with this priority it waits for an election timeout even in a new group.
         options.election_priority = PeerId::PRIORITY_NEVER;

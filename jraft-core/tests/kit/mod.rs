@@ -8,13 +8,13 @@ pub(crate) mod counter;
 pub(crate) mod fast;
 #[cfg(feature = "wal")]
 pub(crate) mod follower;
+mod harness;
 pub(crate) mod nobody;
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use jraft_core::memory::Network;
 use jraft_core::rpc::{Replier, UserProcessor, UserRequest};
@@ -22,6 +22,12 @@ use jraft_core::status::LeaderChange;
 use jraft_core::storage::Term;
 use jraft_core::{
     ApplyError, Entries, Node, NodeOptions, RaftGroupService, Runtime, StateMachine, Status,
+};
+
+#[allow(unused_imports, reason = "which are used depends on the features")]
+pub(crate) use harness::{
+    LIMIT, block, blocking_runtime, blocking_runtime_with_log, in_real_time, runtime,
+    runtime_with_log, tick, until, within,
 };
 
 /// Adds numbers, and writes down what it hears.
@@ -119,7 +125,7 @@ pub(crate) struct Trio {
 
 impl Trio {
     pub(crate) async fn start(options: NodeOptions) -> Self {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let (mut services, mut heard) = (Vec::new(), Vec::new());
         for me in PEERS {
             let machine = Sum::default();
@@ -156,25 +162,6 @@ impl Trio {
     pub(crate) async fn lead_node(&self) -> Node {
         self.services[self.leader().await].node().clone()
     }
-}
-
-/// Nothing that a test waits for takes so long, even on a busy machine.
-pub(crate) const LIMIT: Duration = Duration::from_secs(120);
-
-/// Runs a test that must not take for ever.
-pub(crate) fn within<T>(test: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    runtime.block_on(async {
-        #[allow(clippy::disallowed_methods, reason = "a test's patience is in real time")]
-        let outcome = tokio::time::timeout(LIMIT, test).await;
-        outcome.expect("the test ends in time")
-    })
-}
-
-/// Waits in real time, as a test may.
-#[allow(clippy::disallowed_methods, reason = "the test waits in real time")]
-pub(crate) async fn tick(millis: u64) {
-    tokio::time::sleep(Duration::from_millis(millis)).await;
 }
 
 /// Polls a future that nothing wakes.

@@ -5,6 +5,8 @@
 pub mod by_hand;
 #[cfg(feature = "tls")]
 pub mod certificates;
+#[path = "../../../jraft-core/spi/tests/shared/tokio_env.rs"]
+mod tokio_env;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -17,40 +19,14 @@ use futures_util::StreamExt;
 use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, FrameError, ResponseFrame};
 use jraft_rpc::io::{Accept, Net, Stream};
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use jraft_spi::{Endpoint, LogEntry, LogId, LogIndex, RaftError, RpcOptions, Status, Term};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 use tokio_util::codec::{Decoder, Encoder, Framed};
-
-struct TokioClock(Instant);
-
-impl Clock for TokioClock {
-    fn now(&self) -> MonoTime {
-        // Not zero at the start, as real clocks are not.
-        MonoTime::from_nanos(1_000_000_000 + self.0.elapsed().as_nanos() as u64)
-    }
-    #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
-    fn wall(&self) -> SystemTime {
-        SystemTime::now()
-    }
-    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
-        let at = self.0 + Duration::from_nanos(at.as_nanos().saturating_sub(1_000_000_000));
-        Box::pin(tokio::time::sleep_until(at))
-    }
-}
-
-struct TokioSpawner(tokio::runtime::Handle);
-
-impl Spawner for TokioSpawner {
-    fn spawn(&self, _name: &'static str, _place: &Place, task: BoxFuture<'static, ()>) {
-        drop(self.0.spawn(task));
-    }
-}
 
 /// An environment on the runtime that is running. Virtual time if that is paused.
 #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
@@ -60,12 +36,7 @@ pub fn env() -> Env {
 
 #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
 pub fn env_with_log(log: slog::Logger) -> Env {
-    Env::new(
-        Arc::new(TokioClock(Instant::now())),
-        Arc::new(SeededRng::new(1)),
-        Arc::new(TokioSpawner(tokio::runtime::Handle::current())),
-        log,
-    )
+    tokio_env::tokio_env(1, SystemTime::now(), log)
 }
 
 /// Runs a test on a loop of one thread.

@@ -1,0 +1,84 @@
+//! Lanes that may block on virtual time.
+//!
+//! Each lane has a thread, but the thread runs only while the executor polls the lane's proxy task
+//! and waits for it. One thread runs at a time, so the schedule stays deterministic.
+
+use std::cell::RefCell;
+use std::future::{Future, poll_fn};
+use std::panic::resume_unwind;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::task::{Context, Poll, Waker};
+
+use jraft_spi::env::{BoxFuture, Place, Spawner};
+
+/// Gives each lane a thread, and passes all other tasks to the inner spawner.
+pub(super) struct Lockstep(pub(super) Arc<dyn Spawner>);
+
+impl Spawner for Lockstep {
+    fn spawn(&self, name: &'static str, place: &Place, task: BoxFuture<'static, ()>) {
+        let task = match place {
+            Place::Loop => task,
+            Place::Lane(_) => Box::pin(proxy(task)),
+        };
+        self.0.spawn(name, place, task);
+    }
+}
+
+/// A lane's connection to its proxy task.
+struct Lane {
+    /// The waker of the current poll.
+    waker: Waker,
+    polls: Receiver<Waker>,
+    pending: Sender<()>,
+}
+
+thread_local! {
+    static LANE: RefCell<Option<Lane>> = const { RefCell::new(None) };
+}
+
+async fn proxy(task: BoxFuture<'static, ()>) {
+    let (poll, polls) = channel();
+    let (pending, is_pending) = channel();
+    let executor = tokio::runtime::Handle::current();
+    let thread = std::thread::spawn(move || {
+        let _context = executor.enter();
+        let Ok(waker) = polls.recv() else { return };
+        LANE.set(Some(Lane { waker, polls, pending }));
+        block(task);
+    });
+    poll_fn(move |context| {
+        poll.send(context.waker().clone()).unwrap();
+        // The channel closes when the thread ends.
+        is_pending.recv().map_or(Poll::Ready(()), |()| Poll::Pending)
+    })
+    .await;
+    // A panic of the lane is already printed, and the node handles it as in production.
+    drop(thread.join());
+}
+
+/// Blocks the calling lane until `future` resolves. Other tasks run, and virtual time advances.
+///
+/// # Panics
+/// If the caller is not a lane of a `blocking_runtime`.
+pub(crate) fn block<F: Future>(future: F) -> F::Output {
+    let mut future = pin!(future);
+    loop {
+        let waker = with_lane(|lane| lane.waker.clone());
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            // A nested call may have consumed a wake-up that was meant for the lane's own future.
+            waker.wake();
+            return output;
+        }
+        let next =
+            with_lane(|lane| lane.pending.send(()).ok().and_then(|()| lane.polls.recv().ok()));
+        // The test has ended: unwind the thread without a message.
+        let next = next.unwrap_or_else(|| resume_unwind(Box::new("the test has ended")));
+        with_lane(|lane| lane.waker = next);
+    }
+}
+
+fn with_lane<T>(action: impl FnOnce(&mut Lane) -> T) -> T {
+    LANE.with_borrow_mut(|lane| action(lane.as_mut().expect("a lane of a `blocking_runtime`")))
+}
