@@ -59,6 +59,9 @@ mod explain;
 mod fsm;
 #[cfg(all(any(doc, doctest), feature = "app"))]
 pub mod guide;
+#[cfg(test)]
+#[path = "../tests/kit/harness.rs"]
+mod harness;
 mod lanes;
 pub mod memory;
 mod monitor;

@@ -1,10 +1,8 @@
 //! The Rust lines of the table in `docs/sofajraft.md`: they compile and do what the table says.
 #![cfg(feature = "wal")]
 
-use std::net::TcpListener;
 use std::path::Path;
 use std::sync::mpsc::channel;
-use std::time::Duration;
 
 use jraft_core::admin::CliService;
 use jraft_core::members::{Configuration, Endpoint, GroupId};
@@ -13,8 +11,11 @@ use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::task::Rejected;
 use jraft_core::{
     ApplyError, Entries, Node, NodeOptions, Outcome, PeerId, RaftGroupService, Runtime,
-    StateMachine, Task, block_on,
+    StateMachine, Task,
 };
+
+use crate::kit::ports::ReservedPort;
+use crate::kit::{LIMIT, in_real_time};
 
 type AnyError = Box<dyn std::error::Error>;
 
@@ -75,22 +76,22 @@ async fn start(
     let builder = builder.data_dir(data);
     let builder = builder.user_processor(processor);
     let builder = builder.options(options);
+    // No election timer fires during the test: only the transfer changes the leader.
+    let builder = builder.configure(|options| options.election_timeout_ms = 600_000);
     let service = builder.start(machine).await?;
     Ok(service)
 }
 
-fn free_peer() -> PeerId {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    format!("127.0.0.1:{port}").parse().unwrap()
-}
-
 #[test]
 fn the_lines_beside_those_of_java_do_the_same() {
-    let done = block_on(async {
+    // The table shows the built-in TCP transport.
+    let done = in_real_time(async {
         let runtime = Runtime::new()?;
         let folder = tempfile::tempdir()?;
-        let limit = Duration::from_secs(20);
-        let (me, second) = (free_peer(), free_peer());
+        let limit = LIMIT;
+        let ports = [ReservedPort::new(), ReservedPort::new()];
+        let me: PeerId = ports[0].address().parse()?;
+        let second: PeerId = ports[1].address().parse()?;
         let members: Configuration = me.to_string().parse()?;
         let first = start(&runtime, me, members.clone(), &folder.path().join("1")).await?;
         let other =
@@ -118,7 +119,9 @@ fn the_lines_beside_those_of_java_do_the_same() {
         let to: &Endpoint = leader.endpoint();
         let request = UserMessage::new("demo.Add", 5_i64.to_be_bytes().to_vec());
         let answer = runtime.user_client().invoke(to, request, limit).await?;
-        let last = other.node().status().applied;
+        // The closure may answer before the node publishes the applied index.
+        let last = other.node().status().last_log.index;
+        other.node().watch().until(|status| status.applied == last).await;
         assert_eq!(answer, UserMessage::new("demo.Added", last.to_string()));
         assert!(other.node().is_leader());
         runtime.shutdown().await;

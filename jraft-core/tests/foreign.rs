@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::kit::nobody::Nobody;
-use crate::kit::{Sum, Unused, in_real_time as within, number, quick};
+use crate::kit::{Sum, Unused, number, quick, runtime, within};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::status::Role;
@@ -12,12 +12,12 @@ use jraft_core::storage::{
     Durable, LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, ReadLimit,
     SharedLogEngine, StorageError,
 };
-use jraft_core::{Node, RaftError, RaftGroupService, Runtime};
+use jraft_core::{Node, RaftError, RaftGroupService};
 
 #[test]
 fn a_node_whose_transport_panics_ends() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1,b:1");
         let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
         let service = builder.rpc(Arc::new(Nobody::Loud)).start(Sum::default()).await.unwrap();
@@ -87,7 +87,7 @@ impl LogReader for RottenReader {
 #[test]
 fn a_node_whose_log_panics_ends_and_shuts_down() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let engine = SharedLogEngine::new(Rotten { inner: MemoryLogEngine::new(), writes: false });
         let start = |me: &str| {
             let builder = RaftGroupService::builder("g", me).initial_conf(me);
@@ -107,7 +107,7 @@ fn a_node_whose_log_panics_ends_and_shuts_down() {
 #[test]
 fn a_node_whose_log_panics_when_it_is_read_ends_and_shuts_down() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let engine = SharedLogEngine::new(Rotten { inner: MemoryLogEngine::new(), writes: true });
         let meta = MemoryMetaStorage::new();
         let start = || {
@@ -130,7 +130,7 @@ fn a_node_whose_log_panics_when_it_is_read_ends_and_shuts_down() {
 #[test]
 fn a_start_that_panics_leaves_nothing_behind() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let builder = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
             builder.runtime(&runtime).in_memory(&network).options(quick())

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::kit::by_hand::{Answer, ByHand, Offer, gone};
 use crate::kit::follower::{Follower, Text, installed};
-use crate::kit::{PEERS, in_real_time as within, quick, tick};
+use crate::kit::{PEERS, quick, runtime, tick, within};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
 use jraft_core::message::{
@@ -179,7 +179,6 @@ fn part(data: &'static [u8], eof: bool) -> BoxFuture<'static, Answer> {
 }
 
 #[test]
-#[ignore = "takes some seconds"]
 fn t_snp_16_and_34_senders_that_answer_nonsense_are_given_up() {
     within(async {
         let victim = Victim::new().await;
@@ -261,8 +260,7 @@ struct Sending {
 
 impl Sending {
     async fn start(change: impl FnOnce(&mut NodeOptions)) -> Self {
-        let (dir, runtime, node) =
-            (tempfile::tempdir().unwrap(), Runtime::new().unwrap(), ByHand::new());
+        let (dir, runtime, node) = (tempfile::tempdir().unwrap(), runtime(), ByHand::new());
         let (sender, installs) = mpsc::unbounded_channel();
         node.play(move |to, request| match request {
             RaftRequest::InstallSnapshot(install) => {
@@ -271,7 +269,14 @@ impl Sending {
                 let to = to.clone();
                 Box::pin(async move { answered.await.unwrap_or_else(|_| Err(gone(&to))) })
             }
-            request => ready(answer_of(to, &request)),
+            request => {
+                let answer = answer_of(to, &request);
+                // The leader retries a rejected append at once: without latency, time would stop.
+                Box::pin(async move {
+                    tick(1).await;
+                    answer
+                })
+            }
         });
         let mut options = quick();
         (options.raft.log_kept_bytes, options.raft.log_kept_for_peer_bytes) = (0, 0);
@@ -377,7 +382,6 @@ fn t_snp_19_to_24_a_follower_reads_the_snapshot_that_was_opened_for_it() {
 }
 
 #[test]
-#[ignore = "takes some seconds"]
 fn a_snapshot_stays_open_as_long_as_its_peer_reads_it() {
     within(async {
         let mut leader = Sending::start(|options| {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::kit::by_hand::{Offer, gone};
 use crate::kit::follower::{BAD, Follower, answered, installed};
-use crate::kit::{PEERS, in_real_time as within, tick};
+use crate::kit::{PEERS, tick, within};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, RaftRequest, RaftResponse,
@@ -432,7 +432,6 @@ fn a_leader_need_not_tell_how_long_a_file_is() {
 
 /// Otherwise the last of many parts come too late, and the fetch fails.
 #[test]
-#[ignore = "takes some seconds"]
 fn a_leader_behind_a_slow_link_is_asked_for_a_few_parts_at_a_time() {
     within(async {
         let (_dir, follower) = follower().await;

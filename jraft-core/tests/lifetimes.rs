@@ -1,19 +1,21 @@
 //! Who keeps what running: starts that nobody waits for, stops that take their time, clients that outlive a runtime.
 
 use std::pin::pin;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
-use std::time::Duration;
 
 use crate::kit::nobody::Nobody;
-use crate::kit::{Sum, Unused, in_real_time as within, number, poll_once, quick};
+use crate::kit::{
+    Sum, Unused, block, blocking_runtime, number, poll_once, quick, runtime, tick, within,
+};
 use jraft_core::memory::Network;
-use jraft_core::option::{ApplyPlace, ApplyTaskMode};
+use jraft_core::option::ApplyTaskMode;
 use jraft_core::status::Role;
 use jraft_core::{
     ApplyError, Entries, Node, ProposeError, RaftGroupBuilder, RaftGroupService, Runtime,
     StartError, StateMachine,
 };
+use tokio::sync::{mpsc, oneshot};
 
 fn builder(runtime: &Runtime, network: &Network) -> RaftGroupBuilder {
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
@@ -37,24 +39,24 @@ impl StateMachine for Slow {
     }
 
     fn on_shutdown(&mut self) {
-        self.stopping.send(()).expect("the test waits");
-        self.may_stop.recv().expect("the test lets it");
+        self.stopping.try_send(()).expect("the test waits");
+        block(self.may_stop.recv()).expect("the test lets it");
     }
 }
 
 #[test]
 fn a_node_that_followed_one_of_the_same_name_stops_with_its_runtime() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
-        let ((stopping, stops), (let_it, may_stop)) = (mpsc::channel(), mpsc::channel());
+        let (runtime, network) = (blocking_runtime(), Network::new());
+        let ((stopping, mut stops), (let_it, may_stop)) = (mpsc::channel(1), mpsc::channel(1));
         let slow = Slow { stopping, may_stop };
         let first = builder(&runtime, &network).start(slow).await.unwrap();
         let mut first_stops = pin!(first.shutdown());
         assert!(poll_once(first_stops.as_mut()).is_pending());
-        stops.recv().unwrap();
+        stops.recv().await.unwrap();
         let second = builder(&runtime, &network).start(Sum::default()).await.unwrap();
         reaches(second.node(), Role::Leader).await;
-        let_it.send(()).unwrap();
+        let_it.try_send(()).unwrap();
         first_stops.await;
         runtime.shutdown().await;
         assert_eq!(second.node().status().role, Role::Shutdown);
@@ -64,17 +66,15 @@ fn a_node_that_followed_one_of_the_same_name_stops_with_its_runtime() {
 #[test]
 fn a_start_whose_end_nobody_hears_leaves_no_node_behind() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
-        let ((made, node), (let_it, may_start)) = (mpsc::channel(), mpsc::channel());
+        let (runtime, network) = (runtime(), Network::new());
+        let (made, node) = oneshot::channel();
         let late = builder(&runtime, &network).user_processor(move |node: &Node| {
             made.send(node.clone()).unwrap();
-            may_start.recv().unwrap();
             Unused
         });
         let mut start = Box::pin(late.start(Sum::default()));
         assert!(poll_once(start.as_mut()).is_pending());
-        let node = node.recv().unwrap();
-        let_it.send(()).unwrap();
+        let node = node.await.unwrap();
         // It leads on the loop on which it was started: that start is over, and its end on the way.
         reaches(&node, Role::Leader).await;
         drop(start);
@@ -87,7 +87,7 @@ fn a_start_whose_end_nobody_hears_leaves_no_node_behind() {
 #[test]
 fn one_address_of_a_runtime_has_one_transport() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let first = builder(&runtime, &network).start(Sum::default()).await.unwrap();
         let other = |network: &Network| {
             let builder = RaftGroupService::builder("h", "a:1").initial_conf("a:1");
@@ -110,33 +110,14 @@ fn one_address_of_a_runtime_has_one_transport() {
     });
 }
 
-/// Counts entries. Stops in its first batch until it may go on.
-struct Gate {
-    reached: mpsc::Sender<()>,
-    may_go_on: mpsc::Receiver<()>,
-    count: usize,
-}
-
-impl StateMachine for Gate {
-    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        self.reached.send(()).unwrap_or_default();
-        self.may_go_on.recv().unwrap_or_default();
-        for entry in entries {
-            self.count += 1;
-            entry.reply(self.count);
-        }
-        Ok(())
-    }
-}
-
 /// Applies an entry in 20 milliseconds.
-struct Lazy(mpsc::Receiver<()>);
+struct Lazy;
 
 impl StateMachine for Lazy {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
-            let nothing_came = self.0.recv_timeout(Duration::from_millis(20));
-            entry.reply(nothing_came.is_err());
+            block(tick(20));
+            entry.reply(true);
         }
         Ok(())
     }
@@ -145,11 +126,10 @@ impl StateMachine for Lazy {
 #[test]
 fn a_shutdown_does_not_wait_for_all_that_was_accepted_and_no_caller_is_forgotten() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
-        let (_silent, never) = mpsc::channel();
+        let (runtime, network) = (blocking_runtime(), Network::new());
         let builder = builder(&runtime, &network);
         let builder = builder.configure(|options| options.shutdown_timeout_ms = 200);
-        let service = builder.start(Lazy(never)).await.unwrap();
+        let service = builder.start(Lazy).await.unwrap();
         reaches(service.node(), Role::Leader).await;
         let proposals: Vec<_> =
             (0..60).map(|count| service.node().propose::<bool>(number(count))).collect();
@@ -180,19 +160,15 @@ impl Wake for Unheard {
 fn a_proposal_that_waits_for_room_has_one_waker_and_is_given_up_when_dropped() {
     within(async {
         let mut options = quick();
-        // The machine stops the loop, and so nobody empties the queue.
-        options.apply_place = ApplyPlace::Inline;
         options.apply_task_mode = ApplyTaskMode::Blocking;
         options.raft.disruptor_buffer_size = 2;
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
-        let ((reached, is_there), (go_on, may_go_on)) = (mpsc::channel(), mpsc::channel());
-        let machine = Gate { reached, may_go_on, count: 0 };
-        let service = builder(&runtime, &network).options(options).start(machine).await.unwrap();
+        let (runtime, network) = (runtime(), Network::new());
+        let service =
+            builder(&runtime, &network).options(options).start(Sum::default()).await.unwrap();
         reaches(service.node(), Role::Leader).await;
-        let propose = || service.node().propose::<usize>(number(1));
-        let applying = propose();
-        is_there.recv().unwrap();
-        let (second, third) = (propose(), propose());
+        let propose = || service.node().propose::<i64>(number(1));
+        // The node cannot empty the queue until the test awaits something.
+        let queued = [propose(), propose()];
 
         let heard = Arc::new(Unheard);
         let (waker, mut waits) = (Waker::from(Arc::clone(&heard)), Box::pin(propose()));
@@ -204,25 +180,34 @@ fn a_proposal_that_waits_for_room_has_one_waker_and_is_given_up_when_dropped() {
         drop(waits);
         assert_eq!(Arc::strong_count(&heard), others);
 
-        drop(go_on);
-        for (count, proposal) in (1..).zip([applying, second, third]) {
+        for (count, proposal) in (1..).zip(queued) {
             assert_eq!(proposal.await.unwrap(), count);
         }
-        assert_eq!(propose().await.unwrap(), 4, "what was given up is not in the log");
+        assert_eq!(propose().await.unwrap(), 3, "what was given up is not in the log");
     });
 }
 
 #[cfg(feature = "bolt")]
 #[test]
 fn a_client_keeps_its_runtime_until_its_calls_have_ended() {
+    use std::time::Duration;
+
+    use crate::kit::in_real_time;
     use jraft_core::rpc::{RpcError, UserMessage};
-    within(async {
+    // The loop thread must outlive the last `Runtime` handle.
+    in_real_time(async {
         // Takes connections, and answers nothing.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = silent.local_addr().unwrap().to_string().parse().unwrap();
-        let client = Runtime::new().unwrap().user_client();
-        let request = UserMessage::new("test", "");
-        let error = client.invoke(&to, request, Duration::from_millis(100)).await.unwrap_err();
+        let client = runtime().user_client();
+        let error = loop {
+            let request = UserMessage::new("test", "");
+            match client.invoke(&to, request, Duration::from_millis(100)).await.unwrap_err() {
+                // On a loaded machine the connect timeout may expire first.
+                RpcError::NotConnected { .. } => tick(10).await,
+                error => break error,
+            }
+        };
         assert!(matches!(error, RpcError::TimedOut { .. }), "{error}");
     });
 }

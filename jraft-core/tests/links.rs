@@ -2,13 +2,15 @@
 #![cfg(feature = "wal")]
 
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine, block_on};
+use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
+
+use crate::kit::by_hand::ByHand;
+use crate::kit::{LIMIT, quick, runtime, within};
 
 /// Its live files: a large one that it hard-links, and one that it links by name.
 #[derive(Clone)]
@@ -18,7 +20,6 @@ const LINKED: &str = "table";
 const NAMED: &str = "names";
 /// More than the library removes at a time.
 const SIZE: u64 = 18 << 20;
-const LIMIT: Duration = Duration::from_secs(30);
 
 impl Database {
     fn new(dir: PathBuf) -> Self {
@@ -71,13 +72,9 @@ fn removing_a_snapshot_leaves_the_files_that_are_linked_into_it() {
     let dirs = tempfile::tempdir().unwrap();
     let database = Database::new(dirs.path().join("database"));
     let data = dirs.path().join("node");
-    let port = TcpListener::bind("127.0.0.1:0").unwrap();
-    let me = port.local_addr().unwrap().to_string();
-    drop(port);
     let start = async || {
-        let builder = RaftGroupService::builder("db", &*me)
-            .initial_conf(&*me)
-            .configure(|options| options.raft.wal_segment_bytes = 1 << 20);
+        let builder = RaftGroupService::builder("db", "a:1").initial_conf("a:1").options(quick());
+        let builder = builder.runtime(&runtime()).rpc(Arc::new(ByHand::new()));
         builder.data_dir(&data).start(database.clone()).await.unwrap()
     };
     // What a process leaves that dies while it saves its first snapshot.
@@ -85,7 +82,7 @@ fn removing_a_snapshot_leaves_the_files_that_are_linked_into_it() {
     fs::create_dir_all(&half_made).unwrap();
     database.link_into(&half_made);
     symlink(&database.0, half_made.join("directory")).unwrap();
-    block_on(async {
+    within(async {
         for _ in 0..2 {
             let service = start().await;
             database.assert_is_whole();

@@ -1,17 +1,17 @@
 //! Methods of the application that do not return.
 
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 
-use crate::kit::fast::{fast_options, fast_runtime};
-use crate::kit::{PEERS, in_real_time as within, number};
+use crate::kit::{PEERS, block, blocking_runtime_with_log, number, quick, within};
 use crate::watching::Lines;
 use jraft_core::memory::Network;
 use jraft_core::status::Role;
 use jraft_core::storage::Term;
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
+use tokio::sync::oneshot;
 
 /// The first one that leads waits in `on_leader_start` until the test ends.
-struct Stuck(Arc<Mutex<Option<mpsc::Receiver<()>>>>);
+struct Stuck(Arc<Mutex<Option<oneshot::Receiver<()>>>>);
 
 impl StateMachine for Stuck {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
@@ -22,7 +22,7 @@ impl StateMachine for Stuck {
     fn on_leader_start(&mut self, _: Term) {
         let end = self.0.lock().unwrap().take();
         if let Some(end) = end {
-            end.recv().unwrap_err();
+            block(end).unwrap_err();
         }
     }
 }
@@ -32,10 +32,10 @@ fn a_leader_that_is_stuck_in_the_application_says_so_hands_over_and_can_be_shut_
     within(async {
         let (lines, network) = (Lines::default(), Network::new());
         let log = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
-        let (_threads, runtime) = fast_runtime(log);
-        let (_test, end) = mpsc::channel();
+        let runtime = blocking_runtime_with_log(log);
+        let (_test, end) = oneshot::channel();
         let first = Arc::new(Mutex::new(Some(end)));
-        let options = fast_options();
+        let options = quick();
         let mut services = Vec::new();
         for me in PEERS {
             let builder = RaftGroupService::builder("g", me).initial_conf(PEERS.join(","));
@@ -51,8 +51,7 @@ fn a_leader_that_is_stuck_in_the_application_says_so_hands_over_and_can_be_shut_
         let node = services[second].node();
         node.watch().until(|status| status.role == Role::Leader).await;
         assert_eq!(node.propose::<i64>(number(1)).await.unwrap(), 1);
-        // After 5 s, or later on a busy machine.
-        lines.until("the application has been in on_leader_start for").await;
+        lines.until("the application has been in on_leader_start for 5").await;
         services.swap_remove(first).shutdown().await;
         let given_up =
             "waits no longer for the state machine; the application is in on_leader_start";

@@ -1,6 +1,6 @@
 //! Members that join when the log is compacted: they need a snapshot first. The names are those of the scenarios in SOFAJRaft's `NodeTest`.
 
-use crate::kit::{LIMIT, in_real_time as within, tick};
+use crate::kit::{LIMIT, runtime, tick, within};
 use jraft_core::admin::CliService;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};
@@ -34,7 +34,7 @@ struct Group {
 
 impl Group {
     async fn start(change: fn(&mut NodeOptions)) -> Self {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let mut nodes = Vec::new();
         for (at, me) in NODES.into_iter().enumerate() {
             let builder = RaftGroupService::builder("members", me)
@@ -108,7 +108,6 @@ fn t_node_39_and_53_a_new_member_installs_a_snapshot_then_leads() {
 }
 
 #[test]
-#[ignore = "takes some seconds"]
 fn t_node_62_change_peers_at_random_with_snapshots() {
     within(async {
         let group = Group::start(|options| {
@@ -129,6 +128,8 @@ fn t_node_62_change_peers_at_random_with_snapshots() {
                     Ok(_) => added += 1,
                     Err(_) => unknown += 1,
                 }
+                // Nodes check on a timer whether a snapshot is due.
+                tick(10).await;
             }
         }
         group.change(ConfigurationChange::set_peers((0..6).map(peer).collect::<Vec<_>>())).await;

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::TcpListener;
 use std::path::Path;
+use std::sync::Arc;
 
-use crate::kit::{in_real_time as within, quick};
+use crate::kit::by_hand::ByHand;
+use crate::kit::{quick, runtime, within};
 use jraft_core::members::ConfigurationChange;
-use jraft_core::{App, RaftGroupService, Runtime};
+use jraft_core::{App, RaftGroupService};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -59,12 +60,12 @@ fn a_log_and_a_snapshot_of_an_early_version_are_read() {
             if !has_snapshot {
                 fs::remove_dir_all(dir.path().join("snapshot")).unwrap();
             }
-            let runtime = Runtime::new().unwrap();
-            // Nobody has the port of its name. The learner is not there.
-            let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+            let runtime = runtime();
+            // The learner is not reachable.
             let start = || {
                 let builder = RaftGroupService::builder("stock", "127.0.0.1:1").initial_conf("-");
-                let builder = builder.runtime(&runtime).listen(port.to_string()).options(quick());
+                let builder =
+                    builder.runtime(&runtime).rpc(Arc::new(ByHand::new())).options(quick());
                 builder.data_dir(dir.path()).start_app(Stock::default())
             };
             let service = start().await.unwrap();

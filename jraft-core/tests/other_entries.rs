@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::kit::{PEERS, Sum, in_real_time as within, number, quick, tick};
+use crate::kit::{PEERS, Sum, number, quick, runtime, tick, within};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::storage::{
     Durable, LogEngine, LogEntry, LogIndex, LogReader, OpenedLog, ReadLimit, SharedLogEngine,
     StorageError,
 };
-use jraft_core::{RaftGroupBuilder, RaftGroupService, Runtime};
+use jraft_core::{RaftGroupBuilder, RaftGroupService};
 
 /// More than the library adds up at a time.
 const ENTRIES: i64 = 5000;
@@ -51,7 +51,7 @@ impl LogReader for ForgedReader {
 #[test]
 fn a_member_that_has_applied_another_entry_is_named() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let builder = |me: &str| -> RaftGroupBuilder {
             let builder = RaftGroupService::builder("g", me).initial_conf(PEERS.join(","));
             builder.runtime(&runtime).in_memory(&network).options(quick())

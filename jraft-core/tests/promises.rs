@@ -1,10 +1,11 @@
 //! What the public API promises, on whole nodes in memory: endings, orders, refusals, failures.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, mpsc};
 
 use crate::kit::{
-    FAIL, PANIC, PEERS, Sum, TEXT, Trio, in_real_time as within, number, quick, tick,
+    FAIL, PANIC, PEERS, Sum, TEXT, Trio, block, blocking_runtime, in_real_time, number, quick,
+    runtime, single_voter, tick, within,
 };
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::option::ApplyTaskMode;
@@ -15,13 +16,14 @@ use jraft_core::{
     ApplyError, Entries, Node, NodeOptions, Outcome, ProposeError, RaftError, RaftGroupService,
     Refusal, Runtime, StartError, StateMachine, Task,
 };
+use tokio::sync::mpsc;
 
 #[test]
 fn t_node_9_proposals_and_tasks_of_one_thread_keep_their_order() {
     within(async {
         let trio = Trio::start(quick()).await;
         let node = trio.lead_node().await;
-        let (sender, ends) = mpsc::channel();
+        let (sender, mut ends) = mpsc::unbounded_channel();
         let mut proposals = Vec::new();
         for round in 0..50 {
             proposals.push(node.propose::<i64>(number(1)));
@@ -34,7 +36,19 @@ fn t_node_9_proposals_and_tasks_of_one_thread_keep_their_order() {
         }
         for (round, proposal) in (0..).zip(proposals) {
             assert_eq!(proposal.await.unwrap(), 2 * round + 1);
-            assert_eq!(ends.recv().unwrap(), (round, Some(2 * round + 2)));
+            assert_eq!(ends.recv().await.unwrap(), (round, Some(2 * round + 2)));
+        }
+    });
+}
+
+#[test]
+fn a_proposal_is_counted_by_the_node_that_took_it() {
+    within(async {
+        let trio = Trio::start(quick()).await;
+        let leader = trio.lead_node().await;
+        leader.propose::<i64>(number(1)).await.unwrap();
+        for node in trio.services.iter().map(RaftGroupService::node) {
+            assert_eq!(node.report().proposals.committed, u64::from(node.id() == leader.id()));
         }
     });
 }
@@ -96,11 +110,11 @@ fn refusals_say_why_and_change_nothing() {
         let Refusal::NotLeader { status, leader: Some(known), .. } = why else { panic!("{why}") };
         assert!(status.is(RaftError::EPERM) && known == *node.id(), "{status}");
 
-        let (sender, ends) = mpsc::channel();
+        let (sender, mut ends) = mpsc::unbounded_channel();
         let task = Task::new(number(1)).expected_term(Term(999));
         let task = task.done(move |outcome| sender.send(outcome.status().clone()).unwrap());
         node.apply(task).unwrap();
-        let status = ends.recv().unwrap();
+        let status = ends.recv().await.unwrap();
         assert!(status.is(RaftError::EPERM) && status.message().contains("999"), "{status}");
 
         let huge = vec![0; NodeOptions::default().rpc.max_frame_bytes as usize];
@@ -165,7 +179,11 @@ fn t_node_2_every_closure_runs_once_whatever_the_queue_says() {
         let node = trio.lead_node().await;
         let runs = Arc::new(AtomicUsize::new(0));
         let mut given_back = 0;
-        for _ in 0..2000 {
+        for task in 0..2000 {
+            // Lets the node drain the queue now and then.
+            if task % 7 == 0 {
+                tokio::task::yield_now().await;
+            }
             let runs = Arc::clone(&runs);
             let count = move |_| {
                 runs.fetch_add(1, Ordering::SeqCst);
@@ -176,7 +194,10 @@ fn t_node_2_every_closure_runs_once_whatever_the_queue_says() {
                 given_back += 1;
             }
         }
-        while node.propose::<i64>(number(0)).await.is_err() {}
+        while node.propose::<i64>(number(0)).await.is_err() {
+            tick(1).await;
+        }
+        assert!(given_back > 0 && given_back < 1990, "{given_back} were given back");
         assert_eq!(runs.load(Ordering::SeqCst), 2000, "{given_back} were given back");
     });
 }
@@ -189,9 +210,11 @@ fn a_blocking_entrance_waits_for_room() {
         options.apply_task_mode = ApplyTaskMode::Blocking;
         let trio = Trio::start(options).await;
         let node = trio.lead_node().await;
-        for _ in 0..500 {
-            node.apply(Task::new(number(1))).unwrap();
-        }
+        let caller = node.clone();
+        let apply_all = move || (0..500).for_each(|_| caller.apply(Task::new(number(1))).unwrap());
+        // Virtual time does not advance while a blocking task runs.
+        #[allow(clippy::disallowed_methods, reason = "the caller needs a thread of its own")]
+        tokio::task::spawn_blocking(apply_all).await.unwrap();
         let proposals: Vec<_> = (0..100).map(|_| node.propose::<i64>(number(1))).collect();
         for proposal in proposals {
             proposal.await.unwrap();
@@ -229,11 +252,12 @@ fn proposals_wait_for_room_as_long_as_there_will_be_some() {
 #[test]
 #[ignore = "takes some seconds"]
 fn callers_without_a_pause_starve_nobody() {
-    within(async {
+    // Callers on other threads compete with the loop thread.
+    in_real_time(async {
         let mut options = quick();
         options.raft.max_logs_in_memory_bytes = 1 << 20;
-        let trio = Trio::start(options).await;
-        let node = trio.lead_node().await;
+        let service = single_voter(&runtime(), options).await;
+        let node = service.node();
         let stop = Arc::new(AtomicBool::new(false));
         let push = |node: Node, stop: Arc<AtomicBool>| {
             move || {
@@ -257,11 +281,11 @@ fn callers_without_a_pause_starve_nobody() {
 }
 
 /// Applies nothing until it is told to.
-struct Stuck(mpsc::Receiver<()>);
+struct Stuck(mpsc::UnboundedReceiver<()>);
 
 impl StateMachine for Stuck {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        self.0.recv().unwrap_or_default();
+        block(self.0.recv());
         entries.for_each(drop);
         Ok(())
     }
@@ -270,8 +294,8 @@ impl StateMachine for Stuck {
 #[test]
 fn a_busy_state_machine_does_not_let_refusals_pile_up() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
-        let (go_on, told) = mpsc::channel();
+        let (runtime, network) = (blocking_runtime(), Network::new());
+        let (go_on, told) = mpsc::unbounded_channel();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
         let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
         let builder = builder.configure(|options| options.raft.disruptor_buffer_size = 8);
@@ -308,7 +332,7 @@ fn a_busy_state_machine_does_not_let_refusals_pile_up() {
 #[test]
 fn nobody_is_told_to_lead_whose_state_machine_is_behind() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let (engine, meta) =
             (SharedLogEngine::new(MemoryLogEngine::new()), MemoryMetaStorage::new());
         let start = |machine: Sum| {
@@ -363,7 +387,7 @@ fn t_node_55_following_starts_and_stops_in_pairs() {
 #[test]
 fn a_start_says_what_is_missing_or_there_twice() {
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let builder = |me: &str| RaftGroupService::builder("trio", me).runtime(&runtime);
         let error = builder("a:1").start(Sum::default()).await.unwrap_err();
         assert!(matches!(error, StartError::Missing { call: "data_dir", .. }), "{error}");
@@ -389,36 +413,44 @@ fn a_start_says_what_is_missing_or_there_twice() {
 
 #[test]
 fn several_groups_share_an_address_and_nothing_else() {
-    within(async {
-        let (runtime, network) = (Runtime::builder().loops(2).build().unwrap(), Network::new());
-        let mut services = Vec::new();
-        for group in ["left", "right"] {
-            for me in PEERS {
-                let builder = RaftGroupService::builder(group, me).initial_conf(PEERS.join(","));
-                let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
-                services.push(builder.start(Sum::default()).await.unwrap());
-            }
+    within(async { share_addresses(runtime(), &PEERS).await });
+}
+
+#[test]
+fn groups_on_different_loops_share_an_address() {
+    // Each loop is a thread.
+    in_real_time(share_addresses(Runtime::builder().loops(2).build().unwrap(), &["a:1"]));
+}
+
+async fn share_addresses(runtime: Runtime, peers: &[&str]) {
+    let network = Network::new();
+    let mut services = Vec::new();
+    for group in ["left", "right"] {
+        for &me in peers {
+            let builder = RaftGroupService::builder(group, me).initial_conf(peers.join(","));
+            let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
+            services.push(builder.start(Sum::default()).await.unwrap());
         }
-        for (group, by) in [("left", 3), ("right", 4)] {
-            let nodes = runtime.node_manager().nodes_of(&group.try_into().unwrap());
-            assert_eq!(nodes.len(), 3);
-            let found = nodes[0].watch().until(|status| status.leader.is_some()).await;
-            let leader = nodes.iter().find(|node| Some(node.id()) == found.leader.as_ref());
-            let leader = leader.expect("the leader is one of them");
-            leader.watch().until(|status| status.role == Role::Leader).await;
-            assert_eq!(leader.propose::<i64>(number(by)).await.unwrap(), by, "{group}");
-        }
-        // One group leaves, the other keeps the port.
-        for left in services.drain(..3) {
-            left.shutdown().await;
-        }
-        let right = runtime.node_manager().all();
-        assert_eq!(right.len(), 3);
-        let leader = right.iter().find(|node| node.is_leader()).expect("undisturbed");
-        assert_eq!(leader.propose::<i64>(number(1)).await.unwrap(), 5);
-        runtime.shutdown().await;
-        assert!(runtime.node_manager().all().is_empty());
-    });
+    }
+    for (group, by) in [("left", 3), ("right", 4)] {
+        let nodes = runtime.node_manager().nodes_of(&group.try_into().unwrap());
+        assert_eq!(nodes.len(), peers.len());
+        let found = nodes[0].watch().until(|status| status.leader.is_some()).await;
+        let leader = nodes.iter().find(|node| Some(node.id()) == found.leader.as_ref());
+        let leader = leader.expect("the leader is one of them");
+        leader.watch().until(|status| status.role == Role::Leader).await;
+        assert_eq!(leader.propose::<i64>(number(by)).await.unwrap(), by, "{group}");
+    }
+    // One group leaves, the other keeps the port.
+    for left in services.drain(..peers.len()) {
+        left.shutdown().await;
+    }
+    let right = runtime.node_manager().all();
+    assert_eq!(right.len(), peers.len());
+    let leader = right.iter().find(|node| node.is_leader()).expect("undisturbed");
+    assert_eq!(leader.propose::<i64>(number(1)).await.unwrap(), 5);
+    runtime.shutdown().await;
+    assert!(runtime.node_manager().all().is_empty());
 }
 
 #[test]
@@ -442,15 +474,15 @@ fn after_a_shutdown_everything_is_refused_and_all_wait_for_the_same_end() {
 
 /// Stops in its first batch until it may go on, and counts what it applies.
 struct Gated {
-    reached: mpsc::Sender<()>,
-    go_on: mpsc::Receiver<()>,
+    reached: mpsc::UnboundedSender<()>,
+    go_on: mpsc::UnboundedReceiver<()>,
     applied: Arc<AtomicUsize>,
 }
 
 impl StateMachine for Gated {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         if self.reached.send(()).is_ok() {
-            let _ = self.go_on.recv();
+            block(self.go_on.recv());
         }
         self.applied.fetch_add(entries.count(), Ordering::SeqCst);
         Ok(())
@@ -461,7 +493,7 @@ impl StateMachine for Gated {
 fn a_shutdown_does_not_wait_until_a_long_log_is_applied_again() {
     const TASKS: u64 = 5000;
     within(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (blocking_runtime(), Network::new());
         let (engine, meta) =
             (SharedLogEngine::new(MemoryLogEngine::new()), MemoryMetaStorage::new());
         let builder = || {
@@ -478,11 +510,12 @@ fn a_shutdown_does_not_wait_until_a_long_log_is_applied_again() {
         }
         service.shutdown().await;
 
-        let ((reached, is_there), (go, go_on)) = (mpsc::channel(), mpsc::channel());
+        let ((reached, mut is_there), (go, go_on)) =
+            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let applied = Arc::new(AtomicUsize::new(0));
         let machine = Gated { reached, go_on, applied: Arc::clone(&applied) };
         let service = builder().start(machine).await.unwrap();
-        is_there.recv().unwrap();
+        is_there.recv().await.unwrap();
         drop(is_there);
         let node = service.node().clone();
         let release = async {

@@ -1,34 +1,46 @@
 //! A group whose members were all lost starts again from a copy of one snapshot.
-#![cfg(feature = "wal")]
+#![cfg(all(feature = "wal", feature = "bolt"))]
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::snapshot::SaveSnapshot;
-use jraft_core::{AppHandle, ApplyError, Entries, RaftGroupService, StateMachine, block_on};
+use jraft_core::{
+    AppHandle, ApplyError, Entries, RaftGroupBuilder, RaftGroupService, StateMachine,
+};
+use jraft_rpc::BoltRpcFactory;
+use jraft_rpc::io::PipeNet;
 
 use crate::kit::counter::Counter;
+use crate::kit::{PEERS, runtime, within};
 
 type Service = RaftGroupService<AppHandle<Counter>>;
 
-async fn start(me: &str, conf: &str, dir: &Path, from: Option<&Path>) -> Service {
-    let mut builder = RaftGroupService::builder("sum", me)
+/// The only member of the group that is lost.
+const LOST: &str = "lost:1";
+
+/// A member with a data directory that speaks bolt over pipes.
+fn builder(net: &PipeNet, me: &str, conf: &str, dir: &Path) -> RaftGroupBuilder {
+    let runtime = runtime();
+    let rpc = BoltRpcFactory::new(runtime.env(), Arc::new(net.clone()), Default::default());
+    RaftGroupService::builder("sum", me)
         .initial_conf(conf)
+        .runtime(&runtime)
+        .rpc(Arc::new(rpc))
         .configure(|options| {
             options.election_timeout_ms = 300;
             options.raft.wal_segment_bytes = 1 << 20;
         })
-        .data_dir(dir);
+        .data_dir(dir)
+}
+
+async fn start(net: &PipeNet, me: &str, conf: &str, dir: &Path, from: Option<&Path>) -> Service {
+    let mut builder = builder(net, me, conf, dir);
     if let Some(from) = from {
         builder = builder.recover_from(from);
     }
     builder.start_app(Counter::default()).await.unwrap()
-}
-
-/// Addresses that were free a moment ago.
-fn addresses() -> [String; 4] {
-    let ports = [(); 4].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    ports.map(|port| port.local_addr().unwrap().to_string())
 }
 
 fn only_snapshot(dir: &Path) -> PathBuf {
@@ -40,11 +52,11 @@ fn only_snapshot(dir: &Path) -> PathBuf {
 
 #[test]
 fn t_node_57_bootstrap_with_snapshot() {
-    block_on(async {
+    within(async {
         let dirs = tempfile::tempdir().unwrap();
         let dir = |name: &str| dirs.path().join(name);
-        let [lost, names @ ..] = addresses();
-        let old = start(&lost, &lost, &dir("old"), None).await;
+        let net = PipeNet::new();
+        let old = start(&net, LOST, LOST, &dir("old"), None).await;
         assert_eq!(old.handle().propose(42).await.unwrap(), 42);
         let last = old.node().snapshot().await.unwrap();
         old.shutdown().await;
@@ -52,9 +64,9 @@ fn t_node_57_bootstrap_with_snapshot() {
         let copy = only_snapshot(&dir("old"));
         for round in 0..2 {
             let mut services = Vec::new();
-            for name in &names {
-                let conf = names.join(",");
-                services.push(start(name, &conf, &dir(name), Some(&copy)).await);
+            for name in PEERS {
+                let conf = PEERS.join(",");
+                services.push(start(&net, name, &conf, &dir(name), Some(&copy)).await);
             }
             let expected = 42 + round;
             assert_eq!(services[1].handle().read(|sum| sum.0).await.unwrap(), expected);
@@ -70,22 +82,21 @@ fn t_node_57_bootstrap_with_snapshot() {
 
 /// The copy is still in the start command when two members lose their disks.
 #[test]
-#[ignore = "takes some seconds"]
 fn an_old_copy_founds_no_group_beside_a_member_that_has_the_data() {
-    block_on(async {
+    within(async {
         let dirs = tempfile::tempdir().unwrap();
         let dir = |name: &str| dirs.path().join(name);
-        let [lost, names @ ..] = addresses();
-        let old = start(&lost, &lost, &dir("old"), None).await;
+        let net = PipeNet::new();
+        let old = start(&net, LOST, LOST, &dir("old"), None).await;
         assert_eq!(old.handle().propose(42).await.unwrap(), 42);
         old.node().snapshot().await.unwrap();
         old.shutdown().await;
 
-        let (copy, conf) = (only_snapshot(&dir("old")), names.join(","));
+        let (copy, conf) = (only_snapshot(&dir("old")), PEERS.join(","));
         let start_all = async || {
             let mut services = Vec::new();
-            for name in &names {
-                services.push(start(name, &conf, &dir(name), Some(&copy)).await);
+            for name in PEERS {
+                services.push(start(&net, name, &conf, &dir(name), Some(&copy)).await);
             }
             services
         };
@@ -94,7 +105,7 @@ fn an_old_copy_founds_no_group_beside_a_member_that_has_the_data() {
         for service in services {
             service.shutdown().await;
         }
-        names[..2].iter().for_each(|name| std::fs::remove_dir_all(dir(name)).unwrap());
+        PEERS[..2].iter().for_each(|name| std::fs::remove_dir_all(dir(name)).unwrap());
         let services = start_all().await;
         let leader = services[0].node().wait_for_leader(Duration::from_secs(2)).await;
         assert!(leader.is_err(), "{leader:?} leads without the data of the last one");
@@ -120,13 +131,10 @@ impl StateMachine for First {
 
 #[test]
 fn logs_and_snapshots_of_the_first_version_are_read() {
-    block_on(async {
+    within(async {
         let dirs = tempfile::tempdir().unwrap();
-        let me = &addresses()[0];
-        let builder = || {
-            let builder = RaftGroupService::builder("sum", &me[..]).initial_conf(&me[..]);
-            builder.data_dir(dirs.path())
-        };
+        let net = PipeNet::new();
+        let builder = || builder(&net, "a:1", "a:1", dirs.path());
         let first = builder().start(First(40)).await.unwrap();
         let propose = |payload: &[u8]| first.node().propose::<()>(payload.to_vec());
         first.node().wait_for_leader(Duration::from_secs(20)).await.unwrap();

@@ -1,7 +1,6 @@
 //! What a node tells of its past: who wanted something of it, and how busy it was.
 
-use crate::kit::fast::{fast_options, fast_runtime};
-use crate::kit::{Sum, Trio, in_real_time as within, number, quick, tick};
+use crate::kit::{Sum, Trio, number, quick, runtime, tick, within};
 use jraft_core::admin::{Cause, explain};
 use jraft_core::memory::Network;
 use jraft_core::message::{CliCommand, CliRequest, RaftRequest};
@@ -46,16 +45,16 @@ fn who_asked_for_another_leader_is_told() {
 #[test]
 fn a_busy_node_remembers_its_pulse() {
     within(async {
-        let (_threads, runtime) = fast_runtime(slog::Logger::root(slog::Discard, slog::o!()));
+        let runtime = runtime();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
-        let builder = builder.in_memory(&Network::new()).options(fast_options());
+        let builder = builder.in_memory(&Network::new()).options(quick());
         let service = builder.start(Sum::default()).await.unwrap();
         let node = service.node();
         node.watch().until(|status| status.leader.is_some()).await;
         let busy = async {
             loop {
                 node.propose::<i64>(number(1)).await.unwrap();
-                // Other tests need the processor, too.
+                // Virtual time advances only while the node is idle.
                 tick(20).await;
             }
         };

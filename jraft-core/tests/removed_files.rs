@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::kit::fast::{fast_options, fast_runtime};
-use crate::kit::{PEERS, Sum, in_real_time as within, number};
+use crate::kit::{PEERS, Sum, number, quick, runtime, within};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::status::Role;
@@ -38,14 +37,13 @@ impl LogEngine for Files {
 #[test]
 fn a_leader_whose_files_are_removed_hands_over_and_ends() {
     within(async {
-        let log = slog::Logger::root(slog::Discard, slog::o!());
-        let ((_threads, runtime), network) = (fast_runtime(log), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let (mut services, mut removed) = (Vec::new(), Vec::new());
         for me in PEERS {
             let files = Files::default();
             removed.push(Arc::clone(&files.removed));
             let builder = RaftGroupService::builder("g", me).initial_conf(PEERS.join(","));
-            let builder = builder.runtime(&runtime).in_memory(&network).options(fast_options());
+            let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
             let builder = builder.log_engine(&SharedLogEngine::new(files));
             services.push(builder.start(Sum::default()).await.unwrap());
         }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 
-use crate::kit::{LIMIT, Sum, in_real_time as within, number, quick};
+use crate::kit::{LIMIT, Sum, in_real_time, number, quick, runtime, within};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::status::Role;
@@ -26,7 +26,7 @@ impl Host {
         let disk = Arc::new(RealDisk::new());
         let wal = WalEngine::open(disk, dir.path().join("log"), WalOptions::default(), log);
         let engine = SharedLogEngine::new(wal.unwrap());
-        Self { dir, engine, runtime: Runtime::new().unwrap(), network: Network::new() }
+        Self { dir, engine, runtime: runtime(), network: Network::new() }
     }
 
     fn builder(&self, group: &str) -> RaftGroupBuilder {
@@ -70,7 +70,7 @@ fn a_start_that_failed_leaves_the_log_free() {
         let without = host.builder("g").meta_storage(MemoryMetaStorage::new());
         let error = without.start(Sum::default()).await.unwrap_err();
         assert!(error.to_string().contains("are missing beside a log"), "{error}");
-        let other = Runtime::new().unwrap();
+        let other = runtime();
         let in_the_way = RaftGroupService::builder("h", "a:1").initial_conf("a:1").runtime(&other);
         let in_the_way = in_the_way.in_memory(&host.network).start(Sum::default()).await.unwrap();
         let error = host.builder("g").start(Sum::default()).await.unwrap_err();
@@ -106,7 +106,8 @@ impl LogEngine for Told {
 
 #[test]
 fn an_engine_without_a_thread_outlives_the_runtime_of_its_first_group() {
-    within(async {
+    // Each service starts and ends threads of its own.
+    in_real_time(async {
         let (closed, closes) = mpsc::channel();
         let engine = SharedLogEngine::new(Told(MemoryLogEngine::new(), closed));
         let (network, meta) = (Network::new(), MemoryMetaStorage::new());
@@ -136,11 +137,11 @@ fn an_engine_without_a_thread_outlives_the_runtime_of_its_first_group() {
 #[cfg(feature = "bolt")]
 #[test]
 fn groups_share_a_port_and_each_needs_a_data_directory_of_its_own() {
-    within(async {
-        let (dir, runtime) = (tempfile::tempdir().unwrap(), Runtime::new().unwrap());
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let me = free.local_addr().unwrap().to_string();
-        drop(free);
+    // The groups share a TCP port.
+    in_real_time(async {
+        let (dir, runtime) = (tempfile::tempdir().unwrap(), runtime());
+        let port = crate::kit::ports::ReservedPort::new();
+        let me = port.address();
         let start = |group: &str, data: &str| {
             let builder = RaftGroupService::builder(group, me.as_str()).initial_conf(me.as_str());
             let builder = builder.runtime(&runtime).data_dir(dir.path().join(data));

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::kit::{in_real_time as within, tick};
+use crate::kit::{runtime, tick, within};
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage, Network};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
@@ -56,7 +56,7 @@ impl Default for Disks {
 
 impl Group {
     async fn start(change: Change) -> Self {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let disks = Default::default();
         let mut group = Self { runtime, network, disks, change, members: [None, None, None] };
         for me in 0..3 {
@@ -246,7 +246,8 @@ async fn leads(service: &RaftGroupService) {
 #[test]
 fn t_node_42_no_snapshot() {
     within(async {
-        let service = RaftGroupService::builder("odd", "a:1").initial_conf("a:1");
+        let service =
+            RaftGroupService::builder("odd", "a:1").initial_conf("a:1").runtime(&runtime());
         let service = service.in_memory(&Network::new()).start(Odd { saves: false }).await.unwrap();
         leads(&service).await;
         service.node().propose::<()>("x").await.unwrap();
@@ -261,7 +262,7 @@ fn t_node_42_no_snapshot() {
 #[test]
 fn t_node_50_shutdown_and_join_work_after_init_fails() {
     within(async {
-        let (disks, runtime) = (Disks::default(), Runtime::new().unwrap());
+        let (disks, runtime) = (Disks::default(), runtime());
         let start = || {
             let builder = RaftGroupService::builder("odd", "a:1").initial_conf("a:1");
             let builder = builder.runtime(&runtime).in_memory(&Network::new());
@@ -287,8 +288,7 @@ fn t_node_50_shutdown_and_join_work_after_init_fails() {
 #[test]
 fn without_syncs_a_member_goes_on_from_its_snapshot_if_the_log_ends_before_it() {
     within(async {
-        let (runtime, network, mut disks) =
-            (Runtime::new().unwrap(), Network::new(), Disks::default());
+        let (runtime, network, mut disks) = (runtime(), Network::new(), Disks::default());
         let alone = async |disks: &Disks, sync: bool| {
             let builder = RaftGroupService::builder("sum", "a:1")
                 .initial_conf("a:1")
@@ -348,7 +348,10 @@ impl StateMachine for Careless {
 fn a_file_name_that_is_no_text_is_an_error_for_one_snapshot() {
     within(async {
         let dir = tempfile::tempdir().unwrap();
-        let builder = RaftGroupService::builder("careless", "a:1").initial_conf("a:1");
+        let builder = RaftGroupService::builder("careless", "a:1")
+            .initial_conf("a:1")
+            .runtime(&runtime())
+            .options(crate::kit::quick());
         let builder =
             builder.rpc(Arc::new(crate::kit::by_hand::ByHand::new())).data_dir(dir.path());
         let service = builder.start(Careless(false)).await.unwrap();

@@ -1,25 +1,22 @@
 //! What the builder takes as members and addresses.
 #![cfg(feature = "wal")]
 
-use std::net::{TcpListener, TcpStream};
-use std::time::Duration;
+use std::net::TcpStream;
 
-use jraft_core::{
-    AppHandle, RaftGroupBuilder, RaftGroupService, StartError, block_on, memory::Network,
-};
+use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService, StartError, memory::Network};
 
 use crate::kit::counter::Counter;
+use crate::kit::ports::ReservedPort;
+use crate::kit::{LIMIT, in_real_time, runtime, within};
 
 type Started = Result<RaftGroupService<AppHandle<Counter>>, StartError>;
 
-const LIMIT: Duration = Duration::from_secs(30);
-
 #[test]
 fn a_node_without_members_waits_to_be_added() {
-    block_on(async {
-        let network = Network::new();
+    within(async {
+        let (runtime, network) = (runtime(), Network::new());
         let start = async |me: &str, conf: &str| -> Started {
-            let builder = RaftGroupService::builder("sum", me).initial_conf(conf);
+            let builder = RaftGroupService::builder("sum", me).initial_conf(conf).runtime(&runtime);
             builder.in_memory(&network).start_app(Counter::default()).await
         };
         let first = start("a:1", "a:1").await.unwrap();
@@ -41,8 +38,10 @@ fn a_node_without_members_waits_to_be_added() {
 
 #[test]
 fn a_member_that_others_know_by_a_foreign_address_says_where_to_listen() {
-    block_on(async {
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    // Checks which TCP addresses are bound.
+    in_real_time(async {
+        let port = ReservedPort::new();
+        let free = port.number();
         // A name that never exists.
         let me = format!("node.invalid:{free}");
         let dir = tempfile::tempdir().unwrap();
@@ -63,6 +62,7 @@ fn a_member_that_others_know_by_a_foreign_address_says_where_to_listen() {
 #[test]
 fn an_empty_path_is_no_data_directory() {
     let builder = RaftGroupService::builder("sum", "a:1").initial_conf("a:1").data_dir("");
-    let error = block_on(builder.start_app(Counter::default())).err().unwrap();
+    let started = within(async { builder.runtime(&runtime()).start_app(Counter::default()).await });
+    let error = started.err().unwrap();
     assert!(matches!(error, StartError::Missing { call: "data_dir", .. }), "{error}");
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::kit::{counter::Counter, in_real_time as within, tick};
+use crate::kit::{counter::Counter, runtime, tick, within};
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::members::{Configuration, GroupId};
 use jraft_core::memory::Network;
@@ -23,7 +23,7 @@ struct Stage {
 
 impl Stage {
     fn new() -> Self {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let (runtime, network) = (runtime(), Network::new());
         let cli = CliService::in_memory(&runtime, &network);
         Self { runtime, network, nodes: BTreeMap::new(), cli, election_timeout_ms: 600 }
     }
@@ -412,7 +412,6 @@ fn a_change_that_takes_longer_than_the_tool_waits_is_unknown_and_goes_on() {
 }
 
 #[test]
-#[ignore = "takes some seconds"]
 fn a_change_that_the_leader_leaves_unfinished_is_unknown() {
     within(async {
         let mut stage = Stage::new();

@@ -1,12 +1,12 @@
 //! What other threads see of a node, and what a node does while nobody answers it.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::kit::nobody::Nobody;
-use crate::kit::{LIMIT, PEERS, Sum, Trio, in_real_time as within, number, poll_once, quick, tick};
+use crate::kit::{PEERS, Sum, Trio, in_real_time, number, poll_once, quick, runtime, tick, within};
 use jraft_core::admin::NodeManager;
 use jraft_core::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest, RaftResponse,
@@ -15,7 +15,7 @@ use jraft_core::message::{
 use jraft_core::rpc::RaftServerService;
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::{LogId, LogIndex, Term};
-use jraft_core::{Node, PeerId, RaftGroupService, Runtime, memory};
+use jraft_core::{Node, PeerId, RaftGroupService, memory};
 
 /// Asks the node itself, as a peer would.
 async fn ask(manager: &NodeManager, request: RaftRequest) -> RaftResponse {
@@ -23,7 +23,7 @@ async fn ask(manager: &NodeManager, request: RaftRequest) -> RaftResponse {
     within_millis(500, answer).await.expect("an answer, not an error")
 }
 
-#[allow(clippy::disallowed_methods, reason = "a test's patience is in real time")]
+#[allow(clippy::disallowed_methods, reason = "this is the clock of the test")]
 async fn within_millis<T>(millis: u64, what: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_millis(millis), what).await.expect("at once")
 }
@@ -64,7 +64,7 @@ fn heartbeat(term: u64) -> RaftRequest {
 #[test]
 fn s0_01_a_node_whose_calls_never_end_still_answers() {
     within(async {
-        let runtime = Runtime::new().expect("threads");
+        let runtime = runtime();
         let mut options = quick();
         options.election_timeout_ms = 250;
         options.raft.max_election_delay_ms = 10;
@@ -117,33 +117,39 @@ fn s0_17_and_19_and_s4_14_sixteen_readers_never_see_half_a_change() {
         let leader = trio.leader().await;
         let stop = Arc::new(AtomicBool::new(false));
         let nodes: Vec<Node> = trio.services.iter().map(|one| one.node().clone()).collect();
-        let read = |nodes: Vec<Node>, stop: Arc<AtomicBool>| {
+        let read = |looks: Arc<AtomicU64>| {
+            let (nodes, stop) = (nodes.clone(), Arc::clone(&stop));
             move || {
-                let (mut looks, mut terms) = (0u64, vec![Term(0); nodes.len()]);
+                let mut terms = vec![Term(0); nodes.len()];
                 while !stop.load(Ordering::Relaxed) {
                     for (node, known) in nodes.iter().zip(&mut terms) {
                         let status = node.status();
                         check_view(&status);
                         assert!(status.term >= *known, "a term fell: {status:?}");
                         *known = status.term;
-                        looks += 1;
+                        looks.fetch_add(1, Ordering::Relaxed);
                     }
                     // Other tests run beside this one, on the same processors.
                     std::thread::sleep(Duration::from_micros(50));
                 }
-                looks
             }
         };
-        let readers: Vec<_> =
-            (0..16).map(|_| std::thread::spawn(read(nodes.clone(), Arc::clone(&stop)))).collect();
-        for _ in 0..200 {
+        let looks = [(); 16].map(|()| Arc::new(AtomicU64::new(0)));
+        let readers = looks.clone().map(|looks| std::thread::spawn(read(looks)));
+        for round in 0..200 {
+            // The nodes run on virtual time and the readers do not: keep them in step.
+            for (reader, looks) in readers.iter().zip(&looks) {
+                while looks.load(Ordering::Relaxed) <= round && !reader.is_finished() {
+                    std::thread::sleep(Duration::from_micros(50));
+                }
+            }
             nodes[leader].propose::<i64>(number(1)).await.expect("a leader");
         }
         trio.services.remove(leader).shutdown().await;
         trio.leader().await;
         stop.store(true, Ordering::Relaxed);
         for reader in readers {
-            assert!(reader.join().expect("no assertion failed") > 100);
+            reader.join().expect("no assertion failed");
         }
     });
 }
@@ -151,7 +157,7 @@ fn s0_17_and_19_and_s4_14_sixteen_readers_never_see_half_a_change() {
 #[test]
 fn who_follows_the_leader_is_not_woken_by_the_log() {
     within(async {
-        let runtime = Runtime::new().expect("threads");
+        let runtime = runtime();
         let service = RaftGroupService::builder("g", "a:1")
             .initial_conf("a:1")
             .runtime(&runtime)
@@ -219,7 +225,7 @@ fn s0_22_every_change_of_role_is_logged_with_terms_and_reason() {
         let logger = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
         let builder =
             RaftGroupService::builder("alone", "a:1").initial_conf("a:1").options(quick());
-        let builder = builder.logger(logger).in_memory(&memory::Network::new());
+        let builder = builder.runtime(&runtime()).logger(logger).in_memory(&memory::Network::new());
         let service = builder.start(Sum::default()).await.expect("a start");
         service.node().watch().until(|status| status.role == Role::Leader).await;
         service.shutdown().await;
@@ -252,7 +258,8 @@ impl slog::Drain for Hangs {
 
 #[test]
 fn a_logger_that_hangs_stops_neither_the_work_of_a_node_nor_its_end() {
-    within(async {
+    // Only the production runtime has a logger thread.
+    in_real_time(async {
         let logger = slog::Logger::root(Hangs, slog::o!());
         let builder =
             RaftGroupService::builder("alone", "a:1").initial_conf("a:1").options(quick());
@@ -274,18 +281,15 @@ fn s0_15_queues_of_two_block_nobody() {
         options.raft.max_logs_in_memory_bytes = 2000;
         let trio = Trio::start(options).await;
         let node = trio.lead_node().await;
-        let (mut done, mut refused) = (0, 0);
-        #[allow(clippy::disallowed_methods, reason = "a bound in real time")]
-        let start = Instant::now();
+        let mut done = 0;
         while done < 200 {
             match node.propose::<i64>(number(1)).await {
                 Ok(_) => done += 1,
                 Err(error) => {
                     assert!(error.is_refused(), "{error}");
-                    refused += 1;
+                    tick(1).await;
                 }
             }
-            assert!(start.elapsed() < LIMIT / 2, "{done} done, {refused} refused");
         }
     });
 }

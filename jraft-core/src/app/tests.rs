@@ -1,9 +1,7 @@
 //! Members of an `App` in one process: what they refuse, and what callers hear.
 
 use std::future::{Future, poll_fn};
-use std::sync::mpsc;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_spi::status::Role;
@@ -11,28 +9,18 @@ use jraft_spi::{PeerId, RaftError, Status};
 use parking_lot::Mutex;
 use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
+use tokio::sync::oneshot;
 
 use super::shape::MAX_DEPTH;
 use super::{App, AppHandle};
 use crate::assemble::{RaftGroupBuilder, RaftGroupService, Runtime, block_on};
 use crate::closure::Refusal;
 use crate::fsm::{ApplyError, Entries, StateMachine};
+pub(crate) use crate::harness::within;
+use crate::harness::{block, blocking_runtime, in_real_time, runtime};
 use crate::memory::Network;
 use crate::node::{Node, ProposeError};
 use crate::routed::tests::send_call;
-
-/// Nothing that a test waits for takes so long, even on a busy machine.
-const LIMIT: Duration = Duration::from_secs(120);
-
-/// Runs a test that must not take for ever.
-pub(crate) fn within<T>(test: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    runtime.block_on(async {
-        #[allow(clippy::disallowed_methods, reason = "a test's patience is in real time")]
-        let outcome = tokio::time::timeout(LIMIT, test).await;
-        outcome.expect("the test ends in time")
-    })
-}
 
 pub(crate) struct Host {
     pub(crate) runtime: Runtime,
@@ -41,7 +29,7 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new() -> Self {
-        Self { runtime: Runtime::new().unwrap(), network: Network::new() }
+        Self { runtime: runtime(), network: Network::new() }
     }
 
     pub(crate) fn builder(&self, me: &str, conf: &str) -> RaftGroupBuilder {
@@ -230,7 +218,8 @@ fn a_command_that_no_leader_could_take_is_refused_at_once() {
 
 #[test]
 fn what_was_not_sent_before_the_end_of_the_node_is_refused() {
-    within(async {
+    // Dropping the runtime ends its loop thread.
+    in_real_time(async {
         let host = Host::new();
         let lonely = host.follower("b:1", "a:1,b:1");
         let lonely = lonely.configure(|options| options.rpc.rpc_default_timeout = 600_000);
@@ -309,7 +298,7 @@ fn a_reply_is_the_same_on_every_member() {
 struct Halves(i64, i64);
 
 static HANDLE: Mutex<Option<AppHandle<Halves>>> = Mutex::new(None);
-static GATE: Mutex<Option<mpsc::Receiver<()>>> = Mutex::new(None);
+static GATE: Mutex<Option<oneshot::Receiver<()>>> = Mutex::new(None);
 
 impl App for Halves {
     type Cmd = i64;
@@ -321,7 +310,7 @@ impl App for Halves {
         self.1 += number;
         let gate = GATE.lock().take();
         if let Some(gate) = gate {
-            gate.recv().unwrap_err();
+            block(gate).unwrap_err();
         }
         let Some(handle) = &*HANDLE.lock() else { return String::new() };
         let local = block_on(handle.read_local(|halves| halves.0));
@@ -334,13 +323,13 @@ impl App for Halves {
 #[test]
 fn what_comes_beside_apply_or_from_it_neither_blocks_nor_sees_a_part_of_a_command() {
     within(async {
-        let host = Host::new();
+        let host = Host { runtime: blocking_runtime(), network: Network::new() };
         let service = host.builder("a:1", "a:1").start_app(Halves::default()).await.unwrap();
         let handle = service.handle().clone();
         handle.propose(3).await.unwrap();
         assert_eq!(handle.read_local(|halves| (halves.0, halves.1)).await.unwrap(), (3, 3));
 
-        let (gate, waits_for_it) = mpsc::channel();
+        let (gate, waits_for_it) = oneshot::channel();
         *GATE.lock() = Some(waits_for_it);
         let waits = handle.propose(0);
         // As soon as the lane applies the command, a read waits, and this thread goes on.
@@ -353,7 +342,7 @@ fn what_comes_beside_apply_or_from_it_neither_blocks_nor_sees_a_part_of_a_comman
             }
             tokio::task::yield_now().await;
         };
-        drop::<mpsc::Sender<()>>(gate);
+        drop(gate);
         waits.await.unwrap();
         assert_eq!(read.await.unwrap(), 3);
 

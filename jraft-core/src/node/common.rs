@@ -33,13 +33,13 @@ impl NodeImpl {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::time::Duration;
 
     use jraft_spi::PeerId;
 
     use super::*;
-    use crate::assemble::{RaftGroupService, Runtime};
+    use crate::assemble::RaftGroupService;
     use crate::fsm::{ApplyError, Entries, StateMachine};
+    use crate::harness::{runtime, until, within};
     use crate::memory::Network;
 
     struct Nothing;
@@ -51,22 +51,10 @@ mod tests {
         }
     }
 
-    /// Looks every 10 ms, for 20 s.
-    async fn until(node: &NodeImpl, mut holds: impl FnMut() -> bool) {
-        for _ in 0..2000 {
-            if holds() {
-                return;
-            }
-            node.env.sleep(Duration::from_millis(10)).await;
-        }
-        panic!("{node:?} knows {:?}", node.common());
-    }
-
     #[test]
     fn every_member_learns_what_all_can_read_and_the_leader_what_time_it_is() {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
-        let sleeps = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        sleeps.block_on(async {
+        within(async {
+            let (runtime, network) = (runtime(), Network::new());
             let mut services = Vec::new();
             for (name, version) in [("a:1", 4), ("b:1", 3), ("c:1", 4)] {
                 let builder = RaftGroupService::builder("g", name).initial_conf("a:1,b:1,c:1");
@@ -75,14 +63,14 @@ mod tests {
             }
             let nodes: Vec<_> = services.iter().map(|service| service.node().inner()).collect();
             for node in &nodes {
-                until(node, || (node.common_level(), node.common_app_version()) == (2, 3)).await;
+                until(|| (node.common_level(), node.common_app_version()) == (2, 3)).await;
             }
             let oldest: PeerId = "b:1".parse().unwrap();
             let knows_all = |node: &&Arc<NodeImpl>| {
                 let error_ms = node.group_clock().abs_diff(node.env.wall_ms());
                 node.common().last.as_ref() == Some(&oldest) && error_ms < 1000
             };
-            until(nodes[0], || nodes.iter().any(knows_all)).await;
+            until(|| nodes.iter().any(knows_all)).await;
             for service in services {
                 service.shutdown().await;
             }

@@ -124,6 +124,7 @@ fn a_command_counts_once_whatever_happens_to_its_messages() {
         });
         // Meanwhile the leadership moves.
         tokio::pin!(all_done);
+        let mut transfers = 0;
         loop {
             tokio::select! {
                 biased;
@@ -131,9 +132,11 @@ fn a_command_counts_once_whatever_happens_to_its_messages() {
                 () = env.sleep(Duration::from_millis(150)) => {}
             }
             if let Some(leader) = members.iter().find(|member| member.node().is_leader()) {
-                drop(leader.node().transfer_leadership(None, Duration::from_secs(1)).await);
+                let moved = leader.node().transfer_leadership(None, Duration::from_secs(1)).await;
+                transfers += u32::from(moved.is_ok());
             }
         }
+        assert!(transfers > 0, "the callers finished before the leadership moved");
         assert_eq!(*wrong.lock(), Vec::<String>::new());
         let sum = members[0].handle().read(|count| count.0).await.unwrap();
         assert_eq!(sum, CALLERS * EACH);

@@ -1,7 +1,7 @@
 //! A follower with a data directory, whose leader is played by the test.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 
 use jraft_core::env::ready;
 use jraft_core::message::{InstallSnapshotResponse, RaftRequest, RaftResponse};
@@ -11,9 +11,10 @@ use jraft_core::storage::Term;
 use jraft_core::{
     ApplyError, Entries, NodeOptions, PeerId, RaftGroupService, Runtime, StateMachine, Status,
 };
+use tokio::sync::oneshot;
 
-use super::PEERS;
 use super::by_hand::{ByHand, Offer, gone};
+use super::{PEERS, block, blocking_runtime};
 
 /// An entry that panics.
 pub(crate) const BAD: &str = "bad";
@@ -28,12 +29,12 @@ pub(crate) struct Text {
 
 /// Where a state machine waits, as long as the test wants.
 #[derive(Clone, Default)]
-pub(crate) struct Gate(Arc<Mutex<Option<mpsc::Receiver<()>>>>);
+pub(crate) struct Gate(Arc<Mutex<Option<oneshot::Receiver<()>>>>);
 
 impl Gate {
     /// The next who comes waits until the result is dropped.
-    pub(crate) fn close(&self) -> mpsc::Sender<()> {
-        let (held, gate) = mpsc::channel();
+    pub(crate) fn close(&self) -> oneshot::Sender<()> {
+        let (held, gate) = oneshot::channel();
         *self.0.lock().unwrap() = Some(gate);
         held
     }
@@ -41,7 +42,7 @@ impl Gate {
     fn pass(&self) {
         let gate = self.0.lock().unwrap().take();
         if let Some(gate) = gate {
-            gate.recv().unwrap_err();
+            block(gate).unwrap_err();
         }
     }
 }
@@ -80,7 +81,7 @@ pub(crate) struct Follower {
 impl Follower {
     /// Starts the second of [`PEERS`] in this directory.
     pub(crate) async fn start(dir: &Path) -> Self {
-        let (runtime, leader, machine) = (super::runtime(), ByHand::new(), Text::default());
+        let (runtime, leader, machine) = (blocking_runtime(), ByHand::new(), Text::default());
         let mut options = NodeOptions::default();
         // It never stands for election: with this priority it waits for an election timeout even in a new group.
         options.election_priority = PeerId::PRIORITY_NEVER;

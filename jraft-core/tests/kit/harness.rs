@@ -11,16 +11,17 @@ mod tokio_env;
 
 use std::cell::RefCell;
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};
 
 use jraft_spi::env::{Env, SeededRng};
+use tokio::sync::oneshot;
 
 use super::Runtime;
 #[allow(unused_imports, reason = "each test program takes what it needs")]
 pub(crate) use lockstep::block;
 
-/// The time after which a test fails, on the clock that it runs on.
+/// The time after which a test fails.
 pub(crate) const LIMIT: Duration = Duration::from_secs(120);
 
 /// The virtual wall clock at the start of a test, since 1970: 2026-01-01.
@@ -61,7 +62,17 @@ pub(crate) fn in_real_time<T>(test: impl Future<Output = T>) -> T {
 fn run<T>(paused: bool, test: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let executor = builder.enable_time().start_paused(paused).build().unwrap();
-    let outcome = executor.block_on(async { tokio::time::timeout(LIMIT, test).await });
+    let (_running, ended) = mpsc::channel::<()>();
+    let (alarm, is_stuck) = oneshot::channel();
+    // Virtual time never reaches the limit while a task spins.
+    std::thread::spawn(move || alarm.send(ended.recv_timeout(LIMIT * 2)));
+    let outcome = executor.block_on(async {
+        tokio::select! {
+            biased;
+            outcome = tokio::time::timeout(LIMIT, test) => outcome,
+            _ = is_stuck => panic!("virtual time does not advance: some task is always runnable"),
+        }
+    });
     TIME.set(None);
     outcome.expect("the test ends in time")
 }

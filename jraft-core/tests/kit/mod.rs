@@ -5,11 +5,11 @@
 pub(crate) mod by_hand;
 #[cfg(feature = "app")]
 pub(crate) mod counter;
-pub(crate) mod fast;
 #[cfg(feature = "wal")]
 pub(crate) mod follower;
 mod harness;
 pub(crate) mod nobody;
+pub(crate) mod ports;
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -109,12 +109,20 @@ pub(crate) const PEERS: [&str; 3] = ["a:1", "b:1", "c:1"];
 
 pub(crate) fn quick() -> NodeOptions {
     let mut options = NodeOptions::default();
-    // Long enough for a busy machine: tests run side by side, and most of them want one leader to the end.
     options.election_timeout_ms = 2000;
     options.raft.max_election_delay_ms = 200;
     // A node fills the first segment of its log before it starts.
     options.raft.wal_segment_bytes = 1 << 20;
     options
+}
+
+/// Starts a group with one voter and waits until it leads. Load cannot take its leadership away.
+pub(crate) async fn single_voter(runtime: &Runtime, options: NodeOptions) -> RaftGroupService {
+    let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(runtime);
+    let builder = builder.in_memory(&Network::new()).options(options);
+    let service = builder.start(Sum::default()).await.unwrap();
+    service.node().wait_for_leader(LIMIT).await.unwrap();
+    service
 }
 
 pub(crate) struct Trio {
