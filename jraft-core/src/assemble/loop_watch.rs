@@ -46,8 +46,9 @@ mod tests {
         let thread = LoopThread::start(0, &log).unwrap();
         let (_running, ended) = channel();
         let (go, waits) = channel::<()>();
-        watch_loop(thread.env.clone(), Duration::from_millis(50), ended).unwrap();
+        // Before the watch starts: a loop that is merely slow would cause an extra first line.
         thread.env.on_loop("blocks", async move { waits.recv().unwrap_or_default() });
+        watch_loop(thread.env.clone(), Duration::from_millis(50), ended).unwrap();
         for part in ["for 50ms,", "for 100ms,", "for 200ms,"] {
             let line = lines.recv().unwrap();
             assert!(line.contains(part), "{line}");
