@@ -6,7 +6,7 @@ use std::sync::mpsc::channel;
 
 use jraft_core::admin::CliService;
 use jraft_core::members::{Configuration, Endpoint, GroupId};
-use jraft_core::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
+use jraft_core::rpc::{Access, Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::task::Rejected;
 use jraft_core::{
@@ -46,6 +46,10 @@ struct Add(Node);
 impl UserProcessor for Add {
     fn request_name(&self) -> &str {
         "demo.Add"
+    }
+
+    fn access(&self) -> Access {
+        Access::Anyone
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {

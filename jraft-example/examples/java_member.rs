@@ -12,8 +12,7 @@
 
 use std::{env::args, error::Error, io::stdin, time::Duration};
 
-use jraft_core::rpc::UserClient;
-use jraft_core::rpc::UserMessage;
+use jraft_core::rpc::{Access, UserClient, UserMessage};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::storage::Term;
 use jraft_core::{ApplyError, Entries, Node, RaftGroupService, Runtime, StateMachine, Status};
@@ -70,7 +69,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .initial_conf(peers)
         .data_dir(data)
         .runtime(&runtime)
-        .on_request(ADD, |node, request| async move {
+        .on_request(ADD, Access::Anyone, |node, request| async move {
             let total: i64 = node.propose(request.body).await?;
             Ok(UserMessage::new(ADD, total.to_be_bytes().to_vec()))
         })

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use jraft_core::members::{Configuration, Endpoint, GroupId, ParseError};
+use jraft_core::rpc::Access;
 use jraft_core::{
     AppHandle, NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Runtime, StartError, Status,
 };
@@ -124,7 +125,7 @@ async fn start(
     // The port opens before there is a handle: the first requests wait for it.
     let handle = Arc::new(SetOnce::new());
     let started = Arc::clone(&handle);
-    let builder = builder.on_request(counter::NAME, move |_, request| {
+    let builder = builder.on_request(counter::NAME, Access::Anyone, move |_, request| {
         let handle = Arc::clone(&handle);
         async move { counter::answer(handle.wait().await, request).await }
     });

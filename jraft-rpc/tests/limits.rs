@@ -10,6 +10,7 @@ use crate::support::*;
 use jraft_rpc::convert::{encode_request, encode_user_request};
 use jraft_rpc::io::{Accept, Accepted, Net, PipeNet, Stream};
 use jraft_spi::env::BoxFuture;
+use jraft_spi::identity::Access;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use jraft_spi::{Endpoint, RpcOptions};
@@ -61,6 +62,9 @@ struct Later(Mutex<Option<Replier>>);
 impl UserProcessor for Later {
     fn request_name(&self) -> &'static str {
         "test.Later"
+    }
+    fn access(&self) -> Access {
+        Access::Anyone
     }
     fn handle(&self, _: UserRequest, reply: Replier) {
         *self.0.lock() = Some(reply);

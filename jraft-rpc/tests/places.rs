@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use crate::support::*;
 use jraft_rpc::bolt::{Class, Frame};
 use jraft_rpc::convert::{encode_request, encode_user_request};
-use jraft_rpc::io::{Net, PipeNet, TcpNet};
+use jraft_rpc::io::{Net, PipeNet};
 use jraft_spi::RpcOptions;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
@@ -40,7 +40,7 @@ async fn is_open(raw: &mut Raw) -> bool {
 }
 
 #[test]
-fn the_silent_go_first_and_members_stay() {
+fn idle_clients_make_room_and_silent_connections_take_none() {
     run_paused(async {
         let server = server(7, Arc::new(PipeNet::new())).await;
         let mut member = server.raw().await;
@@ -53,7 +53,7 @@ fn the_silent_go_first_and_members_stay() {
             wait_ms(10).await;
             assert!(is_open(client).await);
         }
-        let mut silent = [server.raw().await, server.raw().await, server.raw().await];
+        let _silent = [server.raw().await, server.raw().await, server.raw().await];
         wait_ms(2000).await;
         // Each newcomer is served at once.
         for _ in 0..4 {
@@ -62,9 +62,7 @@ fn the_silent_go_first_and_members_stay() {
             assert!(is_open(&mut newcomer).await);
             std::mem::forget(newcomer);
         }
-        for silent in &mut silent {
-            assert_eq!(silent.frame().await, None);
-        }
+        assert_eq!(server.listening.traffic().connections.strangers, 3);
         let [oldest, others @ ..] = &mut clients;
         assert!(!is_open(oldest).await);
         for client in others {
@@ -153,26 +151,18 @@ fn connections_that_wait_for_the_application_leave_places_for_members() {
     });
 }
 
-/// Each of them costs two files of this process.
-#[cfg(target_os = "linux")]
-const SILENT: usize = 1100;
-
-#[cfg(target_os = "linux")]
 #[test]
-fn a_thousand_silent_connections_lock_nobody_out() {
-    let limits = std::fs::read_to_string("/proc/self/limits").unwrap();
-    let files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
-    let files: usize = files.split_whitespace().next().unwrap().parse().unwrap();
-    assert!(files > 2 * SILENT + 100, "this test needs more open files: `ulimit -n 4096`");
-    run(async {
-        let server = server(1024, Arc::new(TcpNet)).await;
+fn thousands_of_silent_connections_delay_nobody() {
+    run_paused(async {
+        let server = server(1024, Arc::new(PipeNet::new())).await;
         let (member, net) = server.counted_client();
         assert_eq!(member.call(&server.at, append(1, 1), LONG).await, Ok(appended(1)));
+        let began = tokio::time::Instant::now();
         let mut silent = Vec::new();
-        for _ in 0..SILENT {
-            silent.push(server.raw().await);
-        }
-        for round in 2..=20 {
+        for round in 2..=30 {
+            for _ in 0..100 {
+                silent.push(server.raw().await);
+            }
             let client = server.factory.client();
             let answer = client.invoke(&server.at, UserMessage::new("test.Echo", "x"), LONG).await;
             assert!(answer.is_ok(), "{answer:?}");
@@ -180,6 +170,8 @@ fn a_thousand_silent_connections_lock_nobody_out() {
             assert!(vote.is_ok(), "{vote:?}");
             assert_eq!(member.call(&server.at, append(round, 1), LONG).await, Ok(appended(round)));
         }
+        assert_eq!(began.elapsed(), std::time::Duration::ZERO);
+        assert_eq!(silent[0].frame().await, None, "the oldest one is evicted");
         assert_eq!(net.made.load(Ordering::Relaxed), 1, "the connection of a member was closed");
     });
 }

@@ -3,6 +3,7 @@
 //! They are one program since the real ones wait while the simulated ones compute.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod access;
 mod cluster;
 // Its test in the simulator runs here. `jraft-example` does not depend on the simulator, or all examples would have its hooks.
 #[allow(dead_code, reason = "only the state of the example is tested")]

@@ -122,11 +122,6 @@ fn strangers_get_nothing_from_the_status_port() {
     assert_ne!(status(&send(&port, &long)), 200);
     let allowed = send(&port, "GET / HTTP/1.1\r\nHost: status.example:80\r\n\r\n");
     assert_eq!(status(&allowed), 200);
-    // Connections that say nothing take all places, but not for ever.
-    let silent: Vec<_> =
-        (0..20).map(|_| TcpStream::connect(port.address().to_string()).unwrap()).collect();
-    until("an answer", LONGEST, || get(&port, "/livez").0 == 200);
-    drop(silent);
     let address = port.address().to_string();
     drop(port);
     until("the port is closed", LONGEST, || TcpStream::connect(&address).is_err());

@@ -9,9 +9,10 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use jraft_core::admin::CliService;
+use jraft_core::env::{BoxFuture, Clock, MonoTime};
 use jraft_core::members::Configuration;
 use jraft_core::message::RaftRequest;
 use jraft_core::option::PlainRule;
@@ -312,6 +313,7 @@ fn get_without_certificate(authority: &Authority, address: &str, path: &str) -> 
     let config = Arc::new(config.with_root_certificates(roots).with_no_client_auth());
     let session = ClientConnection::new(config, HOST.try_into().unwrap()).unwrap();
     let socket = TcpStream::connect(address).unwrap();
+    socket.set_read_timeout(Some(LONGEST)).unwrap();
     let mut stream = StreamOwned::new(session, socket);
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").unwrap();
     let mut answer = String::new();
@@ -351,6 +353,40 @@ fn the_status_port_shows_itself_to_members_and_admins() {
     }
     let without = trio::silent_runtime().build().unwrap();
     assert!(block_on(without.serve_status_with_tls("127.0.0.1:0")).is_err());
+}
+
+/// A clock whose timers never fire.
+struct Frozen(Arc<dyn Clock>);
+
+impl Clock for Frozen {
+    fn now(&self) -> MonoTime {
+        MonoTime::ZERO
+    }
+
+    fn wall(&self) -> SystemTime {
+        self.0.wall()
+    }
+
+    fn sleep_until(&self, _: MonoTime) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
+}
+
+/// No timeout can close a connection here, so a probe that has to wait for one is never served.
+#[test]
+fn silent_connections_do_not_block_health_probes() {
+    let certificates = Certificates::new();
+    let threads = trio::silent_runtime().build().unwrap();
+    let mut env = threads.env();
+    env.clock = Arc::new(Frozen(env.clock));
+    let runtime = Runtime::builder().env(env).tls(certificates.files("m0")).build().unwrap();
+    let port = block_on(runtime.serve_status_with_tls("127.0.0.1:0")).unwrap();
+    let address = port.address().to_string();
+    let _silent: Vec<_> = (0..64).map(|_| TcpStream::connect(&address).unwrap()).collect();
+    let response = get_without_certificate(&certificates.authority, &address, "/livez");
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+    let response = get(certificates.files("m1"), &port, "/metrics");
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 }
 
 /// The documents of a file that operators copy.

@@ -159,16 +159,17 @@ pub trait RaftServerService: Send + Sync + 'static {
 pub trait UserProcessors: Send + Sync + 'static {
     /// The processor registered under `name`.
     fn find(&self, name: &str) -> Option<Arc<dyn UserProcessor>>;
+    /// Returns the names of all requests that are registered now, including the library's own.
+    fn names(&self) -> Vec<String>;
 }
 
 /// Answers one kind of request of the application, on the port of the node.
 pub trait UserProcessor: Send + Sync + 'static {
     /// The name of the request; on bolt the class name.
     fn request_name(&self) -> &str;
-    /// What it needs of the certificate of the sender. Requests of others do not arrive.
-    fn access(&self) -> Access {
-        Access::Anyone
-    }
+    /// Declares who may send this request when TLS is on. The transport rejects other senders with
+    /// `EACCES` before [`handle`](Self::handle) is called.
+    fn access(&self) -> Access;
     /// Called on the loop: must not block. The [`Replier`] may go to any thread.
     fn handle(&self, request: UserRequest, reply: Replier);
 }

@@ -26,11 +26,11 @@ pub struct PortTraffic {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Connections {
-    /// A granted vote or accepted entries passed.
+    /// The certificate is listed as a member, or a granted vote or an accepted append has passed.
     pub members: u64,
-    /// Another valid request passed.
+    /// All other authenticated connections. Without TLS, those that have sent a complete frame.
     pub clients: u64,
-    /// Nothing valid has passed yet.
+    /// Connections that have not authenticated yet, or that wait for a free place.
     pub strangers: u64,
 }
 

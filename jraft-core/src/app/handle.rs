@@ -47,7 +47,7 @@ impl<A: App> AppHandle<A> {
         Self { machine, state }
     }
 
-    /// The node. Do not propose to it directly: its log holds encoded commands in an envelope.
+    /// Returns the underlying node. Its `apply` and `propose` are rejected in this group.
     pub const fn node(&self) -> &Node {
         self.machine.node()
     }

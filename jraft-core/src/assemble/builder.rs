@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use jraft_spi::identity::Access;
 use jraft_spi::rpc::{RaftRpcFactory, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::RaftMetaStorage;
@@ -60,6 +61,7 @@ pub struct RaftGroupBuilder {
     listen: Option<Result<Endpoint, ParseError>>,
     options: NodeOptions,
     app_version: u32,
+    enveloped: bool,
     changes: Vec<ChangeOptions>,
     runtime: Option<Runtime>,
     logger: Option<slog::Logger>,
@@ -82,6 +84,7 @@ impl RaftGroupBuilder {
             listen: None,
             options: NodeOptions::default(),
             app_version: 1,
+            enveloped: false,
             changes: Vec::new(),
             runtime: None,
             logger: None,
@@ -182,6 +185,12 @@ impl RaftGroupBuilder {
         self
     }
 
+    /// Declares that every command in the log has an envelope, so raw tasks must be rejected.
+    pub(crate) const fn enveloped(mut self) -> Self {
+        self.enveloped = true;
+        self
+    }
+
     /// Where the log lines of this node go. Left out, where the runtime's go. It may be as slow as that one.
     pub fn logger(mut self, logger: slog::Logger) -> Self {
         self.logger = Some(logger);
@@ -222,8 +231,12 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// The short form: a future per request, polled on the loop.
-    pub fn on_request<F, A>(self, name: impl Into<String>, call: F) -> Self
+    /// Registers an async handler for the application request `name`.
+    ///
+    /// `access` declares who may send the request when TLS is on; other senders get `EACCES`. For
+    /// finer rules, check [`UserRequest::identity`] in the handler. The returned future is polled on
+    /// the event loop and must not block.
+    pub fn on_request<F, A>(self, name: impl Into<String>, access: Access, call: F) -> Self
     where
         F: Fn(Node, UserRequest) -> A + Send + Sync + 'static,
         A: Future<Output = Result<UserMessage, Status>> + Send + 'static,
@@ -232,7 +245,7 @@ impl RaftGroupBuilder {
         self.user_processor(move |node: &Node| {
             let env = node.inner().env.clone();
             let node = node.clone();
-            FnProcessor::new(name, env, move |request| call(node.clone(), request))
+            FnProcessor::new(name, access, env, move |request| call(node.clone(), request))
         })
     }
 
@@ -350,6 +363,7 @@ impl RaftGroupBuilder {
             initial_conf,
             options,
             app_version: self.app_version,
+            enveloped: self.enveloped,
             runtime,
             env,
             timer,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use jraft_spi::Status;
 use jraft_spi::env::Env;
+use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserProcessors, UserRequest};
 
 use crate::sync::RwLock;
@@ -44,11 +45,16 @@ impl UserProcessors for Registry {
     fn find(&self, name: &str) -> Option<Arc<dyn UserProcessor>> {
         self.0.read().get(name).cloned()
     }
+
+    fn names(&self) -> Vec<String> {
+        self.0.read().keys().cloned().collect()
+    }
 }
 
 /// A processor made of an async closure; its futures are polled on the loop.
 pub(super) struct FnProcessor<F> {
     name: Arc<str>,
+    access: Access,
     env: Env,
     call: Arc<F>,
 }
@@ -57,8 +63,8 @@ pub(super) struct FnProcessor<F> {
 const TOO_LONG: Duration = Duration::from_secs(1);
 
 impl<F> FnProcessor<F> {
-    pub(super) fn new(name: String, env: Env, call: F) -> Self {
-        Self { name: name.into(), env, call: Arc::new(call) }
+    pub(super) fn new(name: String, access: Access, env: Env, call: F) -> Self {
+        Self { name: name.into(), access, env, call: Arc::new(call) }
     }
 }
 
@@ -69,6 +75,10 @@ where
 {
     fn request_name(&self) -> &str {
         &self.name
+    }
+
+    fn access(&self) -> Access {
+        self.access
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
@@ -134,7 +144,7 @@ mod tests {
         let mut env = thread.env.clone();
         env.clock = Arc::new(Jumps::default());
         let slow = |_| ready(Ok(UserMessage::new("slow", "")));
-        let processor = FnProcessor::new("slow".to_owned(), env, slow);
+        let processor = FnProcessor::new("slow".to_owned(), Access::Anyone, env, slow);
         let (sender, answer) = channel();
         let reply = Replier::new(move |answer| sender.send(answer).unwrap());
         processor.handle(UserRequest::new("".into()), reply);

@@ -48,8 +48,17 @@ impl Node {
     ///
     /// # Errors
     /// Gives the task back when the queue is full (EBUSY), the node shuts down (ENODESHUTDOWN), or the payload is
-    /// larger than a frame may be (EINVAL): nothing happened.
+    /// larger than a frame may be (EINVAL): nothing happened. A group started with `start_app` or
+    /// `start_routed` rejects every task with [`Refusal::Invalid`]; propose through its handle.
     pub fn apply(&self, task: Task) -> Result<(), Rejected> {
+        match self.inner.check_raw_allowed() {
+            Ok(()) => self.enqueue(task),
+            Err(why) => Err(Rejected { task: Box::new(task), why }),
+        }
+    }
+
+    /// Queues a task like [`apply`](Self::apply), also in a group that uses envelopes.
+    pub(crate) fn enqueue(&self, task: Task) -> Result<(), Rejected> {
         let blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
         // On a loop or a lane, waiting could be waiting for oneself.
         if blocking && !self.inner.is_own_thread() {
@@ -63,11 +72,17 @@ impl Node {
     /// The proposal is queued when this returns: it needs no poll, and dropping the future gives up the answer, not the
     /// proposal. There is one exception, `apply_task_mode = Blocking` with a full queue. Then the future waits for room
     /// and queues the proposal when it is polled; dropped before that, it proposes nothing.
+    ///
+    /// In a group started with `start_app` or `start_routed`, the future fails with
+    /// [`Refusal::Invalid`]; propose through the group's handle.
     pub fn propose<R: Send + 'static>(&self, data: impl Into<Bytes>) -> Proposal<R> {
-        Proposal::new(self.submit(data.into()))
+        Proposal::new(match self.inner.check_raw_allowed() {
+            Ok(()) => self.submit(data.into()),
+            Err(why) => Submitted::refused(Arc::clone(&self.inner), why),
+        })
     }
 
-    /// The same, for who takes the whole outcome.
+    /// Proposes a payload, also in a group that uses envelopes, and resolves to the whole outcome.
     pub(crate) fn submit(&self, data: Bytes) -> Submitted {
         let (sender, answer) = oneshot::channel();
         let task = Task::new(data).with_done(Done::wake(sender));

@@ -41,6 +41,8 @@ pub(crate) struct NodeParts {
     pub(crate) options: NodeOptions,
     /// Up to which version this member knows the commands of the application.
     pub(crate) app_version: u32,
+    /// See [`NodeImpl::enveloped`].
+    pub(crate) enveloped: bool,
     pub(crate) initial_conf: Configuration,
     pub(crate) env: Env,
     pub(crate) timer: Timer,
@@ -101,7 +103,7 @@ impl NodeImpl {
         let app_version = parts.app_version;
         let setup = Setup { app_version, ..Setup::new(id, Arc::clone(&options)) };
         let state = NodeState::new(setup, state, env.clock.now());
-        let node = Self::new(state, options, env, &timer, client, disks);
+        let node = Self::new(state, options, env, &timer, client, disks, parts.enveloped);
         node.disks.lane.attach(slot, Arc::clone(&node.inbox));
         node.attach_snapshots();
         node.start_fsm(parts.machine, reader);

@@ -48,6 +48,8 @@ pub(crate) struct Disks {
 pub(crate) struct NodeImpl {
     pub(crate) id: NodeId,
     pub(crate) options: Arc<NodeOptions>,
+    /// Whether commands in the log have an envelope, as in `App` and `start_routed` groups.
+    pub(crate) enveloped: bool,
     pub(crate) env: Env,
     pub(crate) client: Arc<dyn RaftClientService>,
     pub(crate) disks: Disks,
@@ -76,6 +78,7 @@ impl NodeImpl {
         timer: &Timer,
         client: Arc<dyn RaftClientService>,
         disks: Disks,
+        enveloped: bool,
     ) -> Arc<Self> {
         let id = state.id().clone();
         let queue = options.raft.disruptor_buffer_size as usize;
@@ -90,6 +93,7 @@ impl NodeImpl {
             meters: NodeMeters::new(env.clock.now()),
             id,
             options,
+            enveloped,
             env,
             client,
             disks,
@@ -122,6 +126,17 @@ impl NodeImpl {
             }
         }
         Ok(())
+    }
+
+    /// Rejects payloads without an envelope in groups that need one. Such an entry would commit and
+    /// halt the state machine of every member.
+    pub(super) fn check_raw_allowed(&self) -> Result<(), Refusal> {
+        if !self.enveloped {
+            return Ok(());
+        }
+        let text = "a group started with `start_app` or `start_routed` does not accept raw \
+                    proposals: use `service.handle().propose(..)`";
+        Err(Refusal::Invalid(Status::new(RaftError::EINVAL, text)))
     }
 
     /// No payload may be too long for the frames that take it to the peers.

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::status::{NodeStatus, Role};
-use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status};
+use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status, Term};
 
 use crate::raft::parts::common::GroupFacts;
 use crate::raft::state::NodeState;
@@ -191,6 +191,10 @@ impl ViewCell {
 
     pub(crate) fn role(&self) -> Role {
         self.cell.lock().status.role
+    }
+
+    pub(crate) fn term(&self) -> Term {
+        self.cell.lock().status.term
     }
 
     /// Why the state machine has halted.

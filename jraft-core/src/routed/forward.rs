@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_spi::env::MonoTime;
+use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, RpcError, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::status::Role;
 use jraft_spi::{GroupId, PeerId, RaftError, Status, Term};
@@ -57,7 +58,7 @@ impl Processor {
         Self { name, member, fences: Fences::default() }
     }
 
-    /// Anybody may send to a port: what no member could apply must not get into the log.
+    /// Decodes and validates a call. An entry that no member could apply must not enter the log.
     fn read(&self, request: &Bytes) -> Result<Taken, Status> {
         let unreadable = |error: &dyn std::fmt::Display| {
             let text = format!("{} cannot read the command: {error}", self.member.node.id());
@@ -65,6 +66,7 @@ impl Processor {
         };
         let call = Call::decode(request).map_err(|error| unreadable(&error))?;
         let Call { term, epoch, payload } = call;
+        self.check_term(term)?;
         let envelope = Envelope::read(&payload).map_err(|error| unreadable(&error))?;
         let (stamp, is_fence) = match envelope.content {
             Content::Fence(stamp) => (Some(stamp), true),
@@ -87,6 +89,18 @@ impl Processor {
         Ok(Taken { term, sender: Stamp { origin, number: epoch }, is_fence, payload })
     }
 
+    /// Rejects a call for another term. [`Fences`] keeps the highest term that it has seen, so one
+    /// call from the future would block all forwarding.
+    fn check_term(&self, term: Term) -> Result<(), Status> {
+        let node = &self.member.node;
+        let current = node.inner().view.term();
+        if term == current {
+            return Ok(());
+        }
+        let text = format!("the call is for term {term}, but {} is in term {current}", node.id());
+        Err(Status::new(RaftError::EPERM, text))
+    }
+
     /// Puts it into the log, unless its sender has given it up.
     fn take(&self, taken: Taken, reply: Replier) {
         let Taken { term, sender, is_fence, payload } = taken;
@@ -102,7 +116,7 @@ impl Processor {
         let name = self.name.clone();
         let done = Done::new(move |outcome| answer(&name, reply, &Ending::of(outcome)));
         let task = Task::new(payload).expected_term(term).with_done(done);
-        if let Err(rejected) = passage.through(|| self.member.node.apply(task)) {
+        if let Err(rejected) = passage.through(|| self.member.node.enqueue(task)) {
             rejected.refuse();
         }
     }
@@ -111,6 +125,11 @@ impl Processor {
 impl UserProcessor for Processor {
     fn request_name(&self) -> &str {
         &self.name
+    }
+
+    /// A forwarded command bypasses the application's own access check.
+    fn access(&self) -> Access {
+        Access::Member
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
@@ -287,8 +306,10 @@ fn ask(
             Err(error @ RpcError::NotConnected { .. }) => {
                 Ending::Refused(Status::new(RaftError::EHOSTDOWN, error.to_string()))
             }
-            // The request did not reach a node: nobody there knows the group, or this name.
-            Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
+            // The transport rejected the request before it reached a node.
+            Err(RpcError::Remote(status))
+                if matches!(status.error(), RaftError::ENOENT | RaftError::EACCES) =>
+            {
                 Ending::Refused(status)
             }
             Err(RpcError::Remote(status)) => Ending::Unknown(status),

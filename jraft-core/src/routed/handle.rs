@@ -41,7 +41,7 @@ impl MachineHandle {
         }
     }
 
-    /// The node. Do not propose to it directly: its log holds commands in an envelope.
+    /// Returns the underlying node. Its `apply` and `propose` are rejected in this group.
     pub const fn node(&self) -> &Node {
         &self.member.node
     }

@@ -38,10 +38,11 @@ impl RaftGroupBuilder {
         let machine = RoutedMachine::new(machine, Arc::clone(&routing));
         let member = |node: &Node, routing| Member { node: node.clone(), routing };
         let begun = Arc::clone(&routing);
-        let builder = self.app_version(program.version).user_processor(move |node: &Node| {
-            begun.begin(node);
-            Processor::new(member(node, begun))
-        });
+        let builder =
+            self.app_version(program.version).enveloped().user_processor(move |node: &Node| {
+                begun.begin(node);
+                Processor::new(member(node, begun))
+            });
         let shown = Arc::clone(&routing);
         let builder = builder.user_processor(move |node| Compare::new(member(node, shown)));
         let service = builder.start_boxed(Box::new(machine)).await?;

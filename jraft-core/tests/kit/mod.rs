@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use jraft_core::memory::Network;
-use jraft_core::rpc::{Replier, UserProcessor, UserRequest};
+use jraft_core::rpc::{Access, Replier, UserProcessor, UserRequest};
 use jraft_core::status::LeaderChange;
 use jraft_core::storage::Term;
 use jraft_core::{
@@ -96,6 +96,10 @@ pub(crate) struct Unused;
 impl UserProcessor for Unused {
     fn request_name(&self) -> &str {
         "unused"
+    }
+
+    fn access(&self) -> Access {
+        Access::Anyone
     }
 
     fn handle(&self, _: UserRequest, _: Replier) {}

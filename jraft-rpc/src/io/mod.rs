@@ -1,5 +1,6 @@
 //! The seam to the network: bytes over any two-way stream, be it TCP or a pipe in a test.
 
+mod pending;
 mod pipe;
 mod tcp;
 #[cfg(feature = "tls")]
@@ -15,6 +16,7 @@ use jraft_spi::identity::Identity;
 use jraft_spi::traffic::TlsTraffic;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+pub use pending::{PendingConnections, PendingSlot};
 pub use pipe::PipeNet;
 pub use tcp::TcpNet;
 
@@ -109,10 +111,18 @@ pub struct Badge {
     pub identity: Arc<Identity>,
     /// Whether it lets its owner speak for a member at this host. None: nobody asks.
     pub speaks_for: Option<CheckHost>,
+    /// Whether an explicit list of members names the certificate. Such a connection does not count
+    /// towards `max_connections`, so clients cannot lock a member out.
+    pub is_listed_member: bool,
 }
 
 /// Tells whether a certificate is valid for a host.
 pub type CheckHost = Box<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// Returns the host part of [`Accepted::from`].
+pub(crate) fn host_of(from: &str) -> &str {
+    from.rsplit_once(':').map_or(from, |(host, _)| host)
+}
 
 /// The port as the operating system wants it.
 fn port_number(at: &Endpoint) -> io::Result<u16> {

@@ -211,7 +211,7 @@ fn open_files(limits: &str) -> Option<usize> {
 /// Addresses of one name that are tried.
 const MOST_ADDRESSES: usize = 8;
 /// Connections that the operating system keeps until they are accepted.
-const BACKLOG: u32 = 1024;
+const BACKLOG: u32 = 4096;
 
 #[cfg(test)]
 mod tests {

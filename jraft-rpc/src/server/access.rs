@@ -7,18 +7,42 @@ use jraft_spi::message::RaftRequest;
 use crate::bolt::Class;
 use crate::io::Badge;
 
-/// What a request of SOFAJRaft needs.
-pub(super) const fn needed_for(class: Class) -> Access {
+/// Returns who may send a SOFAJRaft message, or `None` if it is a response.
+///
+/// There is no wildcard arm, so a new request does not compile until its access is declared here.
+pub(super) const fn needed_for(class: Class) -> Option<Access> {
     match class {
-        Class::PingRequest | Class::GetLeaderRequest | Class::GetPeersRequest => Access::Anyone,
+        Class::PingRequest | Class::GetLeaderRequest | Class::GetPeersRequest => {
+            Some(Access::Anyone)
+        }
         Class::RequestVoteRequest
         | Class::AppendEntriesRequest
         | Class::TimeoutNowRequest
         | Class::InstallSnapshotRequest
         | Class::GetFileRequest
-        | Class::ReadIndexRequest => Access::Member,
-        // The others change a group.
-        _ => Access::Admin,
+        | Class::ReadIndexRequest => Some(Access::Member),
+        Class::AddPeerRequest
+        | Class::RemovePeerRequest
+        | Class::ChangePeersRequest
+        | Class::ResetPeerRequest
+        | Class::SnapshotRequest
+        | Class::TransferLeaderRequest
+        | Class::AddLearnersRequest
+        | Class::RemoveLearnersRequest
+        | Class::ResetLearnersRequest => Some(Access::Admin),
+        Class::AppendEntriesResponse
+        | Class::ErrorResponse
+        | Class::RequestVoteResponse
+        | Class::TimeoutNowResponse
+        | Class::InstallSnapshotResponse
+        | Class::ReadIndexResponse
+        | Class::GetFileResponse
+        | Class::GetLeaderResponse
+        | Class::GetPeersResponse
+        | Class::AddPeerResponse
+        | Class::RemovePeerResponse
+        | Class::ChangePeersResponse
+        | Class::LearnersOpResponse => None,
     }
 }
 

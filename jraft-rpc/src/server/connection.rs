@@ -88,6 +88,13 @@ impl Connection {
         })
     }
 
+    /// Gives the connection one of the port's places.
+    pub(super) fn admit(&self, kind: ConnectionKind) {
+        let mut state = self.state.lock();
+        state.kind = kind;
+        state.last_active = self.context.env.clock.now();
+    }
+
     /// Asks for its end.
     pub(super) fn stop(&self) {
         self.stop.notify_one();

@@ -14,18 +14,16 @@ use super::meters::Fault;
 use super::waiting::Answered;
 use crate::bolt::{Class, RequestFrame, ResponseStatus};
 use crate::convert::{Refusal, decode_request};
+use crate::io::host_of;
 
 /// Takes a request from a connection. Requests are handed on in the order of arrival.
 pub(super) fn dispatch(connection: &Arc<Connection>, request: RequestFrame) {
-    match Class::find(&request.class) {
-        Some(class) if class.is_request() => {
-            let badge = connection.badge.get();
-            match objection(badge, needed_for(class)) {
-                Some(why) => forbid(connection, &request, &why),
-                None => raft_request(connection, class, &request),
-            }
-        }
-        Some(_) => no_processor(connection, &request),
+    match Class::find(&request.class).map(|class| (class, needed_for(class))) {
+        Some((class, Some(access))) => match objection(connection.badge.get(), access) {
+            Some(why) => forbid(connection, &request, &why),
+            None => raft_request(connection, class, &request),
+        },
+        Some((_, None)) => no_processor(connection, &request),
         None => match find_user(connection, &request) {
             Some(processor) => user_request(connection, &*processor, request),
             None => no_processor(connection, &request),
@@ -89,8 +87,7 @@ fn hand_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut messag
 
 /// The address of a client, without its port, and the names in its certificate.
 fn client_in_words(connection: &Connection) -> String {
-    let from = &connection.from;
-    let host = from.rsplit_once(':').map_or(from.as_str(), |(host, _)| host);
+    let host = host_of(&connection.from);
     match connection.badge.get() {
         Some(badge) => format!("{host} ({})", badge.identity),
         None => host.to_owned(),

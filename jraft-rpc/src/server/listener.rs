@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use tokio::sync::Notify;
 use super::connection::Connection;
 use super::context::Context;
 use super::places::{ConnectionKind, Place, weakest};
-use crate::io::{Accept, Accepted};
+use crate::io::{Accept, Accepted, PendingConnections, PendingSlot};
 
 /// The handle of an open port.
 pub(crate) struct Listener {
@@ -25,6 +26,7 @@ pub(crate) struct Listener {
 
 struct Shared {
     context: Arc<Context>,
+    pending: PendingConnections,
     state: Mutex<State>,
     /// Ends the task that accepts.
     stop: Notify,
@@ -47,19 +49,12 @@ impl State {
     }
 }
 
-/// Where one more connection can stay.
-enum Room {
-    /// In a place that is free.
-    Free,
-    /// In that of a connection that must leave.
-    Of(Arc<Connection>),
-}
-
 impl Listener {
     /// Starts accepting. `at` is the endpoint that was asked for.
     pub(crate) fn start(at: &Endpoint, accept: Box<dyn Accept>, context: Context) -> Self {
         let endpoint = Endpoint::new(at.host(), accept.port());
         let shared = Arc::new(Shared {
+            pending: PendingConnections::new(context.totals.pending),
             context: Arc::new(context),
             state: Mutex::default(),
             stop: Notify::new(),
@@ -125,14 +120,16 @@ impl Shared {
                 accepted = self.accept_one(&mut *accept) => accepted,
             };
             match accepted {
-                Ok(accepted) => self.admit(accepted),
+                Ok((accepted, slot)) => self.spawn(accepted, slot),
                 Err(error) if is_of_one_connection(&error) => {}
                 Err(error) => {
                     self.warn("cannot accept a connection", &error.to_string());
                     // Out of file descriptors, most likely, and the log needs some as well. Trying at once would only burn
                     // the CPU.
                     let now = self.context.env.clock.now();
-                    if let Some(connection) = weakest(now, self.state.lock().places()) {
+                    if !self.pending.evict()
+                        && let Some(connection) = weakest(now, self.state.lock().places())
+                    {
                         connection.leave();
                     }
                     tokio::select! {
@@ -145,47 +142,15 @@ impl Shared {
         }
     }
 
-    /// The next connection, once there is a place for it. Until then it waits in the operating system: it is never accepted
-    /// only to be closed.
-    async fn accept_one(&self, accept: &mut dyn Accept) -> std::io::Result<Accepted> {
-        let has_room = || self.find_room(&self.state.lock()).is_some();
-        if !has_room() {
-            self.warn(
-                "new connections must wait",
-                "all places are taken, and none of them is silent",
-            );
-        }
-        while !has_room() {
-            self.context.env.sleep(ACCEPT_PAUSE).await;
-        }
-        accept.accept().await
+    async fn accept_one(&self, accept: &mut dyn Accept) -> io::Result<(Accepted, PendingSlot)> {
+        Ok(self.pending.add(accept.accept().await?).await)
     }
 
-    /// The place for one more connection, if there is one. Members have no limit but that of the system: a process with a
-    /// thousand groups has thousands of them.
-    fn find_room(&self, state: &State) -> Option<Room> {
-        let totals = &self.context.totals;
-        if state.connections.len() < totals.places {
-            return Some(Room::Free);
-        }
-        let taken: Vec<_> = state.places().collect();
-        let members =
-            taken.iter().filter(|(_, place)| place.kind == ConnectionKind::Member).count();
-        if taken.len() < totals.allowed && taken.len() - members < totals.places {
-            return Some(Room::Free);
-        }
-        let weakest = weakest(self.context.env.clock.now(), taken.into_iter());
-        weakest.map(|connection| Room::Of(Arc::clone(connection)))
-    }
-
-    fn admit(self: &Arc<Self>, Accepted { stream, from }: Accepted) {
+    fn spawn(self: &Arc<Self>, Accepted { stream, from }: Accepted, slot: PendingSlot) {
         let (id, connection) = {
             let mut state = self.state.lock();
             if state.closing {
                 return;
-            }
-            if let Some(Room::Of(connection)) = self.find_room(&state) {
-                connection.leave();
             }
             let id = state.next_id;
             state.next_id += 1;
@@ -196,8 +161,51 @@ impl Shared {
         let shared = Arc::clone(self);
         self.context.env.on_loop("rpc-connection", async move {
             let _ended = OnDrop(|| shared.note_connection_ended(id));
-            connection.serve(stream).await;
+            tokio::select! {
+                biased;
+                () = slot.evicted() => connection.warn(
+                    "closed an unauthenticated connection",
+                    "too many connections have not authenticated",
+                ),
+                () = connection.serve(stream, shared.admit(&connection, &slot)) => {}
+            }
         });
+    }
+
+    /// Waits for a free place, and moves the connection there from the pending pool.
+    async fn admit(&self, connection: &Connection, slot: &PendingSlot) {
+        let is_member = connection.badge.get().is_some_and(|badge| badge.is_listed_member);
+        let kind = if is_member { ConnectionKind::Member } else { ConnectionKind::Client };
+        while !self.try_admit(connection, kind) {
+            self.warn("new connections must wait", "`max_connections` reached, and none is idle");
+            self.context.env.sleep(ACCEPT_PAUSE).await;
+        }
+        slot.release();
+    }
+
+    fn try_admit(&self, connection: &Connection, kind: ConnectionKind) -> bool {
+        let state = self.state.lock();
+        if !self.has_room(&state, kind) {
+            let Some(idle) = weakest(self.context.env.clock.now(), state.places()) else {
+                return false;
+            };
+            idle.leave();
+        }
+        connection.admit(kind);
+        true
+    }
+
+    /// Returns whether one more connection of this kind fits. Only the file descriptor limit
+    /// applies to members: a process with a thousand groups has thousands of them.
+    fn has_room(&self, state: &State, kind: ConnectionKind) -> bool {
+        let totals = &self.context.totals;
+        if state.connections.len() <= totals.places {
+            return true;
+        }
+        let count = |kind| state.places().filter(|(_, place)| place.kind == kind).count();
+        let clients = count(ConnectionKind::Client);
+        clients + count(ConnectionKind::Member) < totals.allowed
+            && (kind == ConnectionKind::Member || clients < totals.places)
     }
 
     fn close(&self) {
@@ -243,7 +251,7 @@ impl<F: FnMut()> Drop for OnDrop<F> {
 }
 
 /// Whether the next connection can be accepted all the same: this one ended before it was accepted.
-fn is_of_one_connection(error: &std::io::Error) -> bool {
+fn is_of_one_connection(error: &io::Error) -> bool {
     use std::io::ErrorKind::{
         ConnectionAborted, ConnectionReset, HostUnreachable, Interrupted, NetworkUnreachable,
     };
@@ -257,9 +265,9 @@ fn is_of_one_connection(error: &std::io::Error) -> bool {
 const IN_USE: &str = "the address is in use, by another process or by another `Runtime` of this one. Groups share a port if they share a `Runtime`";
 
 /// Says why a port cannot be opened.
-pub(crate) fn listen_error(at: &Endpoint, error: &std::io::Error) -> RpcError {
+pub(crate) fn listen_error(at: &Endpoint, error: &io::Error) -> RpcError {
     let why = match error.kind() {
-        std::io::ErrorKind::AddrInUse => IN_USE.to_owned(),
+        io::ErrorKind::AddrInUse => IN_USE.to_owned(),
         _ => error.to_string(),
     };
     RpcError::Listen { at: at.clone(), why }

@@ -3,14 +3,14 @@
 use jraft_spi::env::MonoTime;
 use std::time::Duration;
 
-/// What a connection has shown so far. The first kinds are closed first.
+/// What is known about the peer of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ConnectionKind {
-    /// It has not sent a valid request yet.
+    /// Not admitted yet: it has not authenticated or, without TLS, sent a complete frame.
     Stranger,
-    /// It sent a request that any client may send.
+    /// Admitted, and counted towards `max_connections`.
     Client,
-    /// It carried a vote that was granted, or entries or a heartbeat that were accepted.
+    /// Its certificate is listed as a member, or it carried a granted vote or an accepted append.
     Member,
 }
 
@@ -20,23 +20,18 @@ pub(super) struct Place {
     pub(super) kind: ConnectionKind,
     /// Whether a request waits for its answer.
     pub(super) is_busy: bool,
-    /// The last request or answer; for a stranger, when it came.
+    /// When the last request was completed, or else when the connection was admitted.
     pub(super) last_active: MonoTime,
 }
 
-impl Place {
-    /// The order in which connections are closed; `None` if this one may stay.
-    fn rank(&self, now: MonoTime) -> Option<(ConnectionKind, MonoTime)> {
-        let rests = !self.is_busy && now.since(self.last_active) >= AT_REST;
-        (rests && self.kind != ConnectionKind::Member).then_some((self.kind, self.last_active))
-    }
-}
-
-/// The connection to close for a new one: a stranger if there is one, else a client, each time the one that has been
-/// silent longest. Members stay, and so do connections that wait for an answer.
+/// Selects the client connection to close for a new one: the one that has been idle longest.
+/// Connections of members and connections with a request in flight are never selected.
 pub(super) fn weakest<T>(now: MonoTime, places: impl Iterator<Item = (T, Place)>) -> Option<T> {
-    let ranked = places.filter_map(|(who, place)| Some((place.rank(now)?, who)));
-    ranked.min_by_key(|(rank, _)| *rank).map(|(_, who)| who)
+    let idle = places.filter(|(_, place)| {
+        let is_idle = !place.is_busy && now.since(place.last_active) >= AT_REST;
+        is_idle && place.kind == ConnectionKind::Client
+    });
+    idle.min_by_key(|(_, place)| place.last_active).map(|(who, _)| who)
 }
 
 /// A connection has this long to send something. Closing it earlier could cut off a request that is on its way, and a
@@ -48,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_go_before_clients_and_the_longest_silent_first() {
+    fn the_client_that_has_been_idle_longest_is_closed_first() {
         let at = |ms: u64| MonoTime::from_nanos(ms * 1_000_000);
         let place = |kind, is_busy, ms| Place { kind, is_busy, last_active: at(ms) };
         let mut places = vec![
@@ -56,11 +51,9 @@ mod tests {
             ("busy", place(ConnectionKind::Client, true, 2)),
             ("old client", place(ConnectionKind::Client, false, 3)),
             ("client", place(ConnectionKind::Client, false, 4)),
-            ("old stranger", place(ConnectionKind::Stranger, false, 5)),
-            ("stranger", place(ConnectionKind::Stranger, false, 6)),
-            ("newcomer", place(ConnectionKind::Stranger, false, 1000)),
+            ("newcomer", place(ConnectionKind::Client, false, 1000)),
         ];
-        for expected in ["old stranger", "stranger", "old client", "client"] {
+        for expected in ["old client", "client"] {
             assert_eq!(weakest(at(1010), places.iter().copied()), Some(expected));
             places.retain(|(who, _)| *who != expected);
         }

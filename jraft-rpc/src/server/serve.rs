@@ -21,15 +21,22 @@ use crate::io::{Guest, Stream};
 use crate::link::{read_some, write_all};
 
 impl Connection {
-    /// Serves it to its end.
-    pub(super) async fn serve(self: Arc<Self>, stream: Box<dyn Stream>) {
+    /// Serves the connection until it ends.
+    ///
+    /// `admission` is awaited before the first request is handled: after the TLS handshake or,
+    /// without TLS, after the first complete frame.
+    pub(super) async fn serve(
+        self: &Arc<Self>,
+        stream: Box<dyn Stream>,
+        admission: impl Future<Output = ()>,
+    ) {
         let greeted = tokio::select! {
             biased;
             () = self.stop.notified() => Err(io::Error::other(self.why_stopped())),
             greeted = self.greet(stream) => greeted,
         };
         match greeted {
-            Ok(stream) => self.serve_guest(stream).await,
+            Ok(stream) => self.serve_guest(stream, admission).await,
             Err(error) => self.log_end(&error.to_string()),
         }
     }
@@ -49,13 +56,17 @@ impl Connection {
         Ok(stream)
     }
 
-    async fn serve_guest(self: &Arc<Self>, stream: Box<dyn Stream>) {
+    async fn serve_guest(
+        self: &Arc<Self>,
+        stream: Box<dyn Stream>,
+        admission: impl Future<Output = ()>,
+    ) {
         let (read_half, write_half) = split(stream);
         let mut writer = std::pin::pin!(write_all(&**self, write_half));
         let why = tokio::select! {
             biased;
             () = self.stop.notified() => self.why_stopped().to_owned(),
-            error = self.read(read_half) => error,
+            error = self.read(read_half, admission) => error,
             error = &mut writer => return self.log_end(&error.to_string()),
             why = self.watch() => why,
         };
@@ -81,7 +92,15 @@ impl Connection {
         }
     }
 
-    async fn read(self: &Arc<Self>, mut from: impl AsyncRead + Unpin) -> String {
+    async fn read(
+        self: &Arc<Self>,
+        mut from: impl AsyncRead + Unpin,
+        admission: impl Future<Output = ()>,
+    ) -> String {
+        let mut admission = Some(admission);
+        if let Some(admission) = admission.take_if(|_| self.badge.get().is_some()) {
+            admission.await;
+        }
         let limit = self.context.options.max_frame_bytes as usize;
         let mut codec = BoltCodec::new(Accepts::Requests, limit);
         let mut buffer = BytesMut::new();
@@ -91,6 +110,9 @@ impl Connection {
                 self.wait_for_room().await;
                 match codec.decode(&mut buffer) {
                     Ok(Some(frame)) => {
+                        if let Some(admission) = admission.take() {
+                            admission.await;
+                        }
                         is_new = true;
                         self.take(frame);
                     }

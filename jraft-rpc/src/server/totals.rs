@@ -4,13 +4,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jraft_spi::RpcOptions;
 
+use crate::io::PendingConnections;
+
 /// Limits, and how much of them is used.
 #[derive(Debug)]
 pub(crate) struct Totals {
     /// How many connections there may be besides those of members.
     pub(super) places: usize,
-    /// How many there may be in all.
+    /// Maximum number of admitted connections, including those of members.
     pub(super) allowed: usize,
+    /// Maximum number of connections that are not admitted yet.
+    pub(super) pending: usize,
     /// How many of them may wait for the application at a time. The others soon rest and can be closed, so that a new
     /// connection, perhaps that of a member, finds a place.
     busy_places: usize,
@@ -22,10 +26,13 @@ pub(crate) struct Totals {
 impl Totals {
     /// The limits of a port, on a system that allows so many connections.
     pub(crate) fn new(options: &RpcOptions, allowed: usize) -> Self {
+        let pending = PendingConnections::capacity_for(allowed);
+        let allowed = allowed.saturating_sub(pending);
         let places = allowed.min(options.max_connections as usize).max(1);
         Self {
             places,
             allowed: allowed.max(1),
+            pending,
             busy_places: (places - places.div_ceil(8)).max(1),
             busy: AtomicUsize::new(0),
             max_held: FRAMES * options.max_frame_bytes as usize,
@@ -55,7 +62,8 @@ impl Totals {
 
     /// Whether a connection that holds so much must not read more. Each may have its share, whatever the others do.
     pub(super) fn is_over(&self, held: usize) -> bool {
-        held > self.max_held / self.places && self.held.load(Ordering::Relaxed) > self.max_held
+        let share = self.max_held / (self.places + self.pending);
+        held > share && self.held.load(Ordering::Relaxed) > self.max_held
     }
 }
 

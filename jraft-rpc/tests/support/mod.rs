@@ -20,6 +20,7 @@ use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, FrameError, ResponseFrame};
 use jraft_rpc::io::{Accept, Net, Stream};
 use jraft_spi::env::{BoxFuture, Env};
+use jraft_spi::identity::Access;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use jraft_spi::{Endpoint, LogEntry, LogId, LogIndex, RaftError, RpcOptions, Status, Term};
@@ -190,6 +191,9 @@ impl UserProcessors for Users {
     fn find(&self, name: &str) -> Option<Arc<dyn UserProcessor>> {
         self.0.get(name).cloned()
     }
+    fn names(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
+    }
 }
 
 /// Answers with what it got, or refuses, or drops the request, as the body says.
@@ -198,6 +202,9 @@ pub struct Echo;
 impl UserProcessor for Echo {
     fn request_name(&self) -> &'static str {
         "test.Echo"
+    }
+    fn access(&self) -> Access {
+        Access::Anyone
     }
     fn handle(&self, request: UserRequest, reply: Replier) {
         match &request.body[..] {

@@ -1,6 +1,7 @@
 //! TLS between clients and ports, over pipes and mostly in virtual time.
 
 mod certificates;
+mod floods;
 mod mixes;
 mod reloads;
 mod rights;

@@ -1,6 +1,7 @@
 //! Who may send what.
 
 use super::*;
+use jraft_rpc::io::tls::PlainRule;
 use jraft_spi::RaftError;
 
 /// Requests, by who may send them: members, admins, everybody.
@@ -119,5 +120,66 @@ fn a_member_speaks_for_its_own_host_only() {
             assert!(refused.contains("has no certificate for 127.0.0.1:8081"), "{refused}");
         }
         assert_eq!(ping(&other, &port.at).await, Ok(RaftResponse::Ping));
+    });
+}
+
+#[test]
+fn names_are_compared_literally() {
+    run_paused(async {
+        for (listed, name, is_admin) in [
+            ("admin.corp.test", "*.corp.test", false),
+            ("*.corp.test", "admin.corp.test", false),
+            ("*.corp.test", "*.corp.test", true),
+            ("Admin.Corp.Test.", "admin.corp.test", true),
+            ("10.0.0.1", "10.0.0.1", true),
+            ("10.0.0.1", "10.0.0.2", false),
+        ] {
+            let world = World::new();
+            let port = world.port(world.files(&["server"]).admins([listed])).await;
+            let [_, of_admins, _] = requests();
+            let passed = passes(&world.client(world.files(&[name])), &port, &of_admins[..1]).await;
+            assert_eq!(passed, [is_admin], "{name} for {listed}");
+        }
+    });
+}
+
+#[test]
+fn nothing_is_sent_to_a_server_that_is_not_a_member() {
+    run_paused(async {
+        let world = World::new();
+        let port = world.port(world.files(&["server"])).await;
+        let client = world.client(world.files(&["a"]).members(["a", "b"]));
+        let error = client.call(&port.at, append(1, 1), LONG).await.unwrap_err();
+        assert!(error.is_not_sent(), "{error}");
+        assert!(error.to_string().contains("(server) is not listed in `members`"), "{error}");
+        assert_eq!(*port.node.seen.lock(), []);
+    });
+}
+
+#[test]
+fn bind_names_checks_the_host_of_a_server_despite_a_shared_server_name() {
+    run_paused(async {
+        for (host, is_accepted) in [("server", true), ("other", false)] {
+            let world = World::new();
+            let port = world.port(world.files(&["orders", host])).await;
+            let client = world.client(world.files(&["a"]).server_name("orders").bind_names(true));
+            assert_eq!(ping(&client, &port.at).await.is_ok(), is_accepted, "{host}");
+        }
+    });
+}
+
+#[test]
+fn outgoing_plaintext_connections_close_when_connect_plain_is_turned_off() {
+    run_paused(async {
+        let world = World::new();
+        let port = world.port(world.files(&["server"]).plain(PlainRule::Accept)).await;
+        let files = world.files(&["a"]).members(["a"]);
+        let net = world.net(&env(), files.clone().connect_plain(true));
+        let client = client(&env(), Arc::clone(&net) as _);
+        ping(&client, &port.at).await.unwrap();
+        net.change(files).unwrap();
+        wait_ms(100).await;
+        let error = ping(&client, &port.at).await.unwrap_err();
+        assert!(error.contains("is not listed in `members`"), "{error}");
     });
 }

@@ -25,37 +25,6 @@ fn a_greeting_in_single_bytes_ends_after_five_seconds() {
 }
 
 #[test]
-fn a_crowd_that_says_nothing_makes_room_for_a_member() {
-    run_paused(async {
-        let world = World::new();
-        let port = world.port(world.files(&["server"])).await;
-        let mut crowd = Vec::new();
-        for _ in 0..600 {
-            // If this fails, so many wait in the operating system already.
-            let Ok(mut stream) = world.pipes.connect(&port.at).await else { break };
-            stream.write_all(&HELLO).await.unwrap();
-            crowd.push(stream);
-            tokio::task::yield_now().await;
-        }
-        assert!(crowd.len() > 300, "{}", crowd.len());
-        let client = world.client(world.files(&["b"]));
-        let began = tokio::time::Instant::now();
-        until_ping(&client, &port.at).await;
-        assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
-    });
-}
-
-async fn until_ping(client: &Arc<dyn RaftClientService>, to: &Endpoint) {
-    for _ in 0..100 {
-        if ping(client, to).await.is_ok() {
-            return;
-        }
-        wait_ms(50).await;
-    }
-    panic!("nobody answers");
-}
-
-#[test]
 fn who_leaves_without_a_word_has_only_looked() {
     run(async {
         let world = World::new();

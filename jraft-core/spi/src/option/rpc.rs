@@ -20,8 +20,8 @@ options! {
             not_yet "frames of bolt's first version have no room for one; it waits for the second";
         /// The largest frame that is sent or accepted; a larger one closes its connection (bytes; ours).
         max_frame_bytes: u32 = 64 << 20, 1024..=MAX;
-        /// The most connections at a time, besides those of members; a further one replaces the one that was silent
-        /// longest (connections; ours).
+        /// Maximum number of client connections; a further one replaces the one that has been idle
+        /// longest. Members and unauthenticated connections do not count (connections; ours).
         max_connections: u32 = 1024, 1..=MAX;
         /// The most unanswered requests of one connection; then it is not read until one is answered (requests; ours).
         max_open_requests_per_connection: u32 = 4096, 1..=MAX;

@@ -1,12 +1,14 @@
 //! `StatusPort`: an open port, its limits, and the numbers of the last minutes.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use jraft_rpc::io::{Accept, Accepted, Door, Guest, Net, Stream, TcpNet};
+use jraft_rpc::io::{
+    Accept, Accepted, Door, Guest, Net, PendingConnections, PendingSlot, Stream, TcpNet,
+};
 use jraft_spi::env::Env;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::RpcError;
@@ -14,13 +16,12 @@ use jraft_spi::{Configuration, Endpoint, GroupId};
 #[cfg(feature = "tls")]
 use slog::warn;
 use slog::{Logger, info};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
 use super::group::Groups;
-use super::routes::Routes;
+use super::routes::{Routes, is_probe};
 use super::stream::HyperStream;
 use crate::assemble::{Runtime, StartError};
-use crate::sync::atomic::{AtomicUsize, Ordering};
 
 /// A port that shows how the nodes of a runtime are. Dropping this closes it.
 #[must_use = "the port is open as long as this lives"]
@@ -33,12 +34,13 @@ pub struct StatusPort {
 
 struct Open {
     routes: Arc<Routes>,
-    connections: AtomicUsize,
+    /// Limits concurrent requests for pages, metrics and JSON, whose responses can be large.
+    reports: Semaphore,
     closed: Notify,
 }
 
-/// So many requests are answered at a time. Others wait in the operating system.
-const MOST: usize = 16;
+/// Maximum number of pages, metrics and JSON responses in flight. Health probes do not count.
+const MAX_REPORTS: usize = 16;
 /// A connection has one request, and must be done with it after this time.
 const LONGEST: Duration = Duration::from_secs(8);
 /// hyper allows no fewer. What is in a request of ours has a fraction of this.
@@ -96,7 +98,7 @@ impl Runtime {
         let groups = Groups::new(self);
         let open = Arc::new(Open {
             routes: Arc::new(Routes::new(groups)),
-            connections: AtomicUsize::new(0),
+            reports: Semaphore::new(MAX_REPORTS),
             closed: Notify::new(),
         });
         env.on_loop("status port", Arc::clone(&open).accept(accept, env.clone()));
@@ -147,33 +149,30 @@ impl fmt::Debug for StatusPort {
 
 impl Open {
     async fn accept(self: Arc<Self>, mut accept: Box<dyn Accept>, env: Env) {
+        let capacity = PendingConnections::capacity_for(accept.most_connections());
+        let pending = PendingConnections::new(capacity);
         loop {
-            while self.connections.load(Ordering::Relaxed) >= MOST {
-                env.sleep(Duration::from_millis(10)).await;
-            }
             let accepted = tokio::select! {
                 biased;
                 () = self.closed.notified() => return,
                 accepted = accept.accept() => accepted,
             };
-            match accepted {
-                Ok(accepted) => {
-                    self.connections.fetch_add(1, Ordering::Relaxed);
-                    let open = Arc::clone(&self);
-                    let door = accept.door();
-                    let clock = env.clone();
-                    env.on_loop("status request", async move {
-                        tokio::select! {
-                            biased;
-                            () = open.greet_and_serve(door, accepted) => {}
-                            () = clock.sleep(LONGEST) => {}
-                        }
-                        open.connections.fetch_sub(1, Ordering::Relaxed);
-                    });
-                }
+            let Ok(accepted) = accepted else {
                 // Out of file descriptors, most likely.
-                Err(_) => env.sleep(Duration::from_millis(100)).await,
-            }
+                pending.evict();
+                env.sleep(Duration::from_millis(100)).await;
+                continue;
+            };
+            let (accepted, slot) = pending.add(accepted).await;
+            let (open, door, timeout) = (Arc::clone(&self), accept.door(), env.sleep(LONGEST));
+            env.on_loop("status request", async move {
+                tokio::select! {
+                    biased;
+                    () = slot.evicted() => {}
+                    () = open.greet_and_serve(door, accepted, &slot) => {}
+                    () = timeout => {}
+                }
+            });
         }
     }
 
@@ -181,17 +180,27 @@ impl Open {
         &self,
         door: Option<Arc<dyn Door>>,
         Accepted { stream, from }: Accepted,
+        slot: &PendingSlot,
     ) {
-        let Some(door) = door else { return self.serve(stream, true).await };
+        let Some(door) = door else { return self.serve(stream, true, slot).await };
         // The port of the group logs who is refused there, and why. Here it is the matter of the client.
         let Ok(Guest { stream, badge }) = door.greet(stream, &from).await else { return };
         let is_insider = badge.is_some_and(|badge| badge.identity.may(Access::Insider));
-        self.serve(stream, is_insider).await;
+        self.serve(stream, is_insider, slot).await;
     }
 
-    async fn serve(&self, stream: Box<dyn Stream>, to_insider: bool) {
-        let routes = Arc::clone(&self.routes);
-        let service = service_fn(move |request| Arc::clone(&routes).answer(request, to_insider));
+    /// Serves one request. The connection stays in the pending pool unless it gets a report permit,
+    /// so a client that never sends a request or never reads its response can be evicted.
+    async fn serve(&self, stream: Box<dyn Stream>, to_insider: bool, slot: &PendingSlot) {
+        // Held until the response is written.
+        let permit = &OnceLock::new();
+        let service = service_fn(|request| async move {
+            if to_insider && !is_probe(&request) {
+                drop(permit.set(self.reports.acquire().await));
+                slot.release();
+            }
+            Arc::clone(&self.routes).answer(request, to_insider).await
+        });
         let mut http = http1::Builder::new();
         let connection = http
             .keep_alive(false)

@@ -67,7 +67,7 @@ impl Routes {
 
     /// A client that shows no certificate of a member or an admin only learns whether all is well.
     async fn find_for_stranger(&self, request: &Request<Incoming>) -> Answer {
-        if !matches!(request.uri().path(), "/livez" | "/readyz" | "/health") {
+        if !is_probe(request) {
             let why = "only members and admins may see this: show a certificate of one\n";
             return (StatusCode::FORBIDDEN, TEXT, why.to_owned());
         }
@@ -174,6 +174,11 @@ impl Routes {
         let told = json!({ "groups": groups, "nodes": self.groups.runtime.reports() });
         (StatusCode::OK, "application/json", format!("{told}\n"))
     }
+}
+
+/// Returns whether the request is a health probe, which needs no certificate.
+pub(super) fn is_probe(request: &Request<Incoming>) -> bool {
+    matches!(request.uri().path(), "/livez" | "/readyz" | "/health")
 }
 
 /// Nothing from elsewhere runs or is loaded, whatever names the members have.

@@ -8,7 +8,6 @@ use jraft_spi::env::BoxFuture;
 use jraft_spi::meter::Counter;
 use jraft_spi::traffic::TlsTraffic;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Notify, Semaphore};
 use tokio_rustls::TlsAcceptor;
 
 use super::explain::explain;
@@ -27,10 +26,6 @@ pub(super) struct TlsDoor {
     /// Clients may have no certificate.
     greets_all: bool,
     gate: Gate,
-    /// For those that are being greeted.
-    places: Semaphore,
-    /// Somebody waits for a place.
-    crowd: Notify,
     done: Counter,
     failed: Counter,
     plain: Counter,
@@ -42,20 +37,10 @@ impl TlsDoor {
             gate: Gate::new(shared.env.clone()),
             shared,
             greets_all,
-            places: Semaphore::new(MOST_GREETED),
-            crowd: Notify::new(),
             done: Counter::default(),
             failed: Counter::default(),
             plain: Counter::default(),
         }
-    }
-
-    /// Waits until one more client can be greeted. The others wait in the operating system.
-    pub(super) async fn has_place(&self) {
-        if self.places.available_permits() == 0 {
-            self.crowd.notify_one();
-        }
-        drop(self.places.acquire().await);
     }
 
     async fn welcome(&self, mut stream: Box<dyn Stream>, from: &str) -> io::Result<Guest> {
@@ -111,7 +96,8 @@ impl TlsDoor {
                 return Err(io::Error::other("the other side shows no certificate"));
             }
             self.done.add(1);
-            let badge = Badge { identity: Arc::default(), speaks_for: None };
+            let badge =
+                Badge { identity: Arc::default(), speaks_for: None, is_listed_member: false };
             return Ok(Guest { stream: Box::new(stream), badge: Some(badge) });
         };
         let identity = Arc::new(identify(&own, &current.files));
@@ -125,13 +111,8 @@ impl TlsDoor {
         let hosts = current.files.bind_names.then(|| Hosts::new(own));
         let speaks_for =
             hosts.map(|hosts| Box::new(move |host: &str| hosts.contain(host)) as CheckHost);
-        Ok(Guest { stream, badge: Some(Badge { identity, speaks_for }) })
-    }
-
-    /// A slow client leaves when others wait for its place.
-    async fn make_room(&self) {
-        self.shared.env.sleep(UNDISTURBED).await;
-        self.crowd.notified().await;
+        let is_listed_member = identity.is_member && !current.files.members.is_empty();
+        Ok(Guest { stream, badge: Some(Badge { identity, speaks_for, is_listed_member }) })
     }
 }
 
@@ -157,12 +138,10 @@ impl Door for TlsDoor {
         from: &'a str,
     ) -> BoxFuture<'a, io::Result<Guest>> {
         Box::pin(async move {
-            let _place = self.places.try_acquire();
             let greeted = tokio::select! {
                 biased;
                 greeted = self.welcome(stream, from) => greeted,
                 () = self.shared.env.sleep(PATIENCE) => Err(io::Error::other(format!("no TLS handshake within {PATIENCE:?}"))),
-                () = self.make_room() => Err(io::Error::other("its TLS handshake took long, and others waited")),
             };
             // Who leaves without a word has only looked whether somebody listens.
             if greeted.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
@@ -204,7 +183,3 @@ const GOODBYE: Duration = Duration::from_millis(500);
 
 /// How long a handshake may take.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The same while others wait.
-const UNDISTURBED: Duration = Duration::from_secs(1);
-/// How many clients are greeted at a time.
-const MOST_GREETED: usize = 256;

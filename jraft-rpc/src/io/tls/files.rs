@@ -50,14 +50,21 @@ impl TlsFiles {
         }
     }
 
-    /// Who may speak as a member: DNS names, or URIs such as `spiffe://prod/orders/*`, which may end in a star. Left out, everybody with a
-    /// certificate of the authorities.
+    /// Lists the certificates that count as members. Default: every certificate of the trusted CAs.
+    ///
+    /// Each entry is a subject alternative name: a DNS name, an IP address or a URI. A URI that ends
+    /// in `*`, such as `spiffe://prod/orders/*`, matches by prefix. DNS names are compared literally,
+    /// ignoring case: a certificate for `*.example.com` matches only the entry `*.example.com`.
+    ///
+    /// The list applies in both directions. Requests of the Raft protocol are accepted only from
+    /// these certificates, and outgoing connections fail unless the server presents one of them.
     pub fn members<N: Into<String>>(mut self, names: impl IntoIterator<Item = N>) -> Self {
         self.members = names.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Who may change groups: names as for [`Self::members`]. Left out, every member.
+    /// Lists the certificates that may reconfigure groups, in the format of [`Self::members`].
+    /// Default: every member.
     pub fn admins<N: Into<String>>(mut self, names: impl IntoIterator<Item = N>) -> Self {
         self.admins = names.into_iter().map(Into::into).collect();
         self

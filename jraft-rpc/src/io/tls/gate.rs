@@ -3,16 +3,19 @@
 //! A handshake costs the loop up to a millisecond. After each step, the gate stays closed for four times as long as the step took. So all of
 //! them together take a fifth of the loop at most.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 use jraft_spi::env::{Env, MonoTime};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+
+use crate::io::host_of;
 
 /// See the [module](self).
 pub(super) struct Gate {
@@ -21,6 +24,8 @@ pub(super) struct Gate {
     turn: Semaphore,
     /// Strangers stand in a line of their own: only its first one waits for the turn. So a member waits for one stranger at most.
     strangers: Semaphore,
+    /// One queue per source host, so that a flood delays other hosts by one step at most.
+    hosts: Mutex<BTreeMap<String, Weak<Semaphore>>>,
     opens: AtomicU64,
     /// Hosts from which members have come.
     known: Mutex<BTreeSet<String>>,
@@ -32,6 +37,7 @@ impl Gate {
             env,
             turn: Semaphore::new(1),
             strangers: Semaphore::new(1),
+            hosts: Mutex::default(),
             opens: AtomicU64::new(0),
             known: Mutex::default(),
         }
@@ -40,15 +46,17 @@ impl Gate {
     /// Carries out a handshake with a client at this address.
     pub(super) async fn pass<T>(&self, from: &str, handshake: impl Future<Output = T>) -> T {
         let mut handshake = pin!(handshake);
-        let is_known = self.known.lock().contains(host(from));
+        let is_known = self.known.lock().contains(host_of(from));
+        let host_queue = self.queue_of(host_of(from));
         loop {
+            let of_host = host_queue.acquire().await;
             let line = if is_known { None } else { self.strangers.acquire().await.ok() };
             let turn = self.turn.acquire().await;
             self.wait_until_open().await;
             let began = self.env.clock.now();
             let step = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
             self.close_after(began);
-            drop((turn, line));
+            drop((turn, line, of_host));
             if let Poll::Ready(done) = step {
                 return done;
             }
@@ -59,9 +67,20 @@ impl Gate {
     /// A member has come from this address. The next time it need not stand in the line of strangers.
     pub(super) fn remember(&self, from: &str) {
         let mut known = self.known.lock();
-        if known.len() < MOST_KNOWN && !known.contains(host(from)) {
-            known.insert(host(from).to_owned());
+        if known.len() < MOST_KNOWN && !known.contains(host_of(from)) {
+            known.insert(host_of(from).to_owned());
         }
+    }
+
+    fn queue_of(&self, host: &str) -> Arc<Semaphore> {
+        let mut hosts = self.hosts.lock();
+        if let Some(queue) = hosts.get(host).and_then(Weak::upgrade) {
+            return queue;
+        }
+        hosts.retain(|_, queue| queue.strong_count() > 0);
+        let queue = Arc::new(Semaphore::new(1));
+        hosts.insert(host.to_owned(), Arc::downgrade(&queue));
+        queue
     }
 
     async fn wait_until_open(&self) {
@@ -88,10 +107,6 @@ async fn woken() {
         |_| if std::mem::replace(&mut is_woken, true) { Poll::Ready(()) } else { Poll::Pending },
     )
     .await;
-}
-
-fn host(from: &str) -> &str {
-    from.rsplit_once(':').map_or(from, |(host, _)| host)
 }
 
 /// How many times longer than a step the pause after it is.
@@ -163,16 +178,29 @@ mod tests {
         assert!((490..=510).contains(&took), "{took}");
     }
 
+    /// Starts one handshake per address, in order. Returns how many finish before the last one.
+    fn finished_before_last(gate: &Gate, clock: &ByHand, addresses: &[String]) -> usize {
+        let order = &Mutex::new(Vec::new());
+        let pass = |from| gate.pass(from, shake(clock)).map(move |()| order.lock().push(from));
+        run(join_all(addresses.iter().map(String::as_str).map(pass)));
+        let order = order.lock();
+        order.iter().position(|from| *from == addresses[addresses.len() - 1]).unwrap()
+    }
+
     #[test]
-    fn a_member_waits_for_one_stranger_at_most() {
+    fn a_flood_from_many_hosts_does_not_delay_a_known_member() {
         let (gate, clock) = gate();
         gate.remember("member:1");
-        let order = &Mutex::new(Vec::new());
-        let all = (0..10).map(|at| if at == 9 { "member:2" } else { "stranger:1" });
-        run(join_all(
-            all.map(|from| gate.pass(from, shake(&clock)).map(move |()| order.lock().push(from))),
-        ));
-        let place = order.lock().iter().position(|from| *from == "member:2");
-        assert!(place.is_some_and(|place| place <= 2), "{order:?}");
+        let mut addresses: Vec<_> = (0..9).map(|host| format!("flood{host}:1")).collect();
+        addresses.push("member:2".to_owned());
+        assert!(finished_before_last(&gate, &clock, &addresses) <= 2);
+    }
+
+    #[test]
+    fn a_flood_from_one_host_does_not_delay_an_unknown_client() {
+        let (gate, clock) = gate();
+        let mut addresses: Vec<_> = (0..9).map(|port| format!("flood:{port}")).collect();
+        addresses.push("probe:1".to_owned());
+        assert!(finished_before_last(&gate, &clock, &addresses) <= 2);
     }
 }

@@ -1,5 +1,7 @@
 //! Who a certificate belongs to, by its names.
 
+use std::net::IpAddr;
+
 use jraft_spi::identity::Identity;
 use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
@@ -7,9 +9,9 @@ use webpki::EndEntityCert;
 
 use super::files::TlsFiles;
 
-/// Names that others may have.
+/// Validates one entry of `members` or `admins`.
 fn check_name(name: &str) -> Result<(), String> {
-    if is_uri(name) || ServerName::try_from(name).is_ok() {
+    if is_uri(name) || ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok() {
         return Ok(());
     }
     Err(format!("{name:?} is neither a DNS name nor a URI, such as spiffe://prod/orders/*"))
@@ -46,14 +48,36 @@ pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Id
     identity
 }
 
+/// Checks that the server of an outgoing connection is a member.
+///
+/// Its responses count as votes and acknowledgements, so `members` applies to it as well.
+pub(super) fn check_server(
+    certificate: &CertificateDer<'_>,
+    files: &TlsFiles,
+) -> Result<(), String> {
+    let identity = identify(certificate, files);
+    if identity.is_member {
+        return Ok(());
+    }
+    Err(format!("the server's certificate ({identity}) is not listed in `members`"))
+}
+
+/// Returns whether the certificate matches one entry of `members` or `admins`.
+///
+/// DNS names are compared literally. Host name verification would let a certificate for
+/// `*.example.com` act as `admin.example.com`.
 fn belongs_to(certificate: &EndEntityCert<'_>, listed: &str) -> bool {
-    if !is_uri(listed) {
+    if is_uri(listed) {
+        return certificate.valid_uri_names().any(|name| match listed.strip_suffix('*') {
+            Some(start) => name.starts_with(start),
+            None => name == listed,
+        });
+    }
+    if listed.parse::<IpAddr>().is_ok() {
         return is_valid_for(certificate, listed);
     }
-    certificate.valid_uri_names().any(|name| match listed.strip_suffix('*') {
-        Some(start) => name.starts_with(start),
-        None => name == listed,
-    })
+    let listed = listed.trim_end_matches('.');
+    certificate.valid_dns_names().any(|name| name.eq_ignore_ascii_case(listed))
 }
 
 fn is_valid_for(certificate: &EndEntityCert<'_>, host: &str) -> bool {

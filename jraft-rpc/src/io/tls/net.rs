@@ -12,7 +12,7 @@ use super::door::TlsDoor;
 use super::explain::explain;
 use super::files::{TlsError, TlsFiles};
 use super::link::Peer;
-use super::names::{Hosts, server_name};
+use super::names::{Hosts, check_server, server_name};
 use super::shared::Shared;
 use super::trust::Side;
 use crate::io::{Accept, Accepted, Door, Net, Stream};
@@ -73,9 +73,11 @@ impl Net for TlsNet {
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let current = self.shared.current();
         if current.files.connect_plain {
-            return ready(Ok(stream));
+            let peer = Peer::new(Vec::new(), Side::Server, None, u64::MAX);
+            return ready(Ok(self.shared.watch(&current, peer, stream)));
         }
         let shared = Arc::clone(&self.shared);
+        let to = to.clone();
         let host = current.files.server_name.clone().unwrap_or_else(|| to.host().to_owned());
         Box::pin(async move {
             let name = server_name(&host).ok_or_else(|| {
@@ -85,7 +87,15 @@ impl Net for TlsNet {
             let stream = connector.connect(name.to_owned(), stream).await;
             let stream = stream.map_err(|error| io::Error::other(explain(&error)))?;
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-            let expires = certificates.first().map_or(0, |own| current.keys.trust.expires(own));
+            let own = certificates.first().ok_or(io::ErrorKind::InvalidData)?;
+            check_server(own, &current.files).map_err(io::Error::other)?;
+            // With a shared `server_name`, the handshake has not checked the host.
+            if current.files.bind_names && !Hosts::new(own.clone()).contain(to.host()) {
+                let why =
+                    format!("`bind_names` is set, and the server has no certificate for {to}");
+                return Err(io::Error::other(why));
+            }
+            let expires = current.keys.trust.expires(own);
             let peer = Peer::new(certificates, Side::Server, None, expires);
             Ok(shared.watch(&current, peer, Box::new(stream)))
         })
@@ -124,9 +134,6 @@ impl Accept for TlsAccept {
     }
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
-        Box::pin(async {
-            self.door.has_place().await;
-            self.accept.accept().await
-        })
+        self.accept.accept()
     }
 }

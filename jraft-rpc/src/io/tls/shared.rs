@@ -13,9 +13,9 @@ use tokio::sync::oneshot;
 use super::files::{PlainRule, TlsError, TlsFiles};
 use super::keys::Keys;
 use super::link::{Link, Peer};
-use super::names::{check_names, identify};
+use super::names::{check_names, check_server, identify};
 use super::texts::Texts;
-use super::trust::unix_time;
+use super::trust::{Side, unix_time};
 use crate::io::Stream;
 
 /// What all ports and clients of a network share.
@@ -47,11 +47,17 @@ impl Current {
     /// Why a connection would not be let in now, or not with the same rights.
     fn objection(&self, peer: &Peer, env: &Env) -> Option<String> {
         let Some(certificate) = peer.certificates.first() else {
-            let is_refused = self.files.plain == PlainRule::Refuse;
-            return is_refused.then(|| "this port takes nothing but TLS now".to_owned());
+            let is_allowed = match peer.side {
+                Side::Client => self.files.plain == PlainRule::Accept,
+                Side::Server => self.files.connect_plain,
+            };
+            return (!is_allowed).then(|| "plaintext connections are no longer allowed".to_owned());
         };
         if let Err(why) = self.keys.trust.check(&peer.certificates, peer.side, &*env.clock) {
             return Some(format!("the certificate of the other side {why}"));
+        }
+        if peer.side == Side::Server {
+            return check_server(certificate, &self.files).err();
         }
         let identity = peer.identity.as_ref()?;
         let now = identify(certificate, &self.files);
@@ -122,10 +128,12 @@ impl Shared {
         let log = &self.env.log;
         match Current::load(current.files.clone(), &self.env) {
             Ok(next) => {
+                if !self.replace(&current, &next) {
+                    return false;
+                }
                 info!(log, "took new certificates"; "from" => next.files.certificate.display());
                 self.reloads.add(1);
                 self.complaint.lock().clear();
-                *self.current.lock() = next;
                 true
             }
             Err(why) => {
@@ -138,6 +146,16 @@ impl Shared {
                 false
             }
         }
+    }
+
+    /// Installs reloaded files, unless [`Self::change`] ran meanwhile: its lists must not be undone.
+    fn replace(&self, old: &Arc<Current>, new: &Arc<Current>) -> bool {
+        let mut current = self.current.lock();
+        let is_unchanged = Arc::ptr_eq(&current, old);
+        if is_unchanged {
+            *current = Arc::clone(new);
+        }
+        is_unchanged
     }
 
     /// Closes connections that would not be let in now. Runs on a lane.

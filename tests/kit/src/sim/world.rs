@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jraft_core::env::Env;
 use jraft_core::members::{Configuration, GroupId};
-use jraft_core::rpc::{RaftRpcFactory, Replier, UserProcessor, UserRequest};
+use jraft_core::rpc::{Access, RaftRpcFactory, Replier, UserProcessor, UserRequest};
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::SharedLogEngine;
 use jraft_core::{Node, NodeOptions, PeerId, RaftGroupService, Runtime};
@@ -103,6 +103,10 @@ struct Nothing;
 impl UserProcessor for Nothing {
     fn request_name(&self) -> &str {
         "nothing"
+    }
+
+    fn access(&self) -> Access {
+        Access::Anyone
     }
 
     fn handle(&self, _: UserRequest, _: Replier) {}

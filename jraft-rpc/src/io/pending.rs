@@ -1,0 +1,294 @@
+//! A bounded pool for connections that have not authenticated yet.
+//!
+//! A port always accepts. If it stopped while the pool is full, legitimate clients would queue
+//! behind the attacker in the kernel's backlog. Instead, each new connection evicts an old one.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use super::{Accepted, Stream, host_of};
+
+/// The connections of one port that have not authenticated yet.
+///
+/// When the pool is full, it evicts the oldest connection of the most frequent source host in the
+/// most crowded stage (nothing received, data received, response sent). A flood therefore evicts
+/// its own connections, and spares clients that come from another host or get further.
+pub struct PendingConnections {
+    table: Arc<Mutex<Table>>,
+    permits: Arc<Semaphore>,
+}
+
+/// One connection's share of a [`PendingConnections`] pool. Released on drop.
+pub struct PendingSlot(Arc<Entry>);
+
+struct Entry {
+    id: u64,
+    host: String,
+    table: Arc<Mutex<Table>>,
+    evicted: Notify,
+    permit: Mutex<Option<OwnedSemaphorePermit>>,
+}
+
+/// How far a connection has progressed. Indexes [`Table::stages`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Silent,
+    Received,
+    Responded,
+}
+
+/// Connections by ID, which is their order of arrival.
+type ByAge = BTreeMap<u64, Arc<Entry>>;
+
+#[derive(Default)]
+struct Table {
+    next_id: u64,
+    /// For each stage, the connections by source host. No host has an empty map.
+    stages: [BTreeMap<String, ByAge>; 3],
+}
+
+impl PendingConnections {
+    /// Returns the pool size of a port that may use `max_connections` file descriptors: a quarter
+    /// of them, and at most 1,024.
+    pub fn capacity_for(max_connections: usize) -> usize {
+        (max_connections / 4).clamp(1, MAX_CAPACITY)
+    }
+
+    /// Creates an empty pool for up to `capacity` connections.
+    pub fn new(capacity: usize) -> Self {
+        Self { table: Arc::default(), permits: Arc::new(Semaphore::new(capacity)) }
+    }
+
+    /// Returns `true` if the next [`add`](Self::add) evicts a connection.
+    pub fn is_full(&self) -> bool {
+        self.permits.available_permits() == 0
+    }
+
+    /// Adds a new connection, and returns it with a stream that reports its progress to the pool.
+    ///
+    /// If the pool is full, evicts another connection and waits until its task has closed it.
+    pub async fn add(&self, Accepted { stream, from }: Accepted) -> (Accepted, PendingSlot) {
+        if self.is_full() {
+            self.evict();
+        }
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        let mut table = self.table.lock();
+        table.next_id += 1;
+        let entry = Arc::new(Entry {
+            id: table.next_id,
+            host: host_of(&from).to_owned(),
+            table: Arc::clone(&self.table),
+            evicted: Notify::new(),
+            permit: Mutex::new(Some(permit.expect("the semaphore is never closed"))),
+        });
+        table.insert(Stage::Silent, Arc::clone(&entry));
+        let stream = Box::new(Tracked { stream, stage: Stage::Silent, entry: Arc::clone(&entry) });
+        (Accepted { stream, from }, PendingSlot(entry))
+    }
+
+    /// Evicts one connection. Returns `false` if the pool is empty.
+    pub fn evict(&self) -> bool {
+        let mut table = self.table.lock();
+        let Some(victim) = table.victim() else { return false };
+        table.remove(&victim);
+        victim.evicted.notify_one();
+        true
+    }
+}
+
+impl PendingSlot {
+    /// Resolves when the connection is evicted. Its task must then close it and drop this slot.
+    pub async fn evicted(&self) {
+        self.0.evicted.notified().await;
+    }
+
+    /// Takes the connection out of the pool, so that it is no longer a candidate for eviction.
+    pub fn release(&self) {
+        self.0.table.lock().remove(&self.0);
+        self.0.permit.lock().take();
+    }
+}
+
+impl Drop for PendingSlot {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+impl Table {
+    fn insert(&mut self, stage: Stage, entry: Arc<Entry>) {
+        self.stages[stage as usize].entry(entry.host.clone()).or_default().insert(entry.id, entry);
+    }
+
+    fn remove(&mut self, entry: &Entry) -> Option<Arc<Entry>> {
+        self.stages.iter_mut().find_map(|hosts| {
+            let connections = hosts.get_mut(&entry.host)?;
+            let removed = connections.remove(&entry.id);
+            if connections.is_empty() {
+                hosts.remove(&entry.host);
+            }
+            removed
+        })
+    }
+
+    fn victim(&self) -> Option<Arc<Entry>> {
+        // `max_by_key` returns the last maximum, so a tie goes against the earlier stage.
+        let stages = self.stages.iter().rev();
+        let hosts = stages.max_by_key(|hosts| hosts.values().map(ByAge::len).sum::<usize>())?;
+        let host = hosts.values().max_by_key(|host| (host.len(), Reverse(host.keys().next())))?;
+        host.values().next().cloned()
+    }
+}
+
+/// A stream that advances the stage of its connection on the first read and the first write.
+struct Tracked {
+    stream: Box<dyn Stream>,
+    stage: Stage,
+    entry: Arc<Entry>,
+}
+
+impl Tracked {
+    fn advance(&mut self, stage: Stage) {
+        if self.stage < stage {
+            self.stage = stage;
+            let mut table = self.entry.table.lock();
+            if let Some(entry) = table.remove(&self.entry) {
+                table.insert(stage, entry);
+            }
+        }
+    }
+}
+
+impl AsyncRead for Tracked {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        self.advance(Stage::Received);
+        Poll::Ready(read)
+    }
+}
+
+impl AsyncWrite for Tracked {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.advance(Stage::Responded);
+        Pin::new(&mut self.stream).poll_write(context, buffer)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffers: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.advance(Stage::Responded);
+        Pin::new(&mut self.stream).poll_write_vectored(context, buffers)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+const MAX_CAPACITY: usize = 1024;
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    fn accepted(from: &str) -> Accepted {
+        let stream = tokio::io::join(tokio::io::repeat(0), tokio::io::sink());
+        Accepted { stream: Box::new(stream), from: from.to_owned() }
+    }
+
+    fn add(pool: &PendingConnections, from: &str, stage: Stage) -> PendingSlot {
+        let (mut connection, slot) = pool.add(accepted(from)).now_or_never().unwrap();
+        if stage >= Stage::Received {
+            connection.stream.read_u8().now_or_never().unwrap().unwrap();
+        }
+        if stage == Stage::Responded {
+            connection.stream.write_u8(0).now_or_never().unwrap().unwrap();
+        }
+        slot
+    }
+
+    /// Returns the indexes of the first `count` connections that are evicted.
+    fn eviction_order(connections: &[(&str, Stage)], count: usize) -> Vec<usize> {
+        let pool = PendingConnections::new(connections.len());
+        let slots: Vec<_> = connections.iter().map(|(from, to)| add(&pool, from, *to)).collect();
+        let evict = |_| {
+            assert!(pool.evict());
+            slots.iter().position(|slot| slot.evicted().now_or_never().is_some()).unwrap()
+        };
+        (0..count).map(evict).collect()
+    }
+
+    #[test]
+    fn a_flood_from_one_host_spares_other_hosts() {
+        let hosts = ["member:1", "flood:1", "flood:2", "flood:3"];
+        assert_eq!(eviction_order(&hosts.map(|from| (from, Stage::Silent)), 3), [1, 2, 0]);
+    }
+
+    #[test]
+    fn a_flood_in_one_stage_spares_other_stages() {
+        let stages = [Stage::Silent, Stage::Received, Stage::Responded];
+        for flood in stages {
+            for other in stages.into_iter().filter(|other| *other != flood) {
+                let connections = [
+                    ("a:1", other),
+                    ("a:2", other),
+                    ("a:3", flood),
+                    ("b:1", flood),
+                    ("c:1", flood),
+                ];
+                assert_eq!(eviction_order(&connections, 1), [2]);
+            }
+        }
+    }
+
+    #[test]
+    fn a_full_pool_waits_until_the_evicted_connection_is_closed() {
+        let pool = PendingConnections::new(1);
+        let first = add(&pool, "a:1", Stage::Silent);
+        let mut second = pin!(pool.add(accepted("a:2")));
+        assert!(second.as_mut().now_or_never().is_none());
+        assert!(first.evicted().now_or_never().is_some());
+        drop(first);
+        assert!(second.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_released_connection_is_not_evicted() {
+        let pool = PendingConnections::new(1);
+        let (mut connection, slot) = pool.add(accepted("a:1")).now_or_never().unwrap();
+        slot.release();
+        connection.stream.read_u8().now_or_never().unwrap().unwrap();
+        assert!(!pool.is_full() && !pool.evict());
+    }
+}

@@ -1,0 +1,75 @@
+//! Unauthenticated connections cannot starve members or clients.
+
+use super::*;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// The start of a `ClientHello` that is never completed.
+const PARTIAL_HELLO: [u8; 9] = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc];
+
+#[test]
+fn silent_connections_delay_no_new_client_and_displace_no_idle_one() {
+    check_flood(&[]);
+}
+
+#[test]
+fn stalled_handshakes_delay_no_new_client_and_displace_no_idle_one() {
+    check_flood(&PARTIAL_HELLO);
+}
+
+fn check_flood(first_bytes: &'static [u8]) {
+    run_paused(async {
+        let world = World::new();
+        let port = world.port(world.files(&["server"])).await;
+        let idle = world.client(world.files(&["idle"]));
+        ping(&idle, &port.at).await.unwrap();
+        for _ in 0..2000 {
+            spawn(keep_open(world.pipes.clone(), port.at.clone(), first_bytes));
+        }
+        let files = world.files(&["new"]);
+        for _ in 0..5 {
+            wait_ms(430).await;
+            // The previous client may have left one slot free.
+            let pending = port.listening.traffic().connections.strangers;
+            assert!((1023..=1024).contains(&pending), "{pending}");
+            let began = tokio::time::Instant::now();
+            ping(&world.client(files.clone()), &port.at).await.unwrap();
+            assert!(began.elapsed() < Duration::from_millis(10), "{:?}", began.elapsed());
+        }
+        ping(&idle, &port.at).await.unwrap();
+        assert_eq!(port.listening.traffic().tls.unwrap().handshakes, 6, "a client reconnected");
+    });
+}
+
+/// Holds one connection open, and reopens it 1 s after the server closes it.
+async fn keep_open(net: PipeNet, to: Endpoint, first_bytes: &[u8]) {
+    loop {
+        // Unlike TCP, a pipe fails at once if the backlog is full.
+        let Ok(mut stream) = net.connect(&to).await else {
+            wait_ms(1).await;
+            continue;
+        };
+        drop(stream.write_all(first_bytes).await);
+        drop(stream.read(&mut [0]).await);
+        wait_ms(1000).await;
+    }
+}
+
+#[test]
+fn busy_clients_cannot_lock_out_a_listed_member() {
+    run_paused(async {
+        let world = World::new();
+        let net = world.net(&env(), world.files(&["server"]).members(["member"]));
+        let mut options = RpcOptions::default();
+        options.max_connections = 1;
+        let server = Server::start_at("server:1", net, Arc::default(), options).await;
+        let (busy, to) = (world.client(world.files(&["busy"])), server.at.clone());
+        ping(&busy, &to).await.unwrap();
+        spawn(async move {
+            while ping(&busy, &to).await.is_ok() {
+                wait_ms(100).await;
+            }
+        });
+        ping(&world.client(world.files(&["other"])), &server.at).await.unwrap_err();
+        ping(&world.client(world.files(&["member"])), &server.at).await.unwrap();
+    });
+}

@@ -1,0 +1,281 @@
+//! Access control of whole groups with TLS, over in-memory pipes and on virtual time.
+
+#[path = "../../jraft-core/spi/tests/shared/tokio_env.rs"]
+mod tokio_env;
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+
+use jraft_core::env::{BoxFuture, Env};
+use jraft_core::members::Endpoint;
+use jraft_core::memory::Network;
+use jraft_core::option::RpcOptions;
+use jraft_core::rpc::{
+    Access, Listening, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, UserMessage,
+    UserProcessors,
+};
+use jraft_core::{App, AppHandle, RaftError, RaftGroupService, Refusal, Runtime, Task, TlsFiles};
+use jraft_rpc::BoltRpcFactory;
+use jraft_rpc::bolt::Class;
+use jraft_rpc::io::tls::TlsNet;
+use jraft_rpc::io::{Net, PipeNet};
+use jraft_tests::certificates::{Authority, request, write};
+use jraft_tests::programs::root;
+use tempfile::TempDir;
+
+const NAMES: [&str; 3] = ["n0.corp.test", "n1.corp.test", "n2.corp.test"];
+const ADMIN: &str = "admin.corp.test";
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[test]
+fn every_request_is_allowed_exactly_as_security_md_says() {
+    run(|world| async move {
+        let (_node, transport) = world.start(0, 1, &NAMES).await;
+        let classes = Class::ALL.iter().filter(|class| class.is_request());
+        let mut requests: BTreeMap<_, _> =
+            classes.map(|class| (class.short().to_owned(), class.name().to_owned())).collect();
+        for name in transport.processors.get().unwrap().names() {
+            // Some names end in "/<group>/<peer>".
+            requests.insert(name.split('/').next().unwrap().to_owned(), name);
+        }
+        let table = documented_access();
+        assert_eq!(Vec::from_iter(requests.keys()), Vec::from_iter(table.keys()));
+
+        let other_ca = Authority::new("foreign");
+        let (pair, trusted) = (other_ca.sign(&request(&[NAMES[1], ADMIN])), other_ca.pem());
+        let foreign = write(&world.directory("foreign"), &pair, &(trusted + &world.ca.pem()));
+        // Each sender, with the columns of the table that apply to it.
+        let senders: [(&str, TlsFiles, &[usize]); 8] = [
+            ("member", world.files(&[NAMES[1]]), &[0]),
+            ("admin", world.files(&[ADMIN]), &[1]),
+            ("member and admin", world.files(&[NAMES[1], ADMIN]), &[0, 1]),
+            ("client", world.files(&["client.corp.test"]), &[2]),
+            ("wildcard", world.files(&["*.corp.test"]), &[2]),
+            ("no names", world.files(&[]), &[2]),
+            ("foreign CA", foreign, &[3]),
+            ("no TLS", world.files(&[NAMES[1]]).connect_plain(true), &[3]),
+        ];
+        for (sender, files, columns) in senders {
+            let client = world.transport(files).client();
+            for (request, wire_name) in &requests {
+                let expected = columns.iter().any(|column| table[request][*column]);
+                assert_eq!(is_allowed(&*client, wire_name).await, expected, "{sender}: {request}");
+            }
+        }
+    });
+}
+
+/// Returns the columns "member", "admin", "other certificate" and "no valid certificate" for each
+/// request in SECURITY.md.
+fn documented_access() -> BTreeMap<String, [bool; 4]> {
+    let text = std::fs::read_to_string(root().join("SECURITY.md")).unwrap();
+    let lines =
+        text.lines().skip_while(|line| !line.starts_with("| purpose | requests | member |"));
+    let mut table = BTreeMap::new();
+    for row in lines.skip(2).take_while(|line| line.starts_with('|')) {
+        let cells: Vec<_> = row.split('|').map(str::trim).collect();
+        let allowed = [3, 4, 5, 6].map(|column| cells[column] == "yes");
+        for request in cells[2].split(", ") {
+            assert_eq!(table.insert(request.trim_matches('`').to_owned(), allowed), None);
+        }
+    }
+    table
+}
+
+/// Sends a request with an empty body, and returns whether it passes the access check. That check
+/// comes before decoding, so any other rejection by the server means that it has passed.
+async fn is_allowed(client: &dyn RaftClientService, name: &str) -> bool {
+    match client.invoke(&endpoint(0), UserMessage::new(name, ""), TIMEOUT).await {
+        Err(RpcError::Remote(status)) => !status.is(RaftError::EACCES),
+        Err(RpcError::NotConnected { .. } | RpcError::Lost { .. }) => false,
+        // Like SOFAJRaft, the server ignores this request if it has no bolt header.
+        Err(RpcError::TimedOut { .. }) => name == Class::AppendEntriesRequest.name(),
+        _ => true,
+    }
+}
+
+#[test]
+fn a_client_certificate_cannot_forward_a_command() {
+    run(|world| async move {
+        let (node, _) = world.start(0, 1, &NAMES).await;
+        assert_eq!(node.handle().propose(5).await.unwrap(), 5);
+        // An envelope without flags around the MessagePack encoding of 100.
+        let add_100 = || call(0, node.node().status().term.0, 0, &[1, 0, 100]);
+        let client = world.transport(world.files(&["client.corp.test"])).client();
+        let response = client.invoke(&endpoint(0), add_100(), TIMEOUT).await;
+        assert_eq!(node.handle().read(|counter| counter.0).await.unwrap(), 5);
+        assert!(matches!(response, Err(RpcError::Remote(why)) if why.is(RaftError::EACCES)));
+
+        let member = world.transport(world.files(&[NAMES[1]])).client();
+        member.invoke(&endpoint(0), add_100(), TIMEOUT).await.unwrap();
+        assert_eq!(node.handle().read(|counter| counter.0).await.unwrap(), 105);
+    });
+}
+
+#[test]
+fn a_fence_from_a_future_term_does_not_block_forwarding() {
+    run(|world| async move {
+        let nodes = world.start_three().await;
+        let member = world.transport(world.files(&[NAMES[1]])).client();
+        let fence = [&[1, 0x40][..], &[7; 16]].concat();
+        for at in 0..3 {
+            member.invoke(&endpoint(at), call(at, u64::MAX, 1, &fence), TIMEOUT).await.unwrap();
+        }
+        for (node, expected) in nodes.iter().zip(2..) {
+            assert_eq!(node.handle().propose(1).await.unwrap(), expected);
+        }
+    });
+}
+
+#[test]
+fn an_unlisted_member_gets_no_entries_and_does_not_count_for_the_quorum() {
+    run(|world| async move {
+        let (n0, transport) = world.start(0, 3, &NAMES).await;
+        let (n1, _) = world.start(1, 3, &NAMES).await;
+        let (n2, _) = world.start(2, 3, &NAMES).await;
+        n0.handle().propose(1).await.unwrap();
+        if !n0.node().is_leader() {
+            let leader = if n1.node().is_leader() { &n1 } else { &n2 };
+            leader.node().transfer_leadership(Some(n0.node().id().clone()), TIMEOUT).await.unwrap();
+        }
+        assert_eq!(n0.handle().propose(1).await.unwrap(), 2);
+        assert_eq!(n2.handle().read(|counter| counter.0).await.unwrap(), 2);
+
+        // This closes the open connections to n2, and the new ones must fail.
+        transport.tls.change(world.files(&[NAMES[0]]).members(NAMES[..2].to_vec())).unwrap();
+        world.env.sleep(Duration::from_millis(100)).await;
+        n1.shutdown().await;
+        let before = n2.node().status().last_log;
+        n0.handle().propose(1).await.unwrap_err();
+        assert_eq!(n2.node().status().last_log, before);
+    });
+}
+
+#[test]
+fn raw_proposals_are_rejected_in_an_app_group() {
+    run(|world| async move {
+        let (node, _) = world.start(0, 1, &NAMES).await;
+        assert_eq!(node.handle().propose(5).await.unwrap(), 5);
+        let error = node.node().propose::<()>("junk").await.unwrap_err();
+        assert!(error.is_refused() && error.to_string().contains("raw proposals"), "{error}");
+        let rejected = node.node().apply(Task::new("junk")).unwrap_err();
+        assert!(matches!(rejected.why, Refusal::Invalid(_)), "{rejected}");
+        assert_eq!(node.handle().propose(1).await.unwrap(), 6);
+    });
+}
+
+/// Encodes the request with which a follower forwards an envelope to member `to`.
+fn call(to: usize, term: u64, epoch: u64, envelope: &[u8]) -> UserMessage {
+    let body = [&term.to_be_bytes()[..], &epoch.to_be_bytes(), envelope].concat();
+    UserMessage::new(format!("jraft.Call/g/{}", endpoint(to)), body)
+}
+
+fn endpoint(at: usize) -> Endpoint {
+    Endpoint::new(NAMES[at], 1)
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is the clock of the test")]
+fn run<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_time().start_paused(true).build().unwrap().block_on(async {
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let env = tokio_env::tokio_env(1, SystemTime::now(), log);
+        let folder = tempfile::tempdir().unwrap();
+        let world = World { env, pipes: PipeNet::new(), ca: Authority::new("corp"), folder };
+        tokio::time::timeout(Duration::from_secs(600), test(world)).await.unwrap();
+    });
+}
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Counter(i64);
+
+impl App for Counter {
+    type Cmd = i64;
+    type Out = i64;
+
+    fn apply(&mut self, add: i64) -> i64 {
+        self.0 += add;
+        self.0
+    }
+}
+
+type Member = RaftGroupService<AppHandle<Counter>>;
+
+/// A network and a CA.
+struct World {
+    env: Env,
+    pipes: PipeNet,
+    ca: Authority,
+    folder: TempDir,
+}
+
+impl World {
+    fn directory(&self, name: &str) -> std::path::PathBuf {
+        let path = self.folder.path().join(name);
+        std::fs::create_dir_all(&path).unwrap();
+        path
+    }
+
+    fn files(&self, names: &[&str]) -> TlsFiles {
+        self.ca.equip(&self.directory(&names.concat()), names)
+    }
+
+    fn transport(&self, files: TlsFiles) -> Arc<Transport> {
+        let tls = TlsNet::new(&self.env, Arc::new(self.pipes.clone()), files).unwrap();
+        let net: Arc<dyn Net> = Arc::new(tls.clone());
+        let bolt = BoltRpcFactory::new(self.env.clone(), net, RpcOptions::default());
+        Arc::new(Transport { bolt, tls, processors: OnceLock::new() })
+    }
+
+    /// Starts member `at` of a group of `size`, with one application request per kind of access.
+    async fn start(&self, at: usize, size: usize, members: &[&str]) -> (Member, Arc<Transport>) {
+        let files = self.files(&[NAMES[at]]).members(members.to_vec()).admins([ADMIN]);
+        let transport = self.transport(files);
+        let peers: Vec<_> = (0..size).map(|at| endpoint(at).to_string()).collect();
+        let mut builder = RaftGroupService::builder("g", peers[at].as_str())
+            .initial_conf(peers.join(","))
+            .runtime(&Runtime::builder().env(self.env.clone()).build().unwrap())
+            .in_memory(&Network::new())
+            .rpc(Arc::clone(&transport) as _);
+        for access in [Access::Anyone, Access::Insider, Access::Member, Access::Admin] {
+            let respond = |_, _| ready(Ok(UserMessage::new("done", "")));
+            builder = builder.on_request(format!("Access::{access:?}"), access, respond);
+        }
+        (builder.start_app(Counter::default()).await.unwrap(), transport)
+    }
+
+    /// Starts three members, and adds 1 to the counter.
+    async fn start_three(&self) -> Vec<Member> {
+        let mut nodes = Vec::new();
+        for at in 0..3 {
+            nodes.push(self.start(at, 3, &NAMES).await.0);
+        }
+        nodes[0].handle().propose(1).await.unwrap();
+        nodes
+    }
+}
+
+/// Bolt over TLS. Exposes the processors that a node has registered.
+struct Transport {
+    bolt: BoltRpcFactory,
+    tls: TlsNet,
+    processors: OnceLock<Arc<dyn UserProcessors>>,
+}
+
+impl RaftRpcFactory for Transport {
+    fn client(&self) -> Arc<dyn RaftClientService> {
+        self.bolt.client()
+    }
+
+    fn listen(
+        &self,
+        at: &Endpoint,
+        raft: Arc<dyn RaftServerService>,
+        user: Arc<dyn UserProcessors>,
+    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
+        self.processors.get_or_init(|| Arc::clone(&user));
+        self.bolt.listen(at, raft, user)
+    }
+}
