@@ -150,6 +150,7 @@ pub mod status {
 /// The entries of the log, and a log of your own.
 pub mod storage {
     pub use crate::assemble::SharedLogEngine;
+    pub use crate::node::{UserLog, UserLogError};
     #[doc(inline)]
     pub use jraft_spi::storage::*;
     #[doc(inline)]

@@ -74,6 +74,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
         Node::cancel_change(any());
         Node::change_members(any(), any());
         Node::change_peers(any(), any());
+        Node::read_committed_user_log(any(), any());
         Node::remove_peer(any(), any());
         Node::reset_peers(any(), any());
         Node::shutdown(any());

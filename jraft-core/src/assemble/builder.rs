@@ -22,7 +22,7 @@ use super::service::RaftGroupService;
 use super::storages::Storages;
 use crate::fsm::StateMachine;
 use crate::memory::Network;
-use crate::node::Node;
+use crate::node::{CommandOf, Node};
 
 type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
 
@@ -61,7 +61,7 @@ pub struct RaftGroupBuilder {
     listen: Option<Result<Endpoint, ParseError>>,
     options: NodeOptions,
     app_version: u32,
-    enveloped: bool,
+    envelope: Option<CommandOf>,
     changes: Vec<ChangeOptions>,
     runtime: Option<Runtime>,
     logger: Option<slog::Logger>,
@@ -84,7 +84,7 @@ impl RaftGroupBuilder {
             listen: None,
             options: NodeOptions::default(),
             app_version: 1,
-            enveloped: false,
+            envelope: None,
             changes: Vec::new(),
             runtime: None,
             logger: None,
@@ -186,8 +186,8 @@ impl RaftGroupBuilder {
     }
 
     /// Declares that every command in the log has an envelope, so raw tasks must be rejected.
-    pub(crate) const fn enveloped(mut self) -> Self {
-        self.enveloped = true;
+    pub(crate) const fn enveloped(mut self, command_of: CommandOf) -> Self {
+        self.envelope = Some(command_of);
         self
     }
 
@@ -363,7 +363,7 @@ impl RaftGroupBuilder {
             initial_conf,
             options,
             app_version: self.app_version,
-            enveloped: self.enveloped,
+            envelope: self.envelope,
             runtime,
             env,
             timer,

@@ -17,7 +17,7 @@ use super::listeners::Transport;
 use super::runtime::Runtime;
 use super::service::Member;
 use crate::fsm::StateMachine;
-use crate::node::{Node, NodeImpl, NodeParts};
+use crate::node::{CommandOf, Node, NodeImpl, NodeParts};
 use crate::sync::Mutex;
 
 pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> + Send>;
@@ -48,7 +48,7 @@ pub(super) struct Plan {
     pub(super) listen: Option<Endpoint>,
     pub(super) options: NodeOptions,
     pub(super) app_version: u32,
-    pub(super) enveloped: bool,
+    pub(super) envelope: Option<CommandOf>,
     pub(super) runtime: Runtime,
     pub(super) env: Env,
     pub(super) timer: crate::timer::Timer,
@@ -80,7 +80,7 @@ impl Plan {
             id: self.id,
             options: self.options,
             app_version: self.app_version,
-            enveloped: self.enveloped,
+            envelope: self.envelope,
             initial_conf: self.initial_conf,
             env: self.env,
             timer: self.timer,

@@ -1,4 +1,6 @@
 //! `ReadLane`: reads for peers that are far behind: entries that are no longer in memory, and files of snapshots.
+//!
+//! It also reads single entries for the application.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use jraft_spi::message::{GetFileRequest, GetFileResponse, RaftResponse};
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 use jraft_spi::{LogEntry, LogIndex, PeerId, RaftError, Status};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::lane::{Lane, Work, Worker};
 use super::log::LogLane;
@@ -29,6 +32,15 @@ pub(crate) struct ReadJob {
     pub(crate) limit: ReadLimit,
 }
 
+/// One entry to be read for the application.
+pub(crate) struct EntryJob {
+    pub(crate) reader: Arc<dyn LogReader>,
+    pub(crate) index: LogIndex,
+    pub(crate) reply: oneshot::Sender<Result<Vec<LogEntry>, StorageError>>,
+    /// Held by the job and not by its caller, so that cancelled reads cannot pile up in the queue.
+    pub(crate) _permit: OwnedSemaphorePermit,
+}
+
 /// A part of a file of a snapshot to be read.
 pub(crate) struct FileJob {
     pub(crate) files: Arc<dyn SnapshotFiles>,
@@ -39,6 +51,7 @@ pub(crate) struct FileJob {
 /// Something to be read.
 pub(crate) enum Job {
     Entries(ReadJob),
+    Entry(EntryJob),
     File(FileJob),
 }
 
@@ -62,6 +75,7 @@ impl Worker for Reader {
     async fn carry_out(&mut self, job: Job) {
         let bytes = match job {
             Job::Entries(job) => job.run(),
+            Job::Entry(job) => job.run(),
             Job::File(job) => job.run(),
         };
         if let Some(throttle) = &mut self.0 {
@@ -79,6 +93,8 @@ impl Work for Job {
                 let text = "the thread that reads the log has ended, or never began";
                 job.tell(Err(StorageError::Other(text.into())));
             }
+            // The closed channel reports the shutdown.
+            Self::Entry(_) => {}
             Self::File(job) => {
                 let gone = Status::new(RaftError::EHOSTDOWN, "the node shuts down");
                 job.reply.answer(Err(gone));
@@ -127,17 +143,7 @@ const LARGEST_PART: usize = 1 << 20;
 impl ReadJob {
     /// Returns how many bytes were read.
     fn run(self) -> usize {
-        // The reader may be code of the application.
-        let read = catch_unwind(AssertUnwindSafe(|| {
-            let mut entries = Vec::new();
-            self.reader.read(self.from, self.limit, &mut entries).map(|()| entries)
-        }));
-        let read = read.unwrap_or_else(|panic| {
-            let text = panic_text(&*panic);
-            Err(StorageError::Other(format!("reading the log panicked: {text}")))
-        });
-        let size = |entry: &LogEntry| ENTRY + entry.data.len();
-        let bytes = read.iter().flatten().map(size).sum();
+        let (read, bytes) = read_log(&*self.reader, self.from, self.limit);
         self.tell(read);
         bytes
     }
@@ -146,4 +152,34 @@ impl ReadJob {
         let entries = entries.map_err(|error| disk_status(&error));
         self.node.offer(Event::LogRead { peer: self.peer, version: self.version, entries });
     }
+}
+
+impl EntryJob {
+    /// Returns how many bytes were read.
+    fn run(self) -> usize {
+        let (read, bytes) = read_log(&*self.reader, self.index, ReadLimit { entries: 1, bytes: 0 });
+        // The caller may have cancelled the read.
+        drop(self.reply.send(read));
+        bytes
+    }
+}
+
+/// Returns the entries and their approximate size in bytes.
+fn read_log(
+    reader: &dyn LogReader,
+    from: LogIndex,
+    limit: ReadLimit,
+) -> (Result<Vec<LogEntry>, StorageError>, usize) {
+    // The reader may be code of the application.
+    let read = catch_unwind(AssertUnwindSafe(|| {
+        let mut entries = Vec::new();
+        reader.read(from, limit, &mut entries).map(|()| entries)
+    }));
+    let read = read.unwrap_or_else(|panic| {
+        let text = panic_text(&*panic);
+        Err(StorageError::Other(format!("reading the log panicked: {text}")))
+    });
+    let size = |entry: &LogEntry| ENTRY + entry.data.len();
+    let bytes = read.iter().flatten().map(size).sum();
+    (read, bytes)
 }

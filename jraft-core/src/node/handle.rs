@@ -8,7 +8,8 @@ use bytes::Bytes;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::status::NodeStatus;
 use jraft_spi::{
-    ApplyTaskMode, Cause, GroupId, LogId, LogIndex, PeerId, RaftError, ReadOnlyOption, Status,
+    ApplyTaskMode, Cause, GroupId, LogId, LogIndex, NodeOptions, PeerId, RaftError, ReadOnlyOption,
+    Status,
 };
 use tokio::sync::oneshot;
 
@@ -106,6 +107,11 @@ impl Node {
     /// This node.
     pub fn id(&self) -> &PeerId {
         &self.inner.id.peer
+    }
+
+    /// Returns the options that this node was started with. They do not change while it runs.
+    pub fn options(&self) -> &NodeOptions {
+        &self.inner.options
     }
 
     /// Whether this node leads, as far as it knows.

@@ -14,7 +14,7 @@ use jraft_spi::{
 use tokio::sync::oneshot;
 
 use super::files::FileService;
-use super::node_impl::{Disks, NodeImpl};
+use super::node_impl::{CommandOf, Disks, NodeImpl};
 use super::recovery::checked_meta;
 use super::turn::Turn;
 use super::view::StatusWatch;
@@ -41,8 +41,8 @@ pub(crate) struct NodeParts {
     pub(crate) options: NodeOptions,
     /// Up to which version this member knows the commands of the application.
     pub(crate) app_version: u32,
-    /// See [`NodeImpl::enveloped`].
-    pub(crate) enveloped: bool,
+    /// See [`NodeImpl::envelope`].
+    pub(crate) envelope: Option<CommandOf>,
     pub(crate) initial_conf: Configuration,
     pub(crate) env: Env,
     pub(crate) timer: Timer,
@@ -103,7 +103,7 @@ impl NodeImpl {
         let app_version = parts.app_version;
         let setup = Setup { app_version, ..Setup::new(id, Arc::clone(&options)) };
         let state = NodeState::new(setup, state, env.clock.now());
-        let node = Self::new(state, options, env, &timer, client, disks, parts.enveloped);
+        let node = Self::new(state, options, env, &timer, client, disks, parts.envelope);
         node.disks.lane.attach(slot, Arc::clone(&node.inbox));
         node.attach_snapshots();
         node.start_fsm(parts.machine, reader);

@@ -31,6 +31,7 @@ mod succession;
 mod timers;
 mod transfer;
 mod turn;
+mod user_log;
 mod view;
 
 #[cfg(test)]
@@ -41,10 +42,11 @@ pub(crate) use self::cli::SkipStep;
 pub use self::handle::Node;
 pub(crate) use self::lifecycle::NodeParts;
 pub use self::manager::NodeManager;
-pub(crate) use self::node_impl::NodeImpl;
+pub(crate) use self::node_impl::{CommandOf, NodeImpl};
 pub(crate) use self::proposal::Submitted;
 pub use self::proposal::{Proposal, ProposeError};
 pub use self::reads::ReadIndex;
+pub use self::user_log::{UserLog, UserLogError};
 pub use self::view::StatusWatch;
 #[cfg(feature = "sim")]
 pub use crate::raft::inspect::{Inside, PeerProgress};

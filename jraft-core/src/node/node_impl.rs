@@ -5,12 +5,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::status::NodeStatus;
 use jraft_spi::storage::LogReader;
 use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, Status};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::files::FileService;
 use super::life::Life;
@@ -32,6 +33,13 @@ use crate::raft::state::NodeState;
 use crate::sync::RwLock;
 use crate::timer::Timer;
 
+/// Extracts the application's command from the payload of a data entry. Returns `None` for an
+/// internal entry, and an error message for a payload that cannot be decoded.
+pub(crate) type CommandOf = fn(Bytes) -> Result<Option<Bytes>, String>;
+
+/// How many reads of the application may be queued for the disk. Replication shares that queue.
+const MAX_ENTRY_READS: usize = 4;
+
 /// Where the log of a node lives, and who writes and reads it.
 pub(crate) struct Disks {
     pub(crate) lane: Arc<LogLane>,
@@ -48,8 +56,8 @@ pub(crate) struct Disks {
 pub(crate) struct NodeImpl {
     pub(crate) id: NodeId,
     pub(crate) options: Arc<NodeOptions>,
-    /// Whether commands in the log have an envelope, as in `App` and `start_routed` groups.
-    pub(crate) enveloped: bool,
+    /// Removes the envelope of a command. Only `App` and `start_routed` groups have envelopes.
+    pub(crate) envelope: Option<CommandOf>,
     pub(crate) env: Env,
     pub(crate) client: Arc<dyn RaftClientService>,
     pub(crate) disks: Disks,
@@ -60,6 +68,8 @@ pub(crate) struct NodeImpl {
     pub(crate) inbox: Arc<Inbox>,
     pub(super) meters: NodeMeters,
     pub(super) readers: Readers,
+    /// One permit for each disk read of the application. Further callers wait.
+    pub(super) entry_reads: Arc<Semaphore>,
     pub(super) recorder: Recorder,
     pub(super) timers: NodeTimers,
     pub(super) life: Life,
@@ -78,7 +88,7 @@ impl NodeImpl {
         timer: &Timer,
         client: Arc<dyn RaftClientService>,
         disks: Disks,
-        enveloped: bool,
+        envelope: Option<CommandOf>,
     ) -> Arc<Self> {
         let id = state.id().clone();
         let queue = options.raft.disruptor_buffer_size as usize;
@@ -93,12 +103,13 @@ impl NodeImpl {
             meters: NodeMeters::new(env.clock.now()),
             id,
             options,
-            enveloped,
+            envelope,
             env,
             client,
             disks,
             fsm,
             readers: Readers::new(queue),
+            entry_reads: Arc::new(Semaphore::new(MAX_ENTRY_READS)),
             recorder: Recorder::default(),
             view: Arc::new(ViewCell::new(status, written.unwrap_or_default())),
             inbox,
@@ -131,7 +142,7 @@ impl NodeImpl {
     /// Rejects payloads without an envelope in groups that need one. Such an entry would commit and
     /// halt the state machine of every member.
     pub(super) fn check_raw_allowed(&self) -> Result<(), Refusal> {
-        if !self.enveloped {
+        if self.envelope.is_none() {
             return Ok(());
         }
         let text = "a group started with `start_app` or `start_routed` does not accept raw \

@@ -108,6 +108,14 @@ impl Envelope {
     }
 }
 
+/// Returns the command in an entry's payload, or `None` if the library wrote the entry for itself.
+pub(super) fn command_of(payload: Bytes) -> Result<Option<Bytes>, String> {
+    match Envelope::read(&payload).map_err(|error| error.to_string())?.content {
+        Content::Command(start) => Ok(Some(payload.slice(start..))),
+        Content::Fence(_) | Content::Nothing | Content::Compare | Content::Raise(_) => Ok(None),
+    }
+}
+
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (first, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
@@ -229,6 +237,18 @@ mod tests {
         for len in 0..18 + 8 + 16 {
             assert!(Envelope::read(&full[..len]).is_err(), "{len}");
         }
+    }
+
+    #[test]
+    fn only_commands_are_extracted_from_envelopes() {
+        let extract = |payload: Vec<u8>| command_of(payload.into());
+        let command = [begin(Some(request())), b"body".to_vec()].concat();
+        let time = GroupTime(9);
+        assert_eq!(extract(with_time(&with_stamp(&command, STAMP), time)), Ok(Some("body".into())));
+        for internal in [fence(STAMP), nothing(time), compare(time), raise(2, time)] {
+            assert_eq!(extract(internal), Ok(None));
+        }
+        assert_eq!(extract(vec![2, 0]), Err(EnvelopeError::Version(2).to_string()));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::comparing::Compare;
+use super::envelope::command_of;
 use super::forward::Processor;
 use super::handle::MachineHandle;
 use super::machine::RoutedMachine;
@@ -38,11 +39,12 @@ impl RaftGroupBuilder {
         let machine = RoutedMachine::new(machine, Arc::clone(&routing));
         let member = |node: &Node, routing| Member { node: node.clone(), routing };
         let begun = Arc::clone(&routing);
-        let builder =
-            self.app_version(program.version).enveloped().user_processor(move |node: &Node| {
+        let builder = self.app_version(program.version).enveloped(command_of).user_processor(
+            move |node: &Node| {
                 begun.begin(node);
                 Processor::new(member(node, begun))
-            });
+            },
+        );
         let shown = Arc::clone(&routing);
         let builder = builder.user_processor(move |node| Compare::new(member(node, shown)));
         let service = builder.start_boxed(Box::new(machine)).await?;

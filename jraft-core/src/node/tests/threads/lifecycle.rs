@@ -52,7 +52,7 @@ impl Bench {
         let shutdowns = Count::default();
         let parts = NodeParts {
             app_version: 1,
-            enveloped: false,
+            envelope: None,
             id: id(),
             options: NodeOptions::default(),
             initial_conf: "a:1".parse().unwrap(),
