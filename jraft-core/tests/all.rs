@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod beside_java;
+mod conformance;
 mod foreign;
 mod halts;
 mod hostile_snapshots;
@@ -24,4 +25,5 @@ mod snapshots;
 mod starting;
 mod tools;
 mod upgrades;
+mod user_log;
 mod watching;

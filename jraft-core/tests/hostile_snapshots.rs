@@ -179,7 +179,7 @@ fn part(data: &'static [u8], eof: bool) -> BoxFuture<'static, Answer> {
 }
 
 #[test]
-fn t_snp_16_and_34_senders_that_answer_nonsense_are_given_up() {
+fn t_snp_16_senders_that_answer_nonsense_are_given_up() {
     within(async {
         let victim = Victim::new().await;
         let cases: [(Sender, &str); 7] = [
@@ -337,11 +337,12 @@ fn answer_of(to: &Endpoint, request: &RaftRequest) -> Answer {
 }
 
 #[test]
-fn t_snp_19_to_24_a_follower_reads_the_snapshot_that_was_opened_for_it() {
+fn t_snp_19_to_24_t_sto_33_a_follower_reads_the_snapshot_that_was_opened_for_it() {
     within(async {
         let mut leader = Sending::start(|_| {}).await;
         let (install, answer) = leader.installs.recv().await.unwrap();
         let id = install.uri.reader_id;
+        assert!(id > 0);
         let whole = (b"secret".to_vec(), true);
         assert_eq!(leader.get(id, "state", 0, 100).await, Ok(whole.clone()));
         assert_eq!(leader.get(id, "state", 0, u64::MAX).await, Ok(whole));
@@ -356,8 +357,10 @@ fn t_snp_19_to_24_a_follower_reads_the_snapshot_that_was_opened_for_it() {
             let status = leader.get(id, name, 0, 100).await.unwrap_err();
             assert!(status.is(RaftError::EIO), "{status}");
             assert!(status.message().len() < 400, "{status}");
+            assert!(status.message().contains(&name[..name.len().min(80)]), "{status}");
         }
-        let (table, _) = leader.get(id, TABLE_NAME, 0, 1 << 20).await.unwrap();
+        let (table, eof) = leader.get(id, TABLE_NAME, 0, 1 << 20).await.unwrap();
+        assert!(eof);
         assert_eq!(SnapshotTable::decode(&table).unwrap().last, *install.last);
         for guess in [0, 1, id - 1, id + 1, i64::MAX, -id] {
             let status = leader.get(guess, "state", 0, 100).await.unwrap_err();

@@ -279,7 +279,7 @@ fn a_halted_state_machine_goes_on_behind_a_snapshot_of_the_leader() {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_loaded_halts_the_state_machine_at_its_end() {
+fn t_fsm_5_a_snapshot_that_cannot_be_loaded_halts_the_state_machine_at_its_end() {
     within(async {
         let (_dir, follower) = follower().await;
         let mut offer = Offer::of(10, "");

@@ -84,7 +84,7 @@ fn t_node_3_a_read_fails_with_the_state_machine() {
 }
 
 #[test]
-fn t_read_3_a_node_that_lags_too_far_refuses_reads() {
+fn t_read_6_a_node_that_lags_too_far_refuses_reads() {
     within(async {
         let (runtime, service, go_on) = held(0).await;
         let why = service.node().read_index().await.unwrap_err();

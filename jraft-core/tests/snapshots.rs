@@ -163,7 +163,7 @@ fn t_node_38_install_snapshot_with_throttle() {
 }
 
 #[test]
-fn t_node_40_t_snp_25_to_29_install_large_snapshot_in_small_parts() {
+fn t_node_40_t_snp_25_install_large_snapshot_in_small_parts() {
     within(Group::install(|options| options.raft.max_byte_count_per_rpc = 16));
 }
 

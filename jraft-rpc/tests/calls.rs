@@ -13,7 +13,7 @@ fn nets() -> [Arc<dyn Net>; 2] {
 }
 
 #[test]
-fn every_message_comes_back() {
+fn t_rpc_9_and_12_and_15_and_16_every_message_comes_back() {
     for net in nets() {
         run(async {
             let server = Server::start(net, Arc::default(), RpcOptions::default()).await;

@@ -33,7 +33,7 @@ fn the_first_calls_wait_for_the_connection() {
 }
 
 #[test]
-fn without_a_server_calls_fail_at_once_and_attempts_go_on_in_the_background() {
+fn t_rpc_6_and_13_without_a_server_calls_fail_at_once_and_attempts_go_on_in_the_background() {
     run_paused(async {
         let setup = Setup::new();
         let error = setup.ping().await.unwrap_err();
@@ -57,7 +57,7 @@ fn without_a_server_calls_fail_at_once_and_attempts_go_on_in_the_background() {
 }
 
 #[test]
-fn a_lost_connection_fails_its_calls_and_is_made_anew_at_once() {
+fn t_rpc_14_a_lost_connection_fails_its_calls_and_is_made_anew_at_once() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
@@ -204,7 +204,7 @@ fn connecting_has_a_limit_and_so_have_the_calls_that_wait_for_it() {
 }
 
 #[test]
-fn calls_time_out_each_at_its_own_time_and_late_answers_are_dropped() {
+fn t_rpc_11_calls_time_out_each_at_its_own_time_and_late_answers_are_dropped() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
@@ -314,7 +314,7 @@ fn a_reader_that_stops_makes_calls_fail_instead_of_filling_the_memory() {
 }
 
 #[test]
-fn a_request_over_the_frame_limit_is_not_sent() {
+fn t_rpc_10_a_request_over_the_frame_limit_is_not_sent() {
     run(async {
         let mut options = RpcOptions::default();
         options.max_frame_bytes = 2000;
@@ -349,7 +349,7 @@ fn answers_that_are_none_close_the_connection() {
 }
 
 #[test]
-fn the_end_of_the_client_closes_its_connections_and_fails_its_calls() {
+fn t_rpc_7_the_end_of_the_client_closes_its_connections_and_fails_its_calls() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;

@@ -262,7 +262,7 @@ fn ten_thousand_pings_in_one_piece_are_all_answered() {
 }
 
 #[test]
-fn over_the_limit_of_open_requests_nothing_more_is_read() {
+fn t_rpc_5_over_the_limit_of_open_requests_nothing_more_is_read() {
     let mut options = RpcOptions::default();
     options.max_open_requests_per_connection = 4;
     check(options, |server| async move {

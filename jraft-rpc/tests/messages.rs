@@ -251,7 +251,7 @@ fn more_entries_than_the_limit_are_refused() {
 }
 
 #[test]
-fn bad_groups_and_peers_are_refused_with_a_reason() {
+fn t_rpc_15_bad_groups_and_peers_are_refused_with_a_reason() {
     let vote = |group: &str, server: &str, peer: &str| {
         let ids = Proto::default().bytes(1, group).bytes(2, server).bytes(3, peer);
         let rest = ids.number(4, 1).number(5, 0).number(6, 0).number(7, 1);
@@ -291,7 +291,7 @@ fn only_a_bare_exception_says_that_no_processor_has_the_name() {
 }
 
 #[test]
-fn errors_reach_the_caller() {
+fn t_rpc_41_errors_reach_the_caller() {
     let of_class = |class, content: Vec<u8>| response_of(&encode(success(1, class, &content)));
     let busy = Status::new(RaftError::EBUSY, "later");
     let told = |status: &Status| {

@@ -120,7 +120,7 @@ impl<const N: usize> Crowd<N> {
 
 /// The reference shows it by the events of its replicators. Here they are no objects that somebody could listen to.
 #[test]
-fn t_node_6_triple_nodes_the_leader_alone_replicates_to_both_others() {
+fn the_leader_alone_replicates_to_both_others() {
     let crowd = Crowd::<3>::start();
     crowd.change(&ConfigurationChange::set_peers(crowd.conf(&[0, 1, 2]).peers().to_vec()));
     until("both others answer", LONGEST, || crowd.alive() == [3, 0]);

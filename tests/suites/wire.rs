@@ -204,7 +204,7 @@ fn bytes_that_are_no_frames_close_their_connection_only() {
 }
 
 #[test]
-fn frames_that_make_no_sense_are_answered_and_change_nothing() {
+fn t_rpc_15_frames_that_make_no_sense_are_answered_and_change_nothing() {
     let mut check = Check::new("sense");
     let group = check.trio.group();
     let me = check.trio.address(0).to_owned();

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prints_the_text_first() {
+    fn t_rpc_41_prints_the_text_first() {
         let busy = Status::new(RaftError::EBUSY, "apply queue is full");
         assert_eq!(busy.to_string(), "apply queue is full (EBUSY)");
         assert_eq!(format!("{busy:?}"), busy.to_string(), "as a `main` that returns it prints it");

@@ -30,7 +30,7 @@ fn checksum_of_a_slice() {
 }
 
 #[test]
-fn corruption_is_seen() {
+fn t_sto_27_corruption_is_seen() {
     let id = LogId::new(LogIndex(5), Term(1));
     let mut entry = LogEntry::data(id, Bytes::from_static(b"hello")).with_checksum();
     let expected = entry.checksum.unwrap();
@@ -38,12 +38,16 @@ fn corruption_is_seen() {
     let mismatch = entry.verify_checksum().unwrap_err();
     assert_eq!((mismatch.index, mismatch.term), (LogIndex(5), Term(1)));
     assert_eq!((mismatch.expected, mismatch.real), (expected, entry.compute_checksum()));
+    entry.data = Bytes::from_static(b"hello");
+    assert_eq!(entry.verify_checksum(), Ok(()));
+    entry.id.index = LogIndex(6);
+    assert!(entry.verify_checksum().is_err());
     entry.checksum = None;
     assert_eq!(entry.verify_checksum(), Ok(()));
 }
 
 #[test]
-fn bytes_are_those_of_java() {
+fn t_sto_23_to_26_bytes_are_those_of_java() {
     for row in rows("entries.tsv") {
         let plain = entry(&row);
         let summed = plain.clone().with_checksum();
@@ -68,7 +72,7 @@ fn bytes_are_those_of_java() {
 }
 
 #[test]
-fn data_is_not_copied_out_of_shared_bytes() {
+fn t_sto_28_data_is_not_copied_out_of_shared_bytes() {
     let entry = LogEntry::data(LogId::NONE, Bytes::from_static(b"hello"));
     for encoded in [entry.encode(), entry.encode_v1().unwrap()] {
         let data = LogEntry::decode_bytes(&encoded).unwrap().data;

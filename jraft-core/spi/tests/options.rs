@@ -486,7 +486,7 @@ fn a_pair_has_an_equals_sign() {
 }
 
 #[test]
-fn warnings_name_what_has_no_effect_or_is_risky() {
+fn s0_20_warnings_name_what_has_no_effect_or_is_risky() {
     let mut options = NodeOptions::default();
     let warnings = options.set("timerPoolSize", "6").unwrap();
     assert_eq!(

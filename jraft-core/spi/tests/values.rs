@@ -8,7 +8,7 @@ use jraft_spi::entity::crc64;
 use jraft_spi::{Ballot, Configuration, GroupId, LogId, LogIndex, PeerId, RaftError, Term};
 
 #[test]
-fn crc64_of_bytes() {
+fn t_sto_31_crc64_of_bytes() {
     for row in rows("crc64.tsv") {
         let bytes = if &row["input_hex"] == "-" { Vec::new() } else { hex(&row["input_hex"]) };
         let start: usize = row["offset"].parse().unwrap();
@@ -20,7 +20,7 @@ fn crc64_of_bytes() {
 }
 
 #[test]
-fn checksum_of_log_ids() {
+fn t_sto_29_checksum_of_log_ids() {
     for row in rows("log_id_checksum.tsv") {
         let index = LogIndex(row["index"].parse().unwrap());
         let id = LogId::new(index, Term(row["term"].parse().unwrap()));
@@ -40,7 +40,7 @@ fn numbers_of_errors() {
 }
 
 #[test]
-fn group_ids() {
+fn t_tim_25_group_ids() {
     for row in rows("group_id.tsv") {
         let group = GroupId::try_from(unquote(&row["text"]));
         assert_eq!(group.is_ok(), &row["result"] == "ok", "{row:?}");
@@ -51,7 +51,7 @@ fn group_ids() {
 }
 
 #[test]
-fn peer_ids() {
+fn t_sto_30_t_tim_25_peer_ids() {
     for row in rows("peer_id.tsv") {
         let peer = PeerId::try_from(unquote(&row["text"]));
         if &row["result"] != "ok" {
@@ -89,7 +89,7 @@ fn equality_of_peer_ids() {
 }
 
 #[test]
-fn texts_of_configurations() {
+fn t_cnf_5_and_6_texts_of_configurations() {
     let list = |peers: &[PeerId]| {
         let texts: Vec<String> = peers.iter().map(ToString::to_string).collect();
         format!("[{}]", texts.join(", "))
@@ -111,7 +111,7 @@ fn texts_of_configurations() {
 }
 
 #[test]
-fn differences_of_configurations() {
+fn t_cnf_7_differences_of_configurations() {
     let list = |peers: Vec<PeerId>| {
         let texts: BTreeSet<String> = peers.iter().map(ToString::to_string).collect();
         texts.into_iter().collect::<Vec<_>>().join(",")

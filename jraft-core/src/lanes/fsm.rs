@@ -315,3 +315,8 @@ pub(super) fn overtaken() -> Status {
 #[cfg(not(feature = "shuttle"))]
 #[path = "fsm_tests.rs"]
 mod tests;
+
+#[cfg(test)]
+#[cfg(not(feature = "shuttle"))]
+#[path = "fsm_callback_tests.rs"]
+mod callback_tests;

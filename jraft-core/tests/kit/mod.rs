@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "each test program takes what it needs")]
 
 pub(crate) mod by_hand;
+pub(crate) mod cluster;
 #[cfg(feature = "app")]
 pub(crate) mod counter;
 #[cfg(feature = "wal")]

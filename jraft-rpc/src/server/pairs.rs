@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_leave_in_order_of_arrival() {
+    fn t_rpc_4_answers_leave_in_order_of_arrival() {
         let mut pairs = Pairs::new();
         let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
         let slots = [pairs.take_slot(&a), pairs.take_slot(&a), pairs.take_slot(&b)];
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn forgets_pairs_without_open_requests() {
+    fn t_rpc_3_forgets_pairs_without_open_requests() {
         let mut pairs = Pairs::new();
         let open = pairs.take_slot(&Bytes::from_static(b"open"));
         for number in 0..10_000_u32 {

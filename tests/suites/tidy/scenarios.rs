@@ -8,12 +8,17 @@ use super::source::{Source, root};
 
 const LIST: &str = "tests/scenarios.txt";
 const PAGE: &str = "tests/SCENARIOS.md";
+/// The start of the remark of a scenario that has no test.
+const NOT_APPLICABLE: &str = "Not applicable:";
 const HEAD: &str = "\
 # Scenarios
 
-What a test must show, and which one does. The families S0 and S4 are lessons from two elections that went wrong. The T
-families are the tests of SOFAJRaft and our own additions to them. Rows in italics have no test yet: they name the
-feature that is missing.
+Each row is a requirement and the tests that check it. The T families are the tests of SOFAJRaft, with
+additions marked \"(own)\". The families S0 and S4 are lessons from two faulty election implementations.
+
+The requirements use SOFAJRaft's terms and example values. Our tests check the same behaviour, often
+with other sizes, indexes and messages. A remark in italics says where this library behaves
+differently, or why a scenario does not apply. See also [PORTING.md](../PORTING.md).
 
 A test says in its name which scenarios it shows: `t_tim_4_destroy`, `t_bal_3_to_5_pending`, `s4_q2_and_01_timers`.
 
@@ -88,21 +93,26 @@ fn shown(files: &[Source]) -> BTreeMap<Id, Vec<String>> {
     shown
 }
 
-/// The rows: identifier, what it demands, which tests show it or what it waits for.
+/// The rows: identifier, what it demands, which tests show it, and the remark.
 fn table(list: &str, shown: &BTreeMap<Id, Vec<String>>) -> Result<String, String> {
     let mut open = shown.clone();
-    let mut page = String::from(
-        "| scenario | demands | shown by, or missing |\n| -------- | ------- | -------------------- |\n",
-    );
+    let mut page =
+        String::from("| scenario | demands | shown by |\n| -------- | ------- | -------- |\n");
     for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with("//")) {
         let columns: Vec<&str> = line.split(" | ").collect();
-        let [id, demands, waits] = columns[..] else {
-            return Err(format!("not three columns: {line}"));
+        let (id, demands, remark) = match columns[..] {
+            [id, demands] => (id, demands, ""),
+            [id, demands, remark] => (id, demands, remark),
+            _ => return Err(format!("not two or three columns: {line}")),
         };
-        let by = match open.remove(&Id(id.to_owned())) {
-            Some(tests) => tests.join(", "),
-            None if waits == "-" => return Err(format!("no test shows {id} any more")),
-            None => format!("*{waits}*"),
+        let by = match (open.remove(&Id(id.to_owned())), remark.starts_with(NOT_APPLICABLE)) {
+            (Some(tests), false) if remark.is_empty() => tests.join(", "),
+            (Some(tests), false) => format!("{}. *{remark}*", tests.join(", ")),
+            (None, true) => format!("*{remark}*"),
+            (None, false) => return Err(format!("no test shows {id}")),
+            (Some(tests), true) => {
+                return Err(format!("{} shows {id}, which does not apply", tests[0]));
+            }
         };
         page.push_str(&format!("| {id} | {demands} | {by} |\n"));
     }
@@ -145,11 +155,20 @@ fn names_carry_identifiers() {
 fn a_test_that_is_not_in_the_table_is_found() {
     let file = Source::new("x.rs", "#[test]\nfn t_tim_4_destroy() {\n}\n");
     let shown = shown(&[file]);
-    let good =
-        table("T-TIM-4 | destroys | simulator\nT-TIM-5 | adjusts | simulator\n", &shown).unwrap();
-    assert!(good.contains("| T-TIM-4 | destroys | `t_tim_4_destroy` in `x.rs` |"), "{good}");
-    assert!(good.contains("| T-TIM-5 | adjusts | *simulator* |"), "{good}");
-    assert!(table("T-TIM-5 | adjusts | simulator\n", &shown).unwrap_err().contains("T-TIM-4"));
-    let lost = "T-TIM-4 | destroys | -\nT-TIM-5 | adjusts | -\n";
-    assert!(table(lost, &shown).unwrap_err().contains("T-TIM-5"));
+    let list = "T-TIM-4 | destroys | Differs: x\nT-TIM-5 | adjusts | Not applicable: y\n";
+    let good = table(list, &shown).unwrap();
+    assert!(good.contains("| destroys | `t_tim_4_destroy` in `x.rs`. *Differs: x* |"), "{good}");
+    assert!(good.contains("| T-TIM-5 | adjusts | *Not applicable: y* |"), "{good}");
+    for (list, wrong) in [
+        (
+            "T-TIM-5 | adjusts | Not applicable: y",
+            "T-TIM-4, which tests/scenarios.txt does not list",
+        ),
+        ("T-TIM-4 | destroys\nT-TIM-5 | adjusts", "no test shows T-TIM-5"),
+        ("T-TIM-4 | destroys\nT-TIM-5 | adjusts | Differs: x", "no test shows T-TIM-5"),
+        ("T-TIM-4 | destroys | Not applicable: y", "T-TIM-4, which does not apply"),
+    ] {
+        let error = table(list, &shown).unwrap_err();
+        assert!(error.ends_with(wrong), "{error}");
+    }
 }

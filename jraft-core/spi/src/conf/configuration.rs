@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn learners_are_a_set() {
+    fn t_cnf_6_learners_are_a_set() {
         let read = |text: &str| text.parse::<Configuration>().unwrap();
         let one = read("a:1,b:1/learner");
         assert_eq!(read("a:1,b:1/learner,b:1::5/learner"), one);

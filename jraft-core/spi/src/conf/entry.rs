@@ -162,13 +162,13 @@ mod tests {
     }
 
     #[test]
-    fn stable_until_there_is_an_old_configuration() {
+    fn t_cnf_3_and_4_stable_until_there_is_an_old_configuration() {
         assert!(entry("a:1", "").is_stable());
         assert!(!entry("a:1", "b:1").is_stable());
     }
 
     #[test]
-    fn both_configurations_count() {
+    fn t_cnf_3_both_configurations_count() {
         let entry = entry("a:1,b:1::5,l:1/learner", "b:1,c:1,m:1/learner");
         assert_eq!(texts(&entry.list_peers()), ["a:1", "b:1::5", "c:1"]);
         assert_eq!(texts(&entry.list_learners()), ["l:1", "m:1"]);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_voter_and_learner() {
+    fn t_cnf_4_nobody_is_voter_and_learner() {
         for (conf, old_conf, valid) in [
             ("a:1", "", true),
             ("", "", false),

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn newest_that_is_not_behind() {
+    fn t_cnf_1_newest_that_is_not_behind() {
         let mut manager = with(&[10, 20, 30]);
         assert_eq!(found(&manager, [9, 10, 19, 20, 29, 30, 99]), [0, 10, 10, 20, 20, 30, 30]);
         manager.set_snapshot(at(5));
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_at_both_ends() {
+    fn t_cnf_2_truncated_at_both_ends() {
         let mut manager = with(&[10, 20, 30, 40]);
         manager.truncate_prefix(LogIndex(20));
         assert_eq!(found(&manager, [19, 20]), [0, 20]);

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn term_counts_before_index() {
+    fn t_sto_29_term_counts_before_index() {
         assert!(id(1, 2) > id(9, 1));
         assert!(id(2, 1) > id(1, 1));
         assert_eq!(id(0, 0), LogId::NONE);

@@ -165,7 +165,7 @@ fn waits_for(group: &Group, kind: AppendKind) -> Vec<Duration> {
 }
 
 #[test]
-fn heartbeats_and_probes_are_not_waited_for_as_long_as_entries() {
+fn t_rep_13_heartbeats_and_probes_are_not_waited_for_as_long_as_entries() {
     let options = NodeOptions::default();
     let (election, rpc) = (options.election_timeout_ms, options.rpc.rpc_default_timeout);
     let mut group = Group::with(2, options);

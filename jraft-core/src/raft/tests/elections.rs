@@ -88,7 +88,8 @@ fn s4_q3_s0_19_candidate_term_and_vote_change_in_one_step() {
         let own = state.voted_for == Some(peer(0));
         assert!(own && state.role() == Role::Candidate && state.term().0 == 1);
     });
-    assert!(group.members[0].timers.is_empty() || group.net.is_empty());
+    group.turn(0);
+    assert!(group.members[0].timers.keys().eq(&[TimerKind::Vote]), "started by the same decision");
 }
 
 #[test]

@@ -212,7 +212,7 @@ fn a_broken_invariant_answers_peers_without_the_lock() {
 }
 
 #[test]
-fn a_full_log_refuses_tasks_until_it_is_applied() {
+fn t_log_2_a_full_log_refuses_tasks_until_it_is_applied() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1500;
     let mut group = Group::with(3, options);

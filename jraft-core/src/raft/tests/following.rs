@@ -40,7 +40,7 @@ fn check(
 }
 
 #[test]
-fn entries_are_taken_where_they_fit_and_truncate_only_what_differs() {
+fn t_log_6_entries_are_taken_where_they_fit_and_truncate_only_what_differs() {
     let yes = (9, true, None);
     check(&[], LogId::NONE, &[1, 1], yes, &[1, 1]);
     check(&[1, 1], at(2, 1), &[2], yes, &[1, 1, 2]);
@@ -129,7 +129,7 @@ fn check_commit(prev: LogId, sent: &[u64], told: u64, committed: u64) {
 }
 
 #[test]
-fn the_commit_index_is_bounded_by_what_a_request_proves() {
+fn t_bal_9_the_commit_index_is_bounded_by_what_a_request_proves() {
     check_commit(at(4, 2), &[], 3, 3);
     check_commit(at(2, 1), &[], 4, 2);
     check_commit(LogId::NONE, &[], 4, 0);
@@ -140,7 +140,7 @@ fn the_commit_index_is_bounded_by_what_a_request_proves() {
 }
 
 #[test]
-fn a_commit_index_never_falls() {
+fn t_bal_8_a_commit_index_never_falls() {
     let mut group = follower(9, &[1, 1]);
     group.truth.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
     group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
@@ -150,7 +150,7 @@ fn a_commit_index_never_falls() {
 }
 
 #[test]
-fn l_09_what_contradicts_a_committed_entry_is_fatal() {
+fn t_log_5_and_18_l_09_what_contradicts_a_committed_entry_is_fatal() {
     let mut group = follower(9, &[1, 1, 2]);
     group.truth.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
     group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
@@ -311,7 +311,7 @@ fn a_full_log_refuses_entries_and_takes_them_again() {
 }
 
 #[test]
-fn a_request_that_names_a_compacted_entry_matches() {
+fn t_log_19_a_request_that_names_a_compacted_entry_matches() {
     let images = vec![Image { meta: voted(1, None), log: log(&[1, 1, 1, 1]) }; 3];
     let mut group = Group::from(NodeOptions::default(), images, "a:1,b:1,c:1");
     // Another leader has committed them; the truth must know.

@@ -123,7 +123,7 @@ fn m17_answers_to_an_older_leadership_count_for_nothing() {
 }
 
 #[test]
-fn s0_14_a_higher_term_in_any_answer_deposes() {
+fn s0_14_t_rep_5_and_16_a_higher_term_in_any_answer_deposes() {
     for kind in [AppendKind::Heartbeat, AppendKind::Probe, AppendKind::Entries] {
         let mut group = Group::new(3);
         group.pass(3000);
@@ -287,7 +287,7 @@ fn a_lost_request_is_repeated_after_a_heartbeat_period() {
 }
 
 #[test]
-fn a_late_answer_after_a_reset_is_ignored_and_stops_nothing() {
+fn t_rep_31_a_late_answer_after_a_reset_is_ignored_and_stops_nothing() {
     let mut group = Group::new(3);
     group.elect(0);
     group.crash(2, 0, false);
@@ -310,7 +310,7 @@ fn a_late_answer_after_a_reset_is_ignored_and_stops_nothing() {
 }
 
 #[test]
-fn one_heartbeat_at_a_time_and_never_none() {
+fn t_rep_14_one_heartbeat_at_a_time_and_never_none() {
     let mut group = Group::new(3);
     group.elect(0);
     for _ in 0..3 {
@@ -327,7 +327,7 @@ fn one_heartbeat_at_a_time_and_never_none() {
 }
 
 #[test]
-fn a_peer_that_lost_its_disk_is_found_by_a_heartbeat() {
+fn t_rep_34_a_peer_that_lost_its_disk_is_found_by_a_heartbeat() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 3);
@@ -396,7 +396,7 @@ fn a_joint_configuration_needs_both_majorities_to_lead() {
 }
 
 #[test]
-fn learners_are_fed_and_never_counted() {
+fn t_rep_36_learners_are_fed_and_never_counted() {
     let options = NodeOptions::default();
     let mut group = Group::from(options, vec![Image::default(); 3], "a:1,b:1,c:1/learner");
     group.elect(0);
@@ -427,7 +427,7 @@ fn a_group_of_one_commits_what_it_finds_after_a_restart() {
 }
 
 #[test]
-fn the_window_bounds_what_is_outstanding() {
+fn t_rep_32_the_window_bounds_what_is_outstanding() {
     let mut options = NodeOptions::default();
     options.raft.max_replicator_inflight_msgs = 3;
     options.raft.max_entries_size = 1;

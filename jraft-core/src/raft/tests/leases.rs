@@ -203,6 +203,20 @@ fn a_longer_lease_than_ever_is_granted_when_its_length_is_durable() {
 }
 
 #[test]
+fn t_read_7_wall_clock_jumps_neither_shorten_nor_extend_a_lease() {
+    for jump in [-3_600_000, 3_600_000] {
+        let mut group = leased(3);
+        group.members[0].clock_ahead = jump;
+        group.members[1].clock_ahead = -jump;
+        group.beat();
+        group.pass(899);
+        assert_eq!(group.leased(), Some(2));
+        group.pass(1);
+        assert_eq!(group.leased(), None);
+    }
+}
+
+#[test]
 fn t_read_8_no_lease_from_a_transfer_until_a_majority_has_agreed_again() {
     let mut group = leased(3);
     let _answer = group.transfer(0, Some(1));

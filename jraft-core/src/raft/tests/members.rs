@@ -31,25 +31,25 @@ impl Group {
 
     /// Changes the members, and delivers all that comes of it.
     #[track_caller]
-    fn changes(&mut self, i: usize, change: &Change) -> Configuration {
+    pub(super) fn changes(&mut self, i: usize, change: &Change) -> Configuration {
         let mut answer = self.change(i, change);
         self.settle();
         answer.try_recv().expect("the change has ended").expect("it is made")
     }
 }
 
-fn conf(members: &[usize]) -> Configuration {
+pub(super) fn conf(members: &[usize]) -> Configuration {
     Configuration::new(members.iter().map(|&i| peer(i)).collect(), Vec::new())
 }
 
-fn refusal_of(mut answer: Answer) -> Status {
+pub(super) fn refusal_of(mut answer: Answer) -> Status {
     match answer.try_recv().expect("there is an answer") {
         Err(Unchanged::Refused(why)) => why.status(),
         other => panic!("{other:?}"),
     }
 }
 
-fn error_of(answer: Answer) -> RaftError {
+pub(super) fn error_of(answer: Answer) -> RaftError {
     refusal_of(answer).error()
 }
 
@@ -73,7 +73,7 @@ fn t_node_31_a_peer_joins_and_counts() {
 }
 
 #[test]
-fn t_node_32_and_56_a_peer_is_removed_by_two_entries() {
+fn t_node_32_a_peer_is_removed_by_two_entries() {
     let mut group = Group::new(3);
     group.elect(0);
     let before = group.state(0).last_log().index.0;

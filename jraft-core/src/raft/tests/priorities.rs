@@ -71,6 +71,17 @@ fn t_node_15_to_19_priority_elections() {
 }
 
 #[test]
+fn t_node_15_and_16_and_18_all_follow_the_leader_and_target_the_highest_priority() {
+    for (priorities, target) in [([100, 40, 40], 100), ([100, 40, -1], 100), ([50, 0, 0], 50)] {
+        let mut group = with_priorities(&priorities, NodeOptions::default());
+        group.run(20);
+        let leader = group.leader().expect("a leader");
+        assert!((0..3).all(|i| group.state(i).leader() == Some(&peer(leader))), "{priorities:?}");
+        assert_eq!(group.state(0).target_priority(), target, "{priorities:?}");
+    }
+}
+
+#[test]
 fn t_node_20_leader_stops_and_re_election_with_priority() {
     let mut group = with_priorities(&[100, 60, 10], NodeOptions::default());
     group.run(10);
@@ -155,7 +166,7 @@ fn a_leader_hands_over_though_only_members_of_priority_0_are_left() {
 }
 
 #[test]
-fn equal_logs_are_inherited_by_priority_and_never_by_one_of_zero() {
+fn t_grp_9_and_10_equal_logs_are_inherited_by_priority_and_never_by_one_of_zero() {
     for (priorities, successor) in [([1, 80, 100], 2), ([1, 0, -1], 2), ([1, 100, 80], 1)] {
         let mut group = with_priorities(&priorities, NodeOptions::default());
         group.depose(0);

@@ -20,7 +20,7 @@ fn follower(terms: &[u64]) -> Group {
 const YES: Option<(u64, bool, Option<u64>)> = Some((1, true, None));
 
 #[test]
-fn m7_entries_are_accepted_when_they_are_durable() {
+fn t_log_15_m7_entries_are_accepted_when_they_are_durable() {
     let mut group = follower(&[]);
     let mut asked = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
     assert_eq!(asked.accepted(), None);
@@ -118,7 +118,7 @@ fn a_truncation_takes_back_what_writes_under_way_would_promise() {
 }
 
 #[test]
-fn m34_after_an_error_nothing_that_waited_leaves() {
+fn t_log_17_m34_after_an_error_nothing_that_waited_leaves() {
     let mut group = follower(&[]);
     let mut vote = group.vote(1, 0, 2, LogId::NONE);
     let mut entries = group.append(append((1, 0), 2, LogId::NONE, &[data(1, 2)], 1));

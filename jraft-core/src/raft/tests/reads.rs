@@ -210,7 +210,7 @@ fn a_leader_without_its_majority_answers_no_read() {
 }
 
 #[test]
-fn t_node_25_one_failure_does_not_end_a_read() {
+fn one_failure_does_not_end_a_read() {
     let mut group = three_with(1);
     group.cut = vec![(0, 2)];
     let told = group.read_index(0);

@@ -186,7 +186,7 @@ fn t_snp_4_a_snapshot_is_published_when_the_log_is_durable_up_to_its_end() {
 }
 
 #[test]
-fn a_log_is_compacted_behind_a_snapshot_and_no_further() {
+fn t_log_10_a_log_is_compacted_behind_a_snapshot_and_no_further() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit_as_told(LogIndex(3), step));
@@ -246,7 +246,7 @@ fn a_snapshot_that_contradicts_a_committed_entry_is_not_acknowledged() {
 }
 
 #[test]
-fn what_the_log_brought_meanwhile_is_not_installed() {
+fn t_fsm_13_what_the_log_brought_meanwhile_is_not_installed() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
     node.step(NodeState::on_start);
     let (effects, _answer) = node.install(3);

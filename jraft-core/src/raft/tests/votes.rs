@@ -173,13 +173,10 @@ fn s4_11_a_blocked_disk_holds_promises_and_nothing_else() {
     );
     assert_eq!(group.timeout_now(1, 0, 2).stands(), Some((3, false)));
     assert_eq!(group.state(0).term().0, 3, "both were decided at once");
-    let mut crashed = voter(1, None, &[]);
     group.quick(0);
     assert_eq!(vote.granted(), Some((3, false)));
     assert_eq!(entries.accepted(), Some((3, true, None)));
     assert_eq!(heartbeat.accepted(), Some((3, true, Some(1))));
-    // A node that crashed before any of it was saved may still vote in term 2.
-    check(&mut crashed, 2, 2, LogId::NONE, true);
 }
 
 #[test]

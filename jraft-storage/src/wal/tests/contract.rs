@@ -49,14 +49,15 @@ fn contract(make: &dyn Fn() -> Box<dyn Host>) {
         ("T-STO-1", t_sto_1_empty_state),
         ("T-STO-3", t_sto_3_configurations_come_back),
         ("T-STO-4", t_sto_4_many_entries),
-        ("reset", reset),
+        ("T-STO-5", t_sto_5_reset),
+        ("T-STO-7", t_sto_7_many_large_entries),
         ("opened again", a_group_that_was_closed_is_opened_again),
         ("T-STO-6", t_sto_6_truncate_prefix),
         ("T-STO-8 and 9", t_sto_8_and_9_truncate_suffix),
         ("limits", limits),
         ("written is readable", written_is_readable),
         ("synced survives", synced_survives_a_crash),
-        ("order of calls", the_order_of_calls_is_the_order_of_the_log),
+        ("order of calls", t_log_16_the_order_of_calls_is_the_order_of_the_log),
     ];
     for (name, case) in cases {
         println!("{name}");
@@ -101,7 +102,20 @@ fn t_sto_4_many_entries(host: &mut dyn Host) {
     assert_eq!(read(&*opened.log.reader, 1, 5000), entries(1..=1000, 1));
 }
 
-fn reset(host: &mut dyn Host) {
+fn t_sto_7_many_large_entries(host: &mut dyn Host) {
+    let mut opened = Opened::at(host);
+    let written: Vec<_> = (1..=200).map(|index| sized(index, 1, 16 << 10)).collect();
+    for batch in written.chunks(100) {
+        opened.log.storage.append(batch).unwrap();
+        opened.sync();
+    }
+    assert!(read(&*opened.log.reader, 1, 200) == written);
+    opened.engine.close().unwrap();
+    drop(opened);
+    assert!(read(&*Opened::at(host).log.reader, 1, 200) == written);
+}
+
+fn t_sto_5_reset(host: &mut dyn Host) {
     let mut opened = Opened::at(host);
     opened.log.storage.append(&entries(1..=9, 1)).unwrap();
     opened.log.storage.reset(LogIndex(5)).unwrap();
@@ -242,7 +256,7 @@ fn synced_survives_a_crash(host: &mut dyn Host) {
     assert_eq!(read(&*opened.log.reader, 1, 99), entries(1..=last, 1));
 }
 
-fn the_order_of_calls_is_the_order_of_the_log(host: &mut dyn Host) {
+fn t_log_16_the_order_of_calls_is_the_order_of_the_log(host: &mut dyn Host) {
     let mut opened = Opened::at(host);
     let log = &mut opened.log.storage;
     log.append(&entries(1..=5, 1)).unwrap();

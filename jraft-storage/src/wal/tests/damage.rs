@@ -336,7 +336,7 @@ fn damage_met_while_reading_is_an_error_and_never_a_wrong_entry() {
 }
 
 #[test]
-fn a_torn_group_is_cut_and_the_log_goes_on() {
+fn t_sto_17_a_torn_group_is_cut_and_the_log_goes_on() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=2, 1)).unwrap();

@@ -83,7 +83,7 @@ fn a_failure_while_keeping_house_does_not_undo_the_sync_but_is_the_end() {
 }
 
 #[test]
-fn a_refused_call_changes_nothing() {
+fn t_sto_2_a_refused_call_changes_nothing() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=3, 1)).unwrap();

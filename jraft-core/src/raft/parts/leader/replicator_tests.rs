@@ -48,7 +48,7 @@ fn the_window_is_bounded_by_count_and_bytes() {
 }
 
 #[test]
-fn answers_out_of_order_and_twice_count_once() {
+fn t_rep_29_answers_out_of_order_and_twice_count_once() {
     let mut replicator = replicating(0);
     let (first, second) = (replicator.sent(2, 1), replicator.sent(3, 1));
     assert_eq!(replicator.accepted(second, NOW), Some(LogIndex(5)));
@@ -58,7 +58,7 @@ fn answers_out_of_order_and_twice_count_once() {
 }
 
 #[test]
-fn a_mismatch_steps_back_or_jumps_and_never_below_one() {
+fn t_rep_6_and_7_a_mismatch_steps_back_or_jumps_and_never_below_one() {
     let step = |last, their_last| {
         let peer = "b:1".parse().unwrap();
         let mut replicator = Replicator::new(peer, version(1), LogIndex(last), NOW);

@@ -72,3 +72,70 @@ fn an_installed_snapshot_replaces_a_log_that_contradicts_it_or_ends_before_it() 
         assert_eq!(log.take_unwritten().len(), 1);
     }
 }
+
+fn append(log: &mut Log, indexes: std::ops::RangeInclusive<u64>, term: u64) {
+    let entries = indexes.map(|index| entry(index, term)).collect();
+    log.append(EntrySlice::whole(EntryBatch::new(entries)));
+}
+
+/// The indexes of the entries that can be read without the disk.
+fn in_memory(log: &Log) -> Vec<u64> {
+    let slices = log.slices(LogIndex(1), log.last().index);
+    slices.iter().flat_map(EntrySlice::entries).map(|entry| entry.id.index.0).collect()
+}
+
+#[test]
+fn t_log_1_and_3_and_4_an_empty_log_grows_by_what_is_appended() {
+    let mut log = Log::new(&Recovered::empty(), &ConfigurationEntry::default());
+    assert_eq!((log.first(), log.last(), log.durable()), (LogIndex(1), LogId::NONE, LogIndex(0)));
+    assert_eq!((log.term_of(LogIndex(1)), in_memory(&log)), (None, vec![]));
+    append(&mut log, 1..=1, 1);
+    assert_eq!((log.first(), log.last()), (LogIndex(1), entry(1, 1).id));
+    append(&mut log, 2..=10, 1);
+    assert_eq!((log.last(), in_memory(&log)), (entry(10, 1).id, (1..=10).collect()));
+    log.hand_over(Ticket(1), LogIndex(10));
+    assert_eq!(log.durable(), LogIndex(0));
+    log.on_durable(Ticket(1));
+    assert_eq!(log.durable(), LogIndex(10));
+}
+
+#[test]
+fn t_log_7_and_12_configurations_are_found_by_index() {
+    let mut log = log();
+    let first = conf((3, 2), "a:1,b:1");
+    assert_eq!(log.conf_at(LogIndex(2)), &ConfigurationEntry::default());
+    assert_eq!(log.last_conf(), &first);
+    let joint = ConfigurationEntry { old_conf: first.conf.clone(), ..conf((7, 3), "a:1,c:1") };
+    let entry = LogEntry::configuration(joint.id, joint.to_peers());
+    log.append(EntrySlice::whole(EntryBatch::new(vec![entry])));
+    assert_eq!((log.conf_at(LogIndex(6)), log.conf_at(LogIndex(7))), (&first, &joint));
+    assert_eq!(log.last_conf(), &joint);
+}
+
+#[test]
+fn t_log_21_to_23_replaced_entries_stay_in_memory_until_they_are_durable() {
+    for resets in [false, true] {
+        let mut log = Log::new(&Recovered::empty(), &ConfigurationEntry::default());
+        append(&mut log, 1..=10, 1);
+        append(&mut log, 11..=20, 3);
+        log.take_unwritten();
+        log.hand_over(Ticket(1), LogIndex(20));
+        let base = entry(10, if resets { 2 } else { 1 }).id;
+        if resets {
+            assert!(!log.install(base, ConfigurationEntry::default()));
+        } else {
+            log.truncate_suffix(base.index);
+        }
+        log.on_durable(Ticket(1));
+        assert_eq!((log.last(), log.durable()), (base, base.index));
+
+        append(&mut log, 11..=12, 2);
+        log.hand_over(Ticket(2), LogIndex(12));
+        log.commit(LogIndex(12));
+        log.release(LogIndex(12));
+        assert_eq!(in_memory(&log), [11, 12]);
+        log.on_durable(Ticket(2));
+        log.release(LogIndex(12));
+        assert_eq!(in_memory(&log), [0; 0]);
+    }
+}

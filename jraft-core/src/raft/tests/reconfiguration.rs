@@ -1,0 +1,218 @@
+//! The membership scenarios of SOFAJRaft's `NodeTest`, step by step, and reads that depend on them.
+
+use jraft_spi::status::Role;
+use jraft_spi::{Configuration, ConfigurationChange as Change, NodeOptions, RaftError, Status};
+
+use super::disk::Image;
+use super::kit::{Group, peer};
+use super::members::{Answer, conf, error_of, refusal_of};
+use crate::raft::parts::effect::{TimerKind, Unchanged};
+use crate::raft::parts::why::Why;
+use crate::raft::state::NodeState;
+
+/// Commits `count` commands through `leader`.
+#[track_caller]
+fn commit(group: &mut Group, leader: usize, count: u64) {
+    let first = group.propose(leader, count);
+    group.settle();
+    assert_eq!(group.ending(first + count - 1), "committed");
+}
+
+/// Asserts that these members have the same log, with `commands` commands, and have applied it.
+#[track_caller]
+fn assert_same(group: &mut Group, members: &[usize], commands: usize) {
+    group.run(1);
+    let log = &group.disk(members[0]).durable.log;
+    assert_eq!(log.iter().filter(|entry| entry.conf.is_none()).count(), commands);
+    for &i in members {
+        assert_eq!(&group.disk(i).durable.log, log, "node {i}");
+        assert_eq!(group.members[i].applied.0, log.len() as u64, "node {i}");
+    }
+}
+
+/// Waits for a change, which takes five election timeouts if a new voter is down.
+fn finish(group: &mut Group, response: Answer) -> Answer {
+    group.settle();
+    group.run(7);
+    response
+}
+
+#[track_caller]
+fn assert_changed(group: &mut Group, response: Answer, voters: &[usize]) {
+    assert_eq!(finish(group, response).try_recv().unwrap().unwrap(), conf(voters));
+}
+
+#[test]
+fn t_node_5_without_a_leader_membership_changes_fail_with_eperm() {
+    let mut group = Group::from(NodeOptions::default(), vec![Image::default()], "a:1,b:1,c:1");
+    group.run(5);
+    for change in [Change::add_peers([peer(3)]), Change::remove_peers([peer(1)])] {
+        assert_eq!(error_of(group.change(0, &change)), RaftError::EPERM);
+    }
+}
+
+#[test]
+fn t_node_31_peers_join_one_at_a_time_and_only_when_they_are_up() {
+    let mut group = Group::with_strangers(4, &[0]);
+    commit(&mut group, 0, 10);
+    let add = |i| Change::add_peers([peer(i)]);
+    group.changes(0, &add(1));
+    assert_same(&mut group, &[0, 1], 10);
+
+    group.crash(2, 0, false);
+    let response = group.change(0, &add(2));
+    assert_eq!(error_of(finish(&mut group, response)), RaftError::ECATCHUP);
+
+    let response = group.change(0, &add(2));
+    assert_eq!(error_of(group.change(0, &add(3))), RaftError::EBUSY);
+    group.start(2);
+    assert_changed(&mut group, response, &[0, 1, 2]);
+    let duplicate = Status::new(RaftError::EINVAL, "c:1 already exists in current configuration");
+    assert_eq!(refusal_of(group.change(0, &add(2))), duplicate);
+    assert_same(&mut group, &[0, 1, 2], 10);
+}
+
+#[test]
+fn t_node_33_a_removed_leader_is_wiped_and_added_again() {
+    let mut group = Group::new(3);
+    group.elect(0);
+    commit(&mut group, 0, 10);
+    group.changes(0, &Change::remove_peers([peer(0)]));
+    let leader = group.leader().expect("a successor");
+    assert_ne!(leader, 0);
+    commit(&mut group, leader, 10);
+    group.wipe(0);
+    assert_eq!(group.changes(leader, &Change::add_peers([peer(0)])).peers().len(), 3);
+    assert_same(&mut group, &[0, 1, 2], 20);
+}
+
+#[test]
+fn t_node_36_the_survivor_resets_the_group_and_adds_the_wiped_members() {
+    let mut group = Group::new(3);
+    let reset = |group: &mut Group, voters: &[usize]| {
+        group.act(0, |state, step| state.on_reset_peers(conf(voters), step)).unwrap();
+    };
+    group.elect(0);
+    commit(&mut group, 0, 10);
+    reset(&mut group, &[0, 1, 2]);
+    assert_eq!((group.leader(), group.state(0).term().0), (Some(0), 1), "a no-op");
+    group.crash(1, 0, false);
+    commit(&mut group, 0, 10);
+    group.crash(2, 0, false);
+    group.run(3);
+    assert_eq!(group.leader(), None);
+
+    reset(&mut group, &[0]);
+    group.run(3);
+    assert_eq!(group.leader(), Some(0));
+    for i in [1, 2] {
+        group.wipe(i);
+        group.changes(0, &Change::add_peers([peer(i)]));
+    }
+    assert_same(&mut group, &[0, 1, 2], 20);
+}
+
+#[test]
+fn t_node_60_several_voters_are_added_only_when_all_of_them_are_up() {
+    let mut group = Group::with_strangers(3, &[0]);
+    commit(&mut group, 0, 10);
+    let set = |voters: &[usize]| Change::set_all(conf(voters));
+    group.crash(1, 0, false);
+    group.crash(2, 0, false);
+    for (started, voters) in [(1, &[0, 1][..]), (2, &[0, 1, 2])] {
+        let response = group.change(0, &set(voters));
+        assert_eq!(error_of(finish(&mut group, response)), RaftError::ECATCHUP);
+        assert_eq!(group.state(0).conf().conf, conf(&[0]));
+        group.start(started);
+    }
+    let response = group.change(0, &set(&[0, 1, 2]));
+    assert_changed(&mut group, response, &[0, 1, 2]);
+    assert_same(&mut group, &[0, 1, 2], 10);
+}
+
+#[test]
+fn t_node_61_a_joint_configuration_without_a_new_quorum_waits_for_it() {
+    let mut group = Group::new(4);
+    group.elect(0);
+    group.crash(3, 0, false);
+    let response = group.change(0, &Change::set_all(conf(&[2, 3])).force());
+    let outcome = finish(&mut group, response).try_recv();
+    assert!(matches!(outcome, Ok(Err(Unchanged::Unknown(_)))), "{outcome:?}");
+    assert!(!group.state(0).conf().is_stable());
+    assert_eq!(group.leader(), None);
+
+    group.start(3);
+    group.run(10);
+    let leader = group.leader().expect("both quorums are up");
+    assert!(leader >= 2 && group.state(leader).conf().is_stable());
+    assert_eq!(group.state(leader).conf().conf, conf(&[2, 3]));
+}
+
+/// Callers wait on a oneshot channel, so a second response is impossible.
+#[test]
+fn t_rep_38_every_end_of_a_catch_up_answers_the_caller() {
+    let pending = || {
+        let mut group = Group::with_strangers(4, &[0, 1, 2]);
+        group.elect(0);
+        group.crash(3, 0, false);
+        let response = group.change(0, &Change::add_peers([peer(3)]));
+        group.settle();
+        (group, response)
+    };
+    let (mut group, response) = pending();
+    group.start(3);
+    assert_changed(&mut group, response, &[0, 1, 2, 3]);
+
+    let (mut group, response) = pending();
+    assert_eq!(error_of(finish(&mut group, response)), RaftError::ECATCHUP);
+
+    let (mut group, response) = pending();
+    group.heartbeat(1, 0, 2);
+    assert_eq!(error_of(response), RaftError::EPERM);
+
+    let (mut group, response) = pending();
+    group.act(0, NodeState::on_shutdown);
+    assert_eq!(error_of(response), RaftError::EPERM);
+}
+
+#[test]
+fn t_node_27_a_new_learner_reads_at_the_index_of_its_addition() {
+    let mut group = Group::with_strangers(4, &[0, 1, 2]);
+    group.elect(0);
+    commit(&mut group, 0, 10);
+    let members: Configuration = "a:1,b:1,c:1,d:1/learner".parse().unwrap();
+    assert_eq!(group.changes(0, &Change::add_learners([peer(3)])), members);
+    let read = group.read_index(3);
+    group.settle();
+    assert_eq!(Group::is_told(&read), Some(Ok(12)));
+}
+
+#[test]
+fn t_node_25_a_read_fails_if_one_acknowledgement_is_missing_from_the_quorum() {
+    let mut group = Group::new(4);
+    group.elect(0);
+    commit(&mut group, 0, 10);
+    group.isolate(2);
+    group.isolate(3);
+    let read = group.read_index(0);
+    group.settle();
+    assert_eq!(Group::is_told(&read), None, "two of four have confirmed the leader");
+    group.pass(2001);
+    group.fire(0, TimerKind::Heartbeat);
+    let error = Group::is_told(&read).expect("the read has ended").unwrap_err();
+    assert!(error.starts_with("read-index request timeout"), "{error}");
+}
+
+#[test]
+fn t_read_3_a_read_on_a_follower_fails_with_the_error_of_the_leader() {
+    let mut group = Group::new(3);
+    group.elect(0);
+    let read = group.read_index(1);
+    let request = group.take(|packet| packet.kind() == "ReadIndex").remove(0);
+    let status = Why::NotLeader.status();
+    group.answer(request, Err(jraft_spi::rpc::RpcError::Remote(status.clone())));
+    group.settle();
+    let error = Group::is_told(&read).expect("the read has ended").unwrap_err();
+    assert!(error.contains(status.message()), "{error}");
+    assert_eq!(group.state(1).role(), Role::Follower);
+}

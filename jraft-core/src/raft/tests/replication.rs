@@ -1,0 +1,291 @@
+//! The scenarios of SOFAJRaft's `ReplicatorTest`, `ReplicatorGroupTest` and `BallotBoxTest`.
+
+use std::time::Duration;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::{AppendEntriesRequest, AppendKind, InstallSnapshotResponse};
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::rpc::RpcError;
+use jraft_spi::status::Role;
+use jraft_spi::storage::Recovered;
+use jraft_spi::{
+    ConfigurationChange, ConfigurationEntry, LogIndex, NodeId, NodeOptions, RaftError, Status, Term,
+};
+
+use super::asks::{append, append_answer, vote_answer};
+use super::disk::{Image, voted};
+use super::kit::{Group, at, log, peer};
+use super::net::{Load, Packet, lost};
+use super::random::check_timers;
+use super::transfer::asks_to_stand;
+use crate::raft::parts::effect::{Effect, Sent, SentWhat, Step, TimerKind};
+use crate::raft::parts::numbers::Ticket;
+use crate::raft::parts::setup::Setup;
+use crate::raft::parts::snapshot_job::OpenedSnapshot;
+use crate::raft::parts::why::Why;
+use crate::raft::state::{NodeState, Opened};
+
+/// Node 0 has just won term 2. All logs had ten entries, and the first probes are in flight.
+fn probing(size: usize) -> Group {
+    let image = Image { meta: voted(1, None), log: log(&[1; 10]) };
+    let conf = super::kit::NAMES[..size].join(",");
+    let mut group = Group::from(NodeOptions::default(), vec![image; size], &conf);
+    group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.settle_but(|packet| packet.kind() == "Append");
+    assert_eq!(group.state(0).role(), Role::Leader);
+    group
+}
+
+fn request(packet: &Packet) -> &AppendEntriesRequest {
+    match &packet.load {
+        Load::Request(RaftRequest::AppendEntries(request)) => request,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The kind, the previous index and the number of entries of each AppendEntries in flight.
+fn in_flight(group: &Group) -> Vec<(AppendKind, u64, usize)> {
+    let requests = group.net.iter().map(request);
+    requests.map(|one| (one.kind, one.prev.index.0, one.entries.len())).collect()
+}
+
+#[test]
+fn t_rep_1_and_9_and_10_t_grp_6_replication_starts_with_a_probe_and_ends_with_the_leadership() {
+    let mut group = probing(4);
+    assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0); 3]);
+    assert!(group.state(0).replicators().all(|to| to.matched() == LogIndex::ZERO));
+    assert!(group.members[0].timers.contains_key(&TimerKind::Heartbeat));
+
+    group.act(0, |state, step| state.step_down(state.term(), Why::NoVotes, step));
+    assert_eq!(group.state(0).replicators().count(), 0);
+    check_timers(&group);
+    group.settle();
+    assert_eq!(group.state(1).last_log(), at(10, 1), "late responses start no replication");
+}
+
+#[test]
+fn t_rep_3_and_4_and_11_a_failed_probe_is_retried_after_a_pause() {
+    let mut group = probing(2);
+    let timeout = RpcError::TimedOut { to: peer(1).endpoint().clone(), after: Duration::ZERO };
+    for error in [lost(), timeout] {
+        let probe = group.take(|_| true).remove(0);
+        // The second failure arrives during the pause, and does not extend it.
+        for millis in [99, 1] {
+            group.answer(probe.clone(), Err(error.clone()));
+            group.settle();
+            assert!(group.net.is_empty());
+            group.pass(millis);
+        }
+        group.turn(0);
+        assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0)]);
+    }
+}
+
+#[test]
+fn t_rep_8_and_12_and_30_an_idle_replicator_sends_new_entries_in_one_request() {
+    let mut group = probing(2);
+    let progress = |group: &Group| {
+        let to = group.state(0).replicator(&peer(1));
+        (to.matched().0, to.next_index().0, to.inflight())
+    };
+    assert_eq!(progress(&group), (0, 11, 1));
+    group.propose(0, 1);
+    assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0)], "entries wait for the probe");
+    group.settle();
+    assert_eq!(progress(&group), (12, 13, 0));
+    group.propose(0, 10);
+    assert_eq!(in_flight(&group), [(AppendKind::Entries, 12, 10)]);
+    assert_eq!(progress(&group), (12, 23, 1));
+    group.settle();
+    assert_eq!(progress(&group), (22, 23, 0));
+}
+
+#[test]
+fn t_rep_15_and_20_heartbeats_continue_after_any_response() {
+    let mut group = probing(2);
+    group.settle();
+    for success in [true, false, true] {
+        group.fire(0, TimerKind::Heartbeat);
+        let mut heartbeats = group.take(|packet| packet.kind() == "Heartbeat");
+        assert_eq!(heartbeats.len(), 1);
+        group.answer(heartbeats.remove(0), Ok(append_answer(2, success, Some(11))));
+        group.settle();
+        check_timers(&group);
+    }
+}
+
+#[test]
+fn t_rep_17_to_19_t_grp_8_timeout_now_waits_for_the_target_and_not_beyond_the_transfer() {
+    for expires in [false, true] {
+        let mut group = probing(3);
+        group.settle_but(|packet| packet.to == 2);
+        let _response = group.transfer(0, Some(2));
+        assert!(!group.net.iter().any(asks_to_stand), "the target lacks entry 11");
+        if expires {
+            group.pass(10_000);
+            group.turn(0);
+        }
+        group.settle_but(asks_to_stand);
+        assert_eq!(group.state(2).last_log(), at(11, 2));
+        assert_eq!(group.take(asks_to_stand).len(), usize::from(!expires));
+    }
+}
+
+#[test]
+fn t_rep_21_and_24_a_stopping_leader_sends_timeout_now_and_ignores_its_failure() {
+    let mut group = probing(2);
+    group.settle();
+    group.act(0, NodeState::on_shutdown);
+    assert_eq!(group.state(0).replicators().count(), 0);
+    let mut sent = group.take(asks_to_stand);
+    assert_eq!(sent.len(), 1);
+    group.lose(sent.remove(0));
+    group.deliver(0);
+    assert!(group.net.is_empty());
+    assert_eq!(group.state(0).role(), Role::Shutting);
+}
+
+#[test]
+fn t_grp_1_to_5_each_member_has_a_replicator_whether_it_is_reachable_or_not() {
+    let conf = "a:1,b:1,c:1,d:1/learner,e:1/learner";
+    let image = Image { meta: voted(1, None), log: log(&[1]) };
+    let mut group = Group::from(NodeOptions::default(), vec![image; 5], conf);
+    let matched = |group: &Group| -> Vec<u64> {
+        group.state(0).replicators().map(|to| to.matched().0).collect()
+    };
+    group.crash(2, 0, false);
+    group.crash(4, 0, false);
+    group.elect(0);
+    assert_eq!(matched(&group), [2, 0, 2, 0]);
+    group.start(2);
+    group.start(4);
+    group.run(1);
+    assert_eq!(matched(&group), [2; 4]);
+    group.changes(0, &ConfigurationChange::remove_peers([peer(2)]));
+    assert!(group.state(0).replicators().all(|to| to.peer != peer(2)));
+}
+
+#[test]
+fn t_bal_3_to_5_and_7_only_a_leader_has_pending_entries_and_only_a_quorum_commits_them() {
+    let mut group = Group::new(3);
+    let early = group.propose(0, 1);
+    assert_eq!(group.ending(early), "refused");
+    group.elect(0);
+    let task = group.propose(0, 1);
+    let requests = group.take(|_| true);
+    assert_eq!((group.ending(task), group.state(0).committed()), ("open", LogIndex(1)));
+
+    // A leader takes no commit index from others: this request is a conflict between two leaders.
+    group.append(append((1, 0), 1, at(2, 1), &[], 2));
+    assert_eq!((group.state(0).role(), group.ending(task)), (Role::Follower, "unknown"));
+    for request in requests {
+        group.answer(request, Ok(append_answer(1, true, None)));
+    }
+    group.settle();
+    assert_eq!(group.state(0).committed(), LogIndex(1));
+}
+
+/// A leader whose log starts behind a snapshot at index 11. [`Group`] has no snapshots.
+struct Compacted {
+    state: NodeState,
+    now: MonoTime,
+}
+
+impl Compacted {
+    fn open() -> Self {
+        let conf = "a:1,b:1".parse().unwrap();
+        let last = ConfigurationEntry { conf, id: at(11, 1), ..Default::default() };
+        let opened = Opened {
+            meta: voted(1, None),
+            recovered: Recovered::behind(LogIndex(11)),
+            initial_conf: last.conf.clone(),
+            snapshot: OpenedSnapshot { possible: true, last, ..Default::default() },
+        };
+        let setup = Setup::new(NodeId::new("g".parse().unwrap(), peer(0)), Default::default());
+        let now = MonoTime::from_nanos(1);
+        Self { state: NodeState::new(setup, opened, now), now }
+    }
+
+    /// Wins the election, finds that the peer's log ends at 5, and sends it the snapshot.
+    fn installing() -> (Self, Sent) {
+        let mut node = Self::open();
+        node.turn(NodeState::on_start);
+        let vote = node.turn(|state, step| state.elect_self(Why::LeaderHandsOver, step));
+        let mut sent = node.respond(&vote[0], Ok(vote_answer(2, true)));
+        while matches!(sent[0].what, SentWhat::Append { .. }) {
+            sent = node.respond(&sent[0], Ok(append_answer(2, false, Some(5))));
+        }
+        assert!(
+            matches!(sent[..], [Sent { what: SentWhat::Snapshot { last, .. }, .. }] if last.0 == 11)
+        );
+        (node, sent.remove(0))
+    }
+
+    /// Runs a decision and finishes its writes. Returns the requests that were sent.
+    fn turn(&mut self, decide: impl FnOnce(&mut NodeState, &mut Step)) -> Vec<Sent> {
+        let mut step = Step { now: self.now, effects: Vec::new() };
+        decide(&mut self.state, &mut step);
+        self.state.on_turn_end(LogIndex(11), &mut step);
+        self.state.finish_step(&mut step);
+        let mut requests = Vec::new();
+        for effect in step.effects {
+            match effect {
+                Effect::Send { sent, .. } | Effect::SendSnapshot { sent, .. } => {
+                    requests.push(sent)
+                }
+                Effect::Write { ticket, .. } => {
+                    requests.extend(self.persist(ticket));
+                }
+                _ => {}
+            }
+        }
+        requests
+    }
+
+    fn persist(&mut self, ticket: Ticket) -> Vec<Sent> {
+        self.turn(|state, step| state.on_durable(ticket, step))
+    }
+
+    fn respond(&mut self, sent: &Sent, response: Result<RaftResponse, RpcError>) -> Vec<Sent> {
+        self.turn(|state, step| state.on_answer(sent, response, step))
+    }
+}
+
+fn installed(term: u64, success: bool) -> Result<RaftResponse, RpcError> {
+    Ok(RaftResponse::InstallSnapshot(InstallSnapshotResponse { term: Term(term), success }))
+}
+
+#[test]
+fn t_bal_2_the_commit_index_starts_at_the_snapshot() {
+    assert_eq!(Compacted::open().state.committed(), LogIndex(11));
+}
+
+#[test]
+fn t_rep_23_and_26_replication_continues_behind_an_installed_snapshot() {
+    let (mut node, install) = Compacted::installing();
+    let sent = node.respond(&install, installed(2, true));
+    assert!(matches!(sent[..], [Sent { what: SentWhat::Append { .. }, .. }]), "{sent:?}");
+    assert_eq!(node.state.replicator(&peer(1)).matched(), LogIndex(11));
+}
+
+#[test]
+fn t_rep_22_and_27_and_28_a_failed_install_is_retried_after_a_pause() {
+    // The first error is what a leader reports to itself if its snapshot is missing.
+    let missing = RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot"));
+    for failure in [Err(missing), Err(lost()), installed(2, false)] {
+        let (mut node, install) = Compacted::installing();
+        assert!(node.respond(&install, failure).is_empty());
+        assert_eq!(node.state.replicator(&peer(1)).matched(), LogIndex::ZERO);
+        node.now = node.now + Duration::from_millis(100);
+        assert_eq!(node.turn(|_, _| {}).len(), 1);
+        assert_eq!(node.state.role(), Role::Leader);
+    }
+}
+
+#[test]
+fn s0_14_a_higher_term_in_an_install_response_ends_the_leadership() {
+    let (mut node, install) = Compacted::installing();
+    node.respond(&install, installed(5, false));
+    assert_eq!((node.state.role(), node.state.term()), (Role::Follower, Term(5)));
+    assert_eq!(node.state.replicators().count(), 0);
+}

@@ -1,0 +1,342 @@
+//! Role transitions: what causes them, what they report, and which timers they leave running.
+
+use std::time::Duration;
+
+use jraft_spi::env::{Rng, SeededRng};
+use jraft_spi::message::{RaftResponse, TimeoutNowResponse};
+use jraft_spi::status::Role;
+use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
+
+use super::asks::{append_answer, vote_answer};
+use super::disk::{Image, voted};
+use super::kit::{Group, at, log, peer};
+use super::random::check_timers;
+use super::transfer::asks_to_stand;
+use crate::raft::parts::effect::{Effect, FsmNotice, TimerKind};
+use crate::raft::parts::note::Note;
+use crate::raft::parts::why::Why;
+
+fn founded(size: usize) -> Group {
+    Group::founded(size, NodeOptions::default())
+}
+
+fn led_by_0() -> Group {
+    let mut group = Group::new(3);
+    group.elect(0);
+    group
+}
+
+fn campaign(group: &mut Group, i: usize) {
+    group.act(i, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+}
+
+#[track_caller]
+fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
+    assert_eq!((group.state(i).role(), group.state(i).term().0), (role, term));
+    check_timers(group);
+}
+
+#[test]
+fn t_node_7_a_leader_without_followers_cannot_force_its_reelection() {
+    let mut group = led_by_0();
+    group.crash(1, 0, false);
+    group.crash(2, 0, false);
+    group.run(2);
+    assert_role(&group, 0, Role::Follower, 1);
+    campaign(&mut group, 0);
+    group.run(5);
+    assert_role(&group, 0, Role::Follower, 2);
+
+    group.start(1);
+    group.start(2);
+    group.run(10);
+    assert!(group.leader().is_some());
+    assert!((1..3).all(|i| group.disk(i).durable.log == group.disk(0).durable.log));
+}
+
+/// How often a node's state machine was notified that it starts and stops following.
+fn follow_counts(group: &Group, i: usize) -> (usize, usize) {
+    let notices = group.members[i].notices.iter();
+    let starts = notices.clone().filter(|one| matches!(one, FsmNotice::StartFollowing { .. }));
+    let stops = notices.filter(|one| matches!(one, FsmNotice::StopFollowing { .. }));
+    (starts.count(), stops.count())
+}
+
+#[test]
+fn t_node_55_each_change_of_leader_stops_and_starts_following_once() {
+    let mut group = Group::new(5);
+    let counts = |group: &Group| [1, 2, 3, 4].map(|i| follow_counts(group, i));
+    group.elect(0);
+    assert_eq!((follow_counts(&group, 0), counts(&group)), ((0, 0), [(1, 0); 4]));
+    group.crash(0, 0, false);
+    group.elect(1);
+    assert_eq!(counts(&group), [(1, 1), (2, 1), (2, 1), (2, 1)]);
+    let _response = group.transfer(1, Some(2));
+    group.settle();
+    assert_eq!(counts(&group), [(2, 1), (2, 2), (3, 2), (3, 2)]);
+}
+
+#[test]
+fn s0_02_simultaneous_candidates_elect_a_leader_in_any_message_order() {
+    for seed in 0..1000 {
+        let mut random = SeededRng::new(seed).stream("order");
+        let mut group = founded(3);
+        group.spread = seed;
+        group.crash(2, 0, false);
+        group.pass(2000);
+        for i in 0..2 {
+            // Even seeds split the pre-vote, odd seeds the vote.
+            if seed % 2 == 0 { group.fire(i, TimerKind::Election) } else { campaign(&mut group, i) }
+        }
+        let deadline = group.now + Duration::from_secs(10);
+        while group.leader().is_none() {
+            assert!(group.now < deadline, "no leader with seed {seed}");
+            match group.net.len() {
+                0 => group.next_timer(),
+                len => group.deliver(random() as usize % len),
+            }
+        }
+    }
+}
+
+/// Section 3.4 of the Raft thesis for one voter whose log ends at index 2 of term 1.
+struct Voter {
+    role: Role,
+    term: u64,
+    vote: Option<usize>,
+}
+
+impl Voter {
+    fn observe(&mut self, term: u64) {
+        if term > self.term {
+            *self = Self { role: Role::Follower, term, vote: None };
+        }
+    }
+
+    fn request_vote(&mut self, from: usize, term: u64, last: LogId) -> bool {
+        self.observe(term);
+        let grants = term == self.term && last >= at(2, 1) && self.vote.is_none_or(|to| to == from);
+        if grants {
+            self.vote = Some(from);
+        }
+        grants
+    }
+}
+
+#[test]
+fn s0_07_and_16_role_term_and_vote_follow_a_sequential_model() {
+    for seed in 0..100 {
+        let mut random = SeededRng::new(seed).stream("events");
+        let image = Image { meta: voted(1, None), log: log(&[1, 1]) };
+        let mut group = Group::from(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
+        let mut model = Voter { role: Role::Follower, term: 1, vote: None };
+        for _ in 0..100 {
+            let term = (model.term + random() % 3 - 1).max(1);
+            match random() % 6 {
+                0 => {
+                    group.restart(0);
+                    model.role = Role::Follower;
+                }
+                1 => {
+                    campaign(&mut group, 0);
+                    model = Voter { role: Role::Candidate, term: model.term + 1, vote: Some(0) };
+                }
+                2 => {
+                    group.heartbeat(1, 0, term);
+                    model.observe(term);
+                    if term == model.term {
+                        model.role = Role::Follower;
+                    }
+                }
+                _ => {
+                    let (from, last) = (1 + random() as usize % 2, at(1 + random() % 3, 1));
+                    let grants = model.request_vote(from, term, last);
+                    let response = group.vote(from, 0, term, last).granted();
+                    assert_eq!(response, Some((model.term, grants)), "seed {seed}");
+                }
+            }
+            assert_role(&group, 0, model.role, model.term);
+            let persisted = &group.disk(0).durable.meta;
+            assert_eq!(persisted.term.0, model.term, "seed {seed}");
+            assert_eq!(persisted.voted_for, model.vote.map(peer), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn s0_12_a_transferring_leader_obeys_a_higher_term() {
+    let mut group = led_by_0();
+    let _response = group.transfer(0, Some(2));
+    assert_role(&group, 0, Role::Transferring, 1);
+    assert_eq!(group.heartbeat(1, 0, 8).accepted(), Some((8, true, Some(1))));
+    assert_role(&group, 0, Role::Follower, 8);
+    assert_eq!(group.state(0).leader(), Some(&peer(1)));
+    assert_eq!(group.disk(0).durable.meta.term, Term(8));
+    assert_eq!(group.heartbeat(2, 0, 7).accepted(), Some((8, false, None)));
+}
+
+#[test]
+fn s0_13_a_heartbeat_of_the_same_term_postpones_the_election() {
+    let mut group = led_by_0();
+    group.pass(900);
+    group.heartbeat(0, 1, 1);
+    group.pass(999);
+    group.fire(1, TimerKind::Election);
+    assert!(group.net.is_empty());
+    group.pass(1);
+    group.fire(1, TimerKind::Election);
+    assert_eq!(group.take(|packet| packet.kind() == "PreVote").len(), 2);
+}
+
+#[test]
+fn s0_14_s4_15_a_higher_term_in_a_vote_response_is_adopted_and_not_counted() {
+    for kind in ["PreVote", "Vote"] {
+        let mut group = founded(3);
+        group.pass(2000);
+        group.fire(0, TimerKind::Election);
+        group.settle_but(|packet| packet.kind() == kind);
+        let request = group.take(|packet| packet.kind() == kind).remove(0);
+        group.answer(request, Ok(vote_answer(4, true)));
+        group.settle();
+        assert_role(&group, 0, Role::Follower, 4);
+        assert_eq!(group.disk(0).durable.meta, voted(4, None));
+    }
+}
+
+#[test]
+fn s0_14_t_rep_25_a_higher_term_in_a_timeout_now_response_ends_the_leadership() {
+    let mut group = led_by_0();
+    let _response = group.transfer(0, Some(2));
+    let request = group.take(asks_to_stand).remove(0);
+    let rejected = TimeoutNowResponse { term: Term(12), success: false };
+    group.answer(request, Ok(RaftResponse::TimeoutNow(rejected)));
+    group.settle();
+    assert_role(&group, 0, Role::Follower, 12);
+    assert_eq!(group.disk(0).durable.meta.term, Term(12));
+    assert_eq!(group.state(0).replicators().count(), 0);
+}
+
+#[test]
+fn s0_18_without_step_down_the_term_rises_once_per_vote_timeout() {
+    let mut options = NodeOptions::default();
+    options.raft.step_down_when_vote_timedout = false;
+    let mut group = Group::founded(3, options);
+    campaign(&mut group, 0);
+    for term in 1..=60 {
+        assert_role(&group, 0, Role::Candidate, term);
+        assert_eq!(group.take(|_| true).len(), 2, "one request per peer");
+        group.pass(1000);
+        group.fire(0, TimerKind::Vote);
+    }
+}
+
+#[test]
+fn s0_21_a_peer_that_never_responds_does_not_delay_an_election() {
+    let mut group = founded(3);
+    group.pass(2000);
+    group.fire(0, TimerKind::Election);
+    // No timer fires from here on, and requests to node 2 stay in flight.
+    group.settle_but(|packet| packet.to == 2);
+    assert_role(&group, 0, Role::Leader, 1);
+    let task = group.propose(0, 1);
+    group.settle_but(|packet| packet.to == 2);
+    assert_eq!(group.ending(task), "committed");
+}
+
+#[test]
+fn s4_05_a_vote_timeout_reports_etimedout_and_is_ignored_after_a_failure() {
+    let mut group = founded(3);
+    campaign(&mut group, 0);
+    group.step(0, |state, step| state.on_vote_timeout(step));
+    let reason = group.members[0].outbox.iter().find_map(|effect| match effect {
+        Effect::Note(_, Note::Role { to: (Role::Follower, _), why, .. }) => Some(why.status()),
+        _ => None,
+    });
+    assert_eq!(reason.map(|status| status.error()), Some(RaftError::ETIMEDOUT));
+
+    let error = Status::new(RaftError::EIO, "disk failure");
+    group.act(0, |state, step| state.on_error(&error, step));
+    group.net.clear();
+    group.fire(0, TimerKind::Vote);
+    assert_role(&group, 0, Role::Error, 1);
+    assert!(group.net.is_empty());
+}
+
+#[test]
+fn s4_11_a_vote_that_was_not_persisted_is_free_after_a_crash() {
+    let mut group = founded(3);
+    group.slow(0);
+    let mut response = group.vote(1, 0, 2, at(1, 0));
+    assert_eq!(response.granted(), None);
+    group.restart(0);
+    group.quick(0);
+    assert!(response.get().unwrap().is_err(), "the first candidate never got the vote");
+    assert_eq!(group.vote(2, 0, 2, at(1, 0)).granted(), Some((2, true)));
+}
+
+/// One task decides all events of a node, so the race has only these two outcomes.
+#[test]
+fn s4_13_a_campaign_and_a_vote_request_share_one_vote_in_either_order() {
+    let start = || {
+        let mut group = founded(3);
+        group.pass(2000);
+        group.fire(0, TimerKind::Election);
+        group.deliver_if(|packet| packet.is_request());
+        group
+    };
+    let mut group = start();
+    group.deliver_if(|packet| packet.from == 2);
+    assert_eq!(group.vote(1, 0, 1, at(1, 0)).granted(), Some((1, false)));
+    assert_role(&group, 0, Role::Candidate, 1);
+
+    let mut group = start();
+    assert_eq!(group.vote(1, 0, 1, at(1, 0)).granted(), Some((1, true)));
+    group.deliver_if(|packet| packet.from == 2);
+    group.fire(0, TimerKind::Election);
+    assert_role(&group, 0, Role::Follower, 1);
+    assert!(group.net.iter().all(|packet| !packet.is_request()));
+    assert_eq!(group.disk(0).durable.meta, voted(1, Some(&peer(1))));
+}
+
+/// The status of the last `on_leader_stop` or `on_stop_following` of node `i` after `cause`.
+fn stop_reason(i: usize, cause: impl FnOnce(&mut Group)) -> Status {
+    let mut group = led_by_0();
+    cause(&mut group);
+    let reason = group.members[i].notices.iter().rev().find_map(|notice| match notice {
+        FsmNotice::LeaderStop(why) | FsmNotice::StopFollowing { why, .. } => Some(why.status()),
+        _ => None,
+    });
+    reason.expect("the state machine is notified")
+}
+
+#[test]
+fn s4_22_callbacks_get_the_status_codes_of_sofajraft() {
+    let after_timeout = |i, timer| {
+        stop_reason(i, |group| {
+            group.pass(3000);
+            group.fire(i, timer);
+        })
+    };
+    let lost = Status::new(RaftError::ERAFTTIMEDOUT, "Lost connection from leader a:1.");
+    assert_eq!(after_timeout(1, TimerKind::Election), lost);
+    assert_eq!(after_timeout(0, TimerKind::StepDown).error(), RaftError::ERAFTTIMEDOUT);
+
+    let higher_response = stop_reason(0, |group| {
+        group.fire(0, TimerKind::Heartbeat);
+        let request = group.take(|_| true).remove(0);
+        group.answer(request, Ok(append_answer(2, false, None)));
+        group.settle();
+    });
+    assert_eq!(higher_response.error(), RaftError::EHIGHERTERMRESPONSE);
+    let higher_vote = stop_reason(0, |group| drop(group.vote(1, 0, 2, at(9, 1))));
+    assert_eq!(higher_vote.error(), RaftError::EHIGHERTERMRESPONSE);
+    let new_leader = stop_reason(0, |group| drop(group.heartbeat(1, 0, 2)));
+    assert_eq!(new_leader.error(), RaftError::ENEWLEADER);
+    let transfer = stop_reason(0, |group| drop(group.transfer(0, Some(1))));
+    assert_eq!(transfer.error(), RaftError::ETRANSFERLEADERSHIP);
+    let granted = stop_reason(1, |group| {
+        group.heartbeat(0, 1, 2);
+        group.vote(2, 1, 2, at(9, 1));
+    });
+    assert_eq!(granted.error(), RaftError::EVOTEFORCANDIDATE);
+}

@@ -1,0 +1,347 @@
+//! Scenarios of SOFAJRaft's test suite that need whole nodes. See `tests/SCENARIOS.md`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use jraft_core::admin::{CliService, RouteTable};
+use jraft_core::env::ready;
+use jraft_core::members::GroupId;
+use jraft_core::memory::Network;
+use jraft_core::message::{
+    AppendEntriesResponse, BeforeAndAfter, CliCommand, CliRequest, CliResponse, RaftRequest,
+    RaftResponse, RequestVoteRequest, RequestVoteResponse,
+};
+use jraft_core::rpc::RaftServerService;
+use jraft_core::status::Role;
+use jraft_core::storage::{LogId, LogIndex, Term};
+use jraft_core::{Node, PeerId, RaftError, RaftGroupService, Task};
+
+use crate::kit::by_hand::{Answer, ByHand};
+use crate::kit::cluster::{Cluster, Disk, Recorder};
+use crate::kit::{LIMIT, PEERS, quick, runtime, tick, until, within};
+
+fn peer(text: &str) -> PeerId {
+    text.parse().unwrap()
+}
+
+fn group() -> GroupId {
+    "g".parse().unwrap()
+}
+
+/// The applied, committed and last index.
+fn indexes(node: &Node) -> [u64; 3] {
+    let status = node.status();
+    [status.applied.0, status.committed.0, status.last_log.index.0]
+}
+
+#[test]
+fn a_node_returns_its_options() {
+    within(async {
+        let cluster = Cluster::start(|options| options.raft.max_entries_size = 7).await;
+        let options = cluster.node(1).options();
+        assert_eq!((options.election_timeout_ms, options.raft.max_entries_size), (2000, 7));
+    });
+}
+
+#[test]
+fn t_node_9_all_three_indexes_advance_by_one_per_task() {
+    within(async {
+        let cluster = Cluster::start(|_| {}).await;
+        let leader = cluster.node(0);
+        assert_eq!(indexes(leader), [1; 3]);
+        cluster.commit(0..10).await;
+        assert_eq!(indexes(leader), [11; 3]);
+        leader.apply(Task::new("hello10")).unwrap();
+        cluster.commit(11..12).await;
+        cluster.ensure_same(12).await;
+        assert!((0..3).all(|i| indexes(cluster.node(i)) == [13; 3]));
+    });
+}
+
+#[test]
+fn t_node_29_t_rep_2_the_report_counts_commands_and_lists_replicators_while_leading() {
+    within(async {
+        let cluster = Cluster::start(|_| {}).await;
+        cluster.commit(0..10).await;
+        cluster.ensure_same(10).await;
+        let reports = [0, 1, 2].map(|i| cluster.node(i).report());
+        assert!(reports.iter().all(|one| one.log.written_entries == 11 && one.log.applied == 11));
+        assert_eq!(reports.each_ref().map(|one| one.proposals.committed), [10, 0, 0]);
+        assert_eq!(reports.each_ref().map(|one| one.peers.len()), [2, 0, 0]);
+        cluster.node(0).transfer_leadership(Some(peer("b:1")), LIMIT).await.unwrap();
+        assert_eq!([0, 1, 2].map(|i| cluster.node(i).report().peers.len()), [0, 2, 0]);
+    });
+}
+
+#[test]
+fn t_node_37_t_fsm_4_and_7_a_snapshot_is_saved_once_and_loaded_only_by_the_restart() {
+    within(async {
+        let mut cluster = Cluster::start(|_| {}).await;
+        cluster.commit(0..10).await;
+        assert_eq!(cluster.node(0).snapshot().await.unwrap(), LogId::new(LogIndex(11), Term(1)));
+        assert_eq!(cluster.machines[0].calls(), ["configuration 1", "save"]);
+        cluster.stop(0).await;
+        cluster.start_node(0).await;
+        assert_eq!(indexes(cluster.node(0))[..2], [11, 11]);
+        assert_eq!(cluster.machines[0].calls(), ["load", "configuration 11"]);
+        cluster.ensure_same(10).await;
+        until(|| cluster.node(0).status().applied.0 > 11).await;
+        for machine in &cluster.machines[1..] {
+            assert!(!machine.calls().contains(&"load".to_owned()));
+        }
+    });
+}
+
+#[test]
+fn t_fsm_6_a_node_without_a_configuration_saves_no_snapshot() {
+    within(async {
+        let (runtime, machine) = (runtime(), Recorder::default());
+        let builder = RaftGroupService::builder("g", "a:1").runtime(&runtime);
+        let service = builder.in_memory(&Network::new()).start(machine.clone()).await.unwrap();
+        assert_eq!(service.node().snapshot().await, Ok(LogId::NONE));
+        assert_eq!(machine.calls(), [""; 0]);
+    });
+}
+
+/// Restores a wiped follower from a snapshot of 200 commands. Returns how long that took.
+async fn restore_wiped_follower(bytes_per_sec: u64) -> Duration {
+    let mut cluster = Cluster::start(|one| one.raft.snapshot_bytes_per_sec = bytes_per_sec).await;
+    cluster.stop(2).await;
+    cluster.disks[2] = Disk::default();
+    for numbers in [0..100, 100..200] {
+        cluster.commit(numbers).await;
+        cluster.compact(0).await;
+    }
+    let clock = cluster.runtime.env().clock;
+    let started = clock.now();
+    cluster.start_node(2).await;
+    cluster.ensure_same(200).await;
+    assert_eq!(cluster.machines[2].calls()[0], "load");
+    clock.now().since(started)
+}
+
+#[test]
+fn t_node_38_and_39_and_41_t_sto_32_a_wiped_follower_installs_a_snapshot_at_the_allowed_rate() {
+    assert!(within(restore_wiped_follower(0)) < Duration::from_secs(3));
+    // The snapshot has 1,689 bytes.
+    let throttled = within(restore_wiped_follower(100));
+    assert!((16..20).contains(&throttled.as_secs()), "{throttled:?}");
+}
+
+fn vote_request(to: &str, term: u64) -> RaftRequest {
+    RaftRequest::RequestVote(RequestVoteRequest {
+        group: group(),
+        server: peer("b:1"),
+        peer: peer(to),
+        term: Term(term),
+        last_log: LogId::new(LogIndex(99), Term(term)),
+        pre_vote: false,
+        needs_all: false,
+        lineage: Default::default(),
+    })
+}
+
+#[test]
+fn t_sto_21_t_vote_2_a_failed_metadata_write_grants_no_vote_and_calls_on_error_once() {
+    within(async {
+        let cluster = Cluster::start(|_| {}).await;
+        cluster.disks[2].faults.fail_meta.store(true, Ordering::SeqCst);
+        for term in [5, 6] {
+            let response = cluster.runtime.node_manager().ask(vote_request("c:1", term)).await;
+            assert!(response.is_err(), "{response:?}");
+        }
+        tick(10_000).await;
+        assert_eq!(cluster.node(2).status().role, Role::Error);
+        assert_eq!(cluster.machines[2].calls(), ["configuration 1", "error EIO"]);
+    });
+}
+
+/// The name of a request, and the response of a healthy follower unless it is TimeoutNow.
+fn follower_response(request: &RaftRequest) -> (&'static str, Option<Answer>) {
+    let report = Default::default();
+    match request {
+        RaftRequest::RequestVote(vote) => {
+            let term = Term(vote.term.0 - u64::from(vote.pre_vote));
+            let grant =
+                RequestVoteResponse { term, granted: true, incarnation: 0, refusal: None, report };
+            let name = if vote.pre_vote { "pre-vote" } else { "vote" };
+            (name, Some(Ok(RaftResponse::RequestVote(grant))))
+        }
+        RaftRequest::AppendEntries(append) => {
+            let accepted = AppendEntriesResponse {
+                term: append.term,
+                success: true,
+                last_log_index: Some(append.prev.index),
+                incarnation: 0,
+                lease: 0,
+                report,
+            };
+            ("append", Some(Ok(RaftResponse::AppendEntries(accepted))))
+        }
+        _ => ("timeout-now", None),
+    }
+}
+
+#[test]
+fn s0_01_a_node_responds_at_once_while_any_of_its_requests_is_in_flight() {
+    for (held, role) in [
+        ("pre-vote", Role::Follower),
+        ("vote", Role::Candidate),
+        ("append", Role::Leader),
+        ("timeout-now", Role::Transferring),
+    ] {
+        within(async {
+            let (runtime, peers) = (runtime(), ByHand::new());
+            let (sender, mut in_flight) = tokio::sync::mpsc::unbounded_channel();
+            peers.play(move |_, request| match follower_response(&request) {
+                (name, Some(response)) if name != held => ready(response),
+                _ => {
+                    sender.send(()).ok();
+                    Box::pin(std::future::pending())
+                }
+            });
+            let builder = RaftGroupService::builder("g", "a:1").initial_conf(PEERS.join(","));
+            let builder = builder.runtime(&runtime).options(quick()).in_memory(&Network::new());
+            let service = builder.rpc(Arc::new(peers.clone())).start(Recorder::default()).await;
+            let service = service.unwrap();
+            let node = service.node().clone();
+            if role == Role::Transferring {
+                node.wait_for_leader(LIMIT).await.unwrap();
+                tokio::spawn(async move { node.transfer_leadership(None, LIMIT).await });
+            }
+            in_flight.recv().await.unwrap();
+
+            let clock = runtime.env().clock;
+            let asked = clock.now();
+            assert_eq!(service.node().status().role, role);
+            let response = peers.ask(vote_request("a:1", 7)).await.unwrap();
+            assert!(matches!(response, RaftResponse::RequestVote(vote) if vote.granted), "{held}");
+            assert_eq!((service.node().report().term, clock.now()), (7, asked), "{held}");
+        });
+    }
+}
+
+#[test]
+fn t_rpc_23_membership_commands_respond_with_the_old_and_the_new_list() {
+    within(async {
+        let cluster = Cluster::start(|_| {}).await;
+        let run = async |command| {
+            let (peer, by) = (Some(peer("a:1")), String::new());
+            let request = RaftRequest::Cli(CliRequest { group: group(), peer, command, by });
+            match cluster.runtime.node_manager().ask(request).await.unwrap() {
+                RaftResponse::Cli(response) => response,
+                other => panic!("{other:?}"),
+            }
+        };
+        let list = |names: &str| names.chars().map(|c| peer(&format!("{c}:1"))).collect::<Vec<_>>();
+        let lists = |old, new| BeforeAndAfter { old: list(old), new: list(new) };
+        for (command, expected) in [
+            (CliCommand::RemovePeer(peer("c:1")), CliResponse::RemovePeer(lists("abc", "ab"))),
+            (CliCommand::AddPeer(peer("c:1")), CliResponse::AddPeer(lists("ab", "abc"))),
+            (CliCommand::ChangePeers(list("ac")), CliResponse::ChangePeers(lists("abc", "ac"))),
+            (CliCommand::AddLearners(list("xy")), CliResponse::Learners(lists("", "xy"))),
+            (CliCommand::RemoveLearners(list("x")), CliResponse::Learners(lists("xy", "y"))),
+            (CliCommand::ResetLearners(list("z")), CliResponse::Learners(lists("y", "z"))),
+        ] {
+            assert_eq!(run(command).await, expected);
+        }
+    });
+}
+
+#[test]
+fn t_rpc_23_reset_peer_lets_a_survivor_lead_alone() {
+    within(async {
+        let mut cluster = Cluster::start(|_| {}).await;
+        cluster.stop(1).await;
+        cluster.stop(2).await;
+        until(|| !cluster.node(0).is_leader()).await;
+        let cli = CliService::in_memory(&cluster.runtime, &cluster.network);
+        cli.reset_peer(&group(), &peer("a:1"), &[peer("a:1")]).await.unwrap();
+        cluster.commit(0..1).await;
+        assert_eq!(cluster.node(0).status().conf.peers(), [peer("a:1")]);
+    });
+}
+
+#[test]
+fn t_rpc_37_and_38_a_route_table_skips_a_dead_peer_and_reports_if_all_are_dead() {
+    within(async {
+        let mut cluster = Cluster::start(|_| {}).await;
+        let cli = CliService::in_memory(&cluster.runtime, &cluster.network);
+        let table = RouteTable::new();
+        cluster.stop(2).await;
+        table.update_configuration(&group(), "c:1,b:1,a:1".parse().unwrap());
+        assert_eq!(table.refresh_leader(&cli, &group()).await, Ok(peer("a:1")));
+        cluster.stop(1).await;
+        cluster.stop(0).await;
+        let error = table.refresh_leader(&cli, &group()).await.unwrap_err();
+        assert!(error.is(RaftError::EAGAIN), "{error}");
+        assert!(PEERS.iter().all(|peer| error.message().contains(peer)), "{error}");
+    });
+}
+
+/// The requests of a follower that copies a snapshot.
+#[cfg(feature = "wal")]
+mod copy_session {
+    use std::sync::Mutex;
+
+    use jraft_core::Status;
+    use jraft_core::rpc::RpcError;
+    use jraft_core::snapshot::TABLE_NAME;
+
+    use super::*;
+    use crate::kit::by_hand::{Offer, gone};
+    use crate::kit::follower::{Follower, installed};
+
+    /// The file, offset and count of a GetFile request, and its time in milliseconds.
+    type Seen = (String, u64, u64, u128);
+
+    /// Offers a file of 2,500 bytes. `fails` selects requests, by their position, that get EIO.
+    async fn copy(
+        follower: &Follower,
+        fails: fn(usize) -> bool,
+    ) -> (Result<RaftResponse, Status>, Vec<Seen>) {
+        let offer = Offer::of(10, &"x".repeat(2500));
+        let request = offer.request(PEERS[0], 1);
+        let seen = Arc::<Mutex<Vec<Seen>>>::default();
+        let (log, clock) = (Arc::clone(&seen), runtime().env().clock);
+        let started = clock.now();
+        follower.leader.play(move |to, request| {
+            let RaftRequest::GetFile(get) = request else { return ready(Err(gone(to))) };
+            let mut log = log.lock().unwrap();
+            let error = RpcError::Remote(Status::new(RaftError::EIO, "injected read error"));
+            let response = if fails(log.len()) { Err(error) } else { offer.part(&get) };
+            log.push((get.name, get.offset, get.count, clock.now().since(started).as_millis()));
+            ready(response)
+        });
+        let response = follower.leader.ask(request).await;
+        (response, seen.lock().unwrap().clone())
+    }
+
+    #[test]
+    fn t_snp_26_to_30_chunks_follow_each_other_and_a_failed_one_is_retried_after_a_pause() {
+        within(async {
+            let dir = tempfile::tempdir().unwrap();
+            let follower = Follower::start(dir.path()).await;
+            let (response, seen) = copy(&follower, |position| position == 1).await;
+            assert_eq!((response, follower.text().len()), (installed(1), 2500));
+            let chunk = |offset, millis| ("state".to_owned(), offset, 1024, millis);
+            let table = (TABLE_NAME.to_owned(), 0, i32::MAX as u64, 0);
+            let chunks = [chunk(0, 0), chunk(0, 1000), chunk(1024, 1000), chunk(2048, 1000)];
+            assert_eq!((&seen[0], &seen[1..]), (&table, &chunks[..]));
+        });
+    }
+
+    #[test]
+    fn t_snp_16_and_34_a_read_error_on_the_leader_fails_the_copy_and_not_the_follower() {
+        within(async {
+            let dir = tempfile::tempdir().unwrap();
+            let follower = Follower::start(dir.path()).await;
+            let error = copy(&follower, |position| position > 1).await.0.unwrap_err();
+            assert!(error.message().contains("injected read error"), "{error}");
+            follower.assert_well(0);
+            assert_eq!(copy(&follower, |_| false).await.0, installed(1));
+            follower.assert_well(10);
+        });
+    }
+}

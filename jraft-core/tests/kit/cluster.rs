@@ -1,0 +1,230 @@
+//! Three restartable nodes with snapshots and instrumented disks, like SOFAJRaft's `TestCluster`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, ThreadId};
+
+use jraft_core::members::{Configuration, GroupId};
+use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage, Network};
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+use jraft_core::storage::{
+    Durable, LogEngine, LogEntry, LogId, LogIndex, LogReader, OpenedLog, RaftMeta, RaftMetaStorage,
+    ReadLimit, SharedLogEngine, StorageError,
+};
+use jraft_core::{
+    ApplyError, Entries, Node, NodeOptions, RaftGroupBuilder, RaftGroupService, Runtime,
+    StateMachine, Status,
+};
+use tokio::sync::watch;
+
+use super::{PEERS, block, blocking_runtime, quick, until};
+
+/// Keeps all commands, and records its other callbacks. Clones share their state.
+#[derive(Clone, Default)]
+pub(crate) struct Recorder {
+    commands: Arc<Mutex<Vec<String>>>,
+    calls: Arc<Mutex<Vec<String>>>,
+}
+
+impl Recorder {
+    pub(crate) fn commands(&self) -> Vec<String> {
+        self.commands.lock().unwrap().clone()
+    }
+
+    pub(crate) fn calls(&self) -> Vec<String> {
+        self.calls.lock().unwrap().clone()
+    }
+
+    fn record(&self, call: impl Into<String>) {
+        self.calls.lock().unwrap().push(call.into());
+    }
+}
+
+impl StateMachine for Recorder {
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        for entry in entries {
+            self.commands.lock().unwrap().push(String::from_utf8(entry.data().to_vec())?);
+            entry.reply(bytes::Bytes::new());
+        }
+        Ok(())
+    }
+
+    fn on_configuration_committed(&mut self, _: &Configuration, at: LogId) {
+        self.record(format!("configuration {}", at.index));
+    }
+
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        self.record("save");
+        let state = self.commands().join("\n");
+        Some(SaveSnapshot::new(move |writer| Ok(writer.write("state", state.as_bytes())?)))
+    }
+
+    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        self.record("load");
+        let state = String::from_utf8(snapshot.read("state")?)?;
+        *self.commands.lock().unwrap() = state.lines().map(Into::into).collect();
+        Ok(())
+    }
+
+    fn on_error(&mut self, why: &Status) {
+        self.record(format!("error {}", why.error()));
+    }
+}
+
+/// Observes a node's disk and injects faults.
+#[derive(Default)]
+pub(crate) struct Faults {
+    /// The thread of each log read so far.
+    pub(crate) reads: Mutex<Vec<ThreadId>>,
+    pub(crate) fail_reads: AtomicBool,
+    /// While true, log reads block. Needs a [`blocking_runtime`].
+    pub(crate) block_reads: watch::Sender<bool>,
+    /// While this is `Some`, fsyncs of the log are collected here and do not complete.
+    pub(crate) stalled_syncs: Mutex<Option<Vec<Durable>>>,
+    pub(crate) fail_meta: AtomicBool,
+}
+
+/// A storage that consults [`Faults`].
+struct Faulty<T>(T, Arc<Faults>);
+
+impl LogEngine for Faulty<MemoryLogEngine> {
+    fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
+        let mut opened = self.0.open(group)?;
+        opened.reader = Arc::new(Faulty(opened.reader, Arc::clone(&self.1)));
+        Ok(opened)
+    }
+
+    fn sync(&mut self, done: Durable) {
+        match &mut *self.1.stalled_syncs.lock().unwrap() {
+            Some(stalled) => stalled.push(done),
+            None => done.ok(),
+        }
+    }
+}
+
+impl LogReader for Faulty<Arc<dyn LogReader>> {
+    fn read(
+        &self,
+        from: LogIndex,
+        limit: ReadLimit,
+        out: &mut Vec<LogEntry>,
+    ) -> Result<(), StorageError> {
+        self.1.reads.lock().unwrap().push(thread::current().id());
+        let mut blocked = self.1.block_reads.subscribe();
+        while *blocked.borrow_and_update() {
+            block(blocked.changed()).unwrap();
+        }
+        if self.1.fail_reads.load(Ordering::SeqCst) {
+            return Err(StorageError::Other("injected read error".to_owned()));
+        }
+        self.0.read(from, limit, out)
+    }
+}
+
+impl RaftMetaStorage for Faulty<MemoryMetaStorage> {
+    fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
+        self.0.load()
+    }
+
+    fn save(&mut self, meta: &RaftMeta, done: Durable) {
+        if self.1.fail_meta.load(Ordering::SeqCst) {
+            return done.fail(StorageError::Other("injected write error".to_owned()));
+        }
+        self.0.save(meta, done);
+    }
+}
+
+/// The storages of one node. They outlive it.
+pub(crate) struct Disk {
+    pub(crate) faults: Arc<Faults>,
+    log: SharedLogEngine,
+    meta: MemoryMetaStorage,
+    snapshots: MemorySnapshotStorage,
+}
+
+impl Default for Disk {
+    fn default() -> Self {
+        let faults = Arc::<Faults>::default();
+        let log = SharedLogEngine::new(Faulty(MemoryLogEngine::new(), Arc::clone(&faults)));
+        Self {
+            faults,
+            log,
+            meta: MemoryMetaStorage::new(),
+            snapshots: MemorySnapshotStorage::new(),
+        }
+    }
+}
+
+impl Disk {
+    pub(crate) fn attach(&self, builder: RaftGroupBuilder) -> RaftGroupBuilder {
+        let meta = Faulty(self.meta.clone(), Arc::clone(&self.faults));
+        builder.log_engine(&self.log).meta_storage(meta).snapshot_storage(self.snapshots.clone())
+    }
+}
+
+pub(crate) struct Cluster {
+    pub(crate) runtime: Runtime,
+    pub(crate) network: Network,
+    pub(crate) disks: [Disk; 3],
+    pub(crate) machines: [Recorder; 3],
+    services: [Option<RaftGroupService>; 3],
+    options: NodeOptions,
+}
+
+impl Cluster {
+    /// Starts group `g`, in which a snapshot compacts the whole log, and makes node 0 its leader.
+    pub(crate) async fn start(change: impl FnOnce(&mut NodeOptions)) -> Self {
+        let mut options = quick();
+        (options.raft.log_kept_bytes, options.raft.log_kept_for_peer_bytes) = (0, 0);
+        change(&mut options);
+        let (runtime, network) = (blocking_runtime(), Network::new());
+        let (disks, machines, services) = Default::default();
+        let mut cluster = Self { runtime, network, disks, machines, services, options };
+        for i in 0..3 {
+            cluster.start_node(i).await;
+        }
+        until(|| (0..3).all(|i| cluster.node(i).status().applied.0 > 0)).await;
+        assert!(cluster.node(0).is_leader(), "the highest priority wins");
+        cluster
+    }
+
+    /// Starts node `i` with a new state machine.
+    pub(crate) async fn start_node(&mut self, i: usize) {
+        self.machines[i] = Recorder::default();
+        let builder = RaftGroupService::builder("g", PEERS[i]);
+        let builder = builder.initial_conf("a:1::100,b:1::10,c:1::1").runtime(&self.runtime);
+        let builder = builder.options(self.options.clone()).in_memory(&self.network);
+        let started = self.disks[i].attach(builder).start(self.machines[i].clone()).await;
+        self.services[i] = Some(started.unwrap());
+    }
+
+    pub(crate) async fn stop(&mut self, i: usize) {
+        self.services[i].take().unwrap().shutdown().await;
+    }
+
+    pub(crate) fn node(&self, i: usize) -> &Node {
+        self.services[i].as_ref().unwrap().node()
+    }
+
+    /// Commits `hello{n}` for each `n` through node 0, and retries while it is busy.
+    pub(crate) async fn commit(&self, numbers: std::ops::Range<u32>) {
+        for n in numbers {
+            while let Err(error) = self.node(0).propose::<bytes::Bytes>(format!("hello{n}")).await {
+                assert!(error.is_refused(), "{error}");
+                super::tick(10).await;
+            }
+        }
+    }
+
+    /// Waits until all nodes have applied exactly `hello0` to `hello{count - 1}`.
+    pub(crate) async fn ensure_same(&self, count: u32) {
+        let expected: Vec<_> = (0..count).map(|n| format!("hello{n}")).collect();
+        until(|| self.machines.iter().all(|machine| machine.commands() == expected)).await;
+    }
+
+    /// Saves a snapshot on node `i`, and waits until its log is compacted.
+    pub(crate) async fn compact(&self, i: usize) {
+        let last = self.node(i).snapshot().await.unwrap();
+        until(|| self.node(i).report().log.first > last.index.0).await;
+    }
+}
