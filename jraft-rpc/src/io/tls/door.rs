@@ -8,7 +8,9 @@ use jraft_spi::env::BoxFuture;
 use jraft_spi::meter::Counter;
 use jraft_spi::traffic::TlsTraffic;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::{Acceptor, ServerConfig};
+use tokio_rustls::server::TlsStream;
 
 use super::explain::explain;
 use super::files::PlainRule;
@@ -79,16 +81,13 @@ impl TlsDoor {
     async fn shake(
         &self,
         stream: Box<dyn Stream>,
-        mut first: &[u8],
+        first: &[u8],
         from: &str,
         current: &Arc<Current>,
     ) -> io::Result<Guest> {
         let keys = &current.keys;
         let config = if self.greets_all { &keys.open_server } else { &keys.server };
-        let acceptor = TlsAcceptor::from(Arc::clone(config));
-        // There is room for the first bytes of a connection, so they are all taken.
-        let handshake = acceptor.accept_with(stream, |session| drop(session.read_tls(&mut first)));
-        let stream = self.gate.pass(from, handshake).await;
+        let stream = self.handshake(stream, first, from, Arc::clone(config)).await;
         let stream = stream.map_err(|error| io::Error::other(explain(&error)))?;
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let Some(own) = certificates.first().cloned() else {
@@ -113,6 +112,21 @@ impl TlsDoor {
             hosts.map(|hosts| Box::new(move |host: &str| hosts.contain(host)) as CheckHost);
         let is_listed_member = identity.is_member && !current.files.members.is_empty();
         Ok(Guest { stream, badge: Some(Badge { identity, speaks_for, is_listed_member }) })
+    }
+
+    /// Completes the handshake of a connection from which `first` was already read.
+    async fn handshake(
+        &self,
+        stream: Box<dyn Stream>,
+        mut first: &[u8],
+        from: &str,
+        config: Arc<ServerConfig>,
+    ) -> io::Result<TlsStream<Box<dyn Stream>>> {
+        let mut acceptor = Acceptor::default();
+        acceptor.read_tls(&mut first)?;
+        // Reading the `ClientHello` needs no cryptography, so a slow sender stays out of the gate.
+        let hello = LazyConfigAcceptor::new(acceptor, stream).await?;
+        self.gate.pass(from, async { hello.into_stream(config).await }).await
     }
 }
 

@@ -24,11 +24,18 @@ pub(super) struct Gate {
     turn: Semaphore,
     /// Strangers stand in a line of their own: only its first one waits for the turn. So a member waits for one stranger at most.
     strangers: Semaphore,
-    /// One queue per source host, so that a flood delays other hosts by one step at most.
-    hosts: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+    /// Queues by source host, so that a flood delays other hosts by one step at most.
+    hosts: Mutex<BTreeMap<String, Weak<HostQueues>>>,
     opens: AtomicU64,
     /// Hosts from which members have come.
     known: Mutex<BTreeSet<String>>,
+}
+
+/// The handshakes of one source host. Only the head of each queue competes with other hosts.
+struct HostQueues {
+    new: Semaphore,
+    /// Separate, so that a handshake waits behind a flood only once.
+    started: Semaphore,
 }
 
 impl Gate {
@@ -47,9 +54,10 @@ impl Gate {
     pub(super) async fn pass<T>(&self, from: &str, handshake: impl Future<Output = T>) -> T {
         let mut handshake = pin!(handshake);
         let is_known = self.known.lock().contains(host_of(from));
-        let host_queue = self.queue_of(host_of(from));
+        let queues = self.queues_of(host_of(from));
+        let mut queue = &queues.new;
         loop {
-            let of_host = host_queue.acquire().await;
+            let of_host = queue.acquire().await;
             let line = if is_known { None } else { self.strangers.acquire().await.ok() };
             let turn = self.turn.acquire().await;
             self.wait_until_open().await;
@@ -60,6 +68,7 @@ impl Gate {
             if let Poll::Ready(done) = step {
                 return done;
             }
+            queue = &queues.started;
             woken().await;
         }
     }
@@ -72,15 +81,15 @@ impl Gate {
         }
     }
 
-    fn queue_of(&self, host: &str) -> Arc<Semaphore> {
+    fn queues_of(&self, host: &str) -> Arc<HostQueues> {
         let mut hosts = self.hosts.lock();
-        if let Some(queue) = hosts.get(host).and_then(Weak::upgrade) {
-            return queue;
+        if let Some(queues) = hosts.get(host).and_then(Weak::upgrade) {
+            return queues;
         }
-        hosts.retain(|_, queue| queue.strong_count() > 0);
-        let queue = Arc::new(Semaphore::new(1));
-        hosts.insert(host.to_owned(), Arc::downgrade(&queue));
-        queue
+        hosts.retain(|_, queues| queues.strong_count() > 0);
+        let queues = Arc::new(HostQueues { new: Semaphore::new(1), started: Semaphore::new(1) });
+        hosts.insert(host.to_owned(), Arc::downgrade(&queues));
+        queues
     }
 
     async fn wait_until_open(&self) {
@@ -202,5 +211,23 @@ mod tests {
         let mut addresses: Vec<_> = (0..9).map(|port| format!("flood:{port}")).collect();
         addresses.push("probe:1".to_owned());
         assert!(finished_before_last(&gate, &clock, &addresses) <= 2);
+    }
+
+    #[test]
+    fn a_started_handshake_does_not_wait_behind_new_ones() {
+        let (gate, clock) = gate();
+        let order = &Mutex::new(Vec::new());
+        let (gate, clock) = (&gate, &clock);
+        run(join_all((0..10).map(|number| async move {
+            let handshake = async {
+                shake(clock).await;
+                if number == 0 {
+                    tokio::task::yield_now().await;
+                }
+            };
+            gate.pass("a:1", handshake).await;
+            order.lock().push(number);
+        })));
+        assert!(order.lock()[..4].contains(&0), "{order:?}");
     }
 }
