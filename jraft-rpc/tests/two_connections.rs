@@ -182,3 +182,34 @@ fn an_answer_on_one_connection_ends_the_wait_of_the_other() {
         assert_eq!(began.elapsed(), Duration::ZERO);
     });
 }
+
+/// A leader sends TimeoutNow as soon as a restarted member has acknowledged its entries.
+#[test]
+fn after_a_response_on_one_connection_calls_wait_for_the_other_to_reconnect() {
+    run_paused(async {
+        let setup = Setup::new();
+        // The second connection is in its backoff when the first one connects.
+        assert!(setup.ask(Kind::Ping, LONG).await.is_err());
+        let mut accept = setup.listen().await;
+        let call = setup.ask(Kind::Entries, LONG);
+        let mut entries = Other::accept(&mut *accept).await;
+        let id = entries.request_id().await;
+        entries.answer(Kind::Entries, id).await;
+        assert_eq!(call.await, Ok(()));
+
+        let call = setup.ask(Kind::Ping, LONG);
+        let server = spawn(async move {
+            let mut heartbeats = Other::accept(&mut *accept).await;
+            let id = heartbeats.request_id().await;
+            heartbeats.pong(id).await;
+        });
+        assert_eq!(call.await, Ok(()));
+
+        // After the next failed attempt, calls fail immediately again.
+        server.await.unwrap();
+        wait_ms(100).await;
+        let began = Instant::now_here();
+        assert!(setup.ask(Kind::Ping, LONG).await.unwrap_err().is_not_sent());
+        assert_eq!(began.elapsed(), Duration::ZERO);
+    });
+}

@@ -80,6 +80,9 @@ pub(super) struct Signals {
     pub(super) gone: Notify,
     /// The endpoint answers: if this connection is down, the next attempt need not wait.
     pub(super) answers: Notify,
+    /// Set when the other connection gets its first response, and cleared when an attempt of this
+    /// one ends. The last connect error is then out of date, so calls wait for the next attempt.
+    pub(super) reachable_again: AtomicBool,
 }
 
 pub(super) struct State {
@@ -231,6 +234,9 @@ impl Connection {
         let limit = match &state.phase {
             Phase::Up => MAX_UNSENT,
             Phase::First => MAX_UNSENT_FIRST,
+            Phase::Down(_) if self.signals.reachable_again.load(Ordering::Relaxed) => {
+                MAX_UNSENT_FIRST
+            }
             Phase::Down(why) => return Err(why.clone()),
             Phase::Idle | Phase::Closed => return Err("the client is closed".to_owned()),
         };
@@ -317,6 +323,7 @@ impl Connection {
         // The end of the client itself is not logged: the logger may have ended, too.
         let is_news = matches!(next, Phase::First | Phase::Down(_));
         let before = std::mem::replace(&mut state.phase, next);
+        self.signals.reachable_again.store(false, Ordering::Relaxed);
         state.out = OutQueue::default();
         let waiters = state.table.drain();
         drop(state);

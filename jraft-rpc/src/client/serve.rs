@@ -134,12 +134,14 @@ impl Connection {
             loop {
                 match codec.decode(&mut buffer) {
                     Ok(Some(frame)) => {
-                        self.take(&frame);
+                        // Before the caller gets the response: it may use the other one next.
                         if !self.answers.swap(true, Ordering::Relaxed) {
+                            self.other.reachable_again.store(true, Ordering::Relaxed);
                             self.other.answers.notify_one();
                             // If that one is older, it may lead to a machine that has vanished.
                             self.other.doubt.notify_one();
                         }
+                        self.take(&frame);
                     }
                     Ok(None) => break,
                     Err(error) => {
