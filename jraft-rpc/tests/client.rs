@@ -315,7 +315,7 @@ fn a_reader_that_stops_makes_calls_fail_instead_of_filling_the_memory() {
 
 #[test]
 fn t_rpc_10_a_request_over_the_frame_limit_is_not_sent() {
-    run(async {
+    run_paused(async {
         let mut options = RpcOptions::default();
         options.max_frame_bytes = 2000;
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
@@ -417,13 +417,16 @@ fn the_end_of_the_loop_fails_the_calls_of_its_client() {
 fn a_closed_port_closes_its_connections_and_can_be_opened_again() {
     for net in [Arc::new(PipeNet::new()) as Arc<dyn Net>, Arc::new(TcpNet)] {
         run(async {
-            // No client connects from this address: its port stays free while no server listens.
-            let (any, node) = ("127.0.0.3:0", FakeNode::holding());
-            let server = Server::start_at(any, Arc::clone(&net), node, RpcOptions::default()).await;
+            // Bound but not listening, so the system gives the port to nobody while it is closed.
+            let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+            reserved.set_reuseaddr(true).unwrap();
+            reserved.bind(([0, 0, 0, 0], 0).into()).unwrap();
+            let at = format!("127.0.0.1:{}", reserved.local_addr().unwrap().port());
+            let node = FakeNode::holding();
+            let server = Server::start_at(&at, Arc::clone(&net), node, RpcOptions::default()).await;
             let client = server.factory.client();
             let call = client.call(&server.at, append(1, 1), LONG);
             until("it arrives", || server.node.held.lock().len() == 1).await;
-            let at = server.at.to_string();
             let node: Arc<FakeNode> = Arc::default();
             let twice = server.factory.listen(&server.at, node, users()).await;
             let error = twice.err().unwrap().to_string();

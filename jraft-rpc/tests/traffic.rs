@@ -18,7 +18,7 @@ fn request(class: &'static [u8], content: Vec<u8>) -> Vec<u8> {
 
 #[test]
 fn both_sides_count_the_same_bytes_and_each_refusal_has_its_reason() {
-    run(async {
+    run_paused(async {
         let mut options = RpcOptions::default();
         options.max_frame_bytes = 1024;
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
@@ -45,7 +45,7 @@ fn both_sides_count_the_same_bytes_and_each_refusal_has_its_reason() {
 
 #[test]
 fn calls_that_bring_no_answer_are_counted_by_reason() {
-    run(async {
+    run_paused(async {
         let net = Arc::new(PipeNet::new());
         let server = Server::start(net, FakeNode::holding(), RpcOptions::default()).await;
         let client = server.factory.client();

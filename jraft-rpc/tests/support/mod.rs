@@ -5,6 +5,8 @@
 pub mod by_hand;
 #[cfg(feature = "tls")]
 pub mod certificates;
+#[path = "../../../jraft-core/spi/tests/shared/paced_clock.rs"]
+mod paced_clock;
 #[path = "../../../jraft-core/spi/tests/shared/tokio_env.rs"]
 mod tokio_env;
 
@@ -40,27 +42,25 @@ pub fn env_with_log(log: slog::Logger) -> Env {
     tokio_env::tokio_env(1, SystemTime::now(), log)
 }
 
-/// Runs a test on a loop of one thread.
+/// Runs a test that may use sockets, on one thread. Its clock stops while that thread is
+/// descheduled or blocked, so the load of the machine causes no timeouts.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
-    run_on(test, false)
+    run_for(Duration::from_secs(10), async {
+        paced_clock::pace_clock();
+        test.await
+    })
 }
 
-/// The same with virtual time, which passes only when no task can run.
+/// Runs a test on virtual time, which passes only when no task can run.
 pub fn run_paused<T>(test: impl Future<Output = T>) -> T {
-    run_on(test, true)
+    run_for(Duration::from_secs(86_400), test)
 }
 
-fn run_on<T>(test: impl Future<Output = T>, paused: bool) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .start_paused(paused)
-        .build()
-        .unwrap();
-    // A test that waits for ever fails instead: after ten seconds, or a day of time that only seems to pass.
-    let limit = Duration::from_secs(if paused { 86_400 } else { 10 });
-    #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
-    let test = async { tokio::time::timeout(limit, test).await };
-    runtime.block_on(test).expect("the test takes too long")
+/// Fails a test that would wait forever after `limit`.
+fn run_for<T>(limit: Duration, test: impl Future<Output = T>) -> T {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().start_paused(true).build().unwrap();
+    runtime.block_on(async { within(limit, test).await }).expect("the test takes too long")
 }
 
 pub fn wait_ms(ms: u64) -> impl Future<Output = ()> {

@@ -1,0 +1,28 @@
+//! A clock for tests that use real sockets and must not fail on an overloaded machine.
+
+use std::time::Duration;
+
+/// How far the clock advances at a time.
+const STEP: Duration = Duration::from_millis(1);
+
+/// Makes the paused clock of the current tokio runtime follow real time, except for stalls.
+///
+/// The clock advances by one step at most per step of real time, and only after every runnable
+/// task has had a turn. If the runtime's thread is descheduled or blocked in an fsync, no time
+/// passes, so no timeout expires. Unlike a purely virtual clock, it does not jump to the next timer
+/// while the runtime waits for a socket.
+#[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
+pub(crate) fn pace_clock() {
+    let (tick, mut ticks) = tokio::sync::mpsc::channel(1);
+    // Tokio does not advance a paused clock automatically while a blocking task runs.
+    tokio::task::spawn_blocking(move || {
+        while tick.blocking_send(()).is_ok() {
+            std::thread::sleep(STEP);
+        }
+    });
+    tokio::spawn(async move {
+        while ticks.recv().await.is_some() {
+            tokio::time::advance(STEP).await;
+        }
+    });
+}
