@@ -93,7 +93,7 @@ pub fn run(name: &str, arguments: &[&str]) -> Output {
     Command::new(program(name)).args(arguments).stdin(Stdio::null()).output().unwrap()
 }
 
-/// `127.0.0.1:PORT` of ports that nobody uses at the moment.
+/// `127.0.0.1:PORT` of ports that are reserved for this process.
 pub fn free_addresses<const N: usize>() -> [String; N] {
     let ports: [u16; N] = free_ports(N).unwrap().try_into().unwrap();
     ports.map(|port| format!("127.0.0.1:{port}"))

@@ -4,14 +4,14 @@
 //! what the node is told at its start: the first members of the group, or `-` if it came later and had to wait until it was added.
 
 use std::io;
-use std::net::TcpListener;
+use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
 use jraft_core::PeerId;
 use jraft_core::members::{Configuration, Endpoint};
 
-use super::free_ports;
+use super::ports::{free_ports, reserve_again};
 
 /// The file that keeps them, in the form in which `counter-client` takes them.
 const FILE: &str = "peers";
@@ -32,8 +32,8 @@ pub(super) fn of(folder: &Path, count: usize) -> io::Result<Vec<PeerId>> {
         return Err(invalid(&format!("{text:?} does not name {count} nodes")));
     }
     for peer in conf.peers() {
-        // Closed again at once: the node opens it.
-        TcpListener::bind(peer.to_string()).map_err(|error| {
+        let addresses = peer.endpoint().to_string().to_socket_addrs();
+        addresses.and_then(|all| all.take(1).try_for_each(reserve_again)).map_err(|error| {
             let why = format!(
                 "the node {peer} of this cluster cannot have its port again ({error}); end the program that uses it, \
                  perhaps another counter-cluster with the same folder, or take another folder"
@@ -106,12 +106,12 @@ fn in_file(file: &Path, kind: io::ErrorKind, why: &dyn std::fmt::Display) -> io:
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
-    use crate::cluster::ports::tests::alone;
 
     #[test]
     fn a_folder_keeps_its_members_and_says_what_is_in_their_way() {
-        let _alone = alone();
         let folder = tempfile::tempdir().unwrap();
         let peers = of(folder.path(), 3).unwrap();
         assert_eq!(of(folder.path(), 3).unwrap(), peers);
@@ -132,7 +132,6 @@ mod tests {
 
     #[test]
     fn only_the_first_members_begin_with_a_group() {
-        let _alone = alone();
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path();
         let mut peers = of(path, 3).unwrap();

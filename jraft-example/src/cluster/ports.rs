@@ -1,78 +1,121 @@
-//! Finds free ports of this machine.
+//! Reserves TCP ports of 127.0.0.1 for nodes that are stopped and restarted.
+//!
+//! Binding port 0 is not enough: the addresses of a group are needed before its nodes start, and
+//! the port of a stopped node must stay free until it restarts.
+//!
+//! - The ports lie below the default range of ephemeral ports (from 32768 on Linux, from 49152 on
+//!   macOS), so no outgoing connection takes one.
+//! - They are divided into blocks. A process locks a block by binding the UDP port with the number
+//!   of the block's first port. The kernel grants that to one process only, until it exits.
+//! - A process never returns the same port twice.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Finds `count` free ports of 127.0.0.1. A process finds a port again only after thousands of others: it may be free
-/// only because its node is being restarted.
-///
-/// They lie below the ports that Linux gives to outgoing connections. Otherwise another connection could take the port
-/// of a dead node, which then could not be restarted. A client that keeps connecting to a dead node could even get that
-/// port itself, and be connected to itself.
-pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
-    #[expect(clippy::disallowed_methods, reason = "no simulated process looks for ports")]
-    static NEXT: LazyLock<AtomicU64> =
-        LazyLock::new(|| AtomicU64::new(first_port_of(std::process::id())));
-    let mut found = Vec::with_capacity(count);
-    for _ in 0..RANGE {
-        if found.len() == count {
-            return Ok(found);
-        }
-        let step = NEXT.fetch_add(1, Ordering::Relaxed) % RANGE;
-        let port = LOWEST + u16::try_from(step).expect("the range fits");
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            found.push(port);
-        }
-    }
-    Err(io::Error::other("no free ports between 20000 and 32000"))
-}
+use tokio::net::TcpSocket;
 
-/// Where a process begins to look, counted from the lowest port.
-///
-/// Processes that run at the same time must not choose the same ports. Such processes mostly have numbers that lie close
-/// together. Steps in the golden ratio of the range put them as far from each other as possible.
-fn first_port_of(process: u32) -> u64 {
-    const GOLDEN: u64 = 7417;
-    u64::from(process) * GOLDEN % RANGE
-}
+use crate::real_time;
 
 const LOWEST: u16 = 20_000;
-const RANGE: u64 = 12_000;
+const BLOCKS: u16 = 600;
+const BLOCK_SIZE: u16 = 20;
+
+/// Reserves `count` unused TCP ports of 127.0.0.1 until this process exits.
+///
+/// No other call returns the same ports meanwhile, neither in this process nor in another one.
+///
+/// # Errors
+/// All ports from 20000 to 31999 are in use or reserved.
+pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
+    // Starting anywhere makes it unlikely that a stopped cluster finds its ports taken later.
+    let first_block = (real_time::random() % u64::from(BLOCKS)) as u16;
+    let mut reserved = reserved();
+    (0..count).map(|_| reserved.next_port(first_block)).collect()
+}
+
+/// Reserves a port that an earlier process got from [`free_ports`], unless another process has
+/// locked its block since.
+///
+/// # Errors
+/// The port is in use.
+pub(super) fn reserve_again(address: SocketAddr) -> io::Result<()> {
+    if let Some(offset) = address.port().checked_sub(LOWEST) {
+        reserved().lock_block(offset / BLOCK_SIZE);
+    }
+    check_unused(address)
+}
+
+fn reserved() -> MutexGuard<'static, Reserved> {
+    static RESERVED: Mutex<Reserved> = Mutex::new(Reserved::new());
+    RESERVED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The blocks that a process has locked.
+struct Reserved {
+    locks: Vec<UdpSocket>,
+    /// The ports of the current block that were not returned yet.
+    unused: Range<u16>,
+}
+
+impl Reserved {
+    const fn new() -> Self {
+        Self { locks: Vec::new(), unused: 0..0 }
+    }
+
+    fn next_port(&mut self, first_block: u16) -> io::Result<u16> {
+        let mut blocks = (first_block..BLOCKS).chain(0..first_block);
+        loop {
+            // Other programs do not know the locks.
+            let is_unused = |port: &u16| check_unused((Ipv4Addr::LOCALHOST, *port).into()).is_ok();
+            if let Some(port) = self.unused.find(is_unused) {
+                return Ok(port);
+            }
+            self.unused = (blocks.find_map(|block| self.lock_block(block)))
+                .ok_or_else(|| io::Error::other("no free ports between 20000 and 32000"))?;
+        }
+    }
+
+    /// Returns the ports of the block, or `None` if it is locked already or does not exist.
+    fn lock_block(&mut self, block: u16) -> Option<Range<u16>> {
+        let first = (block < BLOCKS).then(|| LOWEST + block * BLOCK_SIZE)?;
+        self.locks.push(UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?);
+        Some(first..first + BLOCK_SIZE)
+    }
+}
+
+/// Binds without listening. A child process that is spawned concurrently shares the socket until
+/// its `exec`, and a listening socket would keep the node from opening the port meanwhile.
+fn check_unused(address: SocketAddr) -> io::Result<()> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)
+}
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use std::collections::BTreeSet;
-    use std::sync::{Mutex, MutexGuard, PoisonError};
+    use std::net::TcpListener;
 
     use super::*;
 
-    /// One of these tests holds ports that another one may just have found.
-    pub(in crate::cluster) fn alone() -> MutexGuard<'static, ()> {
-        static ALONE: Mutex<()> = Mutex::new(());
-        ALONE.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     #[test]
-    fn processes_that_run_together_begin_far_from_each_other() {
-        let mut first: Vec<u64> = (40_000..40_100).map(first_port_of).collect();
-        first.sort_unstable();
-        assert!(first.windows(2).all(|pair| pair[1] - pair[0] >= 40), "{first:?}");
-    }
-
-    #[test]
-    fn finds_ports_that_are_free_and_differ() {
-        let _alone = alone();
-        let last = free_ports(1).unwrap()[0];
-        let held: Vec<TcpListener> = (last + 1..last + 20)
-            .filter_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok())
-            .collect();
-        let taken = held.iter().map(|port| port.local_addr().unwrap().port());
-        let mut ports = free_ports(100).unwrap();
+    fn two_processes_that_start_at_the_same_block_get_different_ports() {
+        let mut processes = [Reserved::new(), Reserved::new()];
+        let ports: BTreeSet<u16> =
+            (0..100).map(|turn| processes[turn % 2].next_port(BLOCKS - 1).unwrap()).collect();
+        assert_eq!(ports.len(), 100, "{ports:?}");
         assert!(ports.iter().all(|port| (20_000..32_000).contains(port)), "{ports:?}");
-        ports.extend(taken.chain([last]));
-        let distinct: BTreeSet<u16> = ports.iter().copied().collect();
-        assert_eq!(distinct.len(), ports.len(), "{ports:?}");
+    }
+
+    #[test]
+    fn a_port_that_another_program_listens_on_is_skipped() {
+        let [used, unused] = free_ports(2).unwrap().try_into().unwrap();
+        let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, used)).unwrap();
+        let mut process = Reserved { locks: Vec::new(), unused: used..used + 1 };
+        assert_ne!(process.next_port(0).unwrap(), used);
+        process.unused = unused..unused + 1;
+        assert_eq!(process.next_port(0).unwrap(), unused);
     }
 }
