@@ -38,6 +38,8 @@ struct Terminal {
     child: Child,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
+    /// The terms for which it has printed that it leads.
+    terms_led: Vec<u64>,
 }
 
 impl Terminal {
@@ -52,22 +54,53 @@ impl Terminal {
             .unwrap();
         let input = child.stdin.take().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { child, input, output }
+        Self { child, input, output, terms_led: Vec::new() }
     }
 
-    /// Types a line and reads the answer; `None` if there is none, for the process has ended.
-    async fn type_line(&mut self, line: &str) -> Option<i64> {
-        let mut answer = self.answer_to(line).await?;
-        // A new group begins when all of its members are up, which can take longer than a command waits. It may be repeated then.
-        while answer.starts_with("refused: ") {
-            answer = self.answer_to(line).await?;
+    /// Enters a command that changes nothing, until the member prints the total.
+    ///
+    /// Commands fail while there is no leader, which can last long on an overloaded machine.
+    async fn total(&mut self, command: &str) -> i64 {
+        let mut errors = Vec::new();
+        while errors.len() < 100 {
+            let answer = self.answer_to(command).await.expect("the member runs");
+            match answer.parse() {
+                Ok(total) => return total,
+                Err(_) => errors.push(answer),
+            }
+            real_time::sleep(Duration::from_millis(100)).await;
         }
-        Some(answer.parse().unwrap_or_else(|_| panic!("{line}: {answer}")))
+        panic!("{command}: {errors:?}");
     }
 
+    /// Adds `number` exactly once, and checks that the member prints `total`.
+    async fn add(&mut self, number: i64, total: i64) {
+        for _ in 0..10 {
+            let answer = self.answer_to(&number.to_string()).await.expect("the member runs");
+            if let Ok(printed) = answer.parse::<i64>() {
+                return assert_eq!(printed, total);
+            }
+            // The outcome may be unknown. An addition of 0 follows it in the log.
+            match self.total("0").await {
+                now if now == total => return,
+                now => assert_eq!(now, total - number, "after {answer:?}"),
+            }
+        }
+        panic!("{number} was not added");
+    }
+
+    /// Enters a line and returns the response, or `None` if the process has exited.
     async fn answer_to(&mut self, line: &str) -> Option<String> {
         self.write(line).await;
-        self.line().await
+        loop {
+            let line = self.line().await?;
+            // Leadership can move at any time.
+            if let Some(term) = line.strip_prefix("leader of term ") {
+                self.terms_led.push(term.parse().unwrap());
+            } else if !line.starts_with("no longer leader: ") {
+                return Some(line);
+            }
+        }
     }
 
     async fn write(&mut self, line: &str) {
@@ -104,18 +137,18 @@ async fn three_processes_go_on_without_one_of_them() {
     };
     let mut apps: Vec<Terminal> = (0..3).map(start).collect();
 
-    assert_eq!(apps[0].type_line("5").await, Some(5));
-    assert_eq!(apps[1].type_line("10").await, Some(15), "by whichever node");
-    assert_eq!(apps[2].type_line("get").await, Some(15));
+    apps[0].add(5, 5).await;
+    apps[1].add(10, 15).await;
+    assert_eq!(apps[2].total("get").await, 15);
     let answer = apps[2].answer_to("five").await.expect("a mistake does not end a member");
     assert_eq!(answer, "invalid digit found in string");
 
     apps[0].child.kill().await.unwrap();
-    assert_eq!(apps[1].type_line("get").await, Some(15), "nothing is lost");
-    assert_eq!(apps[2].type_line("100").await, Some(115));
+    assert_eq!(apps[1].total("get").await, 15, "nothing is lost");
+    apps[2].add(100, 115).await;
 
     apps[0] = start(0);
-    assert_eq!(apps[0].type_line("get").await, Some(115), "it has caught up");
+    assert_eq!(apps[0].total("get").await, 115, "it has caught up");
 
     for app in apps {
         app.end().await;
@@ -142,11 +175,12 @@ impl Store {
         self.ask_with("", request, body).await
     }
 
-    /// The same with further lines in the head.
+    /// The same with further lines in the head. All requests of these tests are idempotent, so
+    /// they are also repeated after an unknown outcome (504).
     async fn ask_with(&self, more: &str, request: &str, body: &str) -> (u16, String) {
         for _ in 0..200 {
             match self.try_ask(more, request, body).await {
-                Ok(answer) if !answer.starts_with("HTTP/1.1 503") => {
+                Ok(answer) if !matches!(answer.get(9..12), Some("503" | "504")) => {
                     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
                     return (head[9..12].parse().unwrap(), body.to_owned());
                 }
@@ -214,11 +248,12 @@ async fn locks_end_by_themselves_and_a_repeated_request_counts_once() {
     let alice = stores[0].ask_with(key, "PUT /locks/printer/alice/600", "").await;
     assert!(alice.0 == 200 && alice.1.starts_with("token "), "{alice:?}");
     assert_eq!(stores[1].ask("DELETE /locks/printer/alice", "").await.0, 200);
-    assert_eq!(stores[1].ask("PUT /locks/printer/bob/2", "").await.0, 200);
+    assert_eq!(stores[1].ask("PUT /locks/printer/bob/600", "").await.0, 200);
     // The answer to alice was lost, she thinks. She has not got the lock again by asking again.
     assert_eq!(stores[2].ask_with(key, "PUT /locks/printer/alice/600", "").await, alice);
     let taken = stores[2].ask("PUT /locks/printer/carol/600", "").await;
     assert_eq!(taken, (409, "bob has it\n".to_owned()));
+    assert_eq!(stores[1].ask("PUT /locks/printer/bob/1", "").await.0, 200, "bob shortens it");
 
     // Nobody asks for anything but the end. A member dies meanwhile.
     drop(stores.remove(0));
@@ -240,15 +275,18 @@ async fn a_watch_survives_a_snapshot_and_reports_the_change() {
     assert_eq!(store.ask("PUT /kv/a", "old").await.0, 200);
     let watch = store.ask("GET /watch/a", "");
     tokio::pin!(watch);
-    let wait = real_time::sleep(Duration::from_millis(200));
-    tokio::select! {
-        early = &mut watch => panic!("{early:?}"),
-        () = wait => {}
-    }
+    let pause = Duration::from_millis(200);
+    assert_eq!(real_time::within(pause, &mut watch).await, None);
     assert_eq!(store.ask("POST /snapshot", "").await.0, 200);
     assert_eq!(store.ask("PUT /kv/b", "other").await.0, 200);
-    assert_eq!(store.ask("PUT /kv/a", "new").await.0, 200);
-    assert_eq!(watch.await, (200, "new".to_owned()));
+    // Nothing shows when the server has begun to watch. It reports the first change after that.
+    for round in 0..300 {
+        assert_eq!(store.ask("PUT /kv/a", &format!("new {round}")).await.0, 200);
+        if let Some((status, value)) = real_time::within(pause, &mut watch).await {
+            return assert!(status == 200 && value.starts_with("new "), "{status} {value}");
+        }
+    }
+    panic!("the watch reports no change");
 }
 
 #[tokio::test]
@@ -301,17 +339,18 @@ async fn a_member_without_java_counts_and_sends_numbers_to_its_leader() {
         Terminal::start("java_member", me, &peers.join(","), &folder.path().join(&me[10..]))
     };
     let mut members: Vec<Terminal> = peers.iter().map(start).collect();
-    let mut leaders = 0;
-    for (at, total) in ["5", "12", "10"].into_iter().enumerate() {
-        let number = [5, 7, -2][at];
-        let mut line = members[at].answer_to(&number.to_string()).await.unwrap();
-        if line.starts_with("leader of term ") {
-            leaders += 1;
-            line = members[at].line().await.unwrap();
-        }
-        assert_eq!(line, total);
+    for (member, (number, total)) in members.iter_mut().zip([(5, 5), (7, 12), (-2, 10)]) {
+        member.add(number, total).await;
     }
-    assert_eq!(leaders, 1, "one of them leads, and says so");
+    let mut terms = Vec::new();
+    for member in &mut members {
+        // Also reads what the member has printed since its last command.
+        assert_eq!(member.total("0").await, 10);
+        terms.extend_from_slice(&member.terms_led);
+    }
+    terms.sort_unstable();
+    let one_per_term = terms.windows(2).all(|two| two[0] < two[1]);
+    assert!(!terms.is_empty() && one_per_term, "one of them leads, and says so: {terms:?}");
     let mistake = members[0].answer_to("five").await;
     assert_eq!(mistake.as_deref(), Some("invalid digit found in string"));
     members.remove(0).end().await;

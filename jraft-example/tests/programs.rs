@@ -85,19 +85,32 @@ async fn help_has_examples() {
 
 #[tokio::test]
 async fn nobody_there_is_refused_for_certain() {
-    let output = run(CLIENT, &["counter", "127.0.0.1:1", "add", "5", "--timeout-ms", "700"]).await;
+    let arguments = ["counter", "127.0.0.1:1", "add", "5", "--timeout-ms", "700"];
+    let mut output = run(CLIENT, &arguments).await;
+    // A client that gets no CPU times out before it has tried to connect.
+    for _ in 0..10 {
+        if stderr(&output).contains("did not answer within") {
+            output = run(CLIENT, &arguments).await;
+        }
+    }
     assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
     assert_eq!(stdout(&output), "");
-    assert_eq!(watched("127.0.0.1:1").await.1, Some(1));
+    assert_eq!(watched("127.0.0.1:1", |_| true).await, Some(1));
 }
 
-/// The first line of `watch`, and its exit status after Ctrl-C.
-async fn watched(peers: &str) -> (String, Option<i32>) {
+/// Runs `watch` until it prints a wanted line. Returns its exit status after Ctrl-C.
+async fn watched(peers: &str, is_wanted: impl Fn(&str) -> bool) -> Option<i32> {
     let mut watch = processes::start(CLIENT, &["counter", peers, "watch", "--every-ms", "50"]);
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-    let line = lines.next_line().await.unwrap().unwrap();
+    let mut line = String::new();
+    let found = real_time::within(Duration::from_secs(60), async {
+        while line.is_empty() || !is_wanted(&line) {
+            line = lines.next_line().await.unwrap().unwrap();
+        }
+    });
+    assert!(found.await.is_some(), "the last line is {line:?}");
     processes::signal("-INT", &watch).await;
-    (line, watch.wait().await.unwrap().code())
+    watch.wait().await.unwrap().code()
 }
 
 #[tokio::test]
@@ -137,24 +150,28 @@ async fn three_servers_serve_and_say_who_leads() {
         assert_eq!(client.add_once(id, 2).await, Ok(0));
     }
 
-    let other = run(CLIENT, &["other", &peers, "get", "--timeout-ms", "1000"]).await;
+    let other = run(CLIENT, &["other", &peers, "get"]).await;
     assert_eq!(other.status.code(), Some(1));
     assert!(stderr(&other).contains("of group counter, not other"), "{}", stderr(&other));
 
-    let load = client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
-    assert_eq!(load.0, 0, "{load:?}");
-    let line: serde_json::Value = serde_json::from_str(&load.1).unwrap();
-    assert!(line["reads_per_s"].as_u64().unwrap() > 0, "{line}");
-    let total = line["acked"].as_i64().unwrap();
+    // An election can take the whole second.
+    let (mut total, mut reads) = (0, 0);
+    for _ in 0..60 {
+        let load = client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
+        assert_eq!(load.0, 0, "{load:?}");
+        let line: serde_json::Value = serde_json::from_str(&load.1).unwrap();
+        total += line["acked"].as_i64().unwrap();
+        reads = line["reads_per_s"].as_u64().unwrap();
+        if reads > 0 {
+            break;
+        }
+    }
+    assert!(reads > 0);
     assert_eq!(client(&["get"]).await.1, format!("{total}\n"));
 
-    let (line, status) = watched(&peers).await;
-    assert_eq!(status, Some(0));
-    // Which one leads can change on a busy machine.
-    assert!(
-        line.contains(" leader of term") && line.contains(&format!("counter {total},")),
-        "{line}"
-    );
+    let counter = format!("counter {total},");
+    let has_leader = |line: &str| line.contains(" leader of term") && line.contains(&counter);
+    assert_eq!(watched(&peers, has_leader).await, Some(0));
 
     // Without a majority the outcome of an addition is unknown.
     cluster.kill(0).await.unwrap();

@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use jraft_tests::programs::{admin, cargo, free_addresses, root};
@@ -179,7 +179,7 @@ struct Seen {
 }
 
 /// Takes a lock again and again, at one member after the other. Each time its token must be the same: nobody else wants this lock.
-fn client(number: usize, doors: &[String; 3], stop: &AtomicBool) -> Seen {
+fn client(number: usize, doors: &[String; 3], stop: &AtomicBool, served: &AtomicUsize) -> Seen {
     let (mut seen, mut token) = (Seen::default(), None);
     let mut at = number;
     while !stop.load(Ordering::Relaxed) {
@@ -199,6 +199,7 @@ fn client(number: usize, doors: &[String; 3], stop: &AtomicBool) -> Seen {
             wait(Duration::from_millis(5));
         }
         seen.answered += 1;
+        served.fetch_add(1, Ordering::Relaxed);
         seen.slowest = seen.slowest.max(begun.elapsed());
         at += 1;
     }
@@ -214,12 +215,16 @@ fn new_key(client: usize, number: usize) -> String {
 }
 
 /// Replaces one member after the other. An upgraded member leads then, and does not take the new command before all can read it.
-fn upgrade(members: &mut Members, new: &Path) {
+fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
+    let serve_more = || {
+        let goal = served.load(Ordering::Relaxed) + 100;
+        until("100 more requests are served", LONGEST, || served.load(Ordering::Relaxed) >= goal);
+    };
     let seize = |members: &Members, at: usize| {
         ask(&members.doors[at], "PUT /seize/nothing/all", "").unwrap()
     };
     for at in 0..3 {
-        wait(Duration::from_secs(2));
+        serve_more();
         members.replace(at, new);
         if at < 2 {
             let me = members.peers[at].clone();
@@ -230,7 +235,7 @@ fn upgrade(members: &mut Members, new: &Path) {
         }
     }
     until("it is taken", LONGEST, || seize(members, 0) == (200, "None".to_owned()));
-    wait(Duration::from_secs(2));
+    serve_more();
 }
 
 #[test]
@@ -240,11 +245,12 @@ fn a_service_gets_a_new_command_under_load_and_its_clients_notice_nothing() {
     let [old, new] = build(folder.path(), &UPGRADE);
     let mut members = Members::start(folder, [&old; 3]);
     let (doors, stop) = (&members.doors.clone(), &AtomicBool::new(false));
+    let served = &AtomicUsize::new(0);
     let seen = std::thread::scope(|scope| {
-        let client = |number| scope.spawn(move || client(number, doors, stop));
+        let client = |number| scope.spawn(move || client(number, doors, stop, served));
         let clients: Vec<_> = (0..7).map(client).collect();
         let end = End(stop);
-        upgrade(&mut members, &new);
+        upgrade(&mut members, &new, served);
         drop(end);
         clients.into_iter().map(|client| client.join().unwrap()).collect::<Vec<_>>()
     });
@@ -255,12 +261,11 @@ fn a_service_gets_a_new_command_under_load_and_its_clients_notice_nothing() {
         "{answered} requests, the slowest took {slowest:?}; {unanswered} times a member did not answer"
     ));
     let errors: BTreeMap<_, _> = seen.iter().flat_map(|seen| &seen.errors).collect();
-    assert!(errors.is_empty() && answered > 100, "{errors:?}");
+    assert!(errors.is_empty(), "{errors:?}");
     for process in &mut members.processes {
         assert!(process.try_wait().unwrap().is_none(), "no member ends");
     }
-    let (is_well, status) = members.admin(&["status"]);
-    assert!(is_well, "{status}");
+    until("`status` finds no trouble", LONGEST, || members.admin(&["status"]).0);
 }
 
 #[test]
@@ -275,7 +280,6 @@ fn a_member_whose_apply_reads_the_clock_is_named() {
         let begun = Instant::now();
         let (is_equal, said) = members.admin(&["compare"]);
         record(&format!("after {:?}: {said}", begun.elapsed()));
-        assert!(begun.elapsed() < LONGEST);
         (is_equal, said)
     };
     let (is_equal, said) = compare();

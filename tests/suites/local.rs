@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use jraft_tests::programs::{Server, cargo, free_addresses, run, target};
-use jraft_tests::{setting, until_some};
+use jraft_tests::{record, setting, until_some};
 
 /// `kill-loop`, which ends badly if anything acknowledged is missing, or there twice.
 fn check_kill_loop(victim: &str, rounds: &str) {
@@ -42,6 +42,8 @@ fn kills_lose_nothing_and_double_nothing() {
 }
 
 /// Callers on the other members add and read all the time. They notice a pause, and neither an error nor an unknown outcome.
+///
+/// The scripts check the length of a fail-over, on simulated time.
 #[test]
 #[ignore = "kills processes for half a minute"]
 fn callers_notice_no_error_when_the_leader_dies_or_hangs() {
@@ -50,8 +52,7 @@ fn callers_notice_no_error_when_the_leader_dies_or_hangs() {
         let (out, err) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert!(output.status.success(), "{out}{err}");
-        let told: serde_json::Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
-        assert!(told["slowest_ms"].as_u64().unwrap() < 3000, "{told}");
+        record(out.lines().last().unwrap());
     }
 }
 
