@@ -6,6 +6,4 @@ mod cluster;
 mod deploy;
 mod examples;
 mod kit;
-mod old_data;
 mod programs;
-mod vote_timeout;

@@ -1,4 +1,4 @@
-//! The kit of the suites: three nodes in this process over TCP, raw connections to them, programs as processes.
+//! The kit of the suites: three nodes in this process, raw connections to them, programs as processes.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 #[path = "../../jraft-rpc/tests/support/certificates.rs"]
@@ -8,6 +8,7 @@ pub mod programs;
 pub mod sources;
 pub mod trio;
 pub mod wire;
+pub mod world;
 
 pub use jraft_sim::{checks, sim};
 
@@ -27,7 +28,7 @@ pub fn record(text: &str) {
     told.expect("standard error is open");
 }
 
-/// Waits, in real time, as everything in these suites.
+/// Waits in real time. Tests of nodes in this process wait on the clock of their [`world::World`].
 #[expect(
     clippy::disallowed_methods,
     reason = "a test that uses sockets and processes lives in real time"

@@ -1,20 +1,19 @@
-//! Three nodes of one group in this process, with files and over TCP, each on threads of its own.
+//! Three nodes of one group in this process, with files and the bolt transport.
 
 use std::fs;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::NodeStatus;
 use jraft_core::storage::LogIndex;
 use jraft_core::{
     ApplyError, Entries, Node, NodeOptions, PeerId, ProposeError, RaftGroupService, Runtime,
-    RuntimeBuilder, StartError, StateMachine, block_on,
+    RuntimeBuilder, StartError, StateMachine,
 };
 
-use crate::programs::free_addresses;
-use crate::{until, until_some, wait};
+use crate::world::World;
 
 /// What a node has applied, in order.
 #[derive(Clone, Default)]
@@ -61,24 +60,26 @@ impl StateMachine for Keep {
     }
 }
 
-/// A runtime without a word to any log. Each node has its own: it must not find the others in the registry of its process.
+/// Prepares a runtime with production threads and the real clock that discards its log lines.
 pub fn silent_runtime() -> RuntimeBuilder {
     Runtime::builder().logger(slog::Logger::root(slog::Discard, slog::o!()))
 }
 
 /// Starts a node with its folder. Without peers it waits to be added.
 pub fn start(
+    world: &World,
     group: &str,
     me: &str,
     peers: &str,
     data: &Path,
     options: &NodeOptions,
 ) -> Result<(RaftGroupService, History), StartError> {
-    start_on(&silent_runtime().build()?, group, (me, peers), data, options)
+    start_on(world, &world.runtime().build()?, group, (me, peers), data, options)
 }
 
 /// The same on a runtime that the caller has made.
 pub fn start_on(
+    world: &World,
     runtime: &Runtime,
     group: &str,
     (me, peers): (&str, &str),
@@ -91,7 +92,7 @@ pub fn start_on(
     let builder = if peers.is_empty() { builder } else { builder.initial_conf(peers) };
     let has_snapshots = options.snapshot_interval_secs > 0;
     let machine = Keep { history: history.clone(), has_snapshots };
-    Ok((block_on(builder.start(machine))?, history))
+    Ok((world.block_on(builder.start(machine))?, history))
 }
 
 /// Default options with this election timeout.
@@ -117,25 +118,36 @@ pub struct Trio {
     members: Vec<Member>,
     /// Everything that was acknowledged, in order.
     added: Vec<i64>,
+    world: World,
     _folder: tempfile::TempDir,
 }
 
 impl Trio {
-    /// Three places, and nobody there yet.
+    /// Three places with TCP addresses, and nobody there yet.
     pub fn empty(group: &'static str) -> Self {
+        Self::empty_in(&World::with_tcp(), group)
+    }
+
+    /// The same in any world.
+    pub fn empty_in(world: &World, group: &'static str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let member = |(at, address): (usize, String)| Member {
             address,
             data: folder.path().join(at.to_string()),
             running: None,
         };
-        let members = free_addresses::<3>().into_iter().enumerate().map(member).collect();
-        Self { group, members, added: Vec::new(), _folder: folder }
+        let members = world.addresses::<3>().into_iter().enumerate().map(member).collect();
+        Self { group, members, added: Vec::new(), world: world.clone(), _folder: folder }
     }
 
-    /// Three nodes with these options, one of which leads.
+    /// Three nodes over TCP with these options, one of which leads.
     pub fn start(group: &'static str, options: &NodeOptions) -> Self {
-        let mut trio = Self::empty(group);
+        Self::start_in(&World::with_tcp(), group, options)
+    }
+
+    /// The same in any world.
+    pub fn start_in(world: &World, group: &'static str, options: &NodeOptions) -> Self {
+        let mut trio = Self::empty_in(world, group);
         (0..3).for_each(|at| trio.start_one(at, options));
         trio.await_leader();
         trio
@@ -143,7 +155,7 @@ impl Trio {
 
     /// Starts the node of a place.
     pub fn start_one(&mut self, at: usize, options: &NodeOptions) {
-        self.start_one_on(&silent_runtime().build().unwrap(), at, options);
+        self.start_one_on(&self.world.runtime().build().unwrap(), at, options);
     }
 
     /// The same on a runtime that the caller has made.
@@ -152,14 +164,19 @@ impl Trio {
         let peers = addresses.join(",");
         let member = &mut self.members[at];
         let addresses = (&*member.address, &*peers);
-        let started = start_on(runtime, self.group, addresses, &member.data, options);
+        let started = start_on(&self.world, runtime, self.group, addresses, &member.data, options);
         member.running = Some(started.unwrap());
     }
 
     /// Stops the node of a place.
     pub fn stop(&mut self, at: usize) {
         let (service, _) = self.members[at].running.take().unwrap();
-        block_on(service.shutdown());
+        self.world.block_on(service.shutdown());
+        if !self.world.has_virtual_time() {
+            // A child process that another test is spawning shares the socket until its `exec`.
+            let is_closed = || TcpStream::connect(self.address(at)).is_err();
+            self.world.until("the port is closed", is_closed);
+        }
     }
 
     /// Removes what the stopped node of a place had on its disk.
@@ -171,8 +188,13 @@ impl Trio {
     /// The leader takes the node of a place out of the group and in again, as it must if the node has lost its data.
     pub fn admit_again(&self, at: usize) {
         let (leader, peer) = (self.await_leader(), self.address(at).parse::<PeerId>().unwrap());
-        block_on(self.node(leader).remove_peer(peer.clone())).unwrap();
-        block_on(self.node(leader).add_peer(peer)).unwrap();
+        self.world.block_on(self.node(leader).remove_peer(peer.clone())).unwrap();
+        self.world.block_on(self.node(leader).add_peer(peer)).unwrap();
+    }
+
+    /// The clock and the network of the nodes.
+    pub const fn world(&self) -> &World {
+        &self.world
     }
 
     /// The name of the group.
@@ -205,7 +227,7 @@ impl Trio {
 
     /// Waits until one leads.
     pub fn await_leader(&self) -> usize {
-        until_some("a leader", LONGEST, || self.leader())
+        self.world.until_some("a leader", || self.leader())
     }
 
     /// What the running nodes say of themselves.
@@ -220,31 +242,37 @@ impl Trio {
     /// Adds a number through the leader; the reply must count exactly what was added before.
     pub fn add(&mut self, number: i64) {
         self.added.push(number);
-        for _ in 0..1500 {
-            let refused = match self.leader() {
-                None => true,
-                Some(leader) => match self.propose(leader, number) {
-                    Ok(count) => {
-                        return assert_eq!(count, self.added.len(), "something is lost, or twice");
-                    }
-                    Err(ProposeError::Refused(_)) => true,
-                    Err(_) => false,
-                },
-            };
-            assert!(refused, "nobody knows whether it was added");
-            wait(Duration::from_millis(20));
-        }
-        panic!("nobody took a proposal");
+        let count = self.world.until_some("a leader commits the proposal", || {
+            match self.propose(self.leader()?, number) {
+                Ok(count) => Some(count),
+                Err(ProposeError::Refused(_)) => None,
+                // Nodes on production threads lose their leader if the machine is overloaded.
+                Err(ProposeError::Unknown { .. }) if !self.world.has_virtual_time() => {
+                    Some(self.committed_count()).filter(|count| count + 1 != self.added.len())
+                }
+                Err(error) => panic!("{error}"),
+            }
+        });
+        assert_eq!(count, self.added.len(), "something is lost, or twice");
+    }
+
+    /// How many numbers are committed, according to a linearizable read at the leader.
+    fn committed_count(&self) -> usize {
+        self.world.until_some("a leader serves a read", || {
+            let (service, history) = self.members[self.leader()?].running.as_ref()?;
+            self.world.block_on(service.node().read_index()).ok()?;
+            Some(history.numbers().len())
+        })
     }
 
     /// Proposes to the node of a place.
     pub fn propose(&self, at: usize, number: i64) -> Result<usize, ProposeError> {
-        block_on(self.node(at).propose::<usize>(number.to_be_bytes().to_vec()))
+        self.world.block_on(self.node(at).propose::<usize>(number.to_be_bytes().to_vec()))
     }
 
     /// All running nodes have applied all that was acknowledged, in its order, and nothing else.
     pub fn agree(&self) {
-        until("all have applied the same", LONGEST, || {
+        self.world.until("all have applied the same", || {
             self.running().all(|(_, history)| history.numbers() == self.added)
         });
     }
@@ -252,7 +280,7 @@ impl Trio {
     /// The three indexes of every running node become the same, and at least this. A leader may add an entry that names the incarnations
     /// of the members.
     pub fn reach(&self, least: u64) {
-        until("all indexes are equal", LONGEST, || {
+        self.world.until("all indexes are equal", || {
             let all = self.status();
             let last = all[0].last_log.index;
             let is_there =
@@ -270,6 +298,3 @@ impl Trio {
         }
     }
 }
-
-/// How long anything may take before a test fails.
-const LONGEST: Duration = Duration::from_secs(60);

@@ -1,8 +1,6 @@
 //! Raw connections to a node, frames to send through them, and frames that were recorded from Java nodes.
 
 use std::fs;
-use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,7 +8,11 @@ use bytes::{Bytes, BytesMut};
 use jraft_core::message::RaftRequest;
 use jraft_rpc::bolt::{Accepts, BoltCodec, Class, Frame, RequestFrame, ResponseFrame};
 use jraft_rpc::convert::encode_request;
+use jraft_rpc::io::Stream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::codec::{Decoder, Encoder};
+
+use crate::world::World;
 
 /// How long an answer may take.
 const LONGEST: Duration = Duration::from_secs(10);
@@ -30,7 +32,8 @@ pub enum Answer {
 
 /// A connection without a client behind it.
 pub struct Raw {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
+    world: World,
     /// What came and was not taken yet.
     buffer: BytesMut,
     /// Every byte that came.
@@ -38,16 +41,16 @@ pub struct Raw {
 }
 
 impl Raw {
-    /// Connects.
-    pub fn connect(to: &str) -> Self {
-        let stream = TcpStream::connect(to).unwrap();
-        Self { stream, buffer: BytesMut::new(), received: Vec::new() }
+    /// Connects, in a world with virtual time.
+    pub fn connect(world: &World, to: &str) -> Self {
+        let stream = world.block_on(world.net().connect(&to.parse().unwrap())).unwrap();
+        Self { stream, world: world.clone(), buffer: BytesMut::new(), received: Vec::new() }
     }
 
     /// Sends, as far as the node lets it.
     pub fn send(&mut self, bytes: &[u8]) {
         // A node that has had enough closes in the middle; that shows in what comes back.
-        drop(self.stream.write_all(bytes));
+        drop(self.world.block_on(self.stream.write_all(bytes)));
     }
 
     /// Waits for a frame or the end.
@@ -61,24 +64,18 @@ impl Raw {
     }
 
     fn answer_within(&mut self, limit: Duration) -> Answer {
-        self.stream.set_read_timeout(Some(limit)).unwrap();
         let mut bytes = [0; 4096];
         loop {
             if let Some(frame) = codec().decode(&mut self.buffer).unwrap() {
                 return Answer::Frame(frame);
             }
-            match self.stream.read(&mut bytes) {
-                Ok(0) => return Answer::Closed,
-                Ok(count) => {
+            match self.world.timeout(limit, self.stream.read(&mut bytes)) {
+                None => return Answer::Nothing,
+                Some(Ok(0) | Err(_)) => return Answer::Closed,
+                Some(Ok(count)) => {
                     self.buffer.extend_from_slice(&bytes[..count]);
                     self.received.extend_from_slice(&bytes[..count]);
                 }
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
-                {
-                    return Answer::Nothing;
-                }
-                Err(_) => return Answer::Closed,
             }
         }
     }

@@ -1,13 +1,16 @@
 //! `jraft-admin` as its users run it, against nodes over TCP and on the disk.
+//!
+//! The nodes run in a [`World`], so leadership moves only when a test causes it.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jraft_core::{App, RaftGroupService, block_on};
 use jraft_tests::programs::{admin, free_addresses};
 use jraft_tests::trio::{self, Trio};
+use jraft_tests::world::World;
 use jraft_tests::{until, until_some};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -55,8 +58,8 @@ impl Admin {
 }
 
 /// A node that waits to be added.
-fn newcomer(me: &str, folder: &tempfile::TempDir) -> RaftGroupService {
-    trio::start("unit", me, "", &folder.path().join("new"), &trio::options(1000)).unwrap().0
+fn newcomer(world: &World, me: &str, folder: &tempfile::TempDir) -> RaftGroupService {
+    trio::start(world, "unit", me, "", &folder.path().join("new"), &trio::options(1000)).unwrap().0
 }
 
 #[test]
@@ -73,11 +76,11 @@ fn members_and_leadership_are_administered_from_the_command_line() {
     assert!(admin.done(&["learners"]).is_empty());
 
     let (folder, [new]) = (tempfile::tempdir().unwrap(), free_addresses());
-    let service = newcomer(&new, &folder);
+    let service = newcomer(trio.world(), &new, &folder);
     let (exit, _, err) = Admin { peers: new.clone() }.run(&["reset-peers", &new, "--yes"]);
     assert!(exit == 1 && err.contains(&format!("{new} has no data")), "{err}");
     assert_eq!(admin.done(&["add-learner", &new]), [&new[..]]);
-    assert_eq!(admin.done(&["learners", "--alive"]), [&new[..]]);
+    trio.world().until("it is alive", || admin.done(&["learners", "--alive"]) == [&new[..]]);
     assert!(admin.done(&["remove-learner", &new]).is_empty());
     assert_eq!(admin.done(&["add-learner", &new]), [&new[..]]);
     let four = [&peers[..], std::slice::from_ref(&new)].concat();
@@ -106,12 +109,16 @@ fn members_and_leadership_are_administered_from_the_command_line() {
         admin.json(&["rebalance"]).1["leaders"]["unit"],
         admin.json(&["leader"]).1["leader"]
     );
-    let (exit, status) = admin.json(&["status"]);
+    // The last entries of the new leader may still be in flight.
+    let (exit, status) = trio.world().until_some("all have the same log", || {
+        let (exit, status) = admin.json(&["status"]);
+        let last = json!(service.node().status().last_log.index.0);
+        let rows = status["members"].as_array().unwrap();
+        rows.iter().all(|row| row["last_log_index"] == last).then_some((exit, status))
+    });
     let rows = status["members"].as_array().unwrap();
     assert!(exit == 0 && rows.len() == 3, "{status}");
     assert!(rows.iter().all(|row| row["answers"] == true && row["kind"] == "voter"), "{status}");
-    let last = json!(service.node().status().last_log.index.0);
-    assert!(rows.iter().all(|row| row["last_log_index"] == last), "{status}");
     block_on(service.shutdown());
     trio.shutdown();
 }
@@ -154,12 +161,13 @@ impl<const VERSION: u32> App for Number<VERSION> {
 #[test]
 #[ignore = "builds the tool"]
 fn the_status_shows_the_versions_of_members_while_they_differ() {
-    let [old, new] = free_addresses();
+    let world = World::with_tcp();
+    let [old, new] = world.addresses();
     let admin = Admin { peers: format!("{old},{new}") };
     let folder = tempfile::tempdir().unwrap();
     let builder = |me: &str, data: &str| {
         let builder = RaftGroupService::builder("unit", me).initial_conf(&*admin.peers);
-        builder.data_dir(folder.path().join(data))
+        builder.data_dir(folder.path().join(data)).runtime(&world.runtime().build().unwrap())
     };
     let first = block_on(builder(&old, "old").start_app(Number::<1>(0))).unwrap();
     let second = block_on(builder(&new, "new").start_app(Number::<2>(0))).unwrap();
@@ -170,6 +178,7 @@ fn the_status_shows_the_versions_of_members_while_they_differ() {
     assert!(line(&new).ends_with("; runs version 2"), "{status}");
 
     block_on(first.shutdown());
+    world.until("the port is closed", || TcpStream::connect(&old).is_err());
     let first = block_on(builder(&old, "old").start_app(Number::<2>(0))).unwrap();
     block_on(first.node().wait_for_leader(Duration::from_secs(30))).unwrap();
     let (_, status, _) = admin.run(&["status"]);
@@ -332,39 +341,29 @@ fn a_member_that_needs_help_is_named_and_tells_scripts() {
 /// A member that hangs: the kernel takes connections for it, and nobody answers.
 fn hang(trio: &mut Trio, at: usize) -> TcpListener {
     trio.stop(at);
-    until_some("its port is free", Duration::from_secs(60), || {
-        TcpListener::bind(trio.address(at)).ok()
-    })
+    TcpListener::bind(trio.address(at)).unwrap()
 }
 
+/// The suite `cluster` checks on virtual time how long these commands take.
 #[test]
 #[ignore = "builds the tool"]
-#[allow(clippy::disallowed_methods, reason = "how long a user waits")]
-fn members_that_hang_delay_nobody_for_long() {
+fn commands_work_while_members_hang_and_name_them() {
     let mut trio = Trio::start("unit", &trio::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
-    // The first call builds the tool.
-    assert_eq!(admin.run(&["leader"]).0, 0);
-    let run = |command: &[&str]| {
-        let start = Instant::now();
-        let ended = admin.run(command);
-        assert!(start.elapsed() < Duration::from_secs(4), "{command:?}: {:?}", start.elapsed());
-        ended
-    };
     let first = hang(&mut trio, 0);
     let leader = trio.address(trio.await_leader()).to_owned();
     for command in [&["leader"][..], &["peers"], &["transfer", &leader]] {
-        assert_eq!(run(command).0, 0, "{command:?}");
+        assert_eq!(admin.run(command).0, 0, "{command:?}");
     }
-    let (exit, status, _) = run(&["status"]);
+    let (exit, status, _) = admin.run(&["status"]);
     let silent = format!("{}  voter, does not answer", trio.address(0));
     assert!(exit == 1 && status.contains(&silent), "{status}");
 
     let second = hang(&mut trio, 1);
     until("no leader", Duration::from_secs(60), || trio.leader().is_none());
-    let (exit, status, _) = run(&["status"]);
+    let (exit, status, _) = admin.run(&["status"]);
     assert!(exit == 1 && status.matches("does not answer: ").count() == 2, "{status}");
-    let (exit, _, why) = run(&["leader"]);
+    let (exit, _, why) = admin.run(&["leader"]);
     for at in [0, 1] {
         let silent = format!("{} did not answer", trio.address(at));
         assert!(exit == 1 && why.contains(&silent), "{why}");

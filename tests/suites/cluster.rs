@@ -1,4 +1,5 @@
-//! Nodes over TCP and on the disk, through the API that users have: the reference's scenarios that need no more.
+//! Nodes with files and the bolt transport on virtual time,
+//! through the API that users have: the reference's scenarios that need no more.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,28 +9,27 @@ use jraft_core::admin::{Cause, CliService, Record, explain};
 use jraft_core::status::Role;
 use jraft_core::storage::LogIndex;
 use jraft_core::task::Rejected;
-use jraft_core::{NodeOptions, Outcome, ProposeError, Refusal, Runtime, Task, block_on};
-use jraft_tests::programs::free_addresses;
+use jraft_core::{NodeOptions, Outcome, ProposeError, Refusal, Task};
 use jraft_tests::trio::{self, Trio};
-use jraft_tests::{until, until_some, wait};
+use jraft_tests::world::World;
 
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// The reference's suite has 300 ms, which a busy disk can take for one sync.
 fn quick() -> NodeOptions {
     trio::options(1000)
 }
 
 #[test]
 fn t_node_1_init_shutdown() {
+    let world = World::with_virtual_time();
     let folder = tempfile::tempdir().unwrap();
-    let [me] = free_addresses();
+    let [me] = world.addresses();
     for _ in 0..2 {
-        let (service, _) = trio::start("unit", &me, "", folder.path(), &quick()).unwrap();
+        let (service, _) = trio::start(&world, "unit", &me, "", folder.path(), &quick()).unwrap();
         let status = service.node().status();
         assert_eq!((status.role, status.leader), (Role::Follower, None));
         let node = service.node().clone();
-        block_on(service.shutdown());
+        world.block_on(service.shutdown());
         assert_eq!(node.status().role, Role::Shutdown);
         let refused = node.apply(Task::new(vec![0; 8])).unwrap_err();
         assert!(matches!(refused.why, Refusal::ShuttingDown(_)), "{refused}");
@@ -38,13 +38,15 @@ fn t_node_1_init_shutdown() {
 
 #[test]
 fn t_node_2_node_task_overload() {
+    let world = World::with_virtual_time();
     let folder = tempfile::tempdir().unwrap();
-    let [me] = free_addresses();
+    let [me] = world.addresses();
     let mut options = quick();
     options.raft.disruptor_buffer_size = 2;
-    let (service, history) = trio::start("unit", &me, &me, folder.path(), &options).unwrap();
+    let (service, history) =
+        trio::start(&world, "unit", &me, &me, folder.path(), &options).unwrap();
     let node = service.node();
-    block_on(node.watch().until(|status| status.role == Role::Leader));
+    world.block_on(node.watch().until(|status| status.role == Role::Leader));
     let (ended, committed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     for number in 0..10_i64 {
         let (ended, committed) = (Arc::clone(&ended), Arc::clone(&committed));
@@ -63,32 +65,35 @@ fn t_node_2_node_task_overload() {
         });
         node.apply(task).unwrap_or_else(Rejected::refuse);
     }
-    until("every closure has run", LONGEST, || ended.load(Ordering::SeqCst) == 10);
-    wait(Duration::from_millis(50));
+    world.until("every closure has run", || ended.load(Ordering::SeqCst) == 10);
+    world.wait(Duration::from_millis(50));
     assert_eq!(ended.load(Ordering::SeqCst), 10, "once each");
     assert_eq!(history.numbers().len() as u64, committed.load(Ordering::SeqCst));
-    block_on(service.shutdown());
+    world.block_on(service.shutdown());
 }
 
 #[test]
 fn t_node_4_and_58_single_node() {
+    let world = World::with_virtual_time();
     let folder = tempfile::tempdir().unwrap();
-    let [me] = free_addresses();
-    let (service, history) = trio::start("unit", &me, &me, folder.path(), &quick()).unwrap();
-    block_on(service.node().watch().until(|status| status.role == Role::Leader));
+    let [me] = world.addresses();
+    let (service, history) =
+        trio::start(&world, "unit", &me, &me, folder.path(), &quick()).unwrap();
+    world.block_on(service.node().watch().until(|status| status.role == Role::Leader));
     for number in 0..10_i64 {
         let reply = service.node().propose::<usize>(number.to_be_bytes().to_vec());
-        assert_eq!(block_on(reply).unwrap() as i64, number + 1);
+        assert_eq!(world.block_on(reply).unwrap() as i64, number + 1);
     }
     assert_eq!(history.numbers(), (0..10).collect::<Vec<_>>());
-    block_on(service.shutdown());
+    world.block_on(service.shutdown());
 }
 
 #[test]
 fn t_node_5_no_leader() {
-    let mut trio = Trio::empty("unit");
+    let world = World::with_virtual_time();
+    let mut trio = Trio::empty_in(&world, "unit");
     trio.start_one(0, &quick());
-    wait(Duration::from_secs(1));
+    world.wait(Duration::from_secs(1));
     for number in 0..10 {
         match trio.propose(0, number) {
             Err(ProposeError::Refused(Refusal::NotLeader { leader: None, .. })) => {}
@@ -100,15 +105,16 @@ fn t_node_5_no_leader() {
 
 #[test]
 fn t_node_7_vote_timedout_step_down() {
-    let mut trio = Trio::start("unit", &quick());
+    let world = World::with_virtual_time();
+    let mut trio = Trio::start_in(&world, "unit", &quick());
     trio.add(1);
     let leader = trio.await_leader();
     let term = trio.node(leader).status().term;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     followers.iter().for_each(|&at| trio.stop(at));
-    until("it steps down", LONGEST, || trio.leader().is_none());
+    world.until("it steps down", || trio.leader().is_none());
     // Time for two more elections.
-    wait(Duration::from_millis(2500));
+    world.wait(Duration::from_millis(2500));
     let status = trio.node(leader).status();
     assert_eq!((status.role, status.term), (Role::Follower, term), "alone, it raises no term");
     followers.iter().for_each(|&at| trio.start_one(at, &quick()));
@@ -120,7 +126,8 @@ fn t_node_7_vote_timedout_step_down() {
 
 #[test]
 fn t_node_9_triple_nodes() {
-    let mut trio = Trio::start("unit", &quick());
+    let world = World::with_virtual_time();
+    let mut trio = Trio::start_in(&world, "unit", &quick());
     trio.reach(1);
     for number in 0..10 {
         trio.add(number);
@@ -133,7 +140,7 @@ fn t_node_9_triple_nodes() {
     let with_closure = Task::new(vec![0; 8]).done(move |outcome| told.send(outcome).unwrap());
     trio.node(leader).apply(Task::new(vec![0; 8])).unwrap();
     trio.node(leader).apply(with_closure).unwrap();
-    let outcome = heard.recv_timeout(LONGEST).unwrap();
+    let outcome = world.until_some("an outcome", || heard.try_recv().ok());
     let Outcome::Committed(committed) = outcome else { panic!("{outcome:?}") };
     // The leader may have named the members in one more entry.
     assert!(committed.id.index >= LogIndex(13), "{committed:?}");
@@ -143,9 +150,10 @@ fn t_node_9_triple_nodes() {
 
 #[test]
 fn t_node_11_triple_nodes_with_soft_mem_limit() {
+    let world = World::with_virtual_time();
     let mut options = quick();
     options.raft.max_logs_in_memory_bytes = 100;
-    let mut trio = Trio::start("unit", &options);
+    let mut trio = Trio::start_in(&world, "unit", &options);
     for number in 0..10 {
         trio.add(number);
     }
@@ -156,12 +164,13 @@ fn t_node_11_triple_nodes_with_soft_mem_limit() {
 
 #[test]
 fn t_node_23_checksum() {
+    let world = World::with_virtual_time();
     let with = |on: bool| {
         let mut options = quick();
         options.raft.enable_log_entry_checksum = on;
         options
     };
-    let mut trio = Trio::empty("unit");
+    let mut trio = Trio::empty_in(&world, "unit");
     for on in [[true; 3], [false, true, true], [false; 3], [true; 3]] {
         (0..3).for_each(|at| trio.start_one(at, &with(on[at])));
         trio.await_leader();
@@ -174,7 +183,8 @@ fn t_node_23_checksum() {
 
 #[test]
 fn t_node_30_leader_fail() {
-    let mut trio = Trio::start("unit", &quick());
+    let world = World::with_virtual_time();
+    let mut trio = Trio::start_in(&world, "unit", &quick());
     (0..10).for_each(|number| trio.add(number));
     let old = trio.await_leader();
     trio.stop(old);
@@ -189,10 +199,11 @@ fn t_node_30_leader_fail() {
 
 #[test]
 fn t_node_45_leader_should_not_change() {
-    let trio = Trio::start("unit", &quick());
+    let world = World::with_virtual_time();
+    let trio = Trio::start_in(&world, "unit", &quick());
     trio.reach(1);
     let before: Vec<_> = trio.status().into_iter().map(|one| (one.term, one.leader)).collect();
-    wait(Duration::from_millis(2500));
+    world.wait(Duration::from_millis(2500));
     let after: Vec<_> = trio.status().into_iter().map(|one| (one.term, one.leader)).collect();
     assert_eq!(before, after);
     trio.shutdown();
@@ -200,7 +211,8 @@ fn t_node_45_leader_should_not_change() {
 
 #[test]
 fn t_node_46_recover_follower() {
-    let mut trio = Trio::start("unit", &quick());
+    let world = World::with_virtual_time();
+    let mut trio = Trio::start_in(&world, "unit", &quick());
     let follower = (trio.await_leader() + 1) % 3;
     trio.stop(follower);
     (0..30).for_each(|number| trio.add(number));
@@ -212,7 +224,8 @@ fn t_node_46_recover_follower() {
 /// Commands go on while each member in turn is stopped and started again. The one that leads hands over first.
 #[test]
 fn t_node_51_a_rolling_restart_refuses_nothing_for_long() {
-    let mut trio = Trio::start("unit", &quick());
+    let world = World::with_virtual_time();
+    let mut trio = Trio::start_in(&world, "unit", &quick());
     for round in 0..3_i64 {
         trio.add(round);
         let old = trio.await_leader();
@@ -226,24 +239,78 @@ fn t_node_51_a_rolling_restart_refuses_nothing_for_long() {
     trio.shutdown();
 }
 
+/// The leader's connection for entries is up again while the one for TimeoutNow is in its backoff.
+#[test]
+fn a_member_that_has_just_restarted_takes_over_leadership() {
+    let world = World::with_virtual_time();
+    let mut trio = Trio::start_in(&world, "unit", &quick());
+    let old = trio.await_leader();
+    let next = (old + 1) % 3;
+    // A connection for entries that has been idle for a second reconnects on demand, immediately.
+    world.wait(Duration::from_secs(3));
+    trio.stop(next);
+    world.wait(Duration::from_millis(1));
+    trio.start_one(next, &quick());
+    trio.add(1);
+    let peer = trio.node(next).id().clone();
+    let transfer = trio.node(old).transfer_leadership(Some(peer.clone()), LONGEST);
+    assert_eq!(world.block_on(transfer).unwrap(), peer);
+    trio.agree();
+    trio.shutdown();
+}
+
+/// A member hangs if the kernel accepts connections for it and nothing responds.
+#[test]
+fn members_that_hang_delay_an_admin_client_by_two_seconds_at_most() {
+    let world = World::with_virtual_time();
+    let mut trio = Trio::start_in(&world, "unit", &quick());
+    let (group, conf) = (trio.group().parse().unwrap(), trio.node(0).status().conf);
+    let cli = CliService::new(&world.runtime().build().unwrap());
+    let hang = |trio: &mut Trio, at: usize| {
+        trio.stop(at);
+        world.block_on(world.net().listen(&trio.address(at).parse().unwrap())).unwrap()
+    };
+    let limit = Duration::from_millis(2010);
+    let responding = || {
+        let answers = world.timeout(limit, cli.ask_members(&group, &conf)).unwrap();
+        answers.iter().filter(|answer| answer.status.is_some()).count()
+    };
+
+    let _first = hang(&mut trio, 0);
+    let leader = trio.node(trio.await_leader()).id().clone();
+    assert_eq!(world.timeout(limit, cli.get_leader(&group, &conf)), Some(Ok(leader.clone())));
+    let peers = world.timeout(limit, cli.get_peers(&group, &conf));
+    assert_eq!(peers, Some(Ok(conf.peers().to_vec())));
+    let transfer = cli.transfer_leader(&group, &conf, Some(&leader));
+    assert_eq!(world.timeout(limit, transfer), Some(Ok(())));
+    assert_eq!(responding(), 2);
+
+    let _second = hang(&mut trio, 1);
+    world.until("no leader", || trio.leader().is_none());
+    assert_eq!(responding(), 1);
+    world.timeout(limit, cli.get_leader(&group, &conf)).unwrap().unwrap_err();
+    trio.shutdown();
+}
+
 #[test]
 fn t_node_47_leadership_moves_to_whom_it_is_asked_for() {
-    let trio = Trio::start("unit", &quick());
+    let world = World::with_virtual_time();
+    let trio = Trio::start_in(&world, "unit", &quick());
     let group = trio.group().parse().unwrap();
-    let cli = CliService::new(&Runtime::new().unwrap());
+    let cli = CliService::new(&world.runtime().build().unwrap());
     for _ in 0..3 {
         let old = trio.await_leader();
         let (conf, to) = (trio.node(old).status().conf, (old + 1) % 3);
         let peer = trio.node(to).id().clone();
-        block_on(cli.transfer_leader(&group, &conf, Some(&peer))).unwrap();
+        world.block_on(cli.transfer_leader(&group, &conf, Some(&peer))).unwrap();
         assert!(trio.node(to).is_leader());
         let back = trio.node(old).id().clone();
         let asked = trio.node(to).transfer_leadership(Some(back.clone()), LONGEST);
-        assert_eq!(block_on(asked).unwrap(), back);
+        assert_eq!(world.block_on(asked).unwrap(), back);
     }
     let stranger = "127.0.0.1:1".parse().unwrap();
     let leader = trio.node(trio.await_leader());
-    let refused = block_on(leader.transfer_leadership(Some(stranger), LONGEST)).unwrap_err();
+    let refused = world.block_on(leader.transfer_leadership(Some(stranger), LONGEST)).unwrap_err();
     assert!(matches!(refused, Refusal::Invalid(_)), "{refused}");
     trio.shutdown();
 }
@@ -251,11 +318,12 @@ fn t_node_47_leadership_moves_to_whom_it_is_asked_for() {
 /// Whoever looks for the reason later finds a file, though the process may have ended since.
 #[test]
 fn a_leader_that_falls_keeps_what_it_remembers() {
-    let mut trio = Trio::start("unit", &quick());
+    let world = World::with_virtual_time();
+    let mut trio = Trio::start_in(&world, "unit", &quick());
     let leader = trio.await_leader();
     (0..3).filter(|at| *at != leader).for_each(|at| trio.stop(at));
     let folder = trio.data(leader).join("recorder");
-    let records: Vec<Record> = until_some("a file", LONGEST, || {
+    let records: Vec<Record> = world.until_some("a file", || {
         let file = std::fs::read_dir(&folder).ok()?.next()?.unwrap().path();
         assert!(file.to_str().unwrap().ends_with("-majority_gone.jsonl"), "{}", file.display());
         let text = std::fs::read_to_string(file).unwrap();

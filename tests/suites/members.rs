@@ -1,26 +1,23 @@
-//! Members that come and go, over TCP and with files, through the API that users have.
+//! Members that come and go, with files and on virtual time, through the API that users have.
 
 use std::fs;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::{
-    Node, NodeOptions, PeerId, ProposeError, RaftGroupService, Refusal, StartError, block_on,
-};
-use jraft_tests::programs::free_addresses;
+use jraft_core::{Node, NodeOptions, PeerId, ProposeError, RaftGroupService, Refusal, StartError};
 use jraft_tests::trio::{self, History, Trio};
-use jraft_tests::{until, until_some, wait};
-
-const LONGEST: Duration = Duration::from_secs(60);
+use jraft_tests::world::World;
 
 /// Places for nodes, some of which run.
 struct Crowd<const N: usize> {
     addresses: [String; N],
     running: Vec<Option<(RaftGroupService, History)>>,
     options: NodeOptions,
+    world: World,
     folder: tempfile::TempDir,
     /// Everything that was acknowledged, in order.
     added: Vec<i64>,
@@ -39,17 +36,19 @@ impl<const N: usize> Crowd<N> {
     fn empty(options: NodeOptions) -> Self {
         let running = (0..N).map(|_| None).collect();
         let folder = tempfile::tempdir().unwrap();
-        Self { addresses: free_addresses(), running, options, folder, added: Vec::new() }
+        let world = World::with_virtual_time();
+        Self { addresses: world.addresses(), running, options, world, folder, added: Vec::new() }
     }
 
     fn run(&mut self, at: usize, peers: &str) {
         let data = self.folder.path().join(at.to_string());
-        let started = trio::start("crowd", &self.addresses[at], peers, &data, &self.options);
+        let started =
+            trio::start(&self.world, "crowd", &self.addresses[at], peers, &data, &self.options);
         self.running[at] = Some(started.unwrap());
     }
 
     fn stop(&mut self, at: usize) {
-        block_on(self.running[at].take().unwrap().0.shutdown());
+        self.world.block_on(self.running[at].take().unwrap().0.shutdown());
     }
 
     fn node(&self, at: usize) -> &Node {
@@ -79,7 +78,7 @@ impl<const N: usize> Crowd<N> {
     fn leading(&self) -> usize {
         let leads =
             |at: &usize| self.running[*at].as_ref().is_some_and(|(s, _)| s.node().is_leader());
-        until_some("a leader", LONGEST, || (0..N).find(leads))
+        self.world.until_some("a leader", || (0..N).find(leads))
     }
 
     fn leader(&self) -> &Node {
@@ -88,8 +87,8 @@ impl<const N: usize> Crowd<N> {
 
     /// Changes the members through whoever leads.
     fn change(&self, change: &ConfigurationChange) {
-        until("the change is made", LONGEST, || {
-            match block_on(self.leader().change_members(change.clone())) {
+        self.world.until("the change is made", || {
+            match self.world.block_on(self.leader().change_members(change.clone())) {
                 Ok(_) => true,
                 Err(ProposeError::Refused(Refusal::Invalid(status))) => panic!("{status}"),
                 Err(_) => false,
@@ -100,9 +99,9 @@ impl<const N: usize> Crowd<N> {
     fn add(&mut self, numbers: std::ops::Range<i64>) {
         for number in numbers {
             self.added.push(number);
-            until("an acknowledgement", LONGEST, || {
+            self.world.until("an acknowledgement", || {
                 let data = number.to_be_bytes().to_vec();
-                match block_on(self.leader().propose::<usize>(data)) {
+                match self.world.block_on(self.leader().propose::<usize>(data)) {
                     Ok(count) => count == self.added.len() || panic!("{count} were added"),
                     Err(error) => !error.is_refused() && panic!("{error}"),
                 }
@@ -113,7 +112,7 @@ impl<const N: usize> Crowd<N> {
     /// Waits until these nodes have applied everything.
     fn agree(&self, members: &[usize]) {
         for &at in members {
-            until("the same history", LONGEST, || self.numbers(at) == self.added);
+            self.world.until("the same history", || self.numbers(at) == self.added);
         }
     }
 }
@@ -123,9 +122,9 @@ impl<const N: usize> Crowd<N> {
 fn the_leader_alone_replicates_to_both_others() {
     let crowd = Crowd::<3>::start();
     crowd.change(&ConfigurationChange::set_peers(crowd.conf(&[0, 1, 2]).peers().to_vec()));
-    until("both others answer", LONGEST, || crowd.alive() == [3, 0]);
+    crowd.world.until("both others answer", || crowd.alive() == [3, 0]);
     let replicates = |at: &usize| crowd.node(*at).list_members(true).is_ok();
-    until("one leads", LONGEST, || (0..3).filter(replicates).count() == 1);
+    crowd.world.until("one leads", || (0..3).filter(replicates).count() == 1);
 }
 
 #[test]
@@ -136,17 +135,17 @@ fn t_node_12_reset_learners() {
     crowd.change(&ConfigurationChange::set_learners(learners));
     crowd.add(0..10);
     crowd.agree(&[0, 1, 2, 3, 4, 5]);
-    until("all answer", LONGEST, || crowd.alive() == [3, 3]);
+    crowd.world.until("all answer", || crowd.alive() == [3, 3]);
 
     crowd.change(&ConfigurationChange::set_learners([crowd.peer(3), crowd.peer(4)]));
     crowd.add(10..20);
     crowd.agree(&[0, 1, 2, 3, 4]);
-    until("two learners answer", LONGEST, || crowd.alive() == [3, 2]);
+    crowd.world.until("two learners answer", || crowd.alive() == [3, 2]);
 
     crowd.change(&ConfigurationChange::remove_learners([crowd.peer(3)]));
     crowd.add(20..30);
     crowd.agree(&[0, 1, 2, 4]);
-    until("one learner answers", LONGEST, || crowd.alive() == [3, 1]);
+    crowd.world.until("one learner answers", || crowd.alive() == [3, 1]);
     assert_eq!((crowd.numbers(5).len(), crowd.numbers(3).len()), (10, 20));
 }
 
@@ -157,9 +156,9 @@ fn t_node_13_triple_nodes_with_static_learners() {
     (0..3).for_each(|at| crowd.run(at, &conf.to_string()));
     crowd.add(0..10);
     assert_eq!(crowd.leader().list_members(false).unwrap(), conf);
-    until("the voters answer", LONGEST, || crowd.alive() == [3, 0]);
+    crowd.world.until("the voters answer", || crowd.alive() == [3, 0]);
     crowd.run(3, &conf.to_string());
-    until("the learner answers", LONGEST, || crowd.alive() == [3, 1]);
+    crowd.world.until("the learner answers", || crowd.alive() == [3, 1]);
     crowd.agree(&[0, 1, 2, 3]);
 }
 
@@ -172,14 +171,14 @@ fn t_node_14_triple_nodes_with_learners() {
         crowd.change(&ConfigurationChange::add_learners([crowd.peer(learner)]));
         crowd.agree(&[learner]);
     }
-    until("all answer", LONGEST, || crowd.alive() == [3, 2]);
+    crowd.world.until("all answer", || crowd.alive() == [3, 2]);
 
     let leader = crowd.leading();
     (0..3).filter(|&at| at != leader).for_each(|at| crowd.stop(at));
     let committed = crowd.node(leader).status().committed;
     // Queued already. Its answer would take some seconds, in which the node waits for a new leader.
     drop(crowd.node(leader).propose::<usize>(vec![0; 8]));
-    until("nobody leads", LONGEST, || !crowd.node(leader).is_leader());
+    crowd.world.until("nobody leads", || !crowd.node(leader).is_leader());
     let status = crowd.node(leader).status();
     assert!(status.last_log.index > committed, "it is in the log");
     assert_eq!(status.committed, committed, "learners are no majority");
@@ -192,11 +191,11 @@ fn t_node_21_remove_leader_with_priority() {
     let [a, b, c] = &crowd.addresses;
     let conf = format!("{a}::100,{b}::60,{c}::10");
     (0..3).for_each(|at| crowd.run(at, &conf));
-    until("the first one leads", LONGEST, || crowd.node(0).is_leader());
+    crowd.world.until("the first one leads", || crowd.node(0).is_leader());
     crowd.add(0..10);
     crowd.change(&ConfigurationChange::remove_peers([crowd.peer(0)]));
-    until("another one leads", LONGEST, || (1..3).any(|at| crowd.node(at).is_leader()));
-    until("the target follows", LONGEST, || crowd.node(0).status().target_priority == 60);
+    crowd.world.until("another one leads", || (1..3).any(|at| crowd.node(at).is_leader()));
+    crowd.world.until("the target follows", || crowd.node(0).status().target_priority == 60);
     crowd.add(10..20);
     crowd.agree(&[1, 2]);
 }
@@ -210,8 +209,11 @@ fn t_node_31_join_nodes_and_33_remove_leader() {
     crowd.add(10..20);
     crowd.agree(&[0, 1, 2]);
     let first = crowd.peer(0);
-    assert_eq!(block_on(crowd.leader().remove_peer(first)).unwrap(), crowd.conf(&[1, 2]));
-    until("it follows", LONGEST, || crowd.node(0).status().role == Role::Follower);
+    assert_eq!(
+        crowd.world.block_on(crowd.leader().remove_peer(first)).unwrap(),
+        crowd.conf(&[1, 2])
+    );
+    crowd.world.until("it follows", || crowd.node(0).status().role == Role::Follower);
     crowd.add(20..30);
     crowd.agree(&[1, 2]);
 }
@@ -238,7 +240,7 @@ fn t_node_34_pre_vote_a_removed_member_raises_no_term() {
     let (leader, term) = (crowd.leader(), crowd.leader().status().term);
     let other = (0..3).map(|at| crowd.peer(at)).find(|peer| peer != leader.id()).unwrap();
     crowd.change(&ConfigurationChange::remove_peers([other.clone()]));
-    wait(Duration::from_millis(2500));
+    crowd.world.wait(Duration::from_millis(2500));
     crowd.change(&ConfigurationChange::add_peers([other]));
     assert_eq!((crowd.leader().id(), crowd.leader().status().term), (leader.id(), term));
 }
@@ -247,9 +249,9 @@ fn t_node_34_pre_vote_a_removed_member_raises_no_term() {
 fn t_node_35_set_peer_1() {
     let mut crowd = Crowd::<1>::empty(trio::options(1000));
     crowd.run(0, "");
-    wait(Duration::from_millis(1500));
+    crowd.world.wait(Duration::from_millis(1500));
     assert_eq!(crowd.node(0).status().role, Role::Follower, "it waits to be added");
-    block_on(crowd.node(0).reset_peers(crowd.conf(&[0]))).unwrap();
+    crowd.world.block_on(crowd.node(0).reset_peers(crowd.conf(&[0]))).unwrap();
     crowd.add(0..3);
 }
 
@@ -260,7 +262,7 @@ fn t_node_59_change_peers_hops_from_node_to_node() {
         crowd.add(next..next + 1);
         let next = next as usize;
         crowd.change(&ConfigurationChange::set_peers([crowd.peer(next)]));
-        until("the next one leads", LONGEST, || crowd.node(next).is_leader());
+        crowd.world.until("the next one leads", || crowd.node(next).is_leader());
     }
     crowd.agree(&[3]);
 }
@@ -268,35 +270,28 @@ fn t_node_59_change_peers_hops_from_node_to_node() {
 #[test]
 fn t_node_63_and_64_change_peers_at_random_under_load() {
     let crowd = Crowd::<5>::start();
-    let (ends, acked) = (AtomicBool::new(false), AtomicU64::new(0));
+    let acked = Arc::new(AtomicU64::new(0));
     let mut chance = SeededRng::new(7).stream("members");
-    std::thread::scope(|scope| {
-        for client in 0..3_i64 {
-            let (crowd, ends, acked) = (&crowd, &ends, &acked);
-            scope.spawn(move || {
-                for number in 0.. {
-                    if ends.load(Ordering::SeqCst) {
-                        return;
-                    }
-                    let data = (client << 32 | number).to_be_bytes().to_vec();
-                    let added = block_on(crowd.leader().propose::<usize>(data));
+    let random = (0..25).map(|_| (0..5).filter(|_| chance() % 6 > 1).collect::<Vec<usize>>());
+    let all = random.filter(|members| !members.is_empty()).chain([vec![0, 1, 2, 3, 4]]);
+    for (round, members) in (0_i64..).zip(all) {
+        // The clients run while the test waits for the change.
+        for client in 0..3 {
+            let (leader, acked) = (crowd.leader().clone(), Arc::clone(&acked));
+            crowd.world.env().on_loop("client", async move {
+                for number in 0..3 {
+                    let data = (round << 32 | client << 16 | number).to_be_bytes().to_vec();
+                    let added = leader.propose::<usize>(data).await;
                     acked.fetch_add(added.is_ok().into(), Ordering::SeqCst);
                 }
             });
         }
-        for _ in 0..25 {
-            let members: Vec<usize> = (0..5).filter(|_| chance() % 6 > 1).collect();
-            if !members.is_empty() {
-                crowd
-                    .change(&ConfigurationChange::set_peers(crowd.conf(&members).peers().to_vec()));
-            }
-        }
-        crowd
-            .change(&ConfigurationChange::set_peers(crowd.conf(&[0, 1, 2, 3, 4]).peers().to_vec()));
-        ends.store(true, Ordering::SeqCst);
-    });
+        crowd.change(&ConfigurationChange::set_peers(crowd.conf(&members).peers().to_vec()));
+    }
+    crowd.world.wait(Duration::from_secs(1));
+    assert!(acked.load(Ordering::SeqCst) >= 100, "{acked:?}");
     let end = crowd.leader().status().last_log.index;
-    until("all have applied everything", LONGEST, || {
+    crowd.world.until("all have applied everything", || {
         (0..5).all(|at| crowd.node(at).status().applied >= end)
     });
     let numbers = |at: usize| crowd.numbers(at);
@@ -308,7 +303,8 @@ fn t_node_63_and_64_change_peers_at_random_under_load() {
 fn a_node_outside_of_its_own_group_does_not_start() {
     let crowd = Crowd::<2>::empty(NodeOptions::default());
     let [me, other] = &crowd.addresses;
-    let started = trio::start("crowd", me, other, crowd.folder.path(), &crowd.options);
+    let started =
+        trio::start(&crowd.world, "crowd", me, other, crowd.folder.path(), &crowd.options);
     let Err(error @ StartError::Identity { .. }) = started else { panic!("it started") };
     assert!(error.to_string().contains("localhost is not 127.0.0.1"), "{error}");
 }
@@ -316,7 +312,8 @@ fn a_node_outside_of_its_own_group_does_not_start() {
 /// A rolling restart without volumes, or a supervisor that starts each member with an empty disk.
 #[test]
 fn three_members_lose_their_disks_one_after_the_other_and_nothing_is_lost() {
-    let mut trio = Trio::start("unit", &trio::options(1000));
+    let world = World::with_virtual_time();
+    let mut trio = Trio::start_in(&world, "unit", &trio::options(1000));
     for at in [0, 1, 2, 0] {
         (0..20).for_each(|number| trio.add(number));
         trio.stop(at);
@@ -327,8 +324,8 @@ fn three_members_lose_their_disks_one_after_the_other_and_nothing_is_lost() {
             let leads = |one: &&NodeStatus| one.role == Role::Leader;
             trio.status().iter().find(leads).is_some_and(|one| one.restoring.is_empty() != wanted)
         };
-        until("the leader restores it", LONGEST, || restores(true));
-        until("it counts again", LONGEST, || restores(false));
+        world.until("the leader restores it", || restores(true));
+        world.until("it counts again", || restores(false));
     }
     trio.agree();
     trio.shutdown();

@@ -10,7 +10,9 @@ use std::time::Duration;
 use jraft_core::memory::Network;
 use jraft_core::status::StatusPort;
 use jraft_core::{App, RaftGroupService, Runtime, block_on};
+use jraft_tests::programs::free_addresses;
 use jraft_tests::trio::{self, Trio};
+use jraft_tests::world::World;
 use jraft_tests::{record, until, until_some};
 
 const LONGEST: Duration = Duration::from_secs(60);
@@ -59,8 +61,8 @@ fn counters(metrics: &str) -> Vec<(&str, f64)> {
 
 #[test]
 fn a_process_is_ready_while_it_has_a_leader_and_live_without_one() {
-    let log = slog::Logger::root(slog::Discard, slog::o!());
-    let runtime = Runtime::builder().logger(log).build().unwrap();
+    let world = World::with_tcp();
+    let runtime = world.runtime().build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
     assert_eq!(get(&port, "/readyz").0, 503, "there is no node yet");
     assert_eq!(get(&port, "/livez").0, 200);
@@ -106,7 +108,9 @@ fn a_process_is_ready_while_it_has_a_leader_and_live_without_one() {
 #[test]
 fn strangers_get_nothing_from_the_status_port() {
     let runtime = Runtime::new().unwrap();
-    let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
+    // After an ephemeral port is closed, another process could open it.
+    let [address] = free_addresses();
+    let port = block_on(runtime.serve_status(&address)).unwrap();
     let port = port.allow_host("status.example");
     let refused = [
         ("GET / HTTP/1.1\r\nHost: evil.example\r\n\r\n", 421),
@@ -122,7 +126,6 @@ fn strangers_get_nothing_from_the_status_port() {
     assert_ne!(status(&send(&port, &long)), 200);
     let allowed = send(&port, "GET / HTTP/1.1\r\nHost: status.example:80\r\n\r\n");
     assert_eq!(status(&allowed), 200);
-    let address = port.address().to_string();
     drop(port);
     until("the port is closed", LONGEST, || TcpStream::connect(&address).is_err());
 }
@@ -174,7 +177,7 @@ fn a_browser_sees_the_next_leader_without_loading_the_page_again() {
         return record("NOT TESTED: the scripts of the status page, since there is no `chromium`");
     }
     let mut trio = Trio::start("unit", &trio::options(300));
-    let runtime = Runtime::new().unwrap();
+    let runtime = trio.world().runtime().build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
     let members = [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",");
     let port = port.watch("unit".parse().unwrap(), members.parse().unwrap());

@@ -8,24 +8,25 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
 
 use jraft_core::admin::CliService;
-use jraft_core::env::{BoxFuture, Clock, MonoTime};
-use jraft_core::members::Configuration;
+use jraft_core::env::{BoxFuture, Clock, Env, MonoTime};
+use jraft_core::members::{Configuration, Endpoint};
 use jraft_core::message::RaftRequest;
 use jraft_core::option::PlainRule;
 use jraft_core::rpc::UserMessage;
 use jraft_core::status::StatusPort;
-use jraft_core::{PeerId, Runtime, TlsFiles, block_on};
+use jraft_core::{Runtime, TlsFiles, block_on};
 use jraft_rpc::io::tls::TlsNet;
 use jraft_rpc::io::{Net, TcpNet};
 use jraft_tests::certificates::{Authority, request, write};
 use jraft_tests::programs::{admin, free_addresses, program, root};
 use jraft_tests::trio::{self, Trio};
+use jraft_tests::until;
 use jraft_tests::wire::request_frame;
-use jraft_tests::{until, wait};
+use jraft_tests::world::World;
 use serde::Deserialize;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -63,11 +64,27 @@ fn runtime(files: TlsFiles) -> Runtime {
     trio::silent_runtime().tls(files).build().unwrap()
 }
 
-/// Three members with TLS, and their runtimes.
+fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
+    world.runtime().tls(files).build().unwrap()
+}
+
+/// Three members with TLS on production threads and the real clock, and their runtimes.
 fn group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (Trio, [Runtime; 3]) {
-    let mut trio = Trio::empty(name);
+    start_all(Trio::empty(name), |at| runtime(files(at)))
+}
+
+/// The same in a world, where the load of the machine causes no elections.
+fn group_in(
+    world: &World,
+    name: &'static str,
+    files: impl Fn(usize) -> TlsFiles,
+) -> (Trio, [Runtime; 3]) {
+    start_all(Trio::empty_in(world, name), |at| runtime_in(world, files(at)))
+}
+
+fn start_all(mut trio: Trio, runtime: impl Fn(usize) -> Runtime) -> (Trio, [Runtime; 3]) {
     let runtimes = [0, 1, 2].map(|at| {
-        let runtime = runtime(files(at));
+        let runtime = runtime(at);
         trio.start_one_on(&runtime, at, &trio::options(1000));
         runtime
     });
@@ -79,65 +96,53 @@ fn group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (Trio, [Runti
 #[test]
 #[ignore = "takes some seconds"]
 fn certificates_and_authorities_change_under_load() {
-    let certificates = Certificates::new();
+    let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let name = |at: usize| format!("m{at}");
-    let (mut trio, runtimes) = group("reload", |at| certificates.files(&name(at)));
+    let (mut trio, runtimes) = group_in(&world, "reload", |at| certificates.files(&name(at)));
     trio.add(1);
     let leader = trio.await_leader();
     let term = trio.node(leader).status().term;
-    let ended = AtomicBool::new(false);
-    let longest = std::thread::scope(|scope| {
-        let load = scope.spawn(|| {
-            let mut longest = Duration::ZERO;
-            for number in 2.. {
-                if ended.load(Ordering::Relaxed) {
-                    break;
-                }
-                let began = now();
-                assert_eq!(trio.propose(leader, number).unwrap(), number as usize);
-                longest = longest.max(began.elapsed());
-                wait(Duration::from_millis(1));
-            }
-            longest
-        });
-        let first = &certificates.authority;
-        let second = Authority::new("second");
-        let both = first.pem() + &second.pem();
-        for (signs, trusted) in [
-            (first, first.pem()), // New certificates of the same authority.
-            (first, both.clone()),
-            (&second, both),
-            (&second, second.pem()),
-        ] {
-            for (at, runtime) in runtimes.iter().enumerate() {
-                let pair = signs.sign(&request(&[HOST, &name(at)]));
-                let files = write(&certificates.path(&name(at)), &pair, &trusted);
-                // The runtime would see it within 10 s.
-                runtime.change_tls(files).unwrap();
-                wait(Duration::from_millis(100));
+    let mut count = 1;
+    let mut propose = || {
+        count += 1;
+        let proposal = trio.node(leader).propose::<usize>(vec![0; 8]);
+        let reply = world.timeout(Duration::from_secs(1), proposal);
+        assert_eq!(reply.expect("a proposal takes less than a second").unwrap(), count);
+    };
+    let first = &certificates.authority;
+    let second = Authority::new("second");
+    let both = first.pem() + &second.pem();
+    for (signs, trusted) in [
+        (first, first.pem()), // New certificates of the same authority.
+        (first, both.clone()),
+        (&second, both),
+        (&second, second.pem()),
+    ] {
+        for (at, runtime) in runtimes.iter().enumerate() {
+            let pair = signs.sign(&request(&[HOST, &name(at)]));
+            let files = write(&certificates.path(&name(at)), &pair, &trusted);
+            // The runtime would see it within 10 s.
+            runtime.change_tls(files).unwrap();
+            for _ in 0..5 {
+                propose();
+                world.wait(Duration::from_millis(20));
             }
         }
-        wait(Duration::from_millis(300));
-        ended.store(true, Ordering::Relaxed);
-        load.join().unwrap()
-    });
-    assert!(longest < Duration::from_secs(1), "a proposal took {longest:?}");
+    }
+    // Long enough for an election if heartbeats had stopped.
+    world.wait(Duration::from_secs(3));
+    propose();
     let status = trio.node(leader).status();
     assert_eq!((trio.leader(), status.term), (Some(leader), term), "the leader has changed");
     trio.reach(1);
     trio.shutdown();
 }
 
-#[expect(clippy::disallowed_methods, reason = "this test lives in real time")]
-fn now() -> Instant {
-    Instant::now()
-}
-
 #[test]
 #[ignore = "takes some seconds"]
 fn a_group_moves_from_plain_to_tls_while_it_works() {
-    let certificates = Certificates::new();
-    let mut trio = Trio::start("moves", &trio::options(1000));
+    let (world, certificates) = (World::with_virtual_time(), Certificates::new());
+    let mut trio = Trio::start_in(&world, "moves", &trio::options(1000));
     trio.add(1);
     let steps: [fn(TlsFiles) -> TlsFiles; 3] = [
         |files| files.plain(PlainRule::Accept).connect_plain(true),
@@ -150,34 +155,36 @@ fn a_group_moves_from_plain_to_tls_while_it_works() {
             trio.stop(at);
             trio.add(number + 1);
             let files = step(certificates.files(&at.to_string()));
-            trio.start_one_on(&runtime(files), at, &trio::options(1000));
+            trio.start_one_on(&runtime_in(&world, files), at, &trio::options(1000));
             number += 2;
             trio.add(number);
             // The next one may stop when this one follows again.
             let last = trio.node(trio.await_leader()).status().last_log.index;
-            until("it has caught up", LONGEST, || trio.node(at).status().applied >= last);
+            world.until("it has caught up", || trio.node(at).status().applied >= last);
         }
     }
-    let mut plain = TcpStream::connect(trio.address(0)).unwrap();
-    plain.write_all(&request_frame(&RaftRequest::Ping, 1)).unwrap();
     let mut answer = Vec::new();
-    plain.read_to_end(&mut answer).unwrap();
+    world.block_on(async {
+        let mut plain = world.net().connect(&trio.address(0).parse().unwrap()).await.unwrap();
+        plain.write_all(&request_frame(&RaftRequest::Ping, 1)).await.unwrap();
+        plain.read_to_end(&mut answer).await.unwrap();
+    });
     assert_eq!(answer[..2], [0x15, 3], "it says no in the words of TLS");
     trio.shutdown();
 }
 
 #[test]
 fn only_admins_change_a_group() {
-    let certificates = Certificates::new();
-    let (mut trio, runtimes) = group("rights", |at| {
+    let (world, certificates) = (World::with_virtual_time(), Certificates::new());
+    let (mut trio, runtimes) = group_in(&world, "rights", |at| {
         certificates.files(&format!("m{at}")).members(["m0", "m1", "m2"]).admins(["boss"])
     });
     trio.add(1);
     let peers = [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",");
     let peers: Configuration = peers.parse().unwrap();
     let group = trio.group().parse().unwrap();
-    let (boss, nobody) = (runtime(certificates.files("boss")), runtime(certificates.files("x")));
-    block_on(async {
+    let [boss, nobody] = ["boss", "x"].map(|name| runtime_in(&world, certificates.files(name)));
+    world.block_on(async {
         for (who, is_admin, is_member) in
             [(&boss, true, false), (&runtimes[0], false, true), (&nobody, false, false)]
         {
@@ -200,69 +207,83 @@ fn only_admins_change_a_group() {
     trio.shutdown();
 }
 
-/// Followers that hear nothing for a second ask for another leader.
+/// Followers campaign if they get no heartbeat for a second.
+///
+/// Handshakes take no virtual time. The tests of `Gate` check their share of the CPU.
 #[test]
 #[ignore = "takes some seconds"]
 fn a_flood_of_handshakes_deposes_nobody() {
-    flood(Duration::from_millis(1500));
-}
-
-#[test]
-#[ignore = "takes some seconds"]
-fn a_long_flood_of_handshakes_deposes_nobody() {
-    flood(Duration::from_secs(5));
-}
-
-/// Hundreds of clients greet and say no more, and others come with a certificate of a foreign authority, as fast as they can.
-fn flood(lasts: Duration) {
-    let certificates = Certificates::new();
-    let (mut trio, _runtimes) = group("flood", |at| certificates.files(&format!("m{at}")));
+    let (world, certificates) = (World::with_virtual_time(), Certificates::new());
+    let (mut trio, _runtimes) =
+        group_in(&world, "flood", |at| certificates.files(&format!("m{at}")));
     trio.add(1);
     let leader = trio.await_leader();
     let term = trio.node(leader).status().term;
-
-    let stranger = Authority::new("stranger");
-    let both = stranger.pem() + &certificates.authority.pem();
-    let pair = stranger.sign(&request(&["x"]));
-    let files = write(&certificates.path("stranger"), &pair, &both);
-    let hostile = trio::silent_runtime().build().unwrap();
-    let net = TlsNet::new(&hostile.env(), Arc::new(TcpNet), files).unwrap();
-    let mut silent = Vec::new();
-    for at in 0..3 {
-        let to: PeerId = trio.address(at).parse().unwrap();
-        for _ in 0..300 {
-            let mut stream = TcpStream::connect(trio.address(at)).unwrap();
-            stream.write_all(&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc]).unwrap();
-            silent.push(stream);
-        }
-        for _ in 0..20 {
-            let (net, to) = (net.clone(), to.endpoint().clone());
-            hostile.env().on_loop("flood", async move {
-                loop {
-                    if let Ok(stream) = net.connect(&to).await {
-                        drop(net.introduce(stream, &to).await);
-                    }
-                }
-            });
-        }
-    }
-    let began = now();
-    let mut number = 1;
-    while began.elapsed() < lasts {
-        let proposed = now();
-        number += 1;
+    let handshakes = flood(&trio, &certificates, world.env(), Duration::from_secs(1));
+    for number in 2..52 {
+        world.wait(Duration::from_millis(100));
+        let proposed = world.now();
         trio.add(number);
-        assert!(proposed.elapsed() < Duration::from_secs(1), "{:?}", proposed.elapsed());
+        assert!(world.now().since(proposed) < Duration::from_secs(1), "{number}");
     }
+    assert!(handshakes.load(Ordering::Relaxed) >= 200, "{handshakes:?}");
     assert_eq!((trio.leader(), trio.node(leader).status().term), (Some(leader), term));
     trio.shutdown();
+}
+
+/// On production threads, where handshakes compete with the nodes for the CPU.
+#[test]
+#[ignore = "takes some seconds"]
+fn a_group_commits_during_a_flood_of_handshakes() {
+    let certificates = Certificates::new();
+    let (mut trio, _runtimes) = group("flood", |at| certificates.files(&format!("m{at}")));
+    let attacker = trio::silent_runtime().build().unwrap();
+    let handshakes = flood(&trio, &certificates, &attacker.env(), Duration::ZERO);
+    until("the flood goes on for 200 handshakes", LONGEST, || {
+        trio.add(1);
+        handshakes.load(Ordering::Relaxed) >= 200
+    });
+    trio.agree();
+    trio.shutdown();
+}
+
+/// Attacks each member from `env`: 300 clients stall in their handshake, and 20 repeat one with a
+/// certificate of a foreign authority after each `pause`. Returns the count of those attempts.
+fn flood(trio: &Trio, certificates: &Certificates, env: &Env, pause: Duration) -> Arc<AtomicU64> {
+    let stranger = Authority::new("stranger");
+    let both = stranger.pem() + &certificates.authority.pem();
+    let files = write(&certificates.path("stranger"), &stranger.sign(&request(&["x"])), &both);
+    let net = TlsNet::new(env, trio.world().net(), files).unwrap();
+    let handshakes = Arc::new(AtomicU64::new(0));
+    for (at, client) in (0..3).flat_map(|at| (0..320).map(move |client| (at, client))) {
+        let to: Endpoint = trio.address(at).parse().unwrap();
+        let (net, clock, handshakes) = (net.clone(), env.clone(), Arc::clone(&handshakes));
+        env.on_loop("flood", async move {
+            loop {
+                let Ok(mut stream) = net.connect(&to).await else {
+                    // The backlog is full, or the member has shut down.
+                    clock.sleep(Duration::from_millis(10)).await;
+                    continue;
+                };
+                if client < 300 {
+                    drop(stream.write_all(&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc]).await);
+                    return std::future::pending().await;
+                }
+                drop(net.introduce(stream, &to).await);
+                handshakes.fetch_add(1, Ordering::Relaxed);
+                clock.sleep(pause).await;
+            }
+        });
+    }
+    handshakes
 }
 
 #[test]
 #[ignore = "builds the tool"]
 fn the_tool_speaks_tls() {
-    let certificates = Certificates::new();
-    let (mut trio, _runtimes) = group("tool", |at| certificates.files(&format!("m{at}")));
+    let (world, certificates) = (World::with_tcp(), Certificates::new());
+    let (mut trio, _runtimes) =
+        group_in(&world, "tool", |at| certificates.files(&format!("m{at}")));
     trio.add(1);
     let run = |arguments: &[&str]| {
         let mut command = Command::new(admin());
@@ -323,8 +344,8 @@ fn get_without_certificate(authority: &Authority, address: &str, path: &str) -> 
 
 #[test]
 fn the_status_port_shows_itself_to_members_and_admins() {
-    let certificates = Certificates::new();
-    let runtime = runtime(certificates.files("m0").members(["m0"]).admins(["boss"]));
+    let (world, certificates) = (World::with_tcp(), Certificates::new());
+    let runtime = runtime_in(&world, certificates.files("m0").members(["m0"]).admins(["boss"]));
     let port = block_on(runtime.serve_status_with_tls("127.0.0.1:0")).unwrap();
     assert!(port.url().starts_with("https://127.0.0.1:"), "{}", port.url());
     for path in ["/", "/metrics", "/status.json", "/livez", "/readyz"] {

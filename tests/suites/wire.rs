@@ -1,12 +1,12 @@
 //! A live group of three gets bytes from strangers: their own connection suffers, nothing else does.
 //!
 //! What the transport alone does with hostile bytes is tested in `jraft-rpc/tests/hostile.rs`; here a node is behind it.
+//! That suite also covers TCP. These tests run on virtual time.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::fs;
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_core::env::{Rng, SeededRng};
@@ -15,14 +15,14 @@ use jraft_core::message::{
     RequestVoteRequest, TimeoutNowRequest,
 };
 use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
-use jraft_core::{RaftError, RaftGroupService, block_on};
+use jraft_core::{RaftError, RaftGroupService};
 use jraft_rpc::bolt::{Class, Frame, ResponseStatus};
 use jraft_tests::trio::{self, Trio};
 use jraft_tests::wire::{Answer, Raw, class, frame, recorded, request_frame};
-use jraft_tests::{until, wait};
+use jraft_tests::world::World;
 
-/// How long a proposal may take beside all this, on a machine that does other things as well.
-const HEALTHY: Duration = Duration::from_secs(5);
+/// How long a proposal may take. On virtual time it takes none unless it waits for a timer.
+const HEALTHY: Duration = Duration::from_millis(100);
 /// How much memory a stranger may cost, in KiB.
 const MEMORY: u64 = 64 << 10;
 
@@ -49,18 +49,22 @@ struct Check {
 
 impl Check {
     fn new(group: &'static str) -> Self {
-        let mut trio = Trio::start(group, &trio::options(2000));
+        let mut trio = Trio::start_in(&World::with_virtual_time(), group, &trio::options(2000));
         trio.add(1);
         trio.agree();
         let terms = trio.status().iter().map(|status| status.term).collect();
         Self { trio, memory: memory_kib(), terms }
     }
 
+    fn connect(&self, at: usize) -> Raw {
+        Raw::connect(self.trio.world(), self.trio.address(at))
+    }
+
     /// Sends `bytes` to a follower and to the leader.
     fn send(&mut self, what: &str, bytes: &[u8], expect: &Expect) {
         let leader = self.trio.leader().unwrap();
         for at in [leader, (leader + 1) % 3] {
-            let mut raw = Raw::connect(self.trio.address(at));
+            let mut raw = self.connect(at);
             raw.send(bytes);
             check_answer(what, &mut raw, expect);
             self.healthy(what);
@@ -68,11 +72,10 @@ impl Check {
     }
 
     /// The group works, in time, and has not grown.
-    #[expect(clippy::disallowed_methods, reason = "how long it takes in real time is the question")]
     fn healthy(&mut self, what: &str) {
-        let began = Instant::now();
+        let began = self.trio.world().now();
         self.trio.add(3);
-        let took = began.elapsed();
+        let took = self.trio.world().now().since(began);
         assert!(took < HEALTHY, "{what}: a proposal took {took:?}");
         let grown = memory_kib().saturating_sub(self.memory);
         assert!(grown < MEMORY, "{what}: {grown} KiB more");
@@ -250,7 +253,7 @@ fn t_rpc_15_frames_that_make_no_sense_are_answered_and_change_nothing() {
     *damaged.last_mut().unwrap() ^= 1;
     // Only the node that it is addressed to looks at checksums; the other one does not know the name.
     for at in 0..3 {
-        let mut raw = Raw::connect(check.trio.address(at));
+        let mut raw = check.connect(at);
         raw.send(&damaged);
         let error = match at {
             0 => Expect::Error(RaftError::EINVAL, "corrupted"),
@@ -327,7 +330,7 @@ fn half_frames_and_crowds_of_connections_disturb_nobody() {
     let half = [&start[..18], &(64_i32 << 20).to_be_bytes(), &start[22..]].concat();
     let mut held = Vec::new();
     for _ in 0..50 {
-        let mut raw = Raw::connect(check.trio.address(0));
+        let mut raw = check.connect(0);
         raw.send(&half);
         held.push(raw);
     }
@@ -335,31 +338,25 @@ fn half_frames_and_crowds_of_connections_disturb_nobody() {
     check.healthy("half frames held open");
     drop(held);
     for _ in 0..10 {
-        let address = check.trio.address(0).to_owned();
-        let crowd: Vec<TcpStream> =
-            (0..100).map(|_| TcpStream::connect(&address).unwrap()).collect();
+        let crowd: Vec<Raw> = (0..100).map(|_| check.connect(0)).collect();
         check.healthy("a hundred connections");
         drop(crowd);
     }
     check.healthy("a thousand connections opened and dropped");
     let ping = request_frame(&RaftRequest::Ping, 9);
-    let mut raw = Raw::connect(check.trio.address(0));
+    let mut raw = check.connect(0);
     for byte in &ping {
         raw.send(&[*byte]);
+        check.trio.world().wait(Duration::from_millis(1));
     }
     assert_eq!(raw.response().id, 9, "a frame in pieces is a frame");
     check.end();
 }
 
 /// A node with the name that the recorded frames are addressed to. It never stands for election itself.
-fn addressee(folder: &std::path::Path) -> RaftGroupService {
+fn addressee(world: &World, folder: &std::path::Path) -> RaftGroupService {
     let (me, peers) = ("127.0.0.1:18182", "127.0.0.1:18181,127.0.0.1:18182,127.0.0.1:18183");
-    let mut started = None;
-    until("the port of the recorded frames is free", Duration::from_secs(60), || {
-        started = trio::start("vec", me, peers, folder, &trio::options(3_600_000)).ok();
-        started.is_some()
-    });
-    started.unwrap().0
+    trio::start(world, "vec", me, peers, folder, &trio::options(3_600_000)).unwrap().0
 }
 
 /// Where a response frame has the length of its content.
@@ -383,8 +380,9 @@ fn check_recorded(raw: &mut Raw, name: &str) {
 fn recorded_frames_of_java_nodes_are_answered_as_java_nodes_did() {
     for version in ["1.3.14", "1.4.1"] {
         let folder = tempfile::tempdir().unwrap();
-        let service = addressee(folder.path());
-        let mut raw = Raw::connect("127.0.0.1:18182");
+        let world = World::with_virtual_time();
+        let service = addressee(&world, folder.path());
+        let mut raw = Raw::connect(&world, "127.0.0.1:18182");
         check_recorded(&mut raw, &format!("{version}/ping"));
         check_recorded(&mut raw, &format!("{version}/bolt.heartbeat"));
         check_recorded(&mut raw, &format!("{version}/error.unknown_group_vote"));
@@ -399,8 +397,7 @@ fn recorded_frames_of_java_nodes_are_answered_as_java_nodes_did() {
         let status = service.node().status();
         assert_eq!((status.term, status.committed), (Term(1), LogIndex(1)), "{version}");
         assert_eq!(status.leader.unwrap().to_string(), "127.0.0.1:18181", "{version}");
-        block_on(service.shutdown());
-        wait(Duration::from_millis(10));
+        world.block_on(service.shutdown());
     }
 }
 

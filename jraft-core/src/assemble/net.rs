@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+#[cfg(feature = "bolt")]
+use jraft_rpc::io::{Net, TcpNet};
 use jraft_spi::RpcOptions;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::RaftRpcFactory;
@@ -11,27 +13,36 @@ use super::error::StartError;
 /// What was said of it.
 #[derive(Default)]
 pub(super) struct NetSettings {
+    /// Replaces TCP.
+    #[cfg(feature = "bolt")]
+    pub(super) base: Option<Arc<dyn Net>>,
     #[cfg(feature = "tls")]
     pub(super) tls: Option<jraft_rpc::io::tls::TlsFiles>,
 }
 
 impl NetSettings {
     pub(super) fn build(self, env: &Env) -> Result<SharedNet, StartError> {
-        #[cfg(feature = "tls")]
-        if let Some(files) = self.tls {
-            let tcp = Arc::new(jraft_rpc::io::TcpNet);
-            let tls = jraft_rpc::io::tls::TlsNet::new(env, tcp, files);
-            let tls = tls.map_err(|error| StartError::Tls(error.to_string()))?;
-            return Ok(SharedNet { tls: Some(tls), ..SharedNet::default() });
-        }
         let _ = env;
-        Ok(SharedNet::default())
+        #[cfg(feature = "bolt")]
+        let base = self.base.unwrap_or_else(|| Arc::new(TcpNet));
+        Ok(SharedNet {
+            #[cfg(feature = "tls")]
+            tls: (self.tls)
+                .map(|files| jraft_rpc::io::tls::TlsNet::new(env, Arc::clone(&base), files))
+                .transpose()
+                .map_err(|error| StartError::Tls(error.to_string()))?,
+            #[cfg(feature = "bolt")]
+            base,
+            #[cfg(feature = "bolt")]
+            sightings: jraft_rpc::Sightings::default(),
+        })
     }
 }
 
 /// See the [module](self).
-#[derive(Default)]
 pub(super) struct SharedNet {
+    #[cfg(feature = "bolt")]
+    base: Arc<dyn Net>,
     #[cfg(feature = "tls")]
     pub(super) tls: Option<jraft_rpc::io::tls::TlsNet>,
     #[cfg(feature = "bolt")]
@@ -61,7 +72,7 @@ impl SharedNet {
         env: &Env,
         options: &RpcOptions,
     ) -> Option<Arc<dyn RaftRpcFactory>> {
-        let net: Arc<dyn jraft_rpc::io::Net> = Arc::new(jraft_rpc::io::TcpNet);
+        let net = Arc::clone(&self.base);
         #[cfg(feature = "tls")]
         let net = match &self.tls {
             Some(tls) => Arc::new(tls.clone()),

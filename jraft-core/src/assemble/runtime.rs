@@ -109,6 +109,14 @@ impl RuntimeBuilder {
         self
     }
 
+    /// Runs the built-in transport, including TLS, over this network instead of TCP: for tests on
+    /// virtual time.
+    #[cfg(all(feature = "sim", feature = "bolt"))]
+    pub fn net(mut self, net: Arc<dyn jraft_rpc::io::Net>) -> Self {
+        self.net.base = Some(net);
+        self
+    }
+
     /// Starts the threads.
     ///
     /// # Errors

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use clap::Parser;
 use jraft_core::snapshot::SaveSnapshot;
-use jraft_core::{ApplyError, Entries, NodeOptions, RaftGroupBuilder, Runtime, StateMachine};
-use jraft_example::cluster::free_ports;
+use jraft_core::{ApplyError, Entries, NodeOptions, RaftGroupBuilder, StateMachine};
 use jraft_example::counter::Counter;
-use jraft_example::real_time;
 use jraft_example::server::{self, ServerArgs};
+use jraft_tests::world::World;
 
 /// An addition of 5: `version, client, sequence, delta`.
 const ADDITION: [u8; 25] =
@@ -35,46 +34,44 @@ impl StateMachine for Old {
     }
 }
 
-/// A member without others, at this address.
-fn builder(folder: &Path, me: &str) -> RaftGroupBuilder {
+/// A member without others.
+fn builder(world: &World, folder: &Path) -> RaftGroupBuilder {
     let folder = folder.to_str().unwrap();
-    let args = ServerArgs::parse_from(["counter-server", folder, "counter", me, me]);
-    server::builder(&args, NodeOptions::default(), &Runtime::new().unwrap())
+    let args = ServerArgs::parse_from(["counter-server", folder, "counter", "a:1", "a:1"]);
+    server::builder(&args, NodeOptions::default(), &world.runtime().build().unwrap())
 }
 
-/// Runs the old program once. Answers where.
-async fn leave(folder: &Path, value: i64, saves: bool) -> String {
-    let me = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
-    let service = builder(folder, &me).start(Old(value)).await.unwrap();
+/// Runs the old program once.
+async fn leave(world: &World, folder: &Path, value: i64, saves: bool) {
+    let service = builder(world, folder).start(Old(value)).await.unwrap();
     service.node().wait_for_leader(Duration::from_secs(30)).await.unwrap();
     service.node().propose::<()>(ADDITION.to_vec()).await.unwrap();
     if saves {
         service.node().snapshot().await.unwrap();
     }
     service.shutdown().await;
-    me
 }
 
-#[tokio::test]
-async fn an_old_addition_halts_the_counter() {
-    let folder = tempfile::tempdir().unwrap();
-    let me = leave(folder.path(), 0, false).await;
-    let service = builder(folder.path(), &me).start_app(Counter::default()).await.unwrap();
-    let mut watch = service.node().watch();
-    let halted = watch.until(|status| status.halted.is_some());
-    let status = real_time::within(Duration::from_secs(60), halted).await;
-    let why = status.and_then(|status| status.halted).expect("it halts").why.to_string();
-    assert!(why.contains("22 bytes follow the value"), "{why}");
-    service.shutdown().await;
+#[test]
+fn an_old_addition_halts_the_counter() {
+    let (world, folder) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
+    world.block_on(async {
+        leave(&world, folder.path(), 0, false).await;
+        let service = builder(&world, folder.path()).start_app(Counter::default()).await.unwrap();
+        let status = service.node().watch().until(|status| status.halted.is_some()).await;
+        let why = status.halted.expect("it halts").why.to_string();
+        assert!(why.contains("22 bytes follow the value"), "{why}");
+        service.shutdown().await;
+    });
 }
 
-#[tokio::test]
+#[test]
 #[ignore = "takes some seconds"]
-async fn an_old_snapshot_is_refused_at_the_start() {
+fn an_old_snapshot_is_refused_at_the_start() {
     for value in [0, 5, 300, i64::MAX, -1, i64::MIN] {
-        let folder = tempfile::tempdir().unwrap();
-        let me = leave(folder.path(), value, true).await;
-        let started = builder(folder.path(), &me).start_app(Counter::default()).await;
+        let (world, folder) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
+        world.block_on(leave(&world, folder.path(), value, true));
+        let started = world.block_on(builder(&world, folder.path()).start_app(Counter::default()));
         let why = started.expect_err("it cannot be read").to_string();
         assert!(why.contains("cannot load the snapshot"), "{value}: {why}");
     }

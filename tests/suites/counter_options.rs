@@ -1,9 +1,10 @@
-//! `--set step_down_when_vote_timedout=false` changes what a server does, and not only what it prints.
+//! `--set step_down_when_vote_timedout=false` changes what `counter-server` does, and not only what it prints.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clap::Parser;
+use jraft_core::NodeOptions;
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 use jraft_core::message::{RaftRequest, RaftResponse, RequestVoteResponse};
@@ -12,10 +13,9 @@ use jraft_core::rpc::{
     UserProcessors,
 };
 use jraft_core::storage::Term;
-use jraft_core::{NodeOptions, Runtime};
 use jraft_example::counter::Counter;
-use jraft_example::real_time;
 use jraft_example::server::{self, ServerArgs};
+use jraft_tests::world::World;
 
 /// A network whose other members grant every pre-vote and refuse every vote.
 #[derive(Default)]
@@ -102,42 +102,36 @@ impl RaftClientService for Tease {
 }
 
 /// What a server asks for, from its start until it has asked for three votes.
-async fn asked_by_a_server(set: &[&str]) -> Vec<Asked> {
+fn asked_by_a_server(set: &[&str]) -> Vec<Asked> {
+    let world = World::with_virtual_time();
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().to_str().unwrap();
     let line = [&["counter-server", data, "counter", "a:1", "a:1,b:2,c:3"], set].concat();
     let args = ServerArgs::parse_from(line);
     let options = args.settings.apply_to(NodeOptions::default()).unwrap();
     let tease = Arc::new(Tease::default());
-    let builder = server::builder(&args, options, &Runtime::new().unwrap())
+    let builder = server::builder(&args, options, &world.runtime().build().unwrap())
         .rpc(Arc::new(Factory(Arc::clone(&tease))));
-    let service = builder.start_app(Counter::default()).await.unwrap();
+    let service = world.block_on(builder.start_app(Counter::default())).unwrap();
     let votes = |asked: &[Asked]| asked.iter().filter(|asked| **asked != Asked::Whether).count();
-    for _ in 0..1000 {
-        if votes(&tease.asked.lock().unwrap()) >= 3 {
-            break;
-        }
-        real_time::sleep(Duration::from_millis(10)).await;
-    }
-    service.shutdown().await;
-    let asked = tease.asked.lock().unwrap().clone();
-    assert!(votes(&asked) >= 3, "{asked:?}");
-    asked
+    world.until("three votes", || votes(&tease.asked.lock().unwrap()) >= 3);
+    world.block_on(service.shutdown());
+    tease.asked.lock().unwrap().clone()
 }
 
 const QUICK: [&str; 4] = ["--set", "election_timeout_ms=100", "--set", "max_election_delay_ms=50"];
 
-#[tokio::test]
-async fn by_default_a_lost_vote_leads_back_to_asking_whether() {
-    let asked = asked_by_a_server(&QUICK).await;
+#[test]
+fn by_default_a_lost_vote_leads_back_to_asking_whether() {
+    let asked = asked_by_a_server(&QUICK);
     let in_a_row = asked.windows(2).any(|two| !two.contains(&Asked::Whether));
     assert!(!in_a_row, "{asked:?}");
 }
 
-#[tokio::test]
-async fn told_not_to_step_down_it_votes_again_at_once_in_the_next_term() {
+#[test]
+fn told_not_to_step_down_it_votes_again_at_once_in_the_next_term() {
     let set = [&QUICK[..], &["--set", "step_down_when_vote_timedout=false"]].concat();
-    let asked = asked_by_a_server(&set).await;
+    let asked = asked_by_a_server(&set);
     let first = asked.iter().position(|asked| *asked != Asked::Whether).unwrap();
     let Asked::ToVote(term) = asked[first] else { unreachable!() };
     let next = [Asked::ToVote(term), Asked::ToVote(term.next()), Asked::ToVote(term.next().next())];

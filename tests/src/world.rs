@@ -1,0 +1,210 @@
+//! The clock and the network that the nodes of one test share.
+#![allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
+
+#[path = "../../jraft-core/spi/tests/shared/paced_clock.rs"]
+mod paced_clock;
+#[path = "../../jraft-core/spi/tests/shared/tokio_env.rs"]
+mod tokio_env;
+
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread::JoinHandle;
+use std::time::{Duration, SystemTime};
+
+use jraft_core::env::{BoxFuture, Clock, Env, MonoTime, SeededRng};
+use jraft_core::{Runtime, RuntimeBuilder};
+use jraft_example::real_time;
+use jraft_rpc::io::{Net, PipeNet, TcpNet};
+use tokio::sync::oneshot;
+
+use crate::programs::free_addresses;
+use crate::setting;
+
+/// The time after which a wait fails the test, on the clock of its world.
+const LIMIT: Duration = Duration::from_secs(60);
+/// How often [`World::until`] checks its condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The virtual wall clock at the start of a test, since 1970: 2026-01-01.
+const WALL_AT_START: Duration = Duration::from_secs(1_767_225_600);
+
+/// A clock, a network and one thread for all nodes of a test. Clones are the same world.
+///
+/// On both kinds of clock, no time passes while the nodes wait for the CPU or the disk. So the load
+/// of the machine causes neither timeouts nor elections.
+#[derive(Clone)]
+pub struct World(Arc<Inner>);
+
+struct Inner {
+    env: Env,
+    net: Arc<dyn Net>,
+    seeds: Mutex<Box<dyn FnMut() -> u64 + Send>>,
+    executor: Executor,
+}
+
+enum Executor {
+    /// Runs only inside [`World::block_on`].
+    Virtual { runtime: tokio::runtime::Runtime, next_port: AtomicU16 },
+    /// Runs in the background until the sender is dropped.
+    Paced(Option<(oneshot::Sender<()>, JoinHandle<()>)>),
+}
+
+impl World {
+    /// Creates a world with virtual time, in which nodes are connected by in-memory pipes.
+    ///
+    /// The nodes run only while the test waits in a method of this world, and the clock jumps to
+    /// the next timer whenever no task can run. `JRAFT_TEST_SEED` selects the random numbers.
+    pub fn with_virtual_time() -> Self {
+        let seed = setting("JRAFT_TEST_SEED")
+            .map_or(1, |seed| seed.parse().expect("JRAFT_TEST_SEED is an unsigned integer"));
+        let runtime = paused_runtime();
+        let env = {
+            let _context = runtime.enter();
+            new_env(seed, SystemTime::UNIX_EPOCH + WALL_AT_START)
+        };
+        let executor = Executor::Virtual { runtime, next_port: AtomicU16::new(8081) };
+        Self::new(env, Arc::new(PipeNet::new()), executor)
+    }
+
+    /// Creates a world whose nodes use TCP, for tests with other processes or blocking sockets.
+    ///
+    /// The nodes run on a background thread. Their clock follows real time, except that it stops
+    /// while that thread is descheduled or blocked.
+    pub fn with_tcp() -> Self {
+        let (started, env) = mpsc::channel();
+        let (stop, stopped) = oneshot::channel();
+        let thread = std::thread::spawn(move || {
+            paused_runtime().block_on(async {
+                paced_clock::pace_clock();
+                started.send(new_env(real_time::random(), SystemTime::now())).unwrap();
+                let _ = stopped.await;
+            });
+        });
+        let mut env = env.recv().unwrap();
+        env.clock = Arc::new(RealWallClock(env.clock));
+        Self::new(env, Arc::new(TcpNet), Executor::Paced(Some((stop, thread))))
+    }
+
+    fn new(env: Env, net: Arc<dyn Net>, executor: Executor) -> Self {
+        let seeds = Mutex::new(env.rng.stream("runtimes"));
+        Self(Arc::new(Inner { env, net, seeds, executor }))
+    }
+
+    /// Whether this world was created by [`Self::with_virtual_time`].
+    pub fn has_virtual_time(&self) -> bool {
+        matches!(self.0.executor, Executor::Virtual { .. })
+    }
+
+    /// The clock and the spawner, for tasks of the test.
+    pub fn env(&self) -> &Env {
+        &self.0.env
+    }
+
+    /// The network, without TLS.
+    pub fn net(&self) -> Arc<dyn Net> {
+        Arc::clone(&self.0.net)
+    }
+
+    /// Prepares the runtime of one simulated process. It has its own random numbers.
+    pub fn runtime(&self) -> RuntimeBuilder {
+        let mut env = self.0.env.clone();
+        env.rng = Arc::new(SeededRng::new(self.0.seeds.lock().unwrap()()));
+        Runtime::builder().env(env).net(self.net())
+    }
+
+    /// Returns addresses of 127.0.0.1 that nothing else in this world uses.
+    pub fn addresses<const N: usize>(&self) -> [String; N] {
+        match &self.0.executor {
+            Executor::Virtual { next_port, .. } => {
+                [(); N].map(|()| format!("127.0.0.1:{}", next_port.fetch_add(1, Ordering::Relaxed)))
+            }
+            Executor::Paced(_) => free_addresses(),
+        }
+    }
+
+    /// The current time of the nodes.
+    pub fn now(&self) -> MonoTime {
+        self.0.env.clock.now()
+    }
+
+    /// Waits for `future`, or returns `None` after `limit`.
+    pub fn timeout<T>(&self, limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+        let limited = async {
+            tokio::select! {
+                biased;
+                output = future => Some(output),
+                () = self.0.env.sleep(limit) => None,
+            }
+        };
+        match &self.0.executor {
+            Executor::Virtual { runtime, .. } => runtime.block_on(limited),
+            Executor::Paced(_) => jraft_core::block_on(limited),
+        }
+    }
+
+    /// Waits for `future`. Panics after a minute.
+    #[track_caller]
+    pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.timeout(LIMIT, future).expect("the future completes within a minute")
+    }
+
+    /// Lets `time` pass for the nodes.
+    pub fn wait(&self, time: Duration) {
+        self.timeout(time, std::future::pending::<()>());
+    }
+
+    /// Waits until `done` returns true. Panics with `what` after a minute.
+    #[track_caller]
+    pub fn until(&self, what: &str, mut done: impl FnMut() -> bool) {
+        self.until_some(what, || done().then_some(()));
+    }
+
+    /// Waits until `find` returns a value. Panics with `what` after a minute.
+    #[track_caller]
+    pub fn until_some<T>(&self, what: &str, mut find: impl FnMut() -> Option<T>) -> T {
+        let deadline = self.now() + LIMIT;
+        loop {
+            if let Some(found) = find() {
+                return found;
+            }
+            assert!(self.now() < deadline, "not within {LIMIT:?}: {what}");
+            self.wait(POLL_INTERVAL);
+        }
+    }
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        if let Self::Paced(running) = self
+            && let Some((stop, thread)) = running.take()
+        {
+            drop(stop);
+            // A panic of the thread has been printed already.
+            drop(thread.join());
+        }
+    }
+}
+
+fn paused_runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap()
+}
+
+fn new_env(seed: u64, wall: SystemTime) -> Env {
+    tokio_env::tokio_env(seed, wall, slog::Logger::root(slog::Discard, slog::o!()))
+}
+
+/// Keeps the wall clock of the machine, which other processes compare with their own.
+struct RealWallClock(Arc<dyn Clock>);
+
+impl Clock for RealWallClock {
+    fn now(&self) -> MonoTime {
+        self.0.now()
+    }
+
+    fn wall(&self) -> SystemTime {
+        SystemTime::now()
+    }
+
+    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
+        self.0.sleep_until(at)
+    }
+}
