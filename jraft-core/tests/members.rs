@@ -54,7 +54,8 @@ impl Group {
 
     async fn leader(&self) -> &RaftGroupService<AppHandle<History>> {
         loop {
-            match self.nodes.iter().find(|service| service.node().is_leader()) {
+            let leader = self.nodes.iter().find(|service| service.node().is_leader());
+            match leader {
                 Some(leader) => return leader,
                 None => tick(10).await,
             }

@@ -131,7 +131,8 @@ fn a_command_counts_once_whatever_happens_to_its_messages() {
                 _ = &mut all_done => break,
                 () = env.sleep(Duration::from_millis(150)) => {}
             }
-            if let Some(leader) = members.iter().find(|member| member.node().is_leader()) {
+            let leader = members.iter().find(|member| member.node().is_leader());
+            if let Some(leader) = leader {
                 let moved = leader.node().transfer_leadership(None, Duration::from_secs(1)).await;
                 transfers += u32::from(moved.is_ok());
             }

@@ -152,7 +152,7 @@ impl Replicator {
     }
 
     /// Requests whose answers are outstanding.
-    #[cfg(feature = "sim")]
+    #[cfg(any(test, feature = "sim"))]
     pub(crate) fn inflight(&self) -> usize {
         self.inflights.len()
     }
