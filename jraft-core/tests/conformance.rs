@@ -209,7 +209,8 @@ fn s0_01_a_node_responds_at_once_while_any_of_its_requests_is_in_flight() {
             if role == Role::Transferring {
                 node.wait_for_leader(LIMIT).await.unwrap();
                 #[allow(clippy::disallowed_methods, reason = "a test has tasks of its own")]
-                tokio::spawn(async move { node.transfer_leadership(None, LIMIT).await });
+                let transfer = async move { drop(node.transfer_leadership(None, LIMIT).await) };
+                runtime.env().on_loop("transfer", transfer);
             }
             in_flight.recv().await.unwrap();
 

@@ -10,7 +10,7 @@ use jraft_spi::message::{GetFileRequest, GetFileResponse, RaftResponse};
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 use jraft_spi::{LogEntry, LogIndex, PeerId, RaftError, Status};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use super::lane::{Lane, Work, Worker};
 use super::log::LogLane;
@@ -38,7 +38,8 @@ pub(crate) struct EntryJob {
     pub(crate) index: LogIndex,
     pub(crate) reply: oneshot::Sender<Result<Vec<LogEntry>, StorageError>>,
     /// Held by the job and not by its caller, so that cancelled reads cannot pile up in the queue.
-    pub(crate) _permit: OwnedSemaphorePermit,
+    /// The type is erased, or clippy would treat every `Node` as a lock guard.
+    pub(crate) _permit: Box<dyn Send>,
 }
 
 /// A part of a file of a snapshot to be read.

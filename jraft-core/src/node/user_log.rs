@@ -134,7 +134,7 @@ impl NodeImpl {
 
     async fn read_from_disk(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
         let permit = Arc::clone(&self.entry_reads).acquire_owned().await;
-        let permit = permit.map_err(|_| shut_down())?;
+        let permit = Box::new(permit.map_err(|_| shut_down())?);
         let (reply, response) = oneshot::channel();
         let reader = Arc::clone(&self.disks.reader);
         self.disks.read_lane.push(Job::Entry(EntryJob { reader, index, reply, _permit: permit }));
