@@ -16,7 +16,6 @@ use crate::assemble::{RaftGroupBuilder, RaftGroupService};
 use crate::cli::CliService;
 use crate::closure::Refusal;
 use crate::fsm::{GroupTime, Moment};
-use crate::routed::tests::Lines;
 
 /// Locks that end by themselves.
 #[derive(Default, Serialize, Deserialize)]
@@ -301,24 +300,6 @@ fn a_state_without_an_order_is_not_called_different() {
             "{found}"
         );
         host.runtime.shutdown().await;
-    });
-}
-
-#[test]
-fn a_small_hash_map_in_the_state_is_named_after_a_few_commands() {
-    within(async {
-        let host = Host::new();
-        let (lines, seen) = std::sync::mpsc::channel();
-        let log = slog::Logger::root(Lines(lines), slog::o!());
-        let builder = host.builder("a:1", "a:1").logger(log);
-        let member = builder.start_app(Unordered::default()).await.unwrap();
-        // A look counts for nothing if this thread is interrupted meanwhile, so there are several.
-        for key in 0..140 {
-            member.handle().propose(key % 2).await.unwrap();
-        }
-        let said = seen.try_iter().filter(|line| line.contains("use `BTreeMap`")).count();
-        assert_eq!(said, 1);
-        member.shutdown().await;
     });
 }
 

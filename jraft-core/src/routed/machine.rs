@@ -7,7 +7,6 @@ use jraft_spi::status::LeaderChange;
 use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 
 use super::comparing::compare_regularly;
-use super::early_look::{self, EarlyLook};
 use super::endings::{Ending, bytes_of};
 use super::envelope::{Content, Envelope, VERSION};
 use super::remembered::{Remembered, mark_of};
@@ -31,7 +30,6 @@ pub(super) struct RoutedMachine {
     /// The version of the application that all members run.
     version: u32,
     remembered: Remembered,
-    early_look: EarlyLook,
     /// The envelopes of the entries that `inner` is about to see.
     envelopes: Vec<Envelope>,
     /// See [`Commands`].
@@ -46,7 +44,6 @@ impl RoutedMachine {
             time: GroupTime(0),
             version: 1,
             remembered: Remembered::default(),
-            early_look: EarlyLook::new(),
             envelopes: Vec::new(),
             starts: Vec::new(),
         }
@@ -131,23 +128,7 @@ impl RoutedMachine {
         let applied = handed_out.saturating_sub(rolled_back);
         self.settle(&run[..applied], entries.slots());
         entries.skip(handed_out);
-        result.unwrap_or_else(|panic| resume_unwind(panic))?;
-        self.look_early(&run[..handed_out]);
-        Ok(())
-    }
-
-    /// A state with a `HashMap` is named before the members differ.
-    fn look_early(&mut self, applied: &[LogEntry]) {
-        let Self { routing, inner, early_look, .. } = self;
-        let save = || {
-            let save = routing.time_encoding(|| inner.on_snapshot_save());
-            save.filter(|_| routing.encoding_time() < early_look::LONGEST)
-        };
-        if routing.program.is_compared
-            && let Some(why) = early_look.after(applied, save)
-        {
-            routing.warn(&why);
-        }
+        result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// Tells the callers on this node what became of commands, and remembers requests of clients.
@@ -299,7 +280,6 @@ impl StateMachine for RoutedMachine {
         self.raise(version)?;
         self.inner.on_snapshot_load(snapshot)?;
         (self.time, self.remembered) = (time, remembered);
-        self.early_look.end();
         if time != GroupTime(0) {
             self.routing.clock.prove_level();
         }

@@ -9,7 +9,6 @@ mod alone;
 mod clock;
 mod comparing;
 mod digests;
-mod early_look;
 mod endings;
 mod envelope;
 #[cfg(feature = "sim")]

@@ -126,11 +126,6 @@ impl Routing {
         }
     }
 
-    pub(super) fn warn(&self, what: &str) {
-        let node = self.node.lock().clone();
-        node.inspect(|node| slog::warn!(node.inner().env.log, "{}", what));
-    }
-
     /// Finds out, on a thread of its own, what tells this state from those of other members. `known` is what the library knows beside it.
     pub(super) fn compare(&self, at: LogIndex, save: SaveSnapshot, known: Vec<u8>) {
         let node = self.node.lock().clone();

@@ -282,7 +282,7 @@ fn a_leader_compares_by_itself_and_reports_a_difference() {
 }
 
 /// Warnings and errors of the log.
-pub(crate) struct Lines(pub(crate) std::sync::mpsc::Sender<String>);
+struct Lines(std::sync::mpsc::Sender<String>);
 
 impl slog::Drain for Lines {
     type Ok = ();
