@@ -155,15 +155,6 @@ pub(crate) enum Command {
         /// The other groups, which have the same members
         groups: Vec<GroupId>,
     },
-    /// Only if no member can apply a command: make all of them pass over it. Then start them again
-    #[command(long_about = SKIP)]
-    Skip {
-        /// The entry at which all state machines have halted, as `status` says
-        entry: u64,
-        /// Do not ask
-        #[arg(long)]
-        yes: bool,
-    },
     /// Only if most members are lost for ever: make a survivor go on without them. Name it alone as PEERS
     #[command(long_about = RESET)]
     ResetPeers {
@@ -202,7 +193,6 @@ impl Command {
             | Self::Page { .. }
             | Self::Why(_)
             | Self::Snapshot { .. }
-            | Self::Skip { .. }
             | Self::ResetPeers { .. } => None,
             Self::Leader | Self::Peers { .. } | Self::Learners { .. } => Some(QUESTION),
             _ => Some(CHANGE),
@@ -281,14 +271,6 @@ It prints the address. Is the browser on another machine? Choose a port, and for
   jraft-admin counter $PEERS page --at 127.0.0.1:9000
   ssh -L 9000:127.0.0.1:9000 THIS_MACHINE         then open http://127.0.0.1:9000";
 
-const SKIP: &str = "\
-Only if no member can apply a command: make all of them pass over it. Then start them again
-
-If `apply` panics with a command on every member, all state machines halt at its entry, also after a restart. This command makes each member \
-remember to pass over the entry, and end. Started again, it goes on behind the entry as if nobody had sent the command. \
-It refuses if a member does not answer, or has applied the entry: the states would differ. After a break, run it again before you \
-start another program. A client that sends the same command again halts the group again.";
-
 const RESET: &str = "\
 Only if most members are lost for ever: make a survivor go on without them
 
@@ -325,5 +307,4 @@ Examples, for a group `counter` of three nodes:
   jraft-admin counter $PEERS snapshot 127.0.0.1:8081
   jraft-admin counter $PEERS compare                                  (does `apply` do the same everywhere?)
   jraft-admin orders $PEERS rebalance users stock                     (three groups)
-  jraft-admin counter $PEERS skip 4711                                (`apply` panics with it everywhere)
   jraft-admin counter 127.0.0.1:8081 reset-peers 127.0.0.1:8081       (the other two are lost)";

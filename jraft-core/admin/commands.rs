@@ -80,22 +80,8 @@ impl Tool {
             Command::Compare => self.compare().await,
             Command::Why(args) => self.why(&args).await,
             Command::Rebalance { groups } => self.rebalance(groups).await,
-            Command::Skip { entry, yes } => self.skip(entry, yes).await,
             Command::ResetPeers { voters, yes } => self.reset(&voters, yes).await,
         }
-    }
-
-    async fn skip(&self, entry: u64, yes: bool) -> Result<Report, Failure> {
-        let group = &self.group;
-        ask_for_yes(
-            yes,
-            &format!(
-                "No member of {group} will ever apply entry {entry}, and all members will end. Start them again then.\nType yes if no member can apply it:"
-            ),
-        )?;
-        let skipped = self.cli.skip(group, &self.peers, entry.into()).await;
-        skipped.map_err(Failure::change)?;
-        Ok(Report::done(format!("entry {entry} is skipped: start all members again")))
     }
 
     async fn compare(&self) -> Result<Report, Failure> {

@@ -5,16 +5,15 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::kit::{FAIL, LIMIT, PEERS, Sum, Trio, in_real_time as within, number, quick, tick};
+use crate::kit::{FAIL, LIMIT, PEERS, Sum, Trio, number, quick, runtime, tick, within};
 use crate::watching::Lines;
-use jraft_core::admin::CliService;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage};
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::{LogIndex, SharedLogEngine, StorageError};
 use jraft_core::{
     App, AppHandle, ApplyError, Entries, Node, NodeOptions, PeerId, ProposeError, RaftGroupBuilder,
-    RaftGroupService, Refusal, Runtime, StateMachine, Status,
+    RaftGroupService, Refusal, Runtime, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -60,29 +59,28 @@ impl App for New {
     }
 }
 
-/// Three places, whose disks outlive their members.
-struct Places {
+/// Three places, whose logs and metadata outlive their members. Snapshots do not.
+pub(crate) struct Places {
     runtime: Runtime,
     network: Network,
     disks: [(SharedLogEngine, MemoryMetaStorage); 3],
-    /// Whether there is room for snapshots. They are gone when a member ends.
-    has_room: bool,
 }
 
 impl Places {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let disk = |_| (SharedLogEngine::new(MemoryLogEngine::new()), MemoryMetaStorage::new());
-        let disks = [0, 1, 2].map(disk);
-        let runtime = Runtime::new().unwrap();
-        Self { runtime, network: Network::new(), disks, has_room: false }
+        Self { runtime: runtime(), network: Network::new(), disks: [0, 1, 2].map(disk) }
     }
 
-    fn builder(&self, at: usize) -> RaftGroupBuilder {
+    pub(crate) fn builder(&self, at: usize) -> RaftGroupBuilder {
         let (log, meta) = &self.disks[at];
-        let builder = RaftGroupService::builder("g", PEERS[at]).initial_conf(PEERS.join(","));
-        let builder = builder.runtime(&self.runtime).in_memory(&self.network).options(short());
-        let builder = builder.log_engine(log).meta_storage(meta.clone());
-        if self.has_room { builder } else { builder.snapshot_storage(NoRoom) }
+        self.empty(PEERS[at], &PEERS.join(",")).log_engine(log).meta_storage(meta.clone())
+    }
+
+    /// A node with an empty data directory.
+    fn empty(&self, me: &str, conf: &str) -> RaftGroupBuilder {
+        let builder = RaftGroupService::builder("g", me).initial_conf(conf);
+        builder.runtime(&self.runtime).in_memory(&self.network).options(short())
     }
 
     async fn start_new(&self, at: usize) -> RaftGroupService<AppHandle<New>> {
@@ -90,7 +88,20 @@ impl Places {
     }
 }
 
-/// Has no room for a snapshot: the leader cannot help a halted member.
+/// Makes `node` the leader, whoever of `all` leads now.
+pub(crate) async fn lead(node: &Node, all: &[&Node]) {
+    loop {
+        match all.iter().find(|other| other.is_leader()) {
+            Some(leader) if leader.id() == node.id() => return,
+            // A transfer that is rejected is tried again.
+            Some(leader) => drop(leader.transfer_leadership(Some(node.id().clone()), LIMIT).await),
+            None => {}
+        }
+        tick(10).await;
+    }
+}
+
+/// Has no room for a snapshot.
 struct NoRoom;
 
 impl SnapshotStorage for NoRoom {
@@ -147,15 +158,8 @@ fn a_member_with_an_older_program_halts_and_stays_until_it_is_upgraded() {
     within(async {
         let places = Places::new();
         let old = places.builder(0).start_app(Old::default()).await.unwrap();
-        let mut new = [places.start_new(1).await, places.start_new(2).await];
-        if old.node().wait_for_leader(LIMIT).await.unwrap() == *old.node().id() {
-            let to = Some(new[0].node().id().clone());
-            old.node().transfer_leadership(to, LIMIT).await.unwrap();
-        }
-        if new[1].node().is_leader() {
-            new.reverse();
-        }
-        let [leader, other] = new;
+        let [leader, other] = [places.start_new(1).await, places.start_new(2).await];
+        lead(leader.node(), &[old.node(), leader.node(), other.node()]).await;
         assert_eq!(leader.handle().propose(NewCommand::Add(5)).await.unwrap(), 5);
         assert_eq!(leader.handle().propose(NewCommand::Double).await.unwrap(), 10);
 
@@ -179,53 +183,142 @@ fn a_member_with_an_older_program_halts_and_stays_until_it_is_upgraded() {
     });
 }
 
-/// Adds numbers. One member cannot, as if its machine had no memory left.
+/// Adds numbers. Only a fixed binary can apply [`UNLUCKY`].
 #[derive(Default, Serialize, Deserialize)]
-struct Weak {
+struct Buggy {
     total: i64,
     #[serde(skip)]
-    is_weak: bool,
+    is_fixed: bool,
 }
 
-impl App for Weak {
+const UNLUCKY: i64 = 13;
+
+impl App for Buggy {
     type Cmd = i64;
     type Out = i64;
 
     fn apply(&mut self, by: i64) -> i64 {
-        assert!(!self.is_weak, "no memory");
+        assert!(by != UNLUCKY || self.is_fixed, "unlucky");
         self.total += by;
         self.total
+    }
+
+    fn on_restored(&mut self, old: Self) {
+        self.is_fixed = old.is_fixed;
+    }
+}
+
+type Member = RaftGroupService<AppHandle<Buggy>>;
+
+async fn start(builder: RaftGroupBuilder, is_fixed: bool) -> Member {
+    builder.start_app(Buggy { total: 0, is_fixed }).await.unwrap()
+}
+
+/// The leader, a follower, and a follower that has halted. The total is 18. The only snapshot is
+/// the leader's, and ends before the halt.
+async fn with_one_halted(builder: impl Fn(usize) -> RaftGroupBuilder) -> [Member; 3] {
+    let a = start(builder(0), true).await;
+    let b = start(builder(1), true).await;
+    let c = start(builder(2), false).await;
+    lead(a.node(), &[a.node(), b.node(), c.node()]).await;
+    a.handle().propose(5).await.unwrap();
+    a.node().snapshot().await.unwrap();
+    assert_eq!(a.handle().propose(UNLUCKY).await.unwrap(), 18);
+    until(c.node(), |status| status.halted.is_some()).await;
+    [a, b, c]
+}
+
+/// The total of a member that is catching up. Panics if it halts.
+async fn total(member: &Member) -> i64 {
+    loop {
+        match member.handle().read(|state| state.total).await {
+            Ok(total) => return total,
+            Err(_) => assert_eq!(member.node().status().halted, None),
+        }
+        tick(10).await;
     }
 }
 
 #[test]
-fn a_member_that_alone_cannot_apply_a_command_gets_a_snapshot_and_goes_on() {
+fn a_halted_member_gets_no_snapshot_and_stays_halted_until_it_is_restarted() {
     within(async {
-        let network = Network::new();
-        let runtime = Runtime::new().unwrap();
-        let mut services = Vec::new();
-        for (at, me) in PEERS.into_iter().enumerate() {
-            let builder = RaftGroupService::builder("g", me).initial_conf(PEERS.join(","));
-            let builder = builder.runtime(&runtime).in_memory(&network).options(short());
-            let app = Weak { is_weak: at == 0, ..Weak::default() };
-            services.push(builder.start_app(app).await.unwrap());
+        let places = Places::new();
+        let [a, _b, c] = with_one_halted(|at| places.builder(at)).await;
+        let halted = c.node().status().halted;
+        let saved = a.node().status().snapshot;
+        tick(20_000).await;
+        assert_eq!(a.node().status().snapshot, saved, "the leader saves none for it");
+        a.node().snapshot().await.unwrap();
+        assert_eq!(a.handle().propose(1).await.unwrap(), 19);
+        tick(20_000).await;
+        let status = c.node().status();
+        assert_eq!((status.halted, status.snapshot.index), (halted, LogIndex::ZERO));
+        assert_eq!(status.last_log, a.node().status().last_log);
+
+        c.shutdown().await;
+        assert_eq!(total(&start(places.builder(2), true).await).await, 19);
+    });
+}
+
+#[test]
+fn an_emptied_member_does_not_replay_the_entry_that_halted_it() {
+    within(async {
+        let places = Places::new();
+        let [_a, _b, c] = with_one_halted(|at| places.builder(at)).await;
+        c.shutdown().await;
+        let c = start(places.empty(PEERS[2], &PEERS.join(",")), false).await;
+        assert_eq!(total(&c).await, 18);
+    });
+}
+
+/// Only the incarnation of its data directory tells the new leader that the member was emptied.
+#[cfg(all(feature = "wal", feature = "bolt"))]
+#[test]
+fn an_emptied_member_does_not_replay_the_entry_after_a_leader_change() {
+    within(async {
+        let dirs = tempfile::tempdir().unwrap();
+        let net = jraft_rpc::io::PipeNet::new();
+        let builder = |at: usize| {
+            let dir = dirs.path().join(at.to_string());
+            crate::recovery::builder(&net, PEERS[at], &PEERS.join(","), &dir)
+        };
+        let [a, b, c] = with_one_halted(builder).await;
+        c.shutdown().await;
+        lead(b.node(), &[a.node(), b.node()]).await;
+        std::fs::remove_dir_all(dirs.path().join("2")).unwrap();
+        assert_eq!(total(&start(builder(2), false).await).await, 18);
+    });
+}
+
+#[test]
+fn an_emptied_learner_does_not_replay_the_entry_that_halted_it() {
+    within(async {
+        let places = Places::new();
+        let leader = start(places.empty("a:1", "a:1,b:1/learner"), true).await;
+        let learner = start(places.empty("b:1", "-"), false).await;
+        leader.handle().propose(UNLUCKY).await.unwrap();
+        until(learner.node(), |status| status.halted.is_some()).await;
+        learner.shutdown().await;
+        let learner = start(places.empty("b:1", "-"), false).await;
+        assert_eq!(total(&learner).await, UNLUCKY);
+    });
+}
+
+#[test]
+fn an_emptied_member_gets_the_log_if_the_leader_cannot_save_a_snapshot() {
+    within(async {
+        let places = Places::new();
+        let mut members = Vec::new();
+        for at in 0..3 {
+            members.push(start(places.builder(at).snapshot_storage(NoRoom), true).await);
         }
-        let [weak, strong, _] = &services[..] else { unreachable!() };
-        if strong.node().wait_for_leader(LIMIT).await.unwrap() == *weak.node().id() {
-            let to = Some(strong.node().id().clone());
-            weak.node().transfer_leadership(to, LIMIT).await.unwrap();
-        }
-        strong.handle().propose(1).await.unwrap();
-        let halted = until(weak.node(), |status| status.halted.is_some()).await;
-        // Commands come all the time: some of them are behind the snapshot.
-        let mut total = 1;
-        while weak.node().status().halted.is_some() {
-            total = strong.handle().propose(1).await.unwrap();
-        }
-        assert_eq!(weak.handle().read(|state| state.total).await.unwrap(), total);
-        let status = weak.node().status();
-        assert!(status.snapshot.index >= halted.halted.unwrap().at, "{status:?}");
-        assert_eq!(weak.handle().propose(1).await.unwrap(), total + 1);
+        let nodes: Vec<_> = members.iter().map(Member::node).collect();
+        lead(nodes[0], &nodes).await;
+        members[0].handle().propose(5).await.unwrap();
+        assert_eq!(total(&members[2]).await, 5);
+        members.pop().unwrap().shutdown().await;
+        let emptied = start(places.empty(PEERS[2], &PEERS.join(",")), true).await;
+        assert_eq!(total(&emptied).await, 5);
     });
 }
 
@@ -282,7 +375,8 @@ impl App for Fragile {
 fn what_only_the_leader_does_ends_when_its_state_halts() {
     within(async {
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").options(short());
-        let service = builder.in_memory(&Network::new()).start_app(Fragile).await.unwrap();
+        let builder = builder.runtime(&runtime()).in_memory(&Network::new());
+        let service = builder.start_app(Fragile).await.unwrap();
         let runs = Arc::new(());
         let handle = service.handle().clone();
         let work = handle.while_leading(|_| {
@@ -313,12 +407,14 @@ fn the_log_names_the_entry_the_cause_and_the_way_out() {
         let lines = Lines::default();
         let log = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").logger(log);
-        let builder = builder.in_memory(&Network::new()).options(short());
+        let builder = builder.runtime(&runtime()).in_memory(&Network::new()).options(short());
         let service = builder.start(Sum::default()).await.unwrap();
         until(service.node(), |status| status.role == Role::Leader).await;
         service.node().propose::<i64>(number(FAIL)).await.unwrap_err();
-        lines.until("the state machine has halted at entry 2: told to fail. This node").await;
-        lines.until("start a program that can apply it").await;
+        let line = "the state machine has halted at entry 2: told to fail. Restart this member \
+                    with a fixed binary or, if the leader has applied the entry, with an empty \
+                    data directory";
+        lines.until(line).await;
         service.shutdown().await;
     });
 }
@@ -352,136 +448,5 @@ fn if_all_are_halted_one_leads_and_refuses_tasks() {
         while trio.lead_node().await.remove_peer(gone.clone()).await.is_err() {
             tick(20).await;
         }
-    });
-}
-
-/// Adds numbers, and has a bug. Some members run a program without it.
-#[derive(Default, Serialize, Deserialize)]
-struct Buggy {
-    total: i64,
-    #[serde(skip)]
-    is_repaired: bool,
-}
-
-const UNLUCKY: i64 = 13;
-
-impl App for Buggy {
-    type Cmd = i64;
-    type Out = i64;
-
-    fn apply(&mut self, by: i64) -> i64 {
-        // Half done when it panics.
-        self.total += by;
-        assert!(by != UNLUCKY || self.is_repaired, "unlucky");
-        self.total
-    }
-}
-
-type Members = [RaftGroupService<AppHandle<Buggy>>; 3];
-
-impl Places {
-    /// The first `repaired` members can apply everything.
-    async fn start_buggy(&self, repaired: usize) -> Members {
-        let start = async |at| {
-            let app = Buggy { is_repaired: at < repaired, ..Buggy::default() };
-            self.builder(at).start_app(app).await.unwrap()
-        };
-        [start(0).await, start(1).await, start(2).await]
-    }
-
-    /// What `jraft-admin skip` does.
-    async fn skip(&self, index: LogIndex) -> Result<(), Status> {
-        let cli = CliService::in_memory(&self.runtime, &self.network);
-        cli.skip(&"g".parse().unwrap(), &PEERS[1].parse().unwrap(), index).await
-    }
-}
-
-/// The entry at which these have halted.
-async fn halt(members: &[RaftGroupService<AppHandle<Buggy>>]) -> LogIndex {
-    assert_eq!(members[0].handle().propose(5).await.unwrap(), 5);
-    // Nobody may be able to tell how it ends.
-    drop(members[0].handle().propose(UNLUCKY).await);
-    let mut at = LogIndex::ZERO;
-    for member in members {
-        let status = until(member.node(), |status| status.halted.is_some()).await;
-        at = status.halted.unwrap().at;
-    }
-    at
-}
-
-#[test]
-fn a_command_that_panics_everywhere_is_skipped() {
-    within(async {
-        let places = Places { has_room: true, ..Places::new() };
-        let members = places.start_buggy(0).await;
-        let at = halt(&members).await;
-        members[0].node().wait_for_leader(LIMIT).await.unwrap();
-        let refused = places.skip(at.next()).await.unwrap_err();
-        assert!(refused.message().contains(&format!("a:1 has halted before it, at entry {at}")));
-        places.skip(at).await.unwrap();
-        for member in &members {
-            let ended = until(member.node(), |status| status.role == Role::Error).await;
-            let text = format!("entry {at} is skipped from now on: start again");
-            assert_eq!(ended.error.unwrap().message(), text);
-        }
-        places.skip(at).await.unwrap();
-        for member in members {
-            member.shutdown().await;
-        }
-        let members = places.start_buggy(0).await;
-        assert_eq!(members[1].handle().propose(1).await.unwrap(), 6);
-        for member in &members {
-            assert_eq!(member.handle().read(|state| state.total).await.unwrap(), 6);
-        }
-        // A new member with a better program must not apply the entry either.
-        let builder = RaftGroupService::builder("g", "d:1").initial_conf("-").options(short());
-        let builder = builder.runtime(&places.runtime).in_memory(&places.network);
-        let repaired = Buggy { is_repaired: true, ..Buggy::default() };
-        let newcomer = builder.start_app(repaired).await.unwrap();
-        let cli = CliService::in_memory(&places.runtime, &places.network);
-        let conf = PEERS.join(",").parse().unwrap();
-        cli.add_peer(&"g".parse().unwrap(), &conf, newcomer.node().id()).await.unwrap();
-        assert_eq!(newcomer.handle().read(|state| state.total).await.unwrap(), 6);
-    });
-}
-
-#[test]
-fn without_snapshots_no_entry_is_skipped() {
-    within(async {
-        let places = Places { has_room: true, ..Places::new() };
-        let start = async |at| places.builder(at).start(Sum::default()).await.unwrap();
-        let members = [start(0).await, start(1).await, start(2).await];
-        let leader = members[0].node().wait_for_leader(LIMIT).await.unwrap();
-        let leader = members.iter().find(|member| *member.node().id() == leader).unwrap();
-        leader.node().propose::<i64>(number(FAIL)).await.unwrap_err();
-        let mut at = LogIndex::ZERO;
-        for member in &members {
-            at = until(member.node(), |status| status.halted.is_some()).await.halted.unwrap().at;
-        }
-        let refused = places.skip(at).await.unwrap_err();
-        assert!(refused.message().contains("its state machine has no snapshots"), "{refused}");
-        for member in &members {
-            let status = member.node().status();
-            assert!(status.role != Role::Error && status.skipped.is_empty(), "{status:?}");
-        }
-    });
-}
-
-#[test]
-fn a_command_that_a_member_has_applied_is_not_skipped() {
-    within(async {
-        let places = Places::new();
-        let members = places.start_buggy(1).await;
-        let at = halt(&members[1..]).await;
-        until(members[0].node(), |status| status.applied >= at).await;
-        let refused = places.skip(at).await.unwrap_err();
-        let text = "a:1 has applied it: let it lead, and the others will get its snapshot";
-        assert!(refused.message().contains(text), "{refused}");
-        let [first, second, third] = members;
-        first.shutdown().await;
-        let refused = places.skip(at).await.unwrap_err();
-        let text = "a:1 does not answer: start it, or remove it first";
-        assert!(refused.message().contains(text), "{refused}");
-        drop((second, third));
     });
 }

@@ -257,23 +257,28 @@ async fn halted(follower: &Follower) -> LogId {
 }
 
 #[test]
-fn a_halted_state_machine_goes_on_behind_a_snapshot_of_the_leader() {
+fn a_halted_node_stores_a_snapshot_and_replicates_but_loads_it_only_after_a_restart() {
     within(async {
-        let (_dir, follower) = follower().await;
+        let (dir, follower) = follower().await;
         halted(&follower).await;
         let node = follower.service.node();
         let why = node.snapshot().await.unwrap_err().to_string();
         assert!(why.contains("halted at entry 11") && why.contains("told to panic"), "{why}");
-        let new = Offer::of(20, "twenty");
-        assert_eq!(follower.install(&new, 1).await, installed(1));
-        let status = node.watch().until(|status| status.halted.is_none()).await;
-        assert_eq!((status.applied.0, follower.text().as_str()), (20, "twenty"));
+        let before = follower.text();
+        assert_eq!(follower.install(&Offer::of(20, "twenty"), 1).await, installed(1));
         for (prev, text) in [(20, Some("!")), (21, None)] {
             let prev = LogId::new(LogIndex(prev), Term(1));
-            follower.leader.ask(append(PEERS[0], 1, prev, text)).await.unwrap();
+            let answer = follower.leader.ask(append(PEERS[0], 1, prev, text)).await;
+            assert!(matches!(answer, Ok(RaftResponse::AppendEntries(answer)) if answer.success));
         }
-        node.watch().until(|status| status.applied.0 == 21).await;
-        assert_eq!(follower.text(), "twenty!");
+        let status = node.watch().until(|status| status.committed.0 == 21).await;
+        assert_eq!((status.snapshot.index.0, status.applied.0), (20, 10));
+        assert_eq!(status.halted.map(|halted| halted.at.0), Some(11));
+        assert_eq!(follower.text(), before);
+
+        follower.service.shutdown().await;
+        let follower = Follower::start(dir.path()).await;
+        assert_eq!(follower.text(), "twenty");
         follower.assert_well(20);
     });
 }
@@ -290,10 +295,7 @@ fn t_fsm_5_a_snapshot_that_cannot_be_loaded_halts_the_state_machine_at_its_end()
         assert_eq!(halted.at.0, 10);
         assert!(halted.why.message().contains("cannot load the snapshot up to"), "{halted:?}");
         assert_eq!(follower.install(&Offer::of(20, "twenty"), 1).await, installed(1));
-        assert_eq!(
-            (follower.service.node().status().halted, follower.text().as_str()),
-            (None, "twenty")
-        );
+        assert_eq!(follower.service.node().status().halted, Some(halted), "until a restart");
     });
 }
 

@@ -21,7 +21,7 @@ type Service = RaftGroupService<AppHandle<Counter>>;
 const LOST: &str = "lost:1";
 
 /// A member with a data directory that speaks bolt over pipes.
-fn builder(net: &PipeNet, me: &str, conf: &str, dir: &Path) -> RaftGroupBuilder {
+pub(crate) fn builder(net: &PipeNet, me: &str, conf: &str, dir: &Path) -> RaftGroupBuilder {
     let runtime = runtime();
     let rpc = BoltRpcFactory::new(runtime.env(), Arc::new(net.clone()), Default::default());
     RaftGroupService::builder("sum", me)

@@ -66,7 +66,6 @@ fn every_public_future_can_be_sent_to_another_thread() {
         CliService::remove_peer(any(), any(), any(), any());
         CliService::reset_learners(any(), any(), any(), any());
         CliService::reset_peer(any(), any(), any(), any());
-        CliService::skip(any(), any(), any(), any());
         CliService::snapshot(any(), any(), any());
         CliService::transfer_leader(any(), any(), any(), any());
         MachineProposal::with_index(any());

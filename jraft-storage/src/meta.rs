@@ -7,7 +7,7 @@ use jraft_spi::entity::{PeerId, Term};
 use jraft_spi::storage::{
     Contradiction, Durable, MembersReset, RaftMeta, RaftMetaStorage, StorageError,
 };
-use jraft_spi::{Lineage, LogId, pb};
+use jraft_spi::{Lineage, pb};
 use prost::Message;
 
 use crate::disk::{Context, Disk, make_dir, read_small, replace_small};
@@ -49,6 +49,17 @@ impl FileMetaStorage {
         if meta.term > Term::LAST {
             // Peers refuse such a term, so this node could not take part: it must not start.
             return Err(self.damaged(beyond_last(meta.term)));
+        }
+        if let Some(index) = skipped_entry(&bytes) {
+            return Err(StorageError::Other(format!(
+                "{} lists entry {index} for `jraft-admin skip`, which this version does not \
+                 support: applying the entry would make this member diverge. Start the previous \
+                 version, finish the `skip` if it was interrupted, run `jraft-admin snapshot` for \
+                 this member (`snapshots_kept` times, with a write in between), and upgrade \
+                 again. Or, if the leader has already skipped the entry, start this member with \
+                 an empty data directory",
+                self.path.display()
+            )));
         }
         // A vote that a killed process wrote but did not sync would be believed here and lost at a later power
         // cut; and a page that failed to reach the disk once counts as clean. So it is written and synced anew.
@@ -110,9 +121,7 @@ fn encode(meta: &RaftMeta) -> Result<Vec<u8>, StorageError> {
         reset_instead_of: meta.reset.as_ref().map(|reset| reset.instead_of.0),
         contradicted_by: meta.contradiction.as_ref().map(|other| other.leader.to_string()),
         contradicted_at: meta.contradiction.as_ref().map(|other| other.index.0),
-        checksum: None,
-        skipped: numbers_of(&meta.skipped),
-        barred: numbers_of(meta.barred.as_slice()),
+        ..Default::default()
     };
     let mut bytes = message.encode_to_vec();
     let voted_for = meta.voted_for.clone();
@@ -165,29 +174,16 @@ fn decode(bytes: &[u8]) -> Result<RaftMeta, String> {
     };
     let term = Term(term);
     let incarnation = meta.incarnation.unwrap_or_default();
-    Ok(RaftMeta {
-        term,
-        voted_for,
-        longest_lease_ms,
-        lineage,
-        reset,
-        incarnation,
-        contradiction,
-        skipped: ids_of(&meta.skipped)?,
-        barred: ids_of(&meta.barred)?.pop(),
-    })
+    Ok(RaftMeta { term, voted_for, longest_lease_ms, lineage, reset, incarnation, contradiction })
 }
 
-fn numbers_of(ids: &[LogId]) -> Vec<u64> {
-    ids.iter().flat_map(|id| [id.index.0, id.term.0]).collect()
-}
-
-fn ids_of(numbers: &[u64]) -> Result<Vec<LogId>, String> {
-    let (ids, odd) = numbers.as_chunks();
-    if !odd.is_empty() {
-        return Err("a skipped entry without a term".to_owned());
-    }
-    Ok(ids.iter().map(|&[index, term]| LogId::new(index.into(), Term(term))).collect())
+/// The first entry that an earlier version has skipped, or was about to skip.
+///
+/// This version would apply the entry, and diverge from the members that skipped it. That includes
+/// an unfinished `skip`, which may have reached other members.
+fn skipped_entry(bytes: &[u8]) -> Option<u64> {
+    let meta = pb::StablePbMeta::decode(proto_file::read(MESSAGE_NAME, bytes).ok()?).ok()?;
+    meta.skipped.first().or(meta.barred.first()).copied()
 }
 
 const FILE_NAME: &str = "raft_meta";

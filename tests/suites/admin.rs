@@ -267,30 +267,6 @@ fn a_typo_in_the_name_of_a_group_is_told() {
 
 #[test]
 #[ignore = "builds the tool"]
-fn an_entry_that_no_member_can_apply_is_skipped() {
-    let options = trio::options(1000);
-    let mut trio = Trio::start("unit", &options);
-    trio.add(1);
-    let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at)).join(",") };
-    block_on(trio.node(trio.await_leader()).propose::<usize>("no number")).unwrap_err();
-    let halted = |at: usize| Some(trio.node(at).status().halted?.at.to_string());
-    let entries =
-        [0, 1, 2].map(|at| until_some("it halts", Duration::from_secs(60), || halted(at)));
-    let entry = &entries[0];
-    let (exit, _, err) = admin.run(&["skip", entry]);
-    assert!(exit == 1 && err.contains("add --yes in a script"), "{err}");
-    let (exit, _, err) = admin.run(&["skip", "1", "--yes"]);
-    assert!(exit == 1 && err.contains("all members have gone on behind entry 1"), "{err}");
-    let done = format!("entry {entry} is skipped: start all members again");
-    assert_eq!(admin.done(&["skip", entry, "--yes"]), [&done[..]]);
-    (0..3).for_each(|at| trio.stop(at));
-    (0..3).for_each(|at| trio.start_one(at, &options));
-    trio.add(2);
-    trio.shutdown();
-}
-
-#[test]
-#[ignore = "builds the tool"]
 fn two_groups_of_one_name_are_told_apart() {
     let twins = [(); 2].map(|()| Trio::start("unit", &trio::options(1000)));
     let peers = twins.each_ref().map(|trio| {

@@ -16,7 +16,6 @@ use jraft_core::env::{BoxFuture, Clock, Env, MonoTime};
 use jraft_core::members::{Configuration, Endpoint};
 use jraft_core::message::RaftRequest;
 use jraft_core::option::PlainRule;
-use jraft_core::rpc::UserMessage;
 use jraft_core::status::StatusPort;
 use jraft_core::{Runtime, TlsFiles, block_on};
 use jraft_rpc::io::tls::TlsNet;
@@ -195,9 +194,6 @@ fn only_admins_change_a_group() {
             let moved = cli.transfer_leader(&group, &peers, None).await;
             let moved = moved.map_err(|error| error.to_string());
             assert_eq!(moved.is_err_and(is_refused), !is_admin);
-            let skip = UserMessage::new("jraft.SkipEntry", format!("1 {group} {peer}"));
-            let skipped = who.user_client().invoke(peer.endpoint(), skip, LONGEST).await;
-            assert_eq!(is_refused(skipped.unwrap_err().to_string()), !is_admin);
             let status = cli.node_status(&group, peer).await;
             assert_eq!(status.is_ok(), is_admin || is_member, "{status:?}");
         }

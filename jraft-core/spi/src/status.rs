@@ -90,8 +90,6 @@ pub struct NodeStatus {
     pub error: Option<Status>,
     /// Set while its state machine is halted: it applies nothing and answers no reads, but stores entries and votes.
     pub halted: Option<Halted>,
-    /// Entries that it passes over, since an operator has said so. Those that its snapshots hold are not named.
-    pub skipped: Vec<LogId>,
     /// Set while its disk is full: it takes no entries, says here where room is needed, and goes on by itself.
     pub disk_full: Option<Status>,
     /// Leaders: voters that lost their data directory, and do not count until the leader has restored them. Wait until there is none before
@@ -120,7 +118,6 @@ impl NodeStatus {
             snapshot_work: None,
             error: None,
             halted: None,
-            skipped: Vec::new(),
             disk_full: None,
             restoring: Vec::new(),
             no_leader: None,
@@ -128,14 +125,16 @@ impl NodeStatus {
     }
 }
 
-/// A state machine that has met a committed entry which it cannot apply. It applies nothing more until its node is started again, or has
-/// loaded a snapshot that ends behind the entry.
+/// A state machine that cannot apply a committed entry.
+///
+/// It applies nothing more until its node is restarted, either with a fixed binary or, if the
+/// leader has applied the entry, with an empty data directory.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Halted {
     /// The entry.
     pub at: LogIndex,
-    /// Why it cannot be applied. Names the entry, too.
+    /// Why it cannot be applied. The message also names the entry and the ways to recover.
     pub why: Status,
 }
 

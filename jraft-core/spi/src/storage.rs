@@ -363,10 +363,6 @@ pub struct RaftMeta {
     pub incarnation: u64,
     /// This group has two histories. Then the node takes no part, so that the log of the other side does not replace its own.
     pub contradiction: Option<Contradiction>,
-    /// Entries that this node passes over, since no member can apply them and an operator has said so.
-    pub skipped: Vec<LogId>,
-    /// The entry at which this node halts with every program: an operator is about to have it passed over.
-    pub barred: Option<LogId>,
 }
 
 /// A leader had another entry where this node had a committed one.

@@ -96,7 +96,7 @@ impl<'a, A: App> Held<'a, A> {
         result
     }
 
-    /// Puts another value in its place. That one is whole, also if `apply` had panicked.
+    /// Puts another value in its place.
     pub(super) fn restore(&mut self, app: A) {
         let old = std::mem::replace(&mut self.value.app, app);
         self.change(|app| app.on_restored(old));

@@ -13,7 +13,6 @@ use tokio::sync::Mutex;
 use super::error::StartError;
 use super::processors::Registry;
 use super::records::tell_records;
-use super::skip::SkipEntry;
 use super::status::TellStatus;
 use super::tell::{REPORT, Tells};
 use crate::memory::Network;
@@ -84,7 +83,6 @@ impl Listeners {
         } else {
             let registry = Arc::new(Registry::default());
             let status: Arc<dyn UserProcessor> = Arc::new(TellStatus(Arc::clone(&self.manager)));
-            let skip: Arc<dyn UserProcessor> = Arc::new(SkipEntry(Arc::clone(&self.manager)));
             let report: Arc<dyn UserProcessor> = Arc::new(Tells {
                 question: REPORT,
                 manager: Arc::clone(&self.manager),
@@ -92,7 +90,7 @@ impl Listeners {
             });
             let records = tell_records(&self.manager);
             registry
-                .add(&[&[status, skip, report][..], &records, processors].concat())
+                .add(&[&[status, report][..], &records, processors].concat())
                 .map_err(duplicate)?;
             let raft = Arc::clone(&self.manager) as Arc<dyn RaftServerService>;
             let users = Arc::clone(&registry) as Arc<dyn UserProcessors>;

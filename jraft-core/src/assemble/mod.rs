@@ -15,7 +15,6 @@ mod processors;
 mod records;
 mod runtime;
 mod service;
-mod skip;
 mod status;
 mod storages;
 mod tell;
@@ -31,7 +30,6 @@ pub use error::StartError;
 pub(crate) use records::{clock_request, records_request};
 pub use runtime::{Runtime, RuntimeBuilder, UserClient};
 pub use service::RaftGroupService;
-pub(crate) use skip::skip_request;
 pub(crate) use status::{read_status, status_request};
 pub(crate) use tell::{REPORT, ask_node, read_told};
 #[cfg(feature = "tls")]

@@ -78,7 +78,6 @@ fn encode(status: &NodeStatus) -> String {
     status.halted.iter().for_each(|halted| {
         line("halted", &format!("{} {}", halted.at, halted.why.message()));
     });
-    status.skipped.iter().for_each(|id| line("skipped", &format!("{} {}", id.index, id.term)));
     status.disk_full.iter().for_each(|full| line("disk_full", &full.message()));
     status.restoring.iter().for_each(|peer| line("restoring", peer));
     status.no_leader.iter().for_each(|why| line("no_leader", &why.message()));
@@ -115,7 +114,6 @@ pub(crate) fn read_status(
             "snapshot_term" => snapshot.term = Term(parse(name, value)?),
             "error" => status.error = Some(Status::new(RaftError::EBADNODE, value)),
             "halted" => status.halted = Some(halted(value)?),
-            "skipped" => status.skipped.push(skipped(value)?),
             "disk_full" => status.disk_full = Some(Status::new(RaftError::EBUSY, value)),
             "restoring" => status.restoring.push(parse(name, value)?),
             "no_leader" => status.no_leader = Some(Status::new(RaftError::EAGAIN, value)),
@@ -138,11 +136,6 @@ fn lineage(value: &str) -> Result<Lineage, String> {
 fn halted(value: &str) -> Result<Halted, String> {
     let (at, why) = value.split_once(' ').unwrap_or_default();
     Ok(Halted::new(LogIndex(parse("halted", at)?), Status::new(RaftError::ESTATEMACHINE, why)))
-}
-
-fn skipped(value: &str) -> Result<LogId, String> {
-    let (index, term) = value.split_once(' ').unwrap_or_default();
-    Ok(LogId::new(LogIndex(parse("skipped", index)?), Term(parse("skipped", term)?)))
 }
 
 fn role(value: &str) -> Result<Role, String> {
@@ -182,7 +175,6 @@ mod tests {
         status.error = Some(Status::new(RaftError::EBADNODE, "two lines"));
         let why = Status::new(RaftError::ESTATEMACHINE, "it cannot read it");
         status.halted = Some(Halted::new(LogIndex(5), why));
-        status.skipped = vec![LogId::new(LogIndex(4), Term(2)), LogId::new(LogIndex(5), Term(3))];
         assert_eq!(read_status(&group, &peer, encode(&status).as_bytes()).unwrap(), status);
         let mut odd = encode(&status).replace("two lines", "two\nterm x");
         odd.push_str("later 5\n\n");
@@ -195,7 +187,6 @@ mod tests {
             b"lineage 7",
             b"conf a:1,,",
             b"halted x y",
-            b"skipped 5",
         ] {
             assert!(read_status(&group, &peer, bad).is_err());
         }

@@ -8,7 +8,6 @@ mod rebalance;
 mod records;
 mod route;
 mod service;
-mod skip;
 mod together;
 
 pub(crate) use compare::{

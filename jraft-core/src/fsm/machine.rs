@@ -45,8 +45,7 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Replaces the whole state by that of a snapshot: at the start of the node, or when it lacks entries that its leader has compacted. What an
-    /// [`Self::on_apply`] left behind that failed must go, too: a halted state machine goes on behind the snapshot.
+    /// Replaces the whole state by that of a snapshot: at the start of the node, or when it lacks entries that its leader has compacted.
     ///
     /// # Errors
     /// The state is not the snapshot's. At its start the node fails. Later the state machine halts.
@@ -68,8 +67,8 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// The node failed, or this state machine halts. Nothing more is applied. A halted one hears next of a snapshot, or of the shutdown.
-    /// If an operator wants to skip the entry, [`Self::on_snapshot_save`] is called, to see whether there are snapshots; its result is dropped.
+    /// The node failed, or this state machine halts. Nothing more is applied. After a halt, only
+    /// [`Self::on_shutdown`] is called.
     fn on_error(&mut self, _why: &Status) {}
 
     /// The node shuts down; the last call.

@@ -61,10 +61,6 @@ pub(crate) struct FsmWorker {
     pub(super) error: Option<Status>,
     /// It cannot apply an entry, and may have applied a part of it.
     pub(super) halted: Option<Halted>,
-    /// Entries that the state machine never sees, since no member can apply them.
-    pub(crate) skipped: Vec<LogId>,
-    /// The state machine halts here, for an operator is about to have the entry skipped.
-    pub(crate) barred: Option<LogId>,
     /// Whether the state machine was told that it leads, and not yet that it leads no longer.
     leads: bool,
     waiting: BTreeMap<LogIndex, Vec<WhenApplied>>,
@@ -98,10 +94,6 @@ impl Worker for FsmWorker {
             FsmCommand::WhenApplied(index, call) => self.when_applied(index, call),
             FsmCommand::SaveSnapshot(number) => self.save_snapshot(number),
             FsmCommand::LoadSnapshot(number) => self.load_snapshot(number),
-            FsmCommand::AskForSnapshots(answer) => {
-                // The receiver may be gone.
-                let _ = answer.send(self.has_snapshots());
-            }
             FsmCommand::Shutdown(done) => {
                 self.shut_down();
                 // The receiver may be gone.
@@ -140,8 +132,6 @@ impl FsmWorker {
             overtaken: false,
             error: None,
             halted: None,
-            skipped: Vec::new(),
-            barred: None,
             leads: false,
             waiting: BTreeMap::new(),
             orphans: Orphans::default(),
@@ -233,13 +223,12 @@ impl FsmWorker {
         self.error = Some(status);
     }
 
-    /// The state machine cannot apply this entry. It hears of that, and then no more than a snapshot or the end of the node. The node
-    /// goes on without it.
+    /// Halts the state machine until the node restarts. After `on_error`, only `on_shutdown` is
+    /// called. The node keeps replicating and voting.
     pub(super) fn halt(&mut self, halted: Halted) {
-        if self.halted.replace(halted.clone()).is_none() {
-            self.tell(&FsmNotice::Error(halted.why.clone()));
-        }
-        self.node.offer(Event::Halted(Some(halted)));
+        self.halted = Some(halted.clone());
+        self.tell(&FsmNotice::Error(halted.why.clone()));
+        self.node.offer(Event::Halted(halted));
     }
 
     /// Why nothing more is applied.
@@ -297,7 +286,10 @@ impl FsmWorker {
 }
 
 pub(super) fn halted(at: LogIndex, cause: &str) -> Halted {
-    let text = format!("the state machine has halted at entry {at}: {cause}");
+    let text = format!(
+        "the state machine has halted at entry {at}: {cause}. Restart this member with a fixed \
+         binary or, if the leader has applied the entry, with an empty data directory"
+    );
     Halted::new(at, Status::new(RaftError::ESTATEMACHINE, text))
 }
 

@@ -4,9 +4,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use jraft_spi::storage::ReadLimit;
-use jraft_spi::{
-    ConfigurationEntry, EntryType, LogEntry, LogId, LogIndex, RaftError, Status, sim_point,
-};
+use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, Status, sim_point};
 
 use super::fsm::{FsmWorker, halted, overtaken, shut_down};
 use super::fsm_queue::ApplyRange;
@@ -95,41 +93,14 @@ impl FsmWorker {
                 rest = &rest[1..];
                 continue;
             }
-            let is_shown = |entry: &&LogEntry| {
-                let is_kept_back =
-                    self.skipped.contains(&entry.id) || self.barred == Some(entry.id);
-                entry.kind == EntryType::Data && !is_kept_back
-            };
-            let (run, after) = rest.split_at(rest.iter().take_while(is_shown).count());
-            if run.is_empty() && self.barred == Some(first.id) {
-                let halted = halted(first.id.index, "`skip` was not finished: repeat it");
-                let why = halted.why.clone();
-                self.halt(halted);
-                return Err(why);
-            }
-            if run.is_empty() {
-                self.pass_over(first.id, waiters);
-                rest = &rest[1..];
-                continue;
-            }
+            let is_data = |entry: &&LogEntry| entry.kind == EntryType::Data;
+            let (run, after) = rest.split_at(rest.iter().take_while(is_data).count());
             self.apply_run(run, waiters)?;
             self.term = run.last().map_or(self.term, |last| last.id.term);
             rest = after;
         }
         self.adder.add(entries, |sum| self.node.offer(Event::Applied(sum)));
         Ok(())
-    }
-
-    /// An operator has said that nobody applies this entry.
-    fn pass_over(&mut self, id: LogId, waiters: &mut Waiters) {
-        let waits = waiters.next_if(|task| task.id == id).or_else(|| self.orphans.take(id));
-        if let Some(task) = waits {
-            let text = format!("entry {id} is skipped: no member could apply it");
-            let why = Status::new(RaftError::ESTATEMACHINE, text);
-            self.closures(|lane| lane.end(task.done, task.context, Outcome::Unknown(why)));
-        }
-        self.term = id.term;
-        self.publish(id.index);
     }
 
     fn take_note(&mut self, entry: &LogEntry) {

@@ -47,8 +47,6 @@ pub(crate) enum FsmCommand {
     SaveSnapshot(JobNumber),
     /// Load the newest snapshot.
     LoadSnapshot(JobNumber),
-    /// Say whether the halted state machine has snapshots.
-    AskForSnapshots(oneshot::Sender<bool>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -72,7 +70,6 @@ impl Work for FsmCommand {
             | Self::WhenApplied(..)
             | Self::SaveSnapshot(_)
             | Self::LoadSnapshot(_)
-            | Self::AskForSnapshots(_)
             | Self::Shutdown(_) => {}
         };
         drop(catch_unwind(AssertUnwindSafe(tell)));

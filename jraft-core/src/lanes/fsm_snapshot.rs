@@ -6,7 +6,7 @@ use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
 use super::fsm::{FsmWorker, halted, overtaken};
 use super::snapshot::SnapshotCommand;
-use crate::fsm::{SnapshotReader, StateMachine};
+use crate::fsm::SnapshotReader;
 use crate::raft::parts::effect::SnapshotNews;
 use crate::raft::parts::event::Event;
 use crate::raft::parts::numbers::JobNumber;
@@ -36,19 +36,17 @@ impl FsmWorker {
         self.node.offer(Event::Snapshot(number, news));
     }
 
-    /// Only the state machine knows whether it has snapshots. What it captures is dropped: a halted one may have applied a part of an entry.
-    pub(super) fn has_snapshots(&mut self) -> bool {
-        let captures = |machine: &mut dyn StateMachine| machine.on_snapshot_save().is_some();
-        // One that panics here has its own `on_snapshot_save`.
-        self.snapshots.is_some() && self.call("on_snapshot_save", captures).unwrap_or(true)
-    }
-
-    /// Replaces the state by the newest snapshot. Everything that was committed after its end comes behind this. So a halted state machine goes
-    /// on, too.
+    /// Replaces the state by the newest snapshot. Everything that was committed after its end comes behind this.
+    ///
+    /// A halted state machine does not load it, because that would hide the halt. The installation
+    /// still succeeds, so that the node keeps replicating and counts for the quorum.
     pub(super) fn load_snapshot(&mut self, number: JobNumber) {
         let newest = self.snapshots.as_ref().and_then(|lane| lane.newest());
         if self.error.is_some() {
             return;
+        }
+        if self.halted.is_some() {
+            return self.node.offer(Event::Snapshot(number, SnapshotNews::Loaded));
         }
         let newest = newest.expect("a node loads a snapshot that it has");
         let reader = SnapshotReader::new(Arc::clone(&newest));
@@ -72,9 +70,6 @@ impl FsmWorker {
                 self.node.offer(Event::Snapshot(number, SnapshotNews::Loaded));
             }
             return self.release_waiting();
-        }
-        if self.halted.take().is_some() {
-            self.node.offer(Event::Halted(None));
         }
         self.give_up_orphans(&overtaken(), |id| id.index <= last.id.index);
         self.term = last.id.term;

@@ -159,7 +159,8 @@ fn a_halted_state_machine_hears_nothing_but_the_end() {
     let heard = ear.0.lock().clone();
     assert_eq!(heard, ["start", "entry", "entry", "stop", "error", "shutdown"]);
     assert_eq!(lane.applied, LogIndex(2));
-    let text = "the state machine has halted at entry 3: too new";
+    let text = "the state machine has halted at entry 3: too new. Restart this member with a fixed \
+                binary or, if the leader has applied the entry, with an empty data directory";
     let why = Status::new(RaftError::ESTATEMACHINE, text);
     assert_eq!(*reads.lock(), [(3, Err(why.clone())), (1, Err(why))]);
 }
@@ -199,45 +200,4 @@ fn tasks_of_a_fallen_leader_do_not_wait_for_ever() {
     assert_eq!(endings(vec![give_up(0)]), ["open"; 3], "they are of a later leadership");
     let fails = FsmCommand::Notice(FsmNotice::Error(late()));
     assert_eq!(endings(vec![apply(1, &[1]), fails]), ["committed", "unknown", "unknown"]);
-}
-
-#[test]
-fn a_skipped_entry_is_never_shown() {
-    let ear = Ear::default();
-    let mut lane = lane(&ear);
-    lane.skipped = vec![BAD];
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let task = |index: u64, term| {
-        let told = Arc::clone(&told);
-        let done = Done::new(move |outcome| told.lock().push((index, outcome)));
-        AcceptedTask { id: id(index, term), done: Some(done), context: None }
-    };
-    let tasks = vec![task(3, 7), task(4, 7)];
-    let entries = [(1, 1), (2, 7), (3, 7), (4, 7)];
-    let entries = entries.map(|(index, term)| LogEntry::data(id(index, term), "".into()));
-    let slices = vec![EntrySlice::whole(EntryBatch::new(entries.into()))];
-    let range = ApplyRange { from_disk: None, slices, upto: LogIndex(4), tasks };
-    carry_out(&mut lane, [FsmCommand::Apply(range)]);
-    assert_eq!((lane.applied, lane.halted.is_none()), (LogIndex(4), true));
-    assert_eq!(*ear.0.lock(), ["entry"; 2]);
-    let told = told.lock();
-    assert!(
-        matches!(&told[..], [(3, Outcome::Unknown(_)), (4, Outcome::Committed(_))]),
-        "{told:?}"
-    );
-}
-
-#[test]
-fn a_barred_entry_halts_every_program() {
-    let ear = Ear::default();
-    let mut lane = lane(&ear);
-    lane.barred = Some(id(3, 7));
-    let entries = [2, 3, 4].map(|index| LogEntry::data(id(index, 7), "".into()));
-    let slices = vec![EntrySlice::whole(EntryBatch::new(entries.into()))];
-    lane.applied = LogIndex(1);
-    let range = ApplyRange { from_disk: None, slices, upto: LogIndex(4), tasks: Vec::new() };
-    carry_out(&mut lane, [FsmCommand::Apply(range)]);
-    let halted = lane.halted.as_ref().map(|halted| halted.at);
-    assert_eq!((lane.applied, halted), (LogIndex(2), Some(LogIndex(3))));
-    assert_eq!(*ear.0.lock(), ["entry", "error"]);
 }

@@ -3,22 +3,11 @@
 use std::time::Duration;
 
 use jraft_spi::message::{BeforeAndAfter, CliCommand, CliResponse};
-use jraft_spi::{Cause, Configuration, ConfigurationChange, LogIndex, PeerId, RaftError, Status};
-use tokio::sync::oneshot;
+use jraft_spi::{Cause, Configuration, ConfigurationChange, PeerId, RaftError, Status};
 
 use super::handle::Node;
 use super::proposal::ProposeError;
-use crate::lanes::fsm_queue::FsmCommand;
-use crate::raft::parts::effect::Caller;
-use crate::raft::parts::event::Event;
 use crate::raft::parts::note::Note;
-
-/// An entry is skipped in two steps, each for all members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SkipStep {
-    Bar,
-    Skip,
-}
 
 impl Node {
     /// Does what a tool asks for, unless `disable_cli` forbids it.
@@ -89,41 +78,6 @@ impl Node {
             CliCommand::ChangePeers(peers) if !peers.contains(me) => Some(Cause::Removed),
             _ => None,
         }
-    }
-
-    /// Halts at an entry with every program, or, as the second step, passes over it and ends.
-    ///
-    /// Refused without snapshots: members that begin without data would get the entry from the log, and one with another program might apply it.
-    pub(crate) fn skip(
-        self,
-        step: SkipStep,
-        index: LogIndex,
-        by: String,
-        done: impl FnOnce(Result<(), Status>) + Send + 'static,
-    ) {
-        let (wish, event): (_, fn(LogIndex, Caller) -> Event) = match step {
-            SkipStep::Bar => ("prepare to pass over", Event::Bar),
-            SkipStep::Skip => ("pass over", Event::Skip),
-        };
-        self.note_wish(by, format!("{wish} entry {index}"), None);
-        let env = self.inner().env.clone();
-        env.on_loop("skip", async move {
-            if self.status().halted.is_some() && !self.has_snapshots().await {
-                let text = "its state machine has no snapshots, so new members would get the entry, and might apply it. Start all members with a \
-                            program that passes over the entry by itself";
-                return done(Err(Status::new(RaftError::EINVAL, text)));
-            }
-            let asked = self.inner().ask(|to| event(index, to)).await;
-            done(asked.map_err(Status::from));
-        });
-    }
-
-    /// Asks the halted state machine.
-    async fn has_snapshots(&self) -> bool {
-        let (sender, answer) = oneshot::channel();
-        self.inner().fsm.push(FsmCommand::AskForSnapshots(sender));
-        // A node that ends refuses by itself.
-        answer.await.unwrap_or(true)
     }
 
     /// Fails if the option `disable_cli` is set.

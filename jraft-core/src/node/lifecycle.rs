@@ -145,9 +145,7 @@ impl NodeImpl {
         let snapshots = self.disks.snapshots.clone();
         let node = Arc::clone(&self.inbox);
         let lane = Arc::clone(&self.fsm);
-        let mut worker = FsmWorker::new(machine, host, node, lane, reader, snapshots);
-        worker.skipped = self.peek(|state| state.skipped().to_vec());
-        worker.barred = self.peek(NodeState::barred);
+        let worker = FsmWorker::new(machine, host, node, lane, reader, snapshots);
         let work = self.fsm.lane.run(worker);
         let place = match self.options.apply_place {
             ApplyPlace::Inline => Place::Loop,

@@ -38,7 +38,6 @@ mod view;
 #[cfg(feature = "shuttle")]
 mod tests;
 
-pub(crate) use self::cli::SkipStep;
 pub use self::handle::Node;
 pub(crate) use self::lifecycle::NodeParts;
 pub use self::manager::NodeManager;

@@ -107,10 +107,6 @@ impl ViewCell {
             | copy(&mut view.halted, state.halted())
             | copy(&mut view.disk_full, state.disk_is_full())
             | copy(&mut view.no_leader, state.no_leader());
-        if view.skipped != state.skipped() {
-            view.skipped = state.skipped().to_vec();
-            changed = true;
-        }
         if view.restoring != state.restoring() {
             view.restoring = state.restoring().to_vec();
             changed = true;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jraft_spi::LogIndex;
+use jraft_spi::env::MonoTime;
 
 use super::parts::effect::{Effect, Step};
 use super::parts::log::Tail;
@@ -18,15 +19,10 @@ impl NodeState {
         let last = self.log.last().index;
         let total = self.log.appended_bytes();
         self.retention.note(last, total, self.tail(), step.now);
-        if self.may_save(applied, step) {
-            if self.must_save_for_newcomers(applied, step) {
-                self.save_snapshot(step);
-            } else if self.must_save_for_halted(applied, step) {
-                self.has_saved_for_halted(step);
-                self.save_snapshot(step);
-            } else if self.is_snapshot_due(applied, step) {
-                self.save_snapshot(step);
-            }
+        if self.may_save(applied, step)
+            && (self.must_save_for_newcomers(applied, step) || self.is_snapshot_due(applied, step))
+        {
+            self.save_snapshot(step);
         }
         self.compact(applied, step);
     }
@@ -39,15 +35,29 @@ impl NodeState {
     /// Whether members without data can get neither the log nor a snapshot.
     fn must_save_for_newcomers(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
-        let must = |upto: LogIndex| self.snapshots.last.index < upto && upto <= applied;
-        let is_wanted = || leadership.replicators.values().any(|to| to.wants_snapshot(step.now));
-        must(self.last_withheld()) || must(self.last_difference()) && is_wanted()
+        let waiting = leadership.replicators.values().filter(|to| to.wants_snapshot(step.now));
+        let mut withheld = waiting.map(|to| leadership.sender.withheld(to));
+        withheld.any(|upto| self.snapshots.last.index < upto && upto <= applied)
+    }
+
+    /// Where members were found to have different states; zero if they were not, or if this node
+    /// cannot save a snapshot that includes that index.
+    pub(super) fn last_difference(&self) -> LogIndex {
+        let has_state = self.snapshots.possible && self.halt.is_none();
+        if has_state && self.differed_at <= self.committed() {
+            self.differed_at
+        } else {
+            LogIndex::ZERO
+        }
+    }
+
+    /// False without snapshot support, after a halt, and for a while after a snapshot has failed.
+    pub(super) fn can_save(&self, now: MonoTime) -> bool {
+        self.snapshots.possible && self.halt.is_none() && now >= self.snapshots.not_before
     }
 
     fn may_save(&self, applied: LogIndex, step: &Step) -> bool {
-        let snapshots = &self.snapshots;
-        let has_news = applied > snapshots.last.index;
-        has_news && self.halt.is_none() && snapshots.is_idle() && step.now >= snapshots.not_before
+        applied > self.snapshots.last.index && self.snapshots.is_idle() && self.can_save(step.now)
     }
 
     fn is_snapshot_due(&self, applied: LogIndex, step: &Step) -> bool {
@@ -89,14 +99,8 @@ impl NodeState {
                 upto = needed;
             }
         }
-        let withheld = self.last_withheld();
-        if withheld <= self.snapshots.oldest().min(applied) {
-            // Nobody gets these entries.
-            upto = upto.max(withheld);
-        }
         if upto >= self.log.first() {
             self.log.compact(upto);
-            self.forget_skipped(upto);
             self.retention.forget(upto);
             if let Some(leadership) = &mut self.leadership {
                 leadership.give_up_installs(upto, step.now);

@@ -55,9 +55,7 @@ impl NodeState {
                 let answer = self.on_cancel_change(step);
                 step.push(Effect::Answer { to, answer });
             }
-            Event::Bar(index, to) => self.on_bar(index, to, step),
             Event::StatesDiffer(at) => self.differed_at = at,
-            Event::Skip(index, to) => self.on_skip(index, to, step),
             Event::ResetPeers(conf, to) => {
                 let answer = self.on_reset_peers(conf, step);
                 step.push(Effect::Answer { to, answer });

@@ -27,7 +27,6 @@ mod promise;
 mod read_index;
 mod report;
 mod role;
-mod skip;
 pub(crate) mod snapshot;
 pub(crate) mod state;
 mod two_histories;

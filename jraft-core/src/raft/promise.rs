@@ -57,7 +57,6 @@ impl NodeState {
             }
             Promise::Settle(number) => step.push(Effect::Snapshot(number, SnapshotWork::Settle)),
             Promise::Installed { term, reply } => self.release_install(term, reply, step),
-            Promise::Skip { index, to } => self.release_skip(index, to, step),
         }
     }
 
@@ -93,7 +92,6 @@ fn give_up(promise: Promise, why: Why, step: &mut Step) {
         Promise::Publish { number, .. } => {
             step.push(Effect::Snapshot(number, SnapshotWork::Discard));
         }
-        Promise::Skip { to, .. } => step.push(Effect::Answer { to, answer: Err(why) }),
         // The mark stays until the next start, which finds that the log fits.
         Promise::Settle(_) | Promise::RequestVotes { .. } | Promise::Fail(_) => {}
     }

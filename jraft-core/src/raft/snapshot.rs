@@ -118,16 +118,14 @@ impl NodeState {
         self.promise(self.gate.newest_ticket(), Promise::Settle(number), step);
         if is_new {
             step.push(Effect::LoadState(number));
-            // A halted state machine has dropped what was committed behind the snapshot.
-            self.commit_range(id.index.next(), self.committed(), step);
         } else {
             self.installed(step);
         }
     }
 
-    /// Whether a snapshot that ends at `last` brings entries, or the state behind an entry at which the state machine has halted.
+    /// Whether a snapshot that ends at `last` includes entries that are not committed here.
     fn lacks(&self, last: LogIndex) -> bool {
-        last > self.committed() || self.halted().is_some_and(|halted| halted.at <= last)
+        last > self.committed()
     }
 
     /// The log goes on behind an installed snapshot. What it holds after the end of the snapshot stays, if it holds that end.
@@ -177,8 +175,7 @@ impl NodeState {
         {
             return self.contradict(&request.server, last.index, reply, step);
         }
-        // If the state machine has halted with the same snapshot, only a newer one can help.
-        if !self.lacks(last.index) || last.index <= self.snapshots.last.index {
+        if !self.lacks(last.index) {
             let promise = Promise::Installed { term: self.term, reply };
             return self.promise(self.gate.newest_ticket(), promise, step);
         }

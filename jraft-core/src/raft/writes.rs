@@ -54,8 +54,6 @@ impl NodeState {
             reset: self.reset.clone(),
             incarnation,
             contradiction: self.contradiction.clone(),
-            skipped: self.skipped.clone(),
-            barred: self.barred,
         };
         self.disk.writes(ticket, step.now);
         step.push(Effect::Write { write: Write::Meta(meta), ticket });

@@ -247,9 +247,9 @@ fn states_on_disks_are_compared_only_when_somebody_asks() {
         let other = other.start_routed(Journal::default()).await.unwrap();
         other.handle().propose("one").await.unwrap();
         let before = other.node().status().last_log.index;
-        // It leads later, and has an order to compare in its log.
+        // It leads later. Its third entry, after the members and the level, is an order to compare.
         let app = compares_soon(host.builder("a:1", "a:1")).start_app(Count(0)).await.unwrap();
-        app.node().watch().until(|status| status.applied > LogIndex(1)).await;
+        app.node().watch().until(|status| status.applied > LogIndex(2)).await;
         assert_eq!(other.node().status().last_log.index, before);
         host.runtime.shutdown().await;
     });

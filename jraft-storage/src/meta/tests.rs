@@ -251,10 +251,8 @@ fn what_is_known_of_the_group_is_remembered() {
     let leader = "b:1".parse().unwrap();
     let contradiction = Some(Contradiction { leader, index: 9.into() });
     for (reset, contradiction) in [(None, contradiction), (Some(reset), None)] {
-        let skipped = vec![LogId::new(5.into(), Term(2)), LogId::new(9.into(), Term(3))];
-        let barred = Some(LogId::new(12.into(), Term(3)));
         let known = RaftMeta { lineage, reset, incarnation: 7, ..meta(3, "a:1") };
-        let known = RaftMeta { contradiction, skipped, barred, ..known };
+        let known = RaftMeta { contradiction, ..known };
         assert_eq!(decode(&encode(&known).unwrap()), Ok(known));
     }
 }
@@ -268,5 +266,27 @@ fn a_flipped_bit_changes_nothing_once_the_group_is_known() {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         assert!(decode(&flipped).is_ok_and(|found| found == known) || decode(&flipped).is_err());
+    }
+}
+
+#[test]
+fn metadata_that_lists_a_skipped_entry_is_rejected_with_the_cure() {
+    for (skipped, barred) in [(vec![12, 3, 15, 3], vec![]), (vec![], vec![12, 3])] {
+        let votedfor = Some("a:1".to_owned());
+        let old =
+            pb::StablePbMeta { term: Some(3), votedfor, skipped, barred, ..Default::default() };
+        let mut message = old.encode_to_vec();
+        message.extend(checksum_field(crc32fast::hash(&message)));
+        let bytes = proto_file::write(MESSAGE_NAME, &message);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("raft_meta");
+        std::fs::write(&path, &bytes).unwrap();
+
+        let mut storage = FileMetaStorage::new(Arc::new(crate::RealDisk::new()), dir.path());
+        let error = storage.load().unwrap_err().to_string();
+        for part in ["lists entry 12 ", "Start the previous version", "an empty data directory"] {
+            assert!(error.contains(part), "{error}");
+        }
+        assert_eq!(std::fs::read(&path).unwrap(), bytes, "the previous version can still start");
     }
 }

@@ -17,28 +17,24 @@ use crate::raft::state::NodeState;
 impl Leadership {
     /// Sends the newest snapshot, which ends at `last`, to each living peer that needs it.
     pub(super) fn send_snapshots(&mut self, last: LogIndex, step: &mut Step) {
-        if last == LogIndex::ZERO || last < self.sender.withheld {
-            return;
-        }
         let alive = self.living(step.now);
-        let wanting =
-            self.replicators.values().filter(|to| to.wants_snapshot(step.now) && alive(to));
+        let wanting = self.replicators.values().filter(|to| {
+            to.wants_snapshot(step.now) && alive(to) && last >= self.sender.withheld(to)
+        });
         for peer in wanting.map(|to| to.peer.clone()).collect::<Vec<_>>() {
             let version = self.next_version();
-            if let Some(to) = self.replicators.get_mut(&peer) {
+            let Some(to) = self.replicators.get_mut(&peer) else { continue };
+            if last == LogIndex::ZERO {
+                // The snapshot that it waited for could not be saved. The log is still complete.
+                to.reset(version);
+            } else {
                 to.start_install(last, version);
+                self.send_snapshot(peer, version, last, step);
             }
-            self.send_snapshot(peer, version, last, step);
         }
     }
 
-    pub(super) fn send_snapshot(
-        &self,
-        peer: PeerId,
-        version: Version,
-        last: LogIndex,
-        step: &mut Step,
-    ) {
+    fn send_snapshot(&self, peer: PeerId, version: Version, last: LogIndex, step: &mut Step) {
         let what = SentWhat::Snapshot { version, last };
         let sent = Sent { peer: peer.clone(), term: self.sender.term, at: step.now, what };
         let timeout = self.sender.setup.timing.install;
@@ -54,7 +50,7 @@ impl Leadership {
     }
 
     /// Which peers have answered not long ago.
-    pub(super) fn living(&self, now: MonoTime) -> impl Fn(&Replicator) -> bool + use<> {
+    fn living(&self, now: MonoTime) -> impl Fn(&Replicator) -> bool + use<> {
         let patience = self.sender.setup.timing.election_timeout * 2;
         move |to| now.since(to.contact.last_answer()) < patience
     }
@@ -73,12 +69,6 @@ impl Leadership {
         }
     }
 
-    /// The member has installed a snapshot of this leader. So what was known of its state is out of date: that it halted, or differs.
-    pub(super) fn has_our_state(&mut self, peer: &PeerId) {
-        self.reports.forget_halt(peer);
-        self.agreement.forget(peer);
-    }
-
     fn on_snapshot_answer(
         &mut self,
         sent: &Sent,
@@ -86,10 +76,6 @@ impl Leadership {
         answer: Result<InstallSnapshotResponse, Option<RpcError>>,
         step: &mut Step,
     ) {
-        let is_rescue = |to: &Replicator| to.rescue.awaits(version);
-        if self.replicators.get(&sent.peer).is_some_and(is_rescue) {
-            return self.on_rescue_answer(sent, last, &answer, step);
-        }
         let fresh = self.next_version();
         let current = |to: &&mut Replicator| to.version() == version;
         let Some(to) = self.replicators.get_mut(&sent.peer).filter(current) else { return };
@@ -97,7 +83,7 @@ impl Leadership {
             Ok(answer) if answer.success && answer.term == self.sender.term => {
                 to.answered(step);
                 to.installed(last, fresh);
-                self.has_our_state(&sent.peer);
+                self.agreement.forget(&sent.peer);
                 step.note(Note::Sent { peer: sent.peer.clone(), last });
             }
             Ok(_) => on_failure(to, fresh, None, &self.sender.setup.timing, step),
@@ -112,7 +98,7 @@ impl NodeState {
         let leadership = self.leadership.as_ref().filter(|_| sent.term == self.term);
         let to = leadership.and_then(|leader| leader.replicators.get(&sent.peer));
         let SentWhat::Snapshot { version, .. } = sent.what else { return false };
-        to.is_some_and(|to| to.version() == version || to.rescue.awaits(version))
+        to.is_some_and(|to| to.version() == version)
     }
 
     /// A peer has installed a snapshot, or not.

@@ -90,9 +90,11 @@ impl NodeState {
     pub(crate) fn on_turn_end(&mut self, applied: LogIndex, step: &mut Step) {
         self.go_on_with_change(step);
         self.write_unwritten(step);
-        let withheld = self.last_withheld().max(self.last_difference());
+        let differed_at = self.last_difference();
+        let can_save = self.can_save(step.now);
         if let Some(leadership) = &mut self.leadership {
-            leadership.sender.withheld = withheld;
+            leadership.sender.differed_at = differed_at;
+            leadership.sender.can_save = can_save;
             for peer in leadership.replicators.values_mut() {
                 leadership.sender.fill_window(peer, &mut self.log, step);
             }

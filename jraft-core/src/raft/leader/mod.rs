@@ -2,7 +2,7 @@
 //!
 //! `lead` begins and ends a leadership, `apply` takes tasks, `answers` takes what peers answer, `install` sends snapshots, `resign`
 //! decides whether this node should still lead, `hand_over` gives leadership away on purpose, `successor` finds out to whom. `members`
-//! changes who belongs to the group, `replaced_members` leaves those out that lost their data, `rescue` helps those whose state machines have halted. `reads` answers reads without an entry in the
+//! changes who belongs to the group, `replaced_members` leaves those out that lost their data. `reads` answers reads without an entry in the
 //! log, `lease` without a question to the other members.
 
 mod answers;
@@ -15,6 +15,5 @@ mod lease;
 mod members;
 mod reads;
 mod replaced_members;
-mod rescue;
 mod resign;
 mod successor;

@@ -4,7 +4,7 @@
 //! (`ConfigurationEntry::incarnations`). From then on a vote or an acknowledgement with another number does not count. The first entry of a leader
 //! records those that voted for it. When the others have answered, it adds an entry that records all.
 //!
-//! A leader restores a voter that answers from another directory. It forgets what it knew of it, and sends it the log or a snapshot. When the voter
+//! A leader restores a voter that answers from another directory. It forgets what it knew of it, and sends it a current snapshot, or the log if it cannot. When the voter
 //! has caught up, a joint configuration makes it count again: the old half lacks it, and the new half names its new directory. A majority of *n*
 //! voters and one of the *n - 1* others always share a voter. So it does not matter what the lost directory has promised, or whether it comes back.
 

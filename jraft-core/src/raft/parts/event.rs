@@ -24,8 +24,8 @@ pub(crate) enum Event {
     Shutdown,
     /// Something outside the decisions failed for good.
     Failed(Status),
-    /// The state machine has halted, or goes on behind a snapshot.
-    Halted(Option<Halted>),
+    /// The state machine has halted.
+    Halted(Halted),
     /// The state machine has applied these entries.
     Applied(AppliedSum),
     /// A timer has fired.
@@ -65,12 +65,8 @@ pub(crate) enum Event {
     CancelChange(Caller),
     /// Somebody names the members by hand.
     ResetPeers(Configuration, Caller),
-    /// An operator is about to let all members pass over an entry. First, this node must halt there with every program.
-    Bar(LogIndex, Caller),
     /// The members have different states at this entry.
     StatesDiffer(LogIndex),
-    /// All members halt at this entry, and the operator lets this node pass over it.
-    Skip(LogIndex, Caller),
 }
 
 impl Event {

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use jraft_spi::storage::Contradiction;
 use jraft_spi::{LogId, LogIndex, PeerId, Term};
 
-use super::effect::{Caller, ReplyTo};
+use super::effect::ReplyTo;
 use super::numbers::{JobNumber, Ticket};
 
 /// How many promises may wait. A full gate drops its oldest one: the peer asks again.
@@ -32,8 +32,6 @@ pub(crate) enum Promise {
     Installed { term: Term, reply: ReplyTo },
     /// The node ends, and will know why.
     Fail(Contradiction),
-    /// An operator is told that this node halts at an entry from now on, or passes over it. Then it ends.
-    Skip { index: LogIndex, to: Caller },
 }
 
 /// See [`Promise::Accept`].

@@ -119,9 +119,6 @@ pub(crate) enum Note {
     /// A peer continues from a snapshot of this leader.
     #[error("{peer} lacked entries that are compacted, and has a snapshot up to {last} now")]
     Sent { peer: PeerId, last: LogIndex },
-    /// The state machine of a peer had halted.
-    #[error("{peer} could not apply an entry, and has a snapshot up to {last} now")]
-    Rescued { peer: PeerId, last: LogIndex },
     /// The application has been in this method for so long.
     #[error(
         "the application has been in {0} for {secs} s: nothing is applied until it returns, which it never does if it waits for a command of its \
@@ -129,12 +126,10 @@ pub(crate) enum Note {
     )]
     LongCall(&'static str, Duration),
     #[error(
-        "{}. This node goes on to store entries and to vote, but it answers no reads. The entry is committed: start a program that can apply it, and the \
-         node goes on behind its last snapshot. If other members have applied it, the leader sends a snapshot. See \"A command halts state machines\" in docs/operations.md", .0.why.message()
+        "{}. Until then it stores entries and votes, but serves no reads. See \"A command halts \
+         state machines\" in docs/operations.md", .0.why.message()
     )]
     Halted(Halted),
-    #[error("the state machine goes on behind a snapshot of the leader")]
-    GoesOn,
     /// A member has applied other entries than this leader.
     #[error("{0} {1}. See \"Members with different states\" in docs/operations.md")]
     Disagrees(PeerId, Difference),
@@ -172,12 +167,10 @@ impl Note {
             | Self::WaitsToBeAdded
             | Self::Restored(_)
             | Self::RoomAgain
-            | Self::GoesOn
             | Self::Saved(_)
             | Self::Installs { .. }
             | Self::Installed(_)
-            | Self::Sent { .. }
-            | Self::Rescued { .. } => Level::Info,
+            | Self::Sent { .. } => Level::Info,
             Self::Fails(_) | Self::Halted(_) | Self::Disagrees(..) => Level::Error,
             _ => Level::Warning,
         }

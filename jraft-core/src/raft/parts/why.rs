@@ -142,14 +142,6 @@ pub(crate) enum Why {
     /// Its state machine has.
     #[error("{0}")]
     Halted(Status),
-    #[error("entry {0} is skipped from now on: start again")]
-    Skips(LogIndex),
-    #[error("its state machine has not halted at entry {0}")]
-    NotHaltedAt(LogIndex),
-    #[error("entry {0} may not be skipped before all members halt at it with every program")]
-    NotBarred(LogIndex),
-    #[error("too many entries are skipped: save a snapshot first")]
-    SkipsTooMany,
 
     // It does not know what a read must have seen.
     #[error("No leader at term {0}.")]
@@ -230,7 +222,6 @@ impl Why {
             Self::Cancelled => RaftError::ECANCELED,
             Self::Removed => RaftError::ELEADERREMOVED,
             Self::ResetPeers => RaftError::ESETPEER,
-            Self::Skips(_) => RaftError::ESTATEMACHINE,
             Self::Failed(_) | Self::SnapshotFailed(_) | Self::Halted(_) => RaftError::EBADNODE,
             Self::Broken(_) => RaftError::EINTERNAL,
             Self::ShutsDown => RaftError::ESHUTDOWN,
@@ -243,9 +234,6 @@ impl Why {
             | Self::NotMember(_)
             | Self::GroupLives(_)
             | Self::BadChange(_)
-            | Self::NotHaltedAt(_)
-            | Self::NotBarred(_)
-            | Self::SkipsTooMany
             | Self::InstallsNewer => RaftError::EINVAL,
             Self::AskedAgain => RaftError::EINTR,
             Self::HandingOver

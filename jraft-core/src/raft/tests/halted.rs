@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use jraft_spi::message::{AppliedSum, InstallSnapshotResponse, RaftResponse};
-use jraft_spi::status::{Halted, Role};
+use jraft_spi::status::Halted;
 use jraft_spi::{LogId, LogIndex, RaftError, Status};
-use tokio::sync::oneshot;
 
 use super::kit::{Group, at, peer};
 use crate::closure::Outcome;
-use crate::raft::parts::effect::{Caller, Effect, Sent, TimerKind};
+use crate::raft::parts::effect::{Effect, Sent, TimerKind};
 use crate::raft::parts::event::Event;
 
 impl Group {
     /// The state machine of `i` has halted at this entry.
     fn halt(&mut self, i: usize, at: u64) {
         let halted = Halted::new(LogIndex(at), Status::new(RaftError::ESTATEMACHINE, "too new"));
-        self.act(i, |state, step| state.on_halted(Some(halted), step));
+        self.act(i, |state, step| state.on_halted(halted, step));
         self.settle();
     }
 
@@ -57,8 +56,8 @@ fn if_all_are_halted_the_leader_leads_on_and_takes_no_tasks() {
     let endings = group.endings.lock().remove(&task);
     let Some([Outcome::Refused(why)]) = endings.as_deref() else { panic!("{endings:?}") };
     assert_eq!(why.status().message(), "too new");
-    // One goes on: after a while it is asked again.
-    group.act(1, |state, step| state.on_halted(None, step));
+    // One is restarted with a fixed binary: after a while it is asked again.
+    group.restart(1);
     group.run(12);
     assert_eq!(group.leader(), Some(1));
 }
@@ -111,81 +110,12 @@ fn nobody_is_asked_to_lead_who_has_told_that_it_is_halted() {
     assert_eq!(group.leader(), Some(0));
 }
 
-impl Group {
-    /// What the leader does now about snapshots: those that it sends, and whether it saves one.
-    fn snapshots(&mut self) -> (Vec<Sent>, bool) {
-        self.fire(0, TimerKind::Heartbeat);
-        self.settle();
-        self.pass(200);
-        let applied = self.members[0].applied;
-        self.step(0, |state, step| {
-            state.on_step_down_tick(step);
-            state.on_turn_end(applied, step);
-        });
-        let mut effects = std::mem::take(&mut self.members[0].outbox);
-        let saves = effects.extract_if(.., |effect| matches!(effect, Effect::SaveState(_)));
-        let saves = saves.count() > 0;
-        let sent = effects.iter().filter_map(|effect| match effect {
-            Effect::SendSnapshot { sent, .. } => Some(sent.clone()),
-            _ => None,
-        });
-        (sent.collect(), saves)
-    }
-
-    /// The leader has a snapshot that ends here.
-    fn has_snapshot(&mut self, end: u64) {
-        self.step(0, |state, _| {
-            state.snapshots.job = None;
-            state.snapshots.push(at(end, 1), 5, 1);
-        });
-    }
-
-    fn answer_snapshot(&mut self, sent: &Sent, success: bool) {
-        let term = self.state(0).term();
-        let answer = RaftResponse::InstallSnapshot(InstallSnapshotResponse { term, success });
-        self.step(0, |state, step| state.on_answer(sent, Ok(answer), step));
-    }
-}
-
-#[test]
-fn a_leader_sends_each_snapshot_behind_a_halt_once() {
-    let mut group = three();
-    group.halt(1, 3);
-    group.has_snapshot(2);
-    assert_eq!(group.snapshots().0, [], "it ends before the halt");
-    group.has_snapshot(3);
-    let (sent, _) = group.snapshots();
-    assert_eq!(sent.iter().map(|sent| &sent.peer).collect::<Vec<_>>(), [&peer(1)]);
-    assert!(group.state(0).awaits_install(&sent[0]));
-    assert_eq!(group.snapshots().0, [], "it is on its way");
-    group.answer_snapshot(&sent[0], false);
-    assert_eq!(group.snapshots().0, [], "it refuses");
-    (0..10).for_each(|_| group.pass(1000));
-    let (again, _) = group.snapshots();
-    assert_eq!(again.len(), 1);
-    group.answer_snapshot(&again[0], true);
-    group.step(0, |state, step| {
-        assert_eq!(
-            state.leadership.as_ref().unwrap().reports.halted_at(&peer(1)),
-            None,
-            "old news"
-        );
-        state.on_step_down_tick(step);
-    });
-    assert_eq!(group.snapshots().0, [], "it has taken it, and is halted nevertheless");
-    group.has_snapshot(4);
-    assert_eq!(group.snapshots().0.len(), 1);
-}
-
 /// Otherwise a member without data gets a snapshot instead of the commands that made the difference.
 #[test]
 fn a_difference_that_the_leader_cannot_mend_holds_up_nobody() {
     for (at, is_halted) in [(99, false), (3, true)] {
         let mut group = three();
-        group.step(0, |state, step| {
-            state.snapshots.possible = true;
-            state.on(Event::StatesDiffer(LogIndex(at)), step);
-        });
+        group.states_differ(at);
         if is_halted {
             [2, 1, 0].into_iter().for_each(|i| group.halt(i, 3));
         }
@@ -199,143 +129,40 @@ fn a_difference_that_the_leader_cannot_mend_holds_up_nobody() {
     }
 }
 
-#[test]
-fn a_leader_saves_a_snapshot_for_a_halted_member_and_not_too_often() {
-    let mut group = three();
-    group.step(0, |state, _| state.snapshots.possible = true);
-    assert!(!group.snapshots().1);
-    group.halt(1, 3);
-    assert!(group.snapshots().1);
-    group.has_snapshot(3);
-    assert!(!group.snapshots().1, "there is one");
-    group.propose(0, 1);
-    group.settle();
-    group.halt(1, 5);
-    assert!(!group.snapshots().1, "it halts again");
-    group.now = group.now + Duration::from_secs(300);
-    assert!(group.snapshots().1);
-    let mut group = three();
-    group.step(0, |state, _| state.snapshots.possible = true);
-    [0, 1].into_iter().for_each(|i| group.halt(i, 3));
-    assert!(!group.snapshots().1, "the leader could not save one");
-}
-
 impl Group {
-    /// An operator tells `i` to halt at an entry with every program. The answer, if there is one yet.
-    fn bar(&mut self, i: usize, index: u64) -> oneshot::Receiver<Result<(), Status>> {
-        let (sender, answer) = oneshot::channel();
-        self.act(i, |state, step| state.on_bar(LogIndex(index), Caller(sender), step));
-        answer
-    }
-
-    /// The same for passing over it.
-    fn skip(&mut self, i: usize, index: u64) -> oneshot::Receiver<Result<(), Status>> {
-        let (sender, answer) = oneshot::channel();
-        self.act(i, |state, step| state.on_skip(LogIndex(index), Caller(sender), step));
-        answer
-    }
-}
-
-#[test]
-fn a_node_skips_an_entry_when_that_is_durable_and_ends() {
-    let mut group = three();
-    let refused = group.skip(1, 3).try_recv().unwrap().unwrap_err();
-    assert_eq!(refused.message(), "its state machine has not halted at entry 3");
-    group.halt(1, 3);
-    assert!(group.skip(1, 2).try_recv().unwrap().is_err());
-    let refused = group.skip(1, 3).try_recv().unwrap().unwrap_err();
-    assert!(refused.message().contains("before all members halt at it"), "{refused}");
-    assert_eq!(group.bar(1, 3).try_recv(), Ok(Ok(())));
-    assert_eq!(group.state(1).role(), Role::Follower);
-    group.restart(1);
-    assert_eq!(group.state(1).barred(), Some(at(3, 1)));
-    group.halt(1, 3);
-    group.slow(1);
-    let mut answer = group.skip(1, 3);
-    assert!(answer.try_recv().is_err());
-    assert_eq!(group.state(1).role(), Role::Follower);
-    group.quick(1);
-    assert_eq!(answer.try_recv(), Ok(Ok(())));
-    assert_eq!(group.state(1).role(), Role::Error);
-    assert_eq!(group.skip(1, 3).try_recv(), Ok(Ok(())), "it has done so");
-    assert_eq!(group.bar(1, 3).try_recv(), Ok(Ok(())), "and more than that");
-    assert!(group.skip(1, 4).try_recv().unwrap().is_err());
-    group.restart(1);
-    assert_eq!(group.state(1).skipped(), [at(3, 1)]);
-    assert_eq!(group.skip(1, 3).try_recv(), Ok(Ok(())));
-    assert_eq!(group.state(1).role(), Role::Follower, "it goes on");
-}
-
-#[test]
-fn a_node_remembers_few_skipped_entries_and_none_that_its_snapshots_hold() {
-    let mut group = three();
-    group.propose(0, 100);
-    group.settle();
-    for index in 3..67 {
-        group.halt(1, index);
-        drop((group.bar(1, index), group.skip(1, index)));
-        group.restart(1);
-    }
-    group.settle();
-    group.halt(1, 67);
-    let refused = group.bar(1, 67).try_recv().unwrap().unwrap_err();
-    assert_eq!(refused.message(), "too many entries are skipped: save a snapshot first");
-    group.act(1, |state, _| state.forget_skipped(LogIndex(65)));
-    group.restart(1);
-    assert_eq!(group.state(1).skipped(), [at(66, 1)]);
-}
-
-#[test]
-fn a_member_without_data_gets_a_snapshot_instead_of_a_skipped_entry() {
-    for skipped in [None, Some(at(3, 1))] {
-        let mut group = three();
-        group.pass(200);
-        group.step(0, |state, step| {
+    /// The leader learns of a difference. It supports snapshots, but saves none during the test, so
+    /// only the difference makes it withhold entries from an emptied member.
+    fn states_differ(&mut self, at: u64) {
+        self.step(0, |state, step| {
             state.snapshots.possible = true;
-            state.skipped.extend(skipped);
-            state.on_turn_end(LogIndex(4), step);
+            state.snapshots.not_before = step.now + Duration::from_secs(3600);
+            state.on(Event::StatesDiffer(LogIndex(at)), step);
         });
-        let effects = std::mem::take(&mut group.members[0].outbox);
-        let saves = effects.iter().any(|effect| matches!(effect, Effect::SaveState(_)));
-        assert_eq!(saves, skipped.is_some(), "the leader has none");
-        group.wipe(2);
-        (0..5).for_each(|_| group.run(1));
-        let last = if skipped.is_some() { LogId::NONE } else { group.state(0).last_log() };
-        assert_eq!(group.state(2).last_log(), last);
-        let mut sends_with = |end| {
-            group.step(0, |state, step| {
-                state.snapshots.push(at(end, 1), 5, 1);
-                state.on_turn_end(LogIndex::ZERO, step);
-            });
-            let effects = std::mem::take(&mut group.members[0].outbox);
-            effects.iter().any(|effect| matches!(effect, Effect::SendSnapshot { .. }))
-        };
-        assert!(!sends_with(2), "the entry follows it");
-        assert_eq!(sends_with(3), skipped.is_some());
+    }
+
+    /// Gives the leader a snapshot up to `end`, and returns the request in which it sends it.
+    fn offer_snapshot(&mut self, end: u64) -> Option<Sent> {
+        self.step(0, |state, step| {
+            state.snapshots.push(at(end, 1), 5, 1);
+            state.on_turn_end(LogIndex::ZERO, step);
+        });
+        self.members[0].outbox.drain(..).find_map(|effect| match effect {
+            Effect::SendSnapshot { sent, .. } => Some(sent),
+            _ => None,
+        })
     }
 }
 
 #[test]
-fn a_member_that_installs_a_snapshot_is_different_no_longer() {
+fn a_diverged_member_is_repaired_with_a_snapshot_that_includes_the_difference() {
     let mut group = three();
-    group.pass(200);
-    group.step(0, |state, step| {
-        state.snapshots.possible = true;
-        state.skipped.push(at(3, 1));
-        state.on_turn_end(LogIndex(4), step);
-    });
-    group.members[0].outbox.clear();
+    group.states_differ(3);
     group.wipe(2);
     (0..5).for_each(|_| group.run(1));
-    group.step(0, |state, step| {
-        state.snapshots.push(at(3, 1), 5, 1);
-        state.on_turn_end(LogIndex::ZERO, step);
-    });
-    let sent = group.members[0].outbox.drain(..).find_map(|effect| match effect {
-        Effect::SendSnapshot { sent, .. } => Some(sent),
-        _ => None,
-    });
-    let sent = sent.expect("the entry after its log is skipped");
+    assert_eq!(group.state(2).last_log(), LogId::NONE, "the log is withheld");
+    assert_eq!(group.offer_snapshot(2), None);
+    let sent = group.offer_snapshot(3).expect("it includes the difference");
+
     let sum = |sum| AppliedSum { after: LogIndex(0), upto: LogIndex(4096), sum };
     let differences = |group: &Group| {
         group.state(0).leadership.as_ref().and_then(|leader| leader.agreement.differences())
@@ -346,6 +173,8 @@ fn a_member_that_installs_a_snapshot_is_different_no_longer() {
         leadership.agreement.hear(&sent.peer, sum(2), &state.applied_sums);
     });
     assert!(differences(&group).is_some());
-    group.answer_snapshot(&sent, true);
+    let answer = InstallSnapshotResponse { term: group.state(0).term(), success: true };
+    let answer = Ok(RaftResponse::InstallSnapshot(answer));
+    group.step(0, |state, step| state.on_answer(&sent, answer, step));
     assert_eq!(differences(&group), None);
 }

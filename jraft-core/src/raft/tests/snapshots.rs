@@ -405,47 +405,13 @@ fn halted() -> Lone {
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit(LogIndex(4), step));
     let why = Status::new(RaftError::ESTATEMACHINE, "too new");
-    node.step(|state, step| state.on_halted(Some(Halted::new(LogIndex(2), why)), step));
+    node.step(|state, step| state.on_halted(Halted::new(LogIndex(2), why), step));
     node
 }
 
 #[test]
-fn a_halted_node_loads_a_snapshot_behind_its_halt_and_applies_the_rest_again() {
-    let mut node = halted();
-    assert_eq!(answers(&mut node.install(1).0), [Ok(true)], "it ends before the halt");
-    let (effects, _answer) = node.install(3);
-    assert_eq!(work(&effects), ["fetch 3"]);
-    let job = job(&effects);
-    let effects = node.news(job, SnapshotNews::Written(LogIndex(3)));
-    assert_eq!(work(&effects), ["publish { installed: true }"]);
-    let effects = node.news(job, SnapshotNews::Published { last: members(3, 3), bytes: 5 });
-    assert_eq!(work(&effects), ["settle", "load"]);
-    let Some(Effect::Commit { from_disk, upto, .. }) = effects.last() else {
-        panic!("{effects:?}")
-    };
-    assert_eq!((*from_disk, *upto), (Some((LogIndex(4), LogIndex(4))), LogIndex(4)));
-    assert_eq!(node.state.last_log(), at(4, 3), "its log stays");
-    assert_eq!(answers(&mut node.news(job, SnapshotNews::Loaded)), [Ok(true)]);
-    // It cannot load that one, and has it already.
-    assert_eq!(answers(&mut node.install(3).0), [Ok(true)]);
-}
-
-#[test]
-fn skipped_entries_leave_the_log_as_soon_as_a_snapshot_holds_them() {
-    for skipped in [vec![], vec![at(2, 3)]] {
-        let mut recovered = Recovered::empty();
-        (1..=4).for_each(|index| recovered.push(&data(index, 3)));
-        let keep = |options: &mut NodeOptions| options.raft.log_kept_bytes = 1 << 20;
-        let mut node = Lone::with(recovered, ConfigurationEntry::default(), false, keep);
-        node.state.skipped = skipped.clone();
-        node.step(NodeState::on_start);
-        node.step(|state, step| state.commit(LogIndex(4), step));
-        let save = node.step(|state, step| state.save_snapshot(step));
-        node.news(job(&save), SnapshotNews::Written(LogIndex(4)));
-        node.news(job(&save), SnapshotNews::Published { last: members(4, 3), bytes: 9 });
-        node.now = node.now + Duration::from_secs(1);
-        let effects = node.step(|state, step| state.on_turn_end(LogIndex(4), step));
-        assert_eq!(work(&effects), vec!["compact 3"; skipped.len()]);
-        assert_eq!(node.state.skipped(), []);
-    }
+fn a_halted_node_does_not_fetch_a_snapshot_of_entries_that_it_has() {
+    let (mut effects, _answer) = halted().install(3);
+    assert_eq!(answers(&mut effects), [Ok(true)]);
+    assert_eq!(work(&effects), [""; 0]);
 }

@@ -1,7 +1,6 @@
 //! I-36: a leader does not send a second snapshot to a node that has installed one, as long as it hears that node.
 //!
-//! It must keep what the node needs next. It need not if the plan limits how much it keeps for one node. A node whose state machine halts behind
-//! the first snapshot, or cannot load it, needs another one.
+//! It must keep what the node needs next. It need not if the plan limits how much it keeps for one node.
 
 use std::collections::BTreeMap;
 
@@ -50,10 +49,6 @@ impl Installs {
             known.heard = facts.now;
             let took = matches!(answer, RaftResponse::InstallSnapshot(answer) if answer.success);
             known.done |= took && last == Some(known.last);
-            let RaftResponse::AppendEntries(answer) = answer else { return };
-            if answer.report.halted_at.is_some_and(|at| at >= known.last.index) {
-                self.0.remove(&(node, peer));
-            }
         }
     }
 
@@ -112,8 +107,6 @@ impl Check for Installs {
 #[cfg(test)]
 mod tests {
     use super::super::kit::{World, accepted, append, assert_breaks, install, installed};
-    use jraft_core::storage::LogIndex;
-
     use super::*;
 
     /// Node 0 has installed a snapshot of leader 1.
@@ -139,18 +132,6 @@ mod tests {
         }
         assert_breaks(&world.sends(1, &install(1, 3, (9, 2))), "I-36");
         world.sends(1, &install(1, 4, (9, 2))).unwrap();
-    }
-
-    #[test]
-    fn a_node_that_halts_behind_a_snapshot_needs_another_one() {
-        for (at, needs) in [(6, false), (7, true), (8, true)] {
-            let mut world = world();
-            let RaftResponse::AppendEntries(mut answer) = accepted(3) else { unreachable!() };
-            answer.report.halted_at = Some(LogIndex(at));
-            let answer = RaftResponse::AppendEntries(answer);
-            answered(&mut world, &append(1, 3, (7, 2), &[3]), &answer);
-            assert_eq!(world.sends(1, &install(1, 3, (9, 2))).is_ok(), needs, "halted at {at}");
-        }
     }
 
     #[test]

@@ -45,8 +45,6 @@ pub(crate) struct Leadership {
     pub(crate) await_restored: Vec<ChangeCaller>,
     /// When a member that lost its data may count again.
     pub(crate) next_healing: MonoTime,
-    /// When this leader may save a snapshot for halted members alone.
-    pub(crate) next_rescue: MonoTime,
     /// After a transfer that failed: until then, the successor may stand nevertheless, and needs votes.
     pub(crate) no_lease_before: MonoTime,
     /// How often this leader has looked for its lease, and had none.
@@ -78,7 +76,6 @@ impl Leadership {
             restoring: Vec::new(),
             await_restored: Vec::new(),
             next_healing: now + setup.timing.election_timeout,
-            next_rescue: now,
             no_lease_before: now,
             looks_without_lease: 0,
             sender: Sender::new(setup, term),

@@ -7,5 +7,4 @@ pub(crate) mod leadership;
 pub(crate) mod pace;
 pub(crate) mod replicator;
 pub(crate) mod reports;
-pub(crate) mod rescue;
 pub(crate) mod sender;

@@ -10,7 +10,6 @@ use jraft_spi::{LogIndex, PeerId};
 
 use super::contact::Contact;
 use super::pace::Pace;
-use super::rescue::Rescue;
 use crate::raft::parts::effect::Step;
 use crate::raft::parts::note::Note;
 use crate::raft::parts::numbers::Version;
@@ -79,7 +78,8 @@ pub(crate) struct Replicator {
     new_directory: u64,
     /// Answers to older requests are those of an earlier life of the peer.
     born: Version,
-    pub(crate) rescue: Rescue,
+    /// If the peer lost its data, an upper bound on what it had tried to apply; otherwise zero.
+    lost_at: LogIndex,
 }
 
 impl Replicator {
@@ -106,7 +106,7 @@ impl Replicator {
             stride: 1,
             new_directory: 0,
             born: version,
-            rescue: Rescue::default(),
+            lost_at: LogIndex::ZERO,
         }
     }
 
@@ -125,7 +125,24 @@ impl Replicator {
         last_log: LogIndex,
         now: MonoTime,
     ) {
-        *self = Self { new_directory, ..Self::new(self.peer.clone(), version, last_log, now) };
+        let new = Self::new(self.peer.clone(), version, last_log, now);
+        *self = Self { new_directory, lost_at: last_log, ..new };
+    }
+
+    /// Notices a loss that no incarnation reveals, such as a learner's: the peer has acknowledged
+    /// entries, and now reports an empty log.
+    ///
+    /// The peer may still count for the quorum, so it must not wait for an uncommitted entry.
+    pub(crate) fn note_if_emptied(&mut self, their_last: LogIndex, committed: LogIndex) {
+        if their_last == LogIndex::ZERO && self.matched > LogIndex::ZERO {
+            self.lost_at = committed;
+        }
+    }
+
+    /// The index that the peer's first snapshot should include, if it lost its data and its log is
+    /// still empty. Otherwise zero.
+    pub(crate) fn emptied_at(&self) -> LogIndex {
+        if self.next_index == LogIndex(1) { self.lost_at } else { LogIndex::ZERO }
     }
 
     /// The data directory of a voter that does not count, since it lost its data.
@@ -204,15 +221,11 @@ impl Replicator {
         self.reset(version);
         self.next_index = last.next().max(self.matched.next());
         self.state = ReplicatorState::Installs(last);
-        // An older snapshot for its halted state machine would only be in the way.
-        self.rescue.abandon();
     }
 
     /// The peer has a snapshot that ends at `last`, on its disk. A probe finds out whether it has more.
     pub(crate) fn installed(&mut self, last: LogIndex, version: Version) {
         self.reset(version);
-        // Its state machine goes on behind this one, too. A request for another one would be repeated otherwise.
-        self.rescue.succeeds(last);
         self.matched = self.matched.max(last);
         self.next_index = last.next().max(self.matched.next());
         self.errors = 0;

@@ -52,13 +52,6 @@ impl Reports {
         self.0.get(peer)?.said.halted_at
     }
 
-    /// A member has taken a snapshot: what it said of its state machine before is old. Its next answer says whether that is halted again.
-    pub(crate) fn forget_halt(&mut self, peer: &PeerId) {
-        if let Some(report) = self.0.get_mut(peer) {
-            report.said.halted_at = None;
-        }
-    }
-
     /// Forgets the others.
     pub(crate) fn keep(&mut self, stays: impl Fn(&PeerId) -> bool) {
         self.0.retain(|peer, _| stays(peer));

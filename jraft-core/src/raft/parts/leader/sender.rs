@@ -26,8 +26,10 @@ pub(crate) struct Sender {
     pub(crate) lineage: Lineage,
     /// What all members can read. Heartbeats say it.
     pub(crate) readable: Readable,
-    /// Peers get no entries up to this one, but a snapshot.
-    pub(crate) withheld: LogIndex,
+    /// Where the states of members were found to differ; zero if the leader cannot repair that.
+    pub(crate) differed_at: LogIndex,
+    /// Whether the leader can expect to save a snapshot.
+    pub(crate) can_save: bool,
 }
 
 impl Sender {
@@ -41,8 +43,18 @@ impl Sender {
             lease,
             lineage: Lineage::UNKNOWN,
             readable: Readable::LEAST,
-            withheld: LogIndex::ZERO,
+            differed_at: LogIndex::ZERO,
+            can_save: false,
         }
+    }
+
+    /// The peer gets entries up to this index only as part of a snapshot; zero if there are none.
+    ///
+    /// Replaying them could repeat what made a member diverge, or the halt for which an operator
+    /// emptied its directory. A leader that cannot save a snapshot sends an emptied member whatever
+    /// it has, since most directories are lost for other reasons.
+    pub(crate) fn withheld(&self, to: &Replicator) -> LogIndex {
+        if self.can_save { self.differed_at.max(to.emptied_at()) } else { self.differed_at }
     }
 
     /// Sends what the window of the peer allows.
@@ -54,7 +66,7 @@ impl Sender {
         let requests =
             if raft.replicator_pipeline { raft.max_replicator_inflight_msgs as usize } else { 1 };
         while to.next_index() <= log.last().index && to.wants_entries(step.now, requests) {
-            if to.next_index() <= self.withheld {
+            if to.next_index() <= self.withheld(to) {
                 return to.needs_snapshot();
             }
             let limit = self.batch_limit(to.pace().request());
