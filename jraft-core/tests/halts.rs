@@ -4,6 +4,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use crate::kit::{FAIL, LIMIT, PEERS, Sum, Trio, number, quick, runtime, tick, within};
 use crate::watching::Lines;
@@ -12,8 +13,8 @@ use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, Snapsho
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::{LogIndex, SharedLogEngine, StorageError};
 use jraft_core::{
-    App, AppHandle, ApplyError, Entries, Node, NodeOptions, PeerId, ProposeError, RaftGroupBuilder,
-    RaftGroupService, Refusal, Runtime, StateMachine,
+    App, AppHandle, ApplyError, Entries, GroupTime, Moment, Node, NodeOptions, PeerId,
+    ProposeError, RaftGroupBuilder, RaftGroupService, Refusal, Runtime, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -447,6 +448,53 @@ fn if_all_are_halted_one_leads_and_refuses_tasks() {
         let gone = all.find(|peer| !is_here(peer)).unwrap();
         while trio.lead_node().await.remove_peer(gone.clone()).await.is_err() {
             tick(20).await;
+        }
+    });
+}
+
+/// A command sets a timer, whose callback panics.
+#[derive(Default, Serialize, Deserialize)]
+struct Timer {
+    now: GroupTime,
+    due: Option<GroupTime>,
+}
+
+impl App for Timer {
+    type Cmd = ();
+    type Out = ();
+
+    fn apply(&mut self, (): ()) {
+        self.due = Some(self.now + Duration::from_secs(1));
+    }
+
+    fn on_moment(&mut self, now: &Moment) {
+        assert!(self.due.is_none_or(|due| now.time < due), "the timer is broken");
+        self.now = now.time;
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        self.due
+    }
+}
+
+#[test]
+fn a_halt_in_a_time_callback_names_the_entry_that_carried_the_time() {
+    within(async {
+        let places = Places::new();
+        let start = || places.builder(0).initial_conf(PEERS[0]).start_app(Timer::default());
+        let member = start().await.unwrap();
+        let ((), command) = member.handle().propose(()).with_index().await.unwrap();
+        let before = until(member.node(), |status| status.halted.is_some()).await;
+        member.shutdown().await;
+        // Now the command and the time are replayed in one batch.
+        let member = start().await.unwrap();
+        let after = until(member.node(), |status| status.halted.is_some()).await;
+        for status in [&before, &after] {
+            let halted = status.halted.as_ref().unwrap();
+            assert!(halted.at > command && halted.at == before.last_log.index, "{status:?}");
+            assert_eq!(status.applied.next(), halted.at);
+            let why = halted.why.message();
+            assert!(why.contains("the time callback panicked: the timer is broken"), "{why}");
         }
     });
 }

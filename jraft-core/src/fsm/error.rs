@@ -1,6 +1,9 @@
 //! `ApplyError`: why a state machine cannot go on.
 
+use std::any::Any;
 use std::fmt;
+
+use crate::sync::panic_text;
 
 /// Why a state machine cannot go on. Made from any error by `?`.
 pub struct ApplyError {
@@ -18,6 +21,14 @@ impl ApplyError {
     pub fn roll_back(mut self, count: usize) -> Self {
         self.rolled_back = count;
         self
+    }
+
+    /// Describes a panic in `method` of the state machine.
+    pub(crate) fn from_panic(method: &str, panic: &(dyn Any + Send)) -> Self {
+        let text = panic_text(panic);
+        Self::new(format!(
+            "{method} panicked: {text} (where: see the standard error of the process)"
+        ))
     }
 
     pub(crate) const fn rolled_back(&self) -> usize {

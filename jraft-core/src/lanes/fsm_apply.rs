@@ -9,10 +9,9 @@ use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, St
 use super::fsm::{FsmWorker, halted, overtaken, shut_down};
 use super::fsm_queue::ApplyRange;
 use crate::closure::{AcceptedTask, Committed, Outcome, Reply};
-use crate::fsm::{Entries, Slot};
+use crate::fsm::{ApplyError, Entries, Slot};
 use crate::raft::parts::event::Event;
 use crate::raft::parts::log::EntrySlice;
-use crate::sync::panic_text;
 
 /// How much of the log is read from the disk at once.
 const READ: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
@@ -144,17 +143,12 @@ impl FsmWorker {
         let handed_out = entries.handed_out();
         let left = entries.len();
         let handed_out = handed_out.map_or(before, |id| id.index);
+        let result =
+            result.unwrap_or_else(|panic| Err(ApplyError::from_panic("on_apply", &*panic)));
         let failure = match result {
-            Ok(Ok(())) if left == 0 || host.is_late() => None,
-            Ok(Ok(())) => Some((0, format!("on_apply returned with {left} entries left"))),
-            Ok(Err(error)) => Some((error.rolled_back(), error.to_string())),
-            Err(panic) => Some((
-                1,
-                format!(
-                    "on_apply panicked: {} (where: see the standard error of the process)",
-                    panic_text(&*panic)
-                ),
-            )),
+            Ok(()) if left == 0 || host.is_late() => None,
+            Ok(()) => Some((0, format!("on_apply returned with {left} entries left"))),
+            Err(error) => Some((error.rolled_back(), error.to_string())),
         };
         let applied = failure.as_ref().map_or(handed_out, |(rolled_back, _)| {
             LogIndex(handed_out.0.saturating_sub(*rolled_back as u64)).max(published)

@@ -1,6 +1,6 @@
 //! `RoutedMachine`: the state machine of a routed group, around that of the application.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use jraft_spi::status::LeaderChange;
@@ -114,21 +114,43 @@ impl RoutedMachine {
         }
     }
 
+    /// Applies the next entry, or the next run of commands. Advances `entries` only past what is
+    /// applied, so after an error the next entry is the one that failed.
+    fn apply_next(
+        &mut self,
+        run: &[LogEntry],
+        entries: &mut Entries<'_>,
+    ) -> Result<(), ApplyError> {
+        let first = &run[0];
+        let envelope = Envelope::read(&first.data)
+            .map_err(|error| ApplyError::new(format!("the command cannot be read: {error}")))?;
+        if let Some(time) = envelope.time {
+            guard("the time callback", || self.go_on_to(time, first.id))?;
+        }
+        if let Content::Raise(version) = envelope.content {
+            self.raise(version)?;
+        }
+        // A comparison calls the state machine.
+        if guard("on_snapshot_save", || self.handles(first, &envelope, &mut entries.slots()[0]))? {
+            entries.skip(1);
+            return Ok(());
+        }
+        self.gather(run);
+        self.apply(run, entries)
+    }
+
     /// Gives `inner` what was gathered.
     fn apply(&mut self, run: &[LogEntry], entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let commands = Commands { starts: &self.starts, time: self.time, version: self.version };
         let mut unwrapped = entries.unwrapped(commands);
-        let result = catch_unwind(AssertUnwindSafe(|| self.inner.on_apply(&mut unwrapped)));
+        let result =
+            guard("on_apply", || self.inner.on_apply(&mut unwrapped)).and_then(|done| done);
         let handed_out = self.starts.len() - unwrapped.len();
-        let rolled_back = match &result {
-            Ok(Ok(())) => 0,
-            Ok(Err(error)) => error.rolled_back(),
-            Err(_) => 1,
-        };
+        let rolled_back = result.as_ref().err().map_or(0, ApplyError::rolled_back);
         let applied = handed_out.saturating_sub(rolled_back);
         self.settle(&run[..applied], entries.slots());
-        entries.skip(handed_out);
-        result.unwrap_or_else(|panic| resume_unwind(panic))
+        entries.skip(applied);
+        result
     }
 
     /// Tells the callers on this node what became of commands, and remembers requests of clients.
@@ -195,32 +217,11 @@ impl RoutedMachine {
 
 impl StateMachine for RoutedMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        while let run @ [first, ..] = entries.rest() {
-            let envelope = match Envelope::read(&first.data) {
-                Ok(envelope) => envelope,
-                Err(error) => {
-                    entries.skip(1);
-                    return Err(ApplyError::new(format!("the command cannot be read: {error}")));
-                }
-            };
-            if let Some(time) = envelope.time {
-                self.go_on_to(time, first.id);
-            }
-            if let Content::Raise(version) = envelope.content
-                && let Err(error) = self.raise(version)
-            {
-                entries.skip(1);
-                return Err(error);
-            }
-            if self.handles(first, &envelope, &mut entries.slots()[0]) {
-                entries.skip(1);
-            } else {
-                self.gather(run);
-                self.apply(run, entries)?;
-            }
+        while let run @ [_, ..] = entries.rest() {
+            self.apply_next(run, entries).map_err(|error| error.roll_back(0))?;
         }
-        self.set_alarm();
-        Ok(())
+        // It sees the state after the whole batch, so the halt names the last entry.
+        guard("wake_at", || self.set_alarm())
     }
 
     fn on_leader_start(&mut self, term: Term) {
@@ -296,6 +297,11 @@ impl StateMachine for RoutedMachine {
     fn on_shutdown(&mut self) {
         self.inner.on_shutdown();
     }
+}
+
+/// Turns a panic in `method` of the application into an error.
+fn guard<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, ApplyError> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| ApplyError::from_panic(method, &*panic))
 }
 
 fn decode_known(bytes: &[u8]) -> Option<(GroupTime, u32, Remembered)> {
