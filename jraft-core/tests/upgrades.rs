@@ -1,16 +1,20 @@
 //! A group is upgraded to a program with a new command, one member after the other, under load.
-#![cfg(all(feature = "wal", feature = "app"))]
+#![cfg(feature = "app")]
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
+use jraft_core::members::Configuration;
+use jraft_core::storage::LogId;
 use jraft_core::{
-    App, AppHandle, Moment, ProposeError, RaftGroupBuilder, RaftGroupService, RequestId, Runtime,
+    App, AppHandle, ApplyError, Entries, Moment, ProposeError, RaftGroupService, RequestId,
+    StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::kit::{in_real_time as within, tick};
+use crate::halts::{Places, lead};
+use crate::kit::{LIMIT, PEERS, block, blocking_runtime, tick, until, within};
 
 /// The old program.
 #[derive(Default, Serialize, Deserialize)]
@@ -122,17 +126,16 @@ async fn client(doors: Doors, first: usize, stop: Arc<AtomicBool>, acked: Arc<At
             tick(1).await;
         }
         acked.fetch_add(1, Ordering::Relaxed);
+        // Virtual time advances only while all tasks wait.
+        tick(5).await;
     }
 }
 
 #[test]
 fn a_group_is_upgraded_under_load_and_takes_the_new_command_when_all_can_read_it() {
     within(async {
-        let runtime = Runtime::new().unwrap();
-        let dirs = tempfile::tempdir().unwrap();
-        let ports = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-        let names = ports.map(|port| port.local_addr().unwrap().to_string());
-        let builder = |at: usize| member(&runtime, &names, at, dirs.path());
+        let places = Places::new();
+        let builder = |at: usize| places.builder(at);
         let mut old = Vec::new();
         for at in 0..3 {
             old.push(builder(at).start_app(Old::default()).await.unwrap());
@@ -155,9 +158,9 @@ fn a_group_is_upgraded_under_load_and_takes_the_new_command_when_all_can_read_it
             new.push(builder(at).start_app(New::default()).await.unwrap());
             doors.lock().unwrap()[at] = Door::New(new[at].handle().clone());
             if at < 2 {
-                let refused = new[at].handle().propose(NewCommand::Double).await.unwrap_err();
-                let text = refused.to_string();
-                assert!(refused.is_refused() && text.contains("upgrade 127.0.0.1:"), "{text}");
+                let text = rejected(&new[at]).await;
+                let names = |old: &&str| text.contains(&format!("upgrade {old} first"));
+                assert!(PEERS[at + 1..].iter().any(names), "{text}");
                 assert_eq!(new[at].handle().common_version(), 1);
             }
         }
@@ -166,9 +169,8 @@ fn a_group_is_upgraded_under_load_and_takes_the_new_command_when_all_can_read_it
             client.await.unwrap();
         }
         let acked = acked.load(Ordering::Relaxed);
-        while new[0].handle().common_version() < 2 {
-            tick(10).await;
-        }
+        assert!(acked > 0);
+        until(|| new[0].handle().common_version() == 2).await;
         let doubled = new[0].handle().propose(NewCommand::Double).await.unwrap();
         assert_eq!(doubled, 2 * acked);
         assert_eq!(new[1].handle().propose(NewCommand::Add(1)).await.unwrap(), doubled + 2);
@@ -179,15 +181,135 @@ fn a_group_is_upgraded_under_load_and_takes_the_new_command_when_all_can_read_it
             let seen = service.handle().read(|new| (new.total, new.doubled)).await.unwrap();
             assert_eq!(seen, (doubled + 2, 1));
         }
-        runtime.shutdown().await;
     });
 }
 
-fn member(runtime: &Runtime, names: &[String; 3], at: usize, dirs: &Path) -> RaftGroupBuilder {
-    let builder = RaftGroupService::builder("upgrade", &names[at][..]).runtime(runtime);
-    let builder = builder.initial_conf(names.join(",")).data_dir(dirs.join(at.to_string()));
-    builder.configure(|options| {
-        options.election_timeout_ms = 1000;
-        options.raft.wal_segment_bytes = 1 << 20;
-    })
+type Upgraded = RaftGroupService<AppHandle<New>>;
+
+async fn start_new(places: &Places, at: usize) -> Upgraded {
+    places.builder(at).start_app(New::default()).await.unwrap()
+}
+
+/// Why the group rejects the new command.
+async fn rejected(member: &Upgraded) -> String {
+    let error = member.handle().propose(NewCommand::Double).await.unwrap_err();
+    assert!(error.is_refused(), "{error}");
+    error.to_string()
+}
+
+#[test]
+fn an_old_member_that_is_down_holds_the_version_back_until_it_is_removed() {
+    within(async {
+        let places = Places::new();
+        let [a, b] = [start_new(&places, 0).await, start_new(&places, 1).await];
+        let c = places.builder(2).start_app(Old::default()).await.unwrap();
+        lead(a.node(), &[a.node(), b.node(), c.node()]).await;
+        a.handle().propose(NewCommand::Add(5)).await.unwrap();
+        c.shutdown().await;
+        tick(30_000).await;
+        let why = rejected(&b).await;
+        assert!(why.contains("c:1 runs version 1: upgrade c:1 first, or remove it"), "{why}");
+
+        // The old binary can still run on every member.
+        a.shutdown().await;
+        b.shutdown().await;
+        let a = start_new(&places, 0).await;
+        let b = places.builder(1).start_app(Old::default()).await.unwrap();
+        assert_eq!(b.handle().propose(OldCommand::Add(1)).await.unwrap(), 6);
+        assert_eq!(b.handle().read(|old| old.total).await.unwrap(), 6);
+
+        // No process that runs now has ever had a response from the old member.
+        b.shutdown().await;
+        let b = start_new(&places, 1).await;
+        lead(b.node(), &[a.node(), b.node()]).await;
+        tick(30_000).await;
+        let why = rejected(&a).await;
+        assert!(why.contains("c:1 has not reported its version: start it, or remove it"), "{why}");
+        b.node().remove_peer(PEERS[2].parse().unwrap()).await.unwrap();
+        assert_eq!(a.handle().propose(NewCommand::Double).await.unwrap(), 12);
+    });
+}
+
+#[test]
+fn a_version_that_was_reached_stays_while_a_member_is_down() {
+    within(async {
+        let places = Places::new();
+        let [a, b] = [start_new(&places, 0).await, start_new(&places, 1).await];
+        let c = start_new(&places, 2).await;
+        until(|| a.handle().common_version() == 2).await;
+        c.shutdown().await;
+        assert_eq!(a.handle().propose(NewCommand::Add(0)).await.unwrap(), 1);
+        for (leader, total) in [(&a, 2), (&b, 4)] {
+            lead(leader.node(), &[a.node(), b.node()]).await;
+            assert_eq!(leader.handle().propose(NewCommand::Double).await.unwrap(), total);
+        }
+        a.shutdown().await;
+        b.shutdown().await;
+        let [a, _b] = [start_new(&places, 0).await, start_new(&places, 1).await];
+        assert_eq!(a.handle().propose(NewCommand::Double).await.unwrap(), 8);
+    });
+}
+
+/// Request ids and the group time need protocol level 2.
+#[test]
+fn a_level_that_an_idle_group_has_reached_survives_a_restart_without_one_member() {
+    within(async {
+        let places = Places::new();
+        let start = async |at| places.builder(at).start_app(Old::default()).await.unwrap();
+        let members = [start(0).await, start(1).await, start(2).await];
+        tick(5000).await;
+        for member in members {
+            member.shutdown().await;
+        }
+        let [a, _b] = [start(0).await, start(1).await];
+        let id = a.handle().new_request_id();
+        assert_eq!(a.handle().propose_once(id, OldCommand::Add(1)).await.unwrap(), 1);
+    });
+}
+
+/// Replies with the time of each command. While `gate` is closed, its lane is blocked.
+struct Clock {
+    gate: tokio::sync::watch::Receiver<bool>,
+}
+
+impl StateMachine for Clock {
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        for entry in entries {
+            let time = entry.time().0.to_be_bytes();
+            entry.reply(Bytes::copy_from_slice(&time));
+        }
+        Ok(())
+    }
+
+    fn on_configuration_committed(&mut self, _: &Configuration, _: LogId) {
+        block(self.gate.wait_for(|is_open| *is_open)).unwrap();
+    }
+}
+
+#[test]
+fn a_leader_writes_no_command_without_a_time_before_it_has_replayed_the_level() {
+    within(async {
+        let places = Places::new();
+        let runtime = blocking_runtime();
+        let (open, gate) = tokio::sync::watch::channel(true);
+        let start = async |at| {
+            let builder = places.builder(at).runtime(&runtime);
+            builder.start_routed(Clock { gate: gate.clone() }).await.unwrap()
+        };
+        let members = [start(0).await, start(1).await, start(2).await];
+        let before = members[0].handle().propose("").await.unwrap();
+        for member in members {
+            member.shutdown().await;
+        }
+        tick(10_000).await;
+        open.send_replace(false);
+        let [a, _b] = [start(0).await, start(1).await];
+        a.node().wait_for_leader(LIMIT).await.unwrap();
+        let proposal = a.handle().propose("");
+        tick(100).await;
+        open.send_replace(true);
+        let after = proposal.await.unwrap();
+        let millis = |reply: &Bytes| u64::from_be_bytes(reply[..].try_into().unwrap());
+        assert!(millis(&after) >= millis(&before) + 10_000);
+    });
 }

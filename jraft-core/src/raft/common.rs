@@ -3,6 +3,9 @@
 //! A member says in its votes and its answers to heartbeats which formats of this library it reads, which version of the application it runs, and what its clock
 //! shows. The leader takes the lowest level and version of all members, learners included, and says them in its heartbeats. So each member knows
 //! them, and a new leader takes them over for members that have not answered it yet.
+//!
+//! A member counts however long it is silent, because raising the level or the version cannot be
+//! undone. What the group has reached is recorded in the log (`routed/versions.rs`).
 
 use std::sync::Arc;
 
@@ -16,10 +19,6 @@ use super::parts::effect::{Effect, ReplyTo, Sent, SentWhat, Step};
 use super::parts::leader::reports::Reports;
 use super::parts::note::Note;
 use super::state::NodeState;
-
-/// A member that has not answered for so many election timeouts does not hold the group back: nobody knows which program it will start with. If that
-/// is an older one, its state machine halts at the first command that it cannot read, until it is upgraded.
-const GONE: u32 = 10;
 
 impl NodeState {
     /// Answers AppendEntries. An answer to a heartbeat also says what this node is.
@@ -98,10 +97,7 @@ impl NodeState {
             let voters = self.conf.list_peers();
             let members = [&voters[..], &self.conf.list_learners()].concat();
             let patience = self.setup.timing.election_timeout;
-            let began = leadership.began;
-            let is_gone =
-                |heard: Option<MonoTime>| now.since(heard.unwrap_or(began)) > patience * GONE;
-            facts.common = leadership.reports.common(&members, me, own, is_gone);
+            facts.common = leadership.reports.common(&members, me, own);
             facts.clock = leadership.reports.clock(&voters, me, now, patience);
             leadership.sender.readable = facts.common.readable();
         }

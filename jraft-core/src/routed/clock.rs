@@ -50,9 +50,14 @@ impl LeaderClock {
         self.is_proven.store(true, Ordering::Relaxed);
     }
 
+    /// Whether the applied log records that the group has reached [`envelope::LEVEL`].
+    pub(super) fn is_level_proven(&self) -> bool {
+        self.is_proven.load(Ordering::Relaxed)
+    }
+
     /// Whether all members read everything in an envelope.
     pub(super) fn can_write_all(&self, node: &Node) -> bool {
-        self.is_proven.load(Ordering::Relaxed) || node.inner().common_level() >= envelope::LEVEL
+        self.is_level_proven() || node.inner().common_level() >= envelope::LEVEL
     }
 
     /// The time, if this node leads, has heard the clocks of a majority, and all members can read it.

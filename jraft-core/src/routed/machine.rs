@@ -225,6 +225,7 @@ impl StateMachine for RoutedMachine {
     }
 
     fn on_leader_start(&mut self, term: Term) {
+        self.routing.end_replay();
         self.inner.on_leader_start(term);
         self.set_alarm();
         if let Some(member) = self.routing.member() {
@@ -291,6 +292,7 @@ impl StateMachine for RoutedMachine {
 
     fn on_error(&mut self, why: &Status) {
         self.routing.fates.hide();
+        self.routing.end_replay();
         self.inner.on_error(why);
     }
 

@@ -14,7 +14,7 @@ use crate::cli::StateDigest;
 use crate::fsm::{GroupTime, SaveSnapshot};
 use crate::node::Node;
 use crate::sync::Mutex;
-use crate::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 /// The version of the application that a command needs, or why this program cannot read it.
 pub(crate) type Check = fn(&[u8]) -> Result<u32, String>;
@@ -36,6 +36,8 @@ pub(crate) struct Routing {
     pub(super) program: Program,
     /// The version that all members run, as the log says.
     version: AtomicU32,
+    /// Whether this member has applied the log that it had at its start, as far as it ever will.
+    has_replayed: AtomicBool,
     pub(super) digests: Arc<OwnDigests>,
     /// Known as soon as the port opens.
     node: Mutex<Option<Node>>,
@@ -54,6 +56,7 @@ impl Routing {
             clock: Arc::new(LeaderClock::new()),
             program,
             version: AtomicU32::new(1),
+            has_replayed: AtomicBool::new(false),
             digests: Arc::default(),
             node: Mutex::new(None),
             requests: AtomicU64::new(0),
@@ -77,6 +80,14 @@ impl Routing {
 
     pub(super) fn set_version(&self, version: u32) {
         self.version.store(version, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_replayed(&self) -> bool {
+        self.has_replayed.load(Ordering::Acquire)
+    }
+
+    pub(super) fn end_replay(&self) {
+        self.has_replayed.store(true, Ordering::Release);
     }
 
     pub(super) fn answer(&self, at: LogIndex) {

@@ -48,6 +48,10 @@ impl Needs {
             let text = format!("request {id} is {ahead:?} ahead of the time of the group");
             return Err(Status::new(RaftError::EINVAL, text));
         }
+        // The log may record a level that the command must be written with.
+        if !clock.can_write_all(&leader.node) && !leader.routing.has_replayed() {
+            return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
+        }
         if (self.level < envelope::LEVEL || clock.can_write_all(&leader.node))
             && self.version <= leader.routing.version()
         {
@@ -63,18 +67,21 @@ impl Needs {
         }
         let common = shared.common();
         let Some(last) = common.last else {
-            let text = "not all members have said yet which version they run";
+            let text = common.silent.map_or_else(
+                || "not all members have reported their versions yet".to_owned(),
+                |peer| format!("{peer} has not reported its version: start it, or remove it"),
+            );
             return Err(Status::new(RaftError::EBUSY, text));
         };
         let text = if self.version > common.app_version {
             let version = self.version;
             let runs = common.app_version;
             format!(
-                "the command needs version {version}; {last} runs version {runs}: upgrade {last} first"
+                "the command needs version {version}; {last} runs version {runs}: upgrade {last} first, or remove it"
             )
         } else {
             format!(
-                "the command needs a newer version of jraft than {last} has: upgrade {last} first"
+                "the command needs a newer version of jraft than {last} has: upgrade {last} first, or remove it"
             )
         };
         Err(Status::new(RaftError::EINVAL, text))
@@ -84,19 +91,22 @@ impl Needs {
 /// How often a leader looks whether the last member is upgraded.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// As long as this node leads the term, and runs a newer version than the log says: writes it down when all members run it.
+/// Records the protocol level and the application version in the log, once all members have them.
+///
+/// They then stay in force while members are down, even if all the others restart. Any entry with
+/// a time records the level. Runs while this node leads `term` and has something to record.
 pub(super) fn raise_version(leader: Member, term: Term) {
     let env = leader.node.inner().env.clone();
     env.clone().on_loop("versions", async move {
         let routing = &leader.routing;
-        while routing.version() < routing.program.version {
+        while !routing.clock.is_level_proven() || routing.version() < routing.program.version {
             let seen = leader.node.status();
             if !seen.role.is_leader_like() || seen.term != term {
                 return;
             }
             let common = leader.node.inner().common_app_version();
             if let Some(time) = routing.clock.time(&leader.node)
-                && common > routing.version()
+                && (common > routing.version() || !routing.clock.is_level_proven())
             {
                 // Refused or lost, it is written again after the pause.
                 drop(leader.node.submit(envelope::raise(common, time).into()).await);

@@ -15,11 +15,13 @@ pub(crate) struct Common {
     pub(crate) app_version: u32,
     /// Who holds the group back, if the leader knows: nobody before that member has answered.
     pub(crate) last: Option<PeerId>,
+    /// A member that may hold the group back, because it has not responded to this leader yet.
+    pub(crate) silent: Option<PeerId>,
 }
 
 impl Common {
     pub(crate) const fn new(readable: Readable, last: Option<PeerId>) -> Self {
-        Self { level: readable.level, app_version: readable.app_version, last }
+        Self { level: readable.level, app_version: readable.app_version, last, silent: None }
     }
 
     pub(crate) const fn readable(&self) -> Readable {

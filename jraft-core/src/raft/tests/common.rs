@@ -6,7 +6,7 @@ use jraft_spi::{ConfigurationChange, NodeOptions};
 use super::kit::{Group, peer};
 use super::net::{Load, Packet};
 use super::time::START_MS;
-use crate::raft::parts::common::{Common, LEVEL};
+use crate::raft::parts::common::LEVEL;
 use crate::raft::parts::effect::TimerKind;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -46,8 +46,9 @@ impl Group {
 
     #[track_caller]
     fn check(&self, i: usize, level: u32, app_version: u32, last: Option<usize>) {
-        let common = Common::new(Readable { level, app_version }, last.map(peer));
-        assert_eq!(self.state(i).facts().common, common);
+        let common = &self.state(i).facts().common;
+        assert_eq!(common.readable(), Readable { level, app_version });
+        assert_eq!(common.last, last.map(peer));
     }
 
     /// By how much the clock of the group, as `i` knows it, differs from that of the test.
@@ -112,6 +113,20 @@ fn a_new_leader_believes_the_one_before_until_a_member_answers() {
     group.heal();
     group.elect(1);
     group.check(1, 1, 1, None);
+}
+
+#[test]
+fn a_member_holds_the_version_back_however_long_it_is_silent() {
+    let mut group = Group::versions(&[2, 2, 1]);
+    group.isolate(2);
+    (0..200).for_each(|_| group.rounds(0, &[]));
+    group.check(0, LEVEL, 1, Some(2));
+    // After a restart, only the log knows what the group has reached.
+    (0..2).for_each(|i| group.restart(i));
+    group.elect(1);
+    (0..200).for_each(|_| group.rounds(1, &[]));
+    group.check(1, 1, 1, None);
+    assert_eq!(group.state(1).facts().common.silent, Some(peer(2)));
 }
 
 #[test]

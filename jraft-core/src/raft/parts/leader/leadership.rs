@@ -22,7 +22,6 @@ use crate::raft::parts::vitals::{PeerVitals, Vitals};
 #[derive(Debug)]
 pub(crate) struct Leadership {
     pub(crate) sender: Sender,
-    pub(crate) began: MonoTime,
     pub(crate) replicators: BTreeMap<PeerId, Replicator>,
     pub(crate) reports: Reports,
     pub(crate) agreement: Agreement,
@@ -61,7 +60,6 @@ impl Leadership {
         now: MonoTime,
     ) -> Self {
         let mut new = Self {
-            began: now,
             replicators: BTreeMap::new(),
             reports: Reports::default(),
             agreement: Agreement::default(),

@@ -57,17 +57,9 @@ impl Reports {
         self.0.retain(|peer, _| stays(peer));
     }
 
-    /// What these members and this node can read, except those that are gone. `is_gone` gets the time of the last answer.
-    pub(crate) fn common(
-        &self,
-        members: &[PeerId],
-        me: &PeerId,
-        own: Readable,
-        is_gone: impl Fn(Option<MonoTime>) -> bool,
-    ) -> Common {
-        let heard_at = |peer| self.0.get(peer).and_then(|report| Some(report.heard?.at));
-        let counted = members.iter().filter(|peer| *peer == me || !is_gone(heard_at(*peer)));
-        let each = counted.map(|peer| {
+    /// What these members and this node can read.
+    pub(crate) fn common(&self, members: &[PeerId], me: &PeerId, own: Readable) -> Common {
+        let each = members.iter().map(|peer| {
             let report = self.0.get(peer);
             let is_heard = peer == me || report.is_some_and(|report| report.heard.is_some());
             let said = report.map_or(Readable::LEAST, |report| report.said.readable);
@@ -83,7 +75,8 @@ impl Reports {
             let holds_back = all.iter().any(|(other, ..)| other.and(*readable) != *other);
             *is_heard && holds_back
         });
-        Common::new(common, last.map(|(.., peer)| (*peer).clone()))
+        let silent = lowest.filter(|(_, is_heard, _)| !is_heard).map(|(.., peer)| (*peer).clone());
+        Common { silent, ..Common::new(common, last.map(|(.., peer)| (*peer).clone())) }
     }
 
     /// The clock of these voters. Nothing until a majority of them, with this node, has told what its clocks show, not longer ago than
