@@ -100,10 +100,7 @@ impl Plan {
             }
         };
         // This is code of the application. If it panics, the node is shut down before the panic goes on.
-        let made = catch_unwind(AssertUnwindSafe(|| {
-            self.processors.into_iter().map(|make| make(&node)).collect::<Vec<_>>()
-        }));
-        let processors = match made {
+        let processors = match make_processors(self.processors, &node) {
             Ok(processors) => processors,
             Err(panic) => {
                 node.shutdown().await;
@@ -135,4 +132,12 @@ impl Plan {
         node.inner().start().await;
         Ok(member)
     }
+}
+
+/// Calls the application's factories, and catches their panics.
+fn make_processors(
+    factories: Vec<MakeProcessor>,
+    node: &Node,
+) -> std::thread::Result<Vec<Arc<dyn UserProcessor>>> {
+    catch_unwind(AssertUnwindSafe(|| factories.into_iter().map(|make| make(node)).collect()))
 }

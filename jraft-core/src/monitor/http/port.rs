@@ -164,7 +164,9 @@ impl Open {
                 continue;
             };
             let (accepted, slot) = pending.add(accepted).await;
-            let (open, door, timeout) = (Arc::clone(&self), accept.door(), env.sleep(LONGEST));
+            let open = Arc::clone(&self);
+            let door = accept.door();
+            let timeout = env.sleep(LONGEST);
             env.on_loop("status request", async move {
                 tokio::select! {
                     biased;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use jraft_core::rpc::{Access, Replier, UserProcessor, UserRequest};
 use jraft_core::task::MachineHandle;
 use jraft_core::{RaftGroupBuilder, RaftGroupService, StartError};
 
@@ -48,4 +49,19 @@ impl Service {
             Self::Routed(service, _) => service.shutdown().await,
         }
     }
+}
+
+/// Handles requests of an application. There are none here.
+pub(super) struct Nothing;
+
+impl UserProcessor for Nothing {
+    fn request_name(&self) -> &str {
+        "nothing"
+    }
+
+    fn access(&self) -> Access {
+        Access::Anyone
+    }
+
+    fn handle(&self, _: UserRequest, _: Replier) {}
 }

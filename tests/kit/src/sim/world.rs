@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jraft_core::env::Env;
 use jraft_core::members::{Configuration, GroupId};
-use jraft_core::rpc::{Access, RaftRpcFactory, Replier, UserProcessor, UserRequest};
+use jraft_core::rpc::RaftRpcFactory;
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::SharedLogEngine;
 use jraft_core::{Node, NodeOptions, PeerId, RaftGroupService, Runtime};
@@ -33,7 +33,7 @@ use super::options::{options_at, options_of};
 use super::plan::{Death, Plan};
 use super::requests::Requests;
 use super::routed::BEGIN;
-use super::service::Service;
+use super::service::{Nothing, Service};
 use super::snapshots::SimSnapshots;
 use super::store::{DiskPace, SimLogEngine, SimMeta, StoreParts};
 use super::timeline::Timeline;
@@ -95,21 +95,6 @@ pub struct World {
     dead: Mutex<bool>,
     /// The member that lost its disk.
     pub(super) emptied: Mutex<Option<(usize, u64)>>,
-}
-
-/// Handles requests of an application. There are none here.
-struct Nothing;
-
-impl UserProcessor for Nothing {
-    fn request_name(&self) -> &str {
-        "nothing"
-    }
-
-    fn access(&self) -> Access {
-        Access::Anyone
-    }
-
-    fn handle(&self, _: UserRequest, _: Replier) {}
 }
 
 /// The names of the nodes.
