@@ -258,7 +258,11 @@ fn lines_until(words: &[&str], written: &UnixDatagram) {
     let mut missing = words.to_vec();
     let mut piece = vec![0; 1 << 16];
     while !missing.is_empty() {
-        let length = written.recv(&mut piece).expect("another line");
+        let length = match written.recv(&mut piece) {
+            // Any signal, such as SIGCHLD for another test, interrupts a read that has a timeout.
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+            length => length.expect("another line"),
+        };
         let text = str::from_utf8(&piece[..length]).unwrap();
         assert!(text.ends_with('\n'), "a line in pieces: {text:?}");
         missing.retain(|words| !text.contains(words));
