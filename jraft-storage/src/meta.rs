@@ -183,7 +183,7 @@ fn decode(bytes: &[u8]) -> Result<RaftMeta, String> {
 /// an unfinished `skip`, which may have reached other members.
 fn skipped_entry(bytes: &[u8]) -> Option<u64> {
     let meta = pb::StablePbMeta::decode(proto_file::read(MESSAGE_NAME, bytes).ok()?).ok()?;
-    meta.skipped.first().or(meta.barred.first()).copied()
+    meta.skipped.first().or_else(|| meta.barred.first()).copied()
 }
 
 const FILE_NAME: &str = "raft_meta";
