@@ -10,8 +10,8 @@ use std::time::Duration;
 use jraft_core::{App, RaftGroupService, block_on};
 use jraft_tests::programs::{admin, free_addresses};
 use jraft_tests::trio::{self, Trio};
+use jraft_tests::until;
 use jraft_tests::world::World;
-use jraft_tests::{until, until_some};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
