@@ -97,6 +97,28 @@ fn nobody_is_accepted_only_to_be_closed() {
 }
 
 #[test]
+fn clients_that_wait_for_a_place_are_admitted_in_order() {
+    run_paused(async {
+        let server = server(1, Arc::new(PipeNet::new())).await;
+        let mut busy = server.raw().await;
+        busy.send(&keep()).await;
+        let mut waiting = Vec::new();
+        // The port checks for room every 100 ms. If each client did so, the second would be next.
+        for _ in 0..2 {
+            wait_ms(60).await;
+            let mut raw = server.raw().await;
+            raw.send(&ping()).await;
+            waiting.push(raw);
+        }
+        wait_ms(60).await;
+        drop(busy);
+        let soon = std::time::Duration::from_millis(500);
+        assert!(within(soon, waiting[0].frame()).await.is_ok());
+        assert!(within(soon, waiting[1].frame()).await.is_err());
+    });
+}
+
+#[test]
 fn members_take_no_places() {
     run_paused(async {
         let server = server(2, Arc::new(PipeNet::new())).await;

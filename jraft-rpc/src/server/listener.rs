@@ -11,7 +11,7 @@ use jraft_spi::env::BoxFuture;
 use jraft_spi::rpc::{Listening, RpcError};
 use jraft_spi::traffic::PortTraffic;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::connection::Connection;
 use super::context::Context;
@@ -27,6 +27,8 @@ pub(crate) struct Listener {
 struct Shared {
     context: Arc<Context>,
     pending: PendingConnections,
+    /// Clients that wait for a place, in order. Only the first one scans the connections.
+    client_queue: Semaphore,
     state: Mutex<State>,
     /// Ends the task that accepts.
     stop: Notify,
@@ -55,6 +57,7 @@ impl Listener {
         let endpoint = Endpoint::new(at.host(), accept.port());
         let shared = Arc::new(Shared {
             pending: PendingConnections::new(context.totals.pending),
+            client_queue: Semaphore::new(1),
             context: Arc::new(context),
             state: Mutex::default(),
             stop: Notify::new(),
@@ -176,6 +179,7 @@ impl Shared {
     async fn admit(&self, connection: &Connection, slot: &PendingSlot) {
         let is_member = connection.badge.get().is_some_and(|badge| badge.is_listed_member);
         let kind = if is_member { ConnectionKind::Member } else { ConnectionKind::Client };
+        let _first = if is_member { None } else { self.client_queue.acquire().await.ok() };
         while !self.try_admit(connection, kind) {
             self.warn("new connections must wait", "`max_connections` reached, and none is idle");
             self.context.env.sleep(ACCEPT_PAUSE).await;
