@@ -231,6 +231,46 @@ fn an_old_member_that_is_down_holds_the_version_back_until_it_is_removed() {
 }
 
 #[test]
+fn the_version_does_not_rise_while_an_upgraded_member_is_down() {
+    within(async {
+        let places = Places::new();
+        let [a, c] = [start_new(&places, 0).await, start_new(&places, 2).await];
+        let b = places.builder(1).start_app(Old::default()).await.unwrap();
+        lead(a.node(), &[a.node(), b.node(), c.node()]).await;
+        tick(2000).await;
+        c.shutdown().await;
+        tick(30_000).await;
+        let term = a.node().status().term;
+        b.shutdown().await;
+        let _b = start_new(&places, 1).await;
+        tick(30_000).await;
+        assert_eq!((a.node().is_leader(), a.node().status().term), (true, term));
+        assert_eq!(a.handle().common_version(), 1);
+
+        let _c = start_new(&places, 2).await;
+        until(|| a.handle().common_version() == 2).await;
+    });
+}
+
+#[test]
+fn a_new_group_rejects_commands_until_its_learner_has_reported() {
+    within(async {
+        let places = Places::new();
+        let start = async |at| {
+            let builder = places.builder(at).initial_conf("a:1,b:1/learner");
+            let gate = tokio::sync::watch::channel(true).1;
+            builder.runtime(&blocking_runtime()).start_routed(Clock { gate }).await.unwrap()
+        };
+        let voter = start(0).await;
+        let error = voter.handle().propose("").await.unwrap_err();
+        assert!(error.to_string().contains("b:1 has not reported its version"), "{error}");
+
+        let _learner = start(1).await;
+        assert_ne!(voter.handle().propose("").await.unwrap()[..], [0; 8], "it has no time");
+    });
+}
+
+#[test]
 fn a_version_that_was_reached_stays_while_a_member_is_down() {
     within(async {
         let places = Places::new();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jraft_spi::{RaftError, Status, Term};
+use jraft_spi::{PeerId, RaftError, Status, Term};
 
 use super::envelope;
 use super::request_id::RequestId;
@@ -48,9 +48,8 @@ impl Needs {
             let text = format!("request {id} is {ahead:?} ahead of the time of the group");
             return Err(Status::new(RaftError::EINVAL, text));
         }
-        // The log may record a level that the command must be written with.
-        if !clock.can_write_all(&leader.node) && !leader.routing.has_replayed() {
-            return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
+        if !clock.can_write_all(&leader.node) {
+            check_level_is_known(leader)?;
         }
         if (self.level < envelope::LEVEL || clock.can_write_all(&leader.node))
             && self.version <= leader.routing.version()
@@ -62,16 +61,14 @@ impl Needs {
             return Ok(());
         }
         if self.version <= shared.common_app_version() && clock.can_write_all(&leader.node) {
-            let text = "all members run the version that the command needs, and the log does not say so yet";
+            let text = "all members run the version that the command needs, but the log does not record it yet: that waits until every member responds";
             return Err(Status::new(RaftError::EBUSY, text));
         }
         let common = shared.common();
         let Some(last) = common.last else {
-            let text = common.silent.map_or_else(
-                || "not all members have reported their versions yet".to_owned(),
-                |peer| format!("{peer} has not reported its version: start it, or remove it"),
-            );
-            return Err(Status::new(RaftError::EBUSY, text));
+            let text = "not all members have reported their versions yet";
+            let unknown = || Status::new(RaftError::EBUSY, text);
+            return Err(common.silent.as_ref().map_or_else(unknown, not_reported));
         };
         let text = if self.version > common.app_version {
             let version = self.version;
@@ -86,6 +83,33 @@ impl Needs {
         };
         Err(Status::new(RaftError::EINVAL, text))
     }
+}
+
+/// Rejects commands while the leader cannot determine the group's protocol level.
+///
+/// Below [`envelope::LEVEL`] commands carry no time. If the level then turned out to be higher, the
+/// time would jump, and every lease granted meanwhile would expire at once.
+fn check_level_is_known(leader: &Member) -> Result<(), Status> {
+    if !leader.routing.has_replayed() {
+        return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
+    }
+    leader.node.inner().common().silent.map_or(Ok(()), |peer| Err(not_reported(&peer)))
+}
+
+fn not_reported(peer: &PeerId) -> Status {
+    let text = format!("{peer} has not reported its version: start it, or remove it");
+    Status::new(RaftError::EBUSY, text)
+}
+
+/// Returns the application version to record now. It rises only while all members respond: one that
+/// is down may be on its way back to the old binary.
+fn version_to_record(leader: &Member) -> u32 {
+    let node = &leader.node;
+    let recorded = leader.routing.version();
+    let common = node.inner().common_app_version();
+    let timeout_ms = node.inner().options.election_timeout_ms;
+    let all_respond = || node.report().peers.iter().all(|peer| peer.silent_ms <= timeout_ms);
+    if common > recorded && all_respond() { common } else { recorded }
 }
 
 /// How often a leader looks whether the last member is upgraded.
@@ -104,12 +128,12 @@ pub(super) fn raise_version(leader: Member, term: Term) {
             if !seen.role.is_leader_like() || seen.term != term {
                 return;
             }
-            let common = leader.node.inner().common_app_version();
+            let version = version_to_record(&leader);
             if let Some(time) = routing.clock.time(&leader.node)
-                && (common > routing.version() || !routing.clock.is_level_proven())
+                && (version > routing.version() || !routing.clock.is_level_proven())
             {
                 // Refused or lost, it is written again after the pause.
-                drop(leader.node.submit(envelope::raise(common, time).into()).await);
+                drop(leader.node.submit(envelope::raise(version, time).into()).await);
             }
             env.sleep(PAUSE).await;
         }
