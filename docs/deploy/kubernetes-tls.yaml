@@ -5,7 +5,7 @@ spec:
       containers:
       - name: server
         env:
-        - {name: TLS, value: "--cert /tls/tls.crt --key /tls/tls.key --ca /tls/ca.crt --server-name orders"}
+        - {name: TLS, value: "--cert /tls/tls.crt --key /tls/tls.key --ca /tls/ca.crt --server-name orders --member orders"}
         # The first of three rounds: a running group takes TLS beside plain connections. README.md tells the others.
         - {name: PLAIN, value: "--accept-plain --connect-plain"}
         # Kubernetes shows no certificate. So it only learns whether the member is well, and not what is wrong.

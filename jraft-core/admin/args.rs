@@ -37,6 +37,9 @@ pub(crate) struct Args {
     /// A name that the certificates of all nodes have, if it is not that of their host
     #[arg(long, global = true, value_name = "NAME", requires = "cert")]
     server_name: Option<String>,
+    /// Connect only to nodes whose certificate has this name; repeat it for several [default: every certificate of the CA]
+    #[arg(long = "member", global = true, value_name = "NAME", requires = "cert")]
+    member_names: Vec<String>,
 }
 
 impl Args {
@@ -48,7 +51,7 @@ impl Args {
         let (Some(cert), Some(key), Some(ca)) = (&self.cert, &self.key, &self.ca) else {
             return Runtime::new();
         };
-        let files = TlsFiles::new(cert, key, ca);
+        let files = TlsFiles::new(cert, key, ca).members(&self.member_names);
         let files = match &self.server_name {
             Some(name) => files.server_name(name),
             None => files,

@@ -197,10 +197,17 @@ impl Tool {
             let text = "name the survivor alone: jraft-admin GROUP SURVIVOR reset-peers VOTERS";
             return Err(wrong(text.to_owned()));
         };
-        let done = || Report::done(format!("{survivor} goes on with {voters}"));
+        // The checks below rely on the status.
+        if let Err(why) = self.cli.node_status(&self.group, survivor).await
+            && why.is(RaftError::EACCES)
+        {
+            return Err(Failure::question(why));
+        }
         if let Some(leader) = self.leader_of_majority(survivor).await {
             if leader.members.is_some_and(|members| same_voters(&members, voters)) {
-                return Ok(done());
+                return Ok(Report::done(format!(
+                    "the voters are already {voters}: nothing changed"
+                )));
             }
             let leader = leader.peer;
             return Err(wrong(format!("the group has a leader, {leader}: use `change`")));
@@ -215,7 +222,7 @@ impl Tool {
         )?;
         let reset = self.cli.reset_peer(&self.group, survivor, voters.peers()).await;
         reset.map_err(Failure::change)?;
-        Ok(done())
+        Ok(Report::done(format!("{survivor} goes on with {voters}")))
     }
 
     /// A member that has lost its data would go on with nothing.

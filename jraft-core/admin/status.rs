@@ -162,6 +162,7 @@ impl Group {
         let has_trouble = seen.leader != self.leader
             || seen.finds_difference
             || seen.has_wrong_clock
+            || seen.is_denied
             || self.restoring.contains(&seen.peer)
             || seen.status.as_ref().is_some_and(is_ill);
         kind == OTHER_GROUP || kind != "no member" && has_trouble
@@ -201,6 +202,8 @@ struct Seen {
     /// Milliseconds since 1970.
     clock: Option<u64>,
     has_wrong_clock: bool,
+    /// The certificate of this tool may not read the status, so the health is unknown.
+    is_denied: bool,
 }
 
 impl Seen {
@@ -217,12 +220,13 @@ impl Seen {
             Standing::Silent(why) => (false, true, format!("does not answer: {why}")),
             Standing::Refuses(why) => (true, true, format!("answers: {why}")),
         };
-        let MemberAnswer { peer, leader, status, report, .. } = answer;
+        let MemberAnswer { peer, leader, status, report, denied, .. } = answer;
         let version = report.as_ref().map(|report| report.app_version).filter(|known| *known > 0);
         let clock = report.as_ref().map(|report| report.wall_ms).filter(|known| *known > 0);
         let states_differ = report.and_then(|report| report.states_differ);
         says.extend(status.as_ref().map(details));
         says.extend(states_differ.iter().map(|differ| format!("; {differ}")));
+        says.extend(denied.iter().map(|why| format!("; status denied: {}", why.message())));
         let finds_difference = states_differ.is_some();
         Self {
             peer,
@@ -235,6 +239,7 @@ impl Seen {
             finds_difference,
             clock,
             has_wrong_clock: false,
+            is_denied: denied.is_some(),
         }
     }
 }

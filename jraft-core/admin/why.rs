@@ -21,7 +21,7 @@ impl Tool {
             files => Told::read(files)?,
         };
         if told.records.is_empty() {
-            let text = format!("no member of {} remembers anything{}", self.group, told.gaps());
+            let text = format!("no member of {} returned any records{}", self.group, told.gaps());
             return Err(Failure::question(Status::new(RaftError::EAGAIN, text)));
         }
         let newest = told.records.iter().map(|record| record.at).max().unwrap_or_default();

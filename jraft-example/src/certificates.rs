@@ -21,14 +21,14 @@ pub struct Certificates {
     /// A name that the certificates of all nodes have, if it is not that of their host
     #[arg(long, global = true, value_name = "NAME", requires = "cert")]
     pub server_name: Option<String>,
+    /// A name in the certificate of a member; repeat it for several. Only members are accepted as servers and as Raft peers [default: every certificate of the CA]
+    #[arg(long = "member", global = true, value_name = "NAME", requires = "cert")]
+    pub member_names: Vec<String>,
 }
 
 /// What a node lets others do.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Rights {
-    /// Who may speak as a member: a name in certificates, repeated for several. Default: every certificate
-    #[arg(long = "member", value_name = "NAME", requires = "cert")]
-    pub members: Vec<String>,
     /// Who may change the group. Default: every member
     #[arg(long = "admin", value_name = "NAME", requires = "cert")]
     pub admins: Vec<String>,
@@ -44,6 +44,7 @@ impl Certificates {
     /// The files, if there are any.
     pub fn files(&self) -> Option<TlsFiles> {
         let files = TlsFiles::new(self.cert.as_ref()?, self.key.as_ref()?, self.ca.as_ref()?);
+        let files = files.members(&self.member_names);
         Some(match &self.server_name {
             Some(name) => files.server_name(name),
             None => files,
@@ -59,7 +60,7 @@ impl Certificates {
     pub fn runtime_with(&self, rights: &Rights) -> RuntimeBuilder {
         let Some(files) = self.files() else { return Runtime::builder() };
         let rule = if rights.accept_plain { PlainRule::Accept } else { PlainRule::Refuse };
-        let files = files.members(&rights.members).admins(&rights.admins);
+        let files = files.admins(&rights.admins);
         Runtime::builder().tls(files.plain(rule).connect_plain(rights.connect_plain))
     }
 }

@@ -301,6 +301,31 @@ fn the_tool_speaks_tls() {
     trio.shutdown();
 }
 
+#[test]
+#[ignore = "builds the tool"]
+fn the_tool_fails_if_it_is_denied_or_the_server_is_not_listed() {
+    let (world, certificates) = (World::with_tcp(), Certificates::new());
+    let files = |at| certificates.files(&format!("m{at}")).members(["m0", "m1", "m2"]);
+    let (mut trio, _runtimes) = group_in(&world, "denied", files);
+    trio.add(1);
+    drop(certificates.files("client"));
+    let voters = [0, 1, 2].map(|at| trio.address(at)).join(",");
+    for (name, arguments, expected) in [
+        ("client", &["status"][..], "status denied: this is for members and admins only"),
+        ("client", &["reset-peers", &voters], "this is for members and admins only"),
+        ("m0", &["leader", "--member", "other"], "is not listed in `members`"),
+    ] {
+        let mut command = Command::new(admin());
+        command.current_dir(certificates.path(name)).args(["denied", trio.address(0)]);
+        command.args(arguments).args(["--cert", "own.pem", "--key", "own.key", "--ca", "ca.pem"]);
+        let output = command.output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains(expected), "{arguments:?}: {text}");
+        assert_eq!(output.status.code(), Some(1), "{arguments:?}: {text}");
+    }
+    trio.shutdown();
+}
+
 /// What a port answers over TLS to the owner of these files.
 fn get(files: TlsFiles, port: &StatusPort, path: &'static str) -> String {
     let client = trio::silent_runtime().build().unwrap();

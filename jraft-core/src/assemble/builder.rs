@@ -333,7 +333,7 @@ impl RaftGroupBuilder {
             (None, None) => Transport::BuiltIn,
         };
         if matches!(transport, Transport::BuiltIn) {
-            runtime.inner().net.check_name(id.peer.endpoint().host(), &env.log);
+            runtime.inner().net.check_tls(id.peer.endpoint().host(), &env.log);
         }
         if let Some(network) = &self.network {
             storages = storages.or_in_memory();

@@ -50,9 +50,15 @@ pub(super) struct SharedNet {
 }
 
 impl SharedNet {
-    /// Warns if the other members will not accept the certificate of the member at this host.
+    /// Warns if the TLS settings of the member at `host` are likely to be wrong.
     #[cfg(feature = "tls")]
-    pub(super) fn check_name(&self, host: &str, log: &slog::Logger) {
+    pub(super) fn check_tls(&self, host: &str, log: &slog::Logger) {
+        if self.tls.as_ref().is_some_and(|tls| !tls.lists_members()) {
+            slog::warn!(
+                log,
+                "`members` is not set: every certificate of the CA can write to the log"
+            );
+        }
         if let Some(name) = self.tls.as_ref().and_then(|tls| tls.missing_name(host)) {
             slog::warn!(
                 log,
@@ -63,7 +69,7 @@ impl SharedNet {
     }
 
     #[cfg(not(feature = "tls"))]
-    pub(super) fn check_name(&self, _: &str, _: &slog::Logger) {}
+    pub(super) fn check_tls(&self, _: &str, _: &slog::Logger) {}
 
     /// The transport of a node that names none.
     #[cfg(feature = "bolt")]

@@ -27,6 +27,9 @@ pub struct MemberAnswer {
     pub report: Option<Box<NodeReport>>,
     /// The members of the group, if it leads.
     pub members: Option<Configuration>,
+    /// The `EACCES` error, if the caller's certificate may not read the status. The node's health
+    /// is then unknown.
+    pub denied: Option<Status>,
 }
 
 /// What the answer of a node tells of its place in the group.
@@ -125,7 +128,9 @@ impl CliService {
             self.ask_for_report(group, &peer, left())
         );
         let report = report.ok().map(Box::new);
-        let mut answer = MemberAnswer { peer, leader, status: status.ok(), report, members: None };
+        let denied = status.as_ref().err().filter(|why| why.is(RaftError::EACCES)).cloned();
+        let mut answer =
+            MemberAnswer { peer, leader, status: status.ok(), report, members: None, denied };
         if answer.leads() {
             let members = self.ask_for_members(group, &answer.peer, false, left()).await;
             answer.members = members.ok();

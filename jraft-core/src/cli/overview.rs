@@ -164,7 +164,8 @@ fn row(answer: &MemberAnswer, leader: Option<&NodeReport>) -> MemberRow {
         Standing::Refuses(why) => ("refuses to answer", Some(why.to_owned())),
     };
     let told = report.map(|report| report.troubles.clone()).unwrap_or_default();
-    let troubles: Vec<String> = trouble.into_iter().chain(told).collect();
+    let denied = answer.denied.as_ref().map(|why| format!("status denied: {}", why.message()));
+    let troubles: Vec<String> = trouble.into_iter().chain(denied).chain(told).collect();
     let p99 = |times: &Distribution| times.quantile(0.99).map(micros);
     MemberRow {
         has_trouble: answer.leader.is_err() || !troubles.is_empty(),
@@ -233,6 +234,7 @@ mod tests {
             status: Some(status),
             report: Some(Box::default()),
             members: None,
+            denied: None,
         }
     }
 

@@ -49,7 +49,8 @@ pub(super) const fn needed_for(class: Class) -> Option<Access> {
 /// Why a client may not send such a request. Without a certificate it may do everything.
 pub(super) fn objection(badge: Option<&Badge>, needs: Access) -> Option<String> {
     let identity = &badge?.identity;
-    let why = || format!("this is for {needs} only, and the sender is {identity}");
+    let hint = "see `members` and `admins` in the server's TLS settings";
+    let why = || format!("this is for {needs} only, and the sender is {identity}: {hint}");
     (!identity.may(needs)).then(why)
 }
 

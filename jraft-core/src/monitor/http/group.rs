@@ -181,5 +181,6 @@ fn answer_of(node: &Node) -> MemberAnswer {
         members: Some(status.conf.clone()),
         status: Some(status),
         report: Some(Box::new(node.report())),
+        denied: None,
     }
 }

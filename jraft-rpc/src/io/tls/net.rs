@@ -49,6 +49,11 @@ impl TlsNet {
         self.shared.change(files)
     }
 
+    /// Returns `true` if [`TlsFiles::members`] is set. Otherwise every certificate is a member.
+    pub fn lists_members(&self) -> bool {
+        !self.shared.current().files.members.is_empty()
+    }
+
     /// The name that others look for in our certificate when they call us at this host, if it is not there: they do not connect then.
     pub fn missing_name(&self, host: &str) -> Option<String> {
         let current = self.shared.current();
