@@ -413,8 +413,8 @@ fn the_log_names_the_entry_the_cause_and_the_way_out() {
         until(service.node(), |status| status.role == Role::Leader).await;
         service.node().propose::<i64>(number(FAIL)).await.unwrap_err();
         let line = "the state machine has halted at entry 2: told to fail. Restart this member \
-                    with a fixed binary or, if the leader has applied the entry, with an empty \
-                    data directory";
+                    with a fixed binary or, if the leader runs the same binary, has applied the \
+                    entry and has not halted, with an empty data directory";
         lines.until(line).await;
         service.shutdown().await;
     });

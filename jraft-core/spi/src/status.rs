@@ -128,7 +128,8 @@ impl NodeStatus {
 /// A state machine that cannot apply a committed entry.
 ///
 /// It applies nothing more until its node is restarted, either with a fixed binary or, if the
-/// leader has applied the entry, with an empty data directory.
+/// leader runs the same binary, has applied the entry and has not halted, with an empty data
+/// directory.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Halted {

@@ -288,7 +288,8 @@ impl FsmWorker {
 pub(super) fn halted(at: LogIndex, cause: &str) -> Halted {
     let text = format!(
         "the state machine has halted at entry {at}: {cause}. Restart this member with a fixed \
-         binary or, if the leader has applied the entry, with an empty data directory"
+         binary or, if the leader runs the same binary, has applied the entry and has not halted, \
+         with an empty data directory"
     );
     Halted::new(at, Status::new(RaftError::ESTATEMACHINE, text))
 }

@@ -207,8 +207,8 @@ fn t_fsm_17_and_18_a_rollback_fails_the_closures_from_its_first_entry_on() {
     fixture.commit(1..=10);
     fixture.assert_halted_after(5);
     let error = "the state machine has halted at entry 6: test. Restart this member with a fixed \
-                 binary or, if the leader has applied the entry, with an empty data directory \
-                 (ESTATEMACHINE)";
+                 binary or, if the leader runs the same binary, has applied the entry and has not \
+                 halted, with an empty data directory (ESTATEMACHINE)";
     assert_eq!(fixture.calls.of("error "), [error]);
 }
 

@@ -160,7 +160,8 @@ fn a_halted_state_machine_hears_nothing_but_the_end() {
     assert_eq!(heard, ["start", "entry", "entry", "stop", "error", "shutdown"]);
     assert_eq!(lane.applied, LogIndex(2));
     let text = "the state machine has halted at entry 3: too new. Restart this member with a fixed \
-                binary or, if the leader has applied the entry, with an empty data directory";
+                binary or, if the leader runs the same binary, has applied the entry and has not \
+                halted, with an empty data directory";
     let why = Status::new(RaftError::ESTATEMACHINE, text);
     assert_eq!(*reads.lock(), [(3, Err(why.clone())), (1, Err(why))]);
 }

@@ -62,7 +62,8 @@ impl Node {
     ///
     /// Internal entries, such as configuration changes, are skipped. The search ends at the last
     /// entry that this node had applied when the call started, so the result is always committed.
-    /// To iterate, call again with the returned index plus one.
+    /// To iterate, start at `report().log.first` and call again with the returned index plus one,
+    /// until the error is `NotApplied` or `NoUserLog`.
     ///
     /// The read is local and works on any member; await [`read_index`](Self::read_index) first to
     /// include everything that the group has committed. Entries that are no longer in memory are
@@ -70,8 +71,9 @@ impl Node {
     ///
     /// In a group started with `start_app` or [`start_routed`], the envelope around the command is
     /// removed, and the entries that the library writes for itself are skipped. The command of an
-    /// `App` is returned as MessagePack. A request that was retried with `propose_once` is applied
-    /// once, but each attempt that reached the log is returned.
+    /// `App` is returned as MessagePack; decode it with `rmp_serde::from_slice`. A request that was
+    /// retried with `propose_once` is applied once, but each attempt that reached the log is
+    /// returned.
     ///
     /// Follows SOFAJRaft's `Node.readCommittedUserLog`.
     ///
