@@ -24,6 +24,7 @@ const BLOCK_SIZE: u16 = 20;
 
 /// Reserves `count` unused TCP ports of 127.0.0.1 until this process exits.
 ///
+/// The ports are in ascending order, in which reports list members, too.
 /// No other call returns the same ports meanwhile, neither in this process nor in another one.
 ///
 /// # Errors
@@ -32,7 +33,10 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     // Starting anywhere makes it unlikely that a stopped cluster finds its ports taken later.
     let first_block = (real_time::random() % u64::from(BLOCKS)) as u16;
     let mut reserved = reserved();
-    (0..count).map(|_| reserved.next_port(first_block)).collect()
+    let ports = (0..count).map(|_| reserved.next_port(first_block));
+    let mut ports = ports.collect::<io::Result<Vec<_>>>()?;
+    ports.sort_unstable();
+    Ok(ports)
 }
 
 /// Reserves a port that an earlier process got from [`free_ports`], unless another process has
