@@ -20,6 +20,9 @@ const TERMS: u64 = 10;
 const TIMEOUTS: u64 = 10;
 /// So many of them a member of priority 0 leaves to others when all of those had their turn.
 const PATIENCE: usize = 5;
+/// How long a lost snapshot chunk delays an install, in nanoseconds: its request times out after
+/// 10 s and is retried 1 s later, as in SOFAJRaft. The quorum may depend on that install.
+const CHUNK_RETRY: u64 = 11_000_000_000;
 
 /// The time since the last entry was committed.
 struct Since {
@@ -32,6 +35,8 @@ struct Since {
     core: Vec<usize>,
     /// The newest term of the core when it had a stable leader.
     calm: Option<Term>,
+    /// Whether a running node has needed entries that the leader has compacted.
+    needs_snapshot: bool,
 }
 
 /// See the [module](self).
@@ -46,6 +51,7 @@ impl Since {
             term: newest(facts, |_| true),
             core: core.to_vec(),
             calm: None,
+            needs_snapshot: false,
         }
     }
 
@@ -100,10 +106,15 @@ impl Check for Progress {
         let idle = !majority || satisfied && since.core.is_empty();
         if idle || facts.committed.len() > since.committed {
             (since.at, since.committed) = (facts.now, facts.committed.len());
+            since.needs_snapshot = false;
             return Ok(());
         }
         let waited = facts.now - since.at;
-        if waited <= patience(facts) {
+        let lacks_prefix =
+            |node: &NodeFacts| node.up && node.last.index.next() < inside.first_log();
+        since.needs_snapshot |=
+            inside.role().is_leader_like() && facts.nodes.iter().any(lacks_prefix);
+        if waited <= patience(facts) + if since.needs_snapshot { CHUNK_RETRY } else { 0 } {
             return Ok(());
         }
         let millis = waited / 1_000_000;
