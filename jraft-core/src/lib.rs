@@ -52,43 +52,43 @@
 
 #[cfg(feature = "app")]
 mod app;
-mod assemble;
 mod cli;
 mod closure;
 mod explain;
+mod forwarding;
 mod fsm;
 #[cfg(all(any(doc, doctest), feature = "app"))]
 pub mod guide;
 #[cfg(test)]
-#[path = "../tests/kit/harness.rs"]
+#[path = "../tests/support/harness.rs"]
 mod harness;
-mod lanes;
 pub mod memory;
 mod monitor;
 mod node;
 mod raft;
-mod routed;
+mod service;
 mod sync;
 pub mod timer;
+mod worker;
 
 #[cfg(feature = "app")]
 pub use app::{App, AppHandle};
-#[cfg(feature = "tls")]
-pub use assemble::TlsFiles;
-#[cfg(feature = "tracing")]
-pub use assemble::tracing_logger;
-pub use assemble::{
-    RaftGroupBuilder, RaftGroupService, Runtime, RuntimeBuilder, StartError, block_on,
-};
 pub use closure::{Outcome, Refusal, Task};
+pub use forwarding::RequestId;
 pub use fsm::{ApplyError, Entries, Entry, GroupTime, Moment, StateMachine};
 #[doc(inline)]
 pub use jraft_spi::{NodeOptions, PeerId, RaftError, RaftOptions, Status};
 pub use node::{Node, ProposeError};
-pub use routed::RequestId;
+#[cfg(feature = "tls")]
+pub use service::TlsFiles;
+#[cfg(feature = "tracing")]
+pub use service::tracing_logger;
+pub use service::{
+    RaftGroupBuilder, RaftGroupService, Runtime, RuntimeBuilder, StartError, block_on,
+};
 
 #[doc(inline)]
-pub use jraft_spi::{env, message, meter, report, traffic};
+pub use jraft_spi::{env, message, metrics, report, stats};
 
 /// Look after groups from outside: members, leaders, and why the leader changed.
 pub mod admin {
@@ -114,7 +114,7 @@ pub mod members {
 /// What options may be, and what is wrong with them. [`NodeOptions`] has them all.
 pub mod option {
     #[cfg(feature = "tls")]
-    pub use crate::assemble::PlainRule;
+    pub use crate::service::PlainRule;
     #[doc(inline)]
     pub use jraft_spi::{
         ApplyPlace, ApplyTaskMode, OptionError, OptionRow, OptionWarning, ReadOnlyOption,
@@ -124,7 +124,7 @@ pub mod option {
 
 /// Requests on the port of a node: those of your application, and a transport of your own.
 pub mod rpc {
-    pub use crate::assemble::UserClient;
+    pub use crate::service::UserClient;
     #[doc(inline)]
     pub use jraft_spi::identity::{Access, Identity};
     #[doc(inline)]
@@ -149,8 +149,8 @@ pub mod status {
 
 /// The entries of the log, and a log of your own.
 pub mod storage {
-    pub use crate::assemble::SharedLogEngine;
     pub use crate::node::{UserLog, UserLogError};
+    pub use crate::service::SharedLogEngine;
     #[doc(inline)]
     pub use jraft_spi::storage::*;
     #[doc(inline)]
@@ -162,8 +162,8 @@ pub mod task {
     #[cfg(feature = "app")]
     pub use crate::app::AppProposal;
     pub use crate::closure::{Committed, Done, Rejected, Reply};
+    pub use crate::forwarding::{MachineHandle, MachineProposal, ParseRequestIdError};
     pub use crate::node::{Proposal, ReadIndex};
-    pub use crate::routed::{MachineHandle, MachineProposal, ParseRequestIdError};
 }
 
 /// What a simulator needs.
@@ -171,8 +171,8 @@ pub mod task {
 pub mod sim {
     #[cfg(feature = "app")]
     pub use crate::app::{AppAlone, command_of};
+    pub use crate::forwarding::{Escort, Tell, apply_alone, state_alone};
     pub use crate::node::{Inside, PeerProgress};
-    pub use crate::routed::{Escort, Tell, apply_alone, state_alone};
     #[doc(inline)]
     pub use jraft_spi::sim::*;
 }

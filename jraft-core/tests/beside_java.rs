@@ -14,8 +14,8 @@ use jraft_core::{
     StateMachine, Task,
 };
 
-use crate::kit::ports::ReservedPort;
-use crate::kit::{LIMIT, in_real_time};
+use crate::support::ports::ReservedPort;
+use crate::support::{LIMIT, in_real_time};
 
 type AnyError = Box<dyn std::error::Error>;
 

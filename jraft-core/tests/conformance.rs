@@ -17,9 +17,9 @@ use jraft_core::status::Role;
 use jraft_core::storage::{LogId, LogIndex, Term};
 use jraft_core::{Node, PeerId, RaftError, RaftGroupService, Task};
 
-use crate::kit::by_hand::{Answer, ByHand};
-use crate::kit::cluster::{Cluster, Disk, Recorder};
-use crate::kit::{LIMIT, PEERS, quick, runtime, tick, until, within};
+use crate::support::by_hand::{Answer, ByHand};
+use crate::support::cluster::{Cluster, Disk, Recorder};
+use crate::support::{LIMIT, PEERS, quick, runtime, tick, until, within};
 
 fn peer(text: &str) -> PeerId {
     text.parse().unwrap()
@@ -292,8 +292,8 @@ mod copy_session {
     use jraft_core::snapshot::TABLE_NAME;
 
     use super::*;
-    use crate::kit::by_hand::{Offer, gone};
-    use crate::kit::follower::{Follower, installed};
+    use crate::support::by_hand::{Offer, gone};
+    use crate::support::follower::{Follower, installed};
 
     /// The file, offset and count of a GetFile request, and its time in milliseconds.
     type Seen = (String, u64, u64, u128);

@@ -3,8 +3,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use crate::kit::nobody::Nobody;
-use crate::kit::{Sum, Unused, number, quick, runtime, within};
+use crate::support::nobody::Nobody;
+use crate::support::{Sum, Unused, number, quick, runtime, within};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::status::Role;

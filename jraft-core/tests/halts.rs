@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::kit::{FAIL, LIMIT, PEERS, Sum, Trio, number, quick, runtime, tick, within};
+use crate::support::{FAIL, LIMIT, PEERS, Sum, Trio, number, quick, runtime, tick, within};
 use crate::watching::Lines;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage};

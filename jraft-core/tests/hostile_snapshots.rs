@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::kit::by_hand::{Answer, ByHand, Offer, gone};
-use crate::kit::follower::{Follower, Text, installed};
-use crate::kit::{PEERS, quick, runtime, tick, within};
+use crate::support::by_hand::{Answer, ByHand, Offer, gone};
+use crate::support::follower::{Follower, Text, installed};
+use crate::support::{PEERS, quick, runtime, tick, within};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
 use jraft_core::message::{

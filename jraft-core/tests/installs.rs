@@ -4,9 +4,9 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::kit::by_hand::{Offer, gone};
-use crate::kit::follower::{BAD, Follower, answered, installed};
-use crate::kit::{PEERS, tick, within};
+use crate::support::by_hand::{Offer, gone};
+use crate::support::follower::{BAD, Follower, answered, installed};
+use crate::support::{PEERS, tick, within};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, RaftRequest, RaftResponse,

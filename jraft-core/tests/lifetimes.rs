@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 
-use crate::kit::nobody::Nobody;
-use crate::kit::{
+use crate::support::nobody::Nobody;
+use crate::support::{
     Sum, Unused, block, blocking_runtime, number, poll_once, quick, runtime, tick, within,
 };
 use jraft_core::memory::Network;
@@ -192,7 +192,7 @@ fn a_proposal_that_waits_for_room_has_one_waker_and_is_given_up_when_dropped() {
 fn a_client_keeps_its_runtime_until_its_calls_have_ended() {
     use std::time::Duration;
 
-    use crate::kit::in_real_time;
+    use crate::support::in_real_time;
     use jraft_core::rpc::{RpcError, UserMessage};
     // The loop thread must outlive the last `Runtime` handle.
     in_real_time(async {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 
-use crate::kit::by_hand::ByHand;
-use crate::kit::{LIMIT, quick, runtime, within};
+use crate::support::by_hand::ByHand;
+use crate::support::{LIMIT, quick, runtime, within};
 
 /// Its live files: a large one that it hard-links, and one that it links by name.
 #[derive(Clone)]

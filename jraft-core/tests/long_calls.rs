@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::kit::{PEERS, block, blocking_runtime_with_log, number, quick, within};
+use crate::support::{PEERS, block, blocking_runtime_with_log, number, quick, within};
 use crate::watching::Lines;
 use jraft_core::memory::Network;
 use jraft_core::status::Role;

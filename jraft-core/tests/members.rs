@@ -1,6 +1,6 @@
 //! Members that join when the log is compacted: they need a snapshot first. The names are those of the scenarios in SOFAJRaft's `NodeTest`.
 
-use crate::kit::{LIMIT, runtime, tick, within};
+use crate::support::{LIMIT, runtime, tick, within};
 use jraft_core::admin::CliService;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};

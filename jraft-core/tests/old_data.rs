@@ -9,8 +9,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::kit::by_hand::ByHand;
-use crate::kit::{quick, runtime, within};
+use crate::support::by_hand::ByHand;
+use crate::support::{quick, runtime, within};
 use jraft_core::members::ConfigurationChange;
 use jraft_core::{App, RaftGroupService};
 use serde::{Deserialize, Serialize};

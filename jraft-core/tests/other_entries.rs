@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::kit::{PEERS, Sum, number, quick, runtime, tick, within};
+use crate::support::{PEERS, Sum, number, quick, runtime, tick, within};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::storage::{

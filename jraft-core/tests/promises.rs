@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::kit::{
+use crate::support::{
     FAIL, PANIC, PEERS, Sum, TEXT, Trio, block, blocking_runtime, in_real_time, number, quick,
     runtime, single_voter, tick, within,
 };

@@ -1,6 +1,6 @@
 //! Reads without an entry in the log, on real nodes: they wait until the state machine has what they must see.
 
-use crate::kit::{
+use crate::support::{
     LIMIT, PEERS, Sum, block, blocking_runtime, number, quick, runtime, tick, within,
 };
 use jraft_core::memory::Network;

@@ -12,8 +12,8 @@ use jraft_core::{
 use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::io::PipeNet;
 
-use crate::kit::counter::Counter;
-use crate::kit::{PEERS, runtime, within};
+use crate::support::counter::Counter;
+use crate::support::{PEERS, runtime, within};
 
 type Service = RaftGroupService<AppHandle<Counter>>;
 

@@ -1,6 +1,6 @@
 //! What a node tells of its past: who wanted something of it, and how busy it was.
 
-use crate::kit::{Sum, Trio, number, quick, runtime, tick, within};
+use crate::support::{Sum, Trio, number, quick, runtime, tick, within};
 use jraft_core::admin::{Cause, explain};
 use jraft_core::memory::Network;
 use jraft_core::message::{CliCommand, CliRequest, RaftRequest};

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 
-use crate::kit::{LIMIT, Sum, in_real_time, number, quick, runtime, within};
+use crate::support::{LIMIT, Sum, in_real_time, number, quick, runtime, within};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::status::Role;
@@ -140,7 +140,7 @@ fn groups_share_a_port_and_each_needs_a_data_directory_of_its_own() {
     // The groups share a TCP port.
     in_real_time(async {
         let (dir, runtime) = (tempfile::tempdir().unwrap(), runtime());
-        let port = crate::kit::ports::ReservedPort::new();
+        let port = crate::support::ports::ReservedPort::new();
         let me = port.address();
         let start = |group: &str, data: &str| {
             let builder = RaftGroupService::builder(group, me.as_str()).initial_conf(me.as_str());

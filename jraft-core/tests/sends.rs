@@ -12,7 +12,7 @@ use jraft_core::status::StatusWatch;
 use jraft_core::task::{MachineProposal, Proposal, ReadIndex};
 use jraft_core::{Node, RaftGroupBuilder, Runtime};
 
-use crate::kit::counter::Counter;
+use crate::support::counter::Counter;
 
 type AppHandle = jraft_core::AppHandle<Counter>;
 type AppProposal = jraft_core::task::AppProposal<Counter>;

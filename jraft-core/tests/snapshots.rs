@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::kit::{runtime, tick, within};
+use crate::support::{runtime, tick, within};
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage, Network};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
@@ -351,9 +351,9 @@ fn a_file_name_that_is_no_text_is_an_error_for_one_snapshot() {
         let builder = RaftGroupService::builder("careless", "a:1")
             .initial_conf("a:1")
             .runtime(&runtime())
-            .options(crate::kit::quick());
+            .options(crate::support::quick());
         let builder =
-            builder.rpc(Arc::new(crate::kit::by_hand::ByHand::new())).data_dir(dir.path());
+            builder.rpc(Arc::new(crate::support::by_hand::ByHand::new())).data_dir(dir.path());
         let service = builder.start(Careless(false)).await.unwrap();
         leads(&service).await;
         service.node().propose::<()>("x").await.unwrap();

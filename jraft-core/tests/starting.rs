@@ -5,9 +5,9 @@ use std::net::TcpStream;
 
 use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService, StartError, memory::Network};
 
-use crate::kit::counter::Counter;
-use crate::kit::ports::ReservedPort;
-use crate::kit::{LIMIT, in_real_time, runtime, within};
+use crate::support::counter::Counter;
+use crate::support::ports::ReservedPort;
+use crate::support::{LIMIT, in_real_time, runtime, within};
 
 type Started = Result<RaftGroupService<AppHandle<Counter>>, StartError>;
 

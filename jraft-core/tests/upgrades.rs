@@ -14,7 +14,7 @@ use jraft_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::halts::{Places, lead};
-use crate::kit::{LIMIT, PEERS, block, blocking_runtime, tick, until, within};
+use crate::support::{LIMIT, PEERS, block, blocking_runtime, tick, until, within};
 
 /// The old program.
 #[derive(Default, Serialize, Deserialize)]

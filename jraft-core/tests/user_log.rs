@@ -8,8 +8,8 @@ use jraft_core::memory::Network;
 use jraft_core::storage::{LogIndex, UserLogError};
 use jraft_core::{Node, RaftError, RaftGroupService, Runtime};
 
-use crate::kit::cluster::{Cluster, Disk, Recorder};
-use crate::kit::{LIMIT, PEERS, poll_once, runtime, tick, until, within};
+use crate::support::cluster::{Cluster, Disk, Recorder};
+use crate::support::{LIMIT, PEERS, poll_once, runtime, tick, until, within};
 
 async fn read(node: &Node, index: u64) -> Result<(u64, Bytes), UserLogError> {
     node.read_committed_user_log(LogIndex(index)).await.map(|log| (log.index.0, log.data))
@@ -185,8 +185,8 @@ fn the_write_ahead_log_is_read_after_a_restart_on_an_executor_without_tokio() {
     let (dir, runtime) = (tempfile::tempdir().unwrap(), Runtime::new().unwrap());
     for round in 0..2 {
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
-        let builder = builder.options(crate::kit::quick()).data_dir(dir.path());
-        let builder = builder.rpc(std::sync::Arc::new(crate::kit::nobody::Nobody::Silent));
+        let builder = builder.options(crate::support::quick()).data_dir(dir.path());
+        let builder = builder.rpc(std::sync::Arc::new(crate::support::nobody::Nobody::Silent));
         let service = block_on(builder.start(Recorder::default())).unwrap();
         let node = service.node();
         block_on(node.wait_for_leader(LIMIT)).unwrap();
@@ -238,7 +238,7 @@ fn an_app_returns_its_commands_as_messagepack() {
     within(async {
         let runtime = runtime();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
-        let counter = crate::kit::counter::Counter::default();
+        let counter = crate::support::counter::Counter::default();
         let service = builder.in_memory(&Network::new()).start_app(counter).await.unwrap();
         let (_, index) = service.handle().propose(300).with_index().await.unwrap();
         assert_eq!(scan(service.node()).await, [(index.0, Bytes::from_static(b"\xcd\x01\x2c"))]);

@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::kit::nobody::Nobody;
-use crate::kit::{PEERS, Sum, Trio, in_real_time, number, poll_once, quick, runtime, tick, within};
+use crate::support::nobody::Nobody;
+use crate::support::{
+    PEERS, Sum, Trio, in_real_time, number, poll_once, quick, runtime, tick, within,
+};
 use jraft_core::admin::NodeManager;
 use jraft_core::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest, RaftResponse,

@@ -8,7 +8,7 @@
 //! - [`client`]: asks any member, and repeats a request until its outcome is known.
 //!
 //! The demo of `cargo run --release` uses [`cluster`] and [`load`]: they start servers, kill them under load, and check that nothing is lost.
-//! Copy them, too, if you want to test your service in that way. The programs that measure the library are in `tests/measure`.
+//! Copy them, too, if you want to test your service in that way. The programs that measure the library are in `tests/bench`.
 #![forbid(unsafe_code)]
 
 pub mod certificates;

@@ -5,5 +5,5 @@ mod client;
 mod cluster;
 mod deploy;
 mod examples;
-mod kit;
 mod programs;
+mod support;

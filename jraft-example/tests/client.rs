@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::kit::fake::{Fake, Fate, PEERS};
+use crate::support::fake::{Fake, Fate, PEERS};
 use clap::Parser;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_example::client::commands::{self, ACKED, ClientArgs, REFUSED, UNKNOWN};

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use tokio::process::{Child, Command};
 
-use crate::kit::processes::{
+use crate::support::processes::{
     CLUSTER, end_of, processes_of, run, signal, start, stderr, stdout, until,
 };
 

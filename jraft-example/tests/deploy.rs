@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Child;
 
-use crate::kit::processes::{self, CLIENT, SERVER, run, stderr};
+use crate::support::processes::{self, CLIENT, SERVER, run, stderr};
 
 /// The documents of a file.
 fn read(file: &str) -> Vec<Value> {

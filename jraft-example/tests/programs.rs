@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::kit::processes::{self, CLIENT, CLUSTER, SERVER, run, stderr, stdout, until};
+use crate::support::processes::{self, CLIENT, CLUSTER, SERVER, run, stderr, stdout, until};
 use jraft_core::Runtime;
 use jraft_example::client::new_request_id;
 use jraft_example::cluster::{Cluster, free_ports, leader_of};

@@ -59,7 +59,7 @@ case ${1:-} in -h | --help) help_of "$script"; exit ;; esac
 need_root
 need ip iproute2; need tc iproute2; need nsenter util-linux
 if [ -z "$programs" ]; then
-  (cd "$here/../.." && cargo build -q --release -p jraft-example -p jraft-measure --bins &&
+  (cd "$here/../.." && cargo build -q --release -p jraft-example -p jraft-bench --bins &&
     cargo build -q --release -p jraft-admin) || exit 2
   programs=${CARGO_TARGET_DIR:-$here/../../target}/release
 fi

@@ -35,7 +35,7 @@ of() { printf '%s\n' "${@:2}" | field "$1" | median; } # NAME LINE ...: the medi
 build_ours() { # [--with-tools]
   need cargo "Rust, see README.md" rustup
   say "building this library (cargo build --release)"
-  cargo build --release --package jraft-example --package jraft-measure --bins || exit 2
+  cargo build --release --package jraft-example --package jraft-bench --bins || exit 2
   # By a command of its own: built together, our programs would get the features that only tests need.
   [ $# = 0 ] || cargo build --release --package jraft-tests --bin who-leads --bin move-leader || exit 2
 }

@@ -3,10 +3,10 @@
 
 #[path = "../../jraft-rpc/tests/support/certificates.rs"]
 pub mod certificates;
-pub mod planted;
+pub mod cluster;
+pub mod mutants;
 pub mod programs;
 pub mod sources;
-pub mod trio;
 pub mod wire;
 pub mod world;
 

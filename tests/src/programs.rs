@@ -1,4 +1,4 @@
-//! Cargo, the programs of `jraft-example` and `jraft-measure`, and the simulator, built and started as processes.
+//! Cargo, the programs of `jraft-example` and `jraft-bench`, and the simulator, built and started as processes.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ const LONGEST: Duration = Duration::from_secs(60);
 pub fn program(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     let folder = FOLDER.get_or_init(|| {
-        let output = cargo(&["build", "-p", "jraft-example", "-p", "jraft-measure", "--bins"]);
+        let output = cargo(&["build", "-p", "jraft-example", "-p", "jraft-bench", "--bins"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         profile_of(&std::env::current_exe().unwrap()).to_owned()
     });

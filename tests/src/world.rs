@@ -1,9 +1,9 @@
 //! The clock and the network that the nodes of one test share.
 #![allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
 
-#[path = "../../jraft-core/spi/tests/shared/paced_clock.rs"]
+#[path = "../../jraft-core/spi/tests/support/paced_clock.rs"]
 mod paced_clock;
-#[path = "../../jraft-core/spi/tests/shared/tokio_env.rs"]
+#[path = "../../jraft-core/spi/tests/support/tokio_env.rs"]
 mod tokio_env;
 
 use std::sync::atomic::{AtomicU16, Ordering};

@@ -1,6 +1,6 @@
 //! Access control of whole groups with TLS, over in-memory pipes and on virtual time.
 
-#[path = "../../jraft-core/spi/tests/shared/tokio_env.rs"]
+#[path = "../../jraft-core/spi/tests/support/tokio_env.rs"]
 mod tokio_env;
 
 use std::collections::BTreeMap;

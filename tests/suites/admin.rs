@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use jraft_core::{App, RaftGroupService, block_on};
+use jraft_tests::cluster::{self, Trio};
 use jraft_tests::programs::{admin, free_addresses};
-use jraft_tests::trio::{self, Trio};
 use jraft_tests::until;
 use jraft_tests::world::World;
 use serde::{Deserialize, Serialize};
@@ -59,13 +59,15 @@ impl Admin {
 
 /// A node that waits to be added.
 fn newcomer(world: &World, me: &str, folder: &tempfile::TempDir) -> RaftGroupService {
-    trio::start(world, "unit", me, "", &folder.path().join("new"), &trio::options(1000)).unwrap().0
+    cluster::start(world, "unit", me, "", &folder.path().join("new"), &cluster::options(1000))
+        .unwrap()
+        .0
 }
 
 #[test]
 #[ignore = "builds the tool"]
 fn members_and_leadership_are_administered_from_the_command_line() {
-    let mut trio = Trio::start("unit", &trio::options(1000));
+    let mut trio = Trio::start("unit", &cluster::options(1000));
     trio.add(1);
     let peers = [0, 1, 2].map(|at| trio.address(at).to_owned());
     let admin = Admin { peers: peers.join(",") };
@@ -126,7 +128,7 @@ fn members_and_leadership_are_administered_from_the_command_line() {
 #[test]
 #[ignore = "builds the tool"]
 fn the_status_names_members_whose_state_machines_have_halted() {
-    let trio = Trio::start("unit", &trio::options(1000));
+    let trio = Trio::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
     // No number.
     let command = trio.node(trio.await_leader()).propose::<usize>(vec![7]);
@@ -190,7 +192,7 @@ fn the_status_shows_the_versions_of_members_while_they_differ() {
 #[test]
 #[ignore = "builds the tool"]
 fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
-    let mut options = trio::options(1000);
+    let mut options = cluster::options(1000);
     options.snapshot_interval_secs = 0;
     let mut trio = Trio::start("unit", &options);
     let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
@@ -257,7 +259,7 @@ fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
 #[test]
 #[ignore = "builds the tool"]
 fn a_typo_in_the_name_of_a_group_is_told() {
-    let trio = Trio::start("units", &trio::options(1000));
+    let trio = Trio::start("units", &cluster::options(1000));
     let admin = Admin { peers: trio.address(0).to_owned() };
     let (exit, out, _) = admin.run(&["status"]);
     assert!(exit == 1 && out.starts_with("no node here is a member of unit:"), "{out}");
@@ -268,7 +270,7 @@ fn a_typo_in_the_name_of_a_group_is_told() {
 #[test]
 #[ignore = "builds the tool"]
 fn two_groups_of_one_name_are_told_apart() {
-    let twins = [(); 2].map(|()| Trio::start("unit", &trio::options(1000)));
+    let twins = [(); 2].map(|()| Trio::start("unit", &cluster::options(1000)));
     let peers = twins.each_ref().map(|trio| {
         trio.await_leader();
         [0, 1, 2].map(|at| trio.address(at).to_owned())
@@ -301,7 +303,7 @@ fn two_groups_of_one_name_are_told_apart() {
 #[test]
 #[ignore = "builds the tool"]
 fn a_member_that_needs_help_is_named_and_tells_scripts() {
-    let mut trio = Trio::start("unit", &trio::options(1000));
+    let mut trio = Trio::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
     let all_follow = || trio.status().iter().all(|status| status.leader.is_some());
     until("all follow", Duration::from_secs(60), all_follow);
@@ -324,7 +326,7 @@ fn hang(trio: &mut Trio, at: usize) -> TcpListener {
 #[test]
 #[ignore = "builds the tool"]
 fn commands_work_while_members_hang_and_name_them() {
-    let mut trio = Trio::start("unit", &trio::options(1000));
+    let mut trio = Trio::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
     let first = hang(&mut trio, 0);
     let leader = trio.address(trio.await_leader()).to_owned();
@@ -351,7 +353,7 @@ fn commands_work_while_members_hang_and_name_them() {
 #[test]
 #[ignore = "builds the tool"]
 fn the_tool_tells_why_the_leader_changed() {
-    let mut trio = Trio::start("unit", &trio::options(1000));
+    let mut trio = Trio::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
     let old = trio.await_leader();
     admin.done(&["transfer", "best"]);

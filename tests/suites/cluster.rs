@@ -10,13 +10,13 @@ use jraft_core::status::Role;
 use jraft_core::storage::LogIndex;
 use jraft_core::task::Rejected;
 use jraft_core::{NodeOptions, Outcome, ProposeError, Refusal, Task};
-use jraft_tests::trio::{self, Trio};
+use jraft_tests::cluster::{self, Trio};
 use jraft_tests::world::World;
 
 const LONGEST: Duration = Duration::from_secs(60);
 
 fn quick() -> NodeOptions {
-    trio::options(1000)
+    cluster::options(1000)
 }
 
 #[test]
@@ -25,7 +25,8 @@ fn t_node_1_init_shutdown() {
     let folder = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
     for _ in 0..2 {
-        let (service, _) = trio::start(&world, "unit", &me, "", folder.path(), &quick()).unwrap();
+        let (service, _) =
+            cluster::start(&world, "unit", &me, "", folder.path(), &quick()).unwrap();
         let status = service.node().status();
         assert_eq!((status.role, status.leader), (Role::Follower, None));
         let node = service.node().clone();
@@ -44,7 +45,7 @@ fn t_node_2_node_task_overload() {
     let mut options = quick();
     options.raft.disruptor_buffer_size = 2;
     let (service, history) =
-        trio::start(&world, "unit", &me, &me, folder.path(), &options).unwrap();
+        cluster::start(&world, "unit", &me, &me, folder.path(), &options).unwrap();
     let node = service.node();
     world.block_on(node.watch().until(|status| status.role == Role::Leader));
     let (ended, committed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -78,7 +79,7 @@ fn t_node_4_and_58_single_node() {
     let folder = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
     let (service, history) =
-        trio::start(&world, "unit", &me, &me, folder.path(), &quick()).unwrap();
+        cluster::start(&world, "unit", &me, &me, folder.path(), &quick()).unwrap();
     world.block_on(service.node().watch().until(|status| status.role == Role::Leader));
     for number in 0..10_i64 {
         let reply = service.node().propose::<usize>(number.to_be_bytes().to_vec());

@@ -9,7 +9,7 @@ use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::{Node, NodeOptions, PeerId, ProposeError, RaftGroupService, Refusal, StartError};
-use jraft_tests::trio::{self, History, Trio};
+use jraft_tests::cluster::{self, History, Trio};
 use jraft_tests::world::World;
 
 /// Places for nodes, some of which run.
@@ -26,7 +26,7 @@ struct Crowd<const N: usize> {
 impl<const N: usize> Crowd<N> {
     /// A group of one node. The others run without a group, and wait.
     fn start() -> Self {
-        let mut crowd = Self::empty(trio::options(1000));
+        let mut crowd = Self::empty(cluster::options(1000));
         let first = crowd.addresses[0].clone();
         crowd.run(0, &first);
         (1..N).for_each(|at| crowd.run(at, ""));
@@ -43,7 +43,7 @@ impl<const N: usize> Crowd<N> {
     fn run(&mut self, at: usize, peers: &str) {
         let data = self.folder.path().join(at.to_string());
         let started =
-            trio::start(&self.world, "crowd", &self.addresses[at], peers, &data, &self.options);
+            cluster::start(&self.world, "crowd", &self.addresses[at], peers, &data, &self.options);
         self.running[at] = Some(started.unwrap());
     }
 
@@ -151,7 +151,7 @@ fn t_node_12_reset_learners() {
 
 #[test]
 fn t_node_13_triple_nodes_with_static_learners() {
-    let mut crowd = Crowd::<4>::empty(trio::options(1000));
+    let mut crowd = Crowd::<4>::empty(cluster::options(1000));
     let conf = Configuration::new(crowd.conf(&[0, 1, 2]).peers().to_vec(), vec![crowd.peer(3)]);
     (0..3).for_each(|at| crowd.run(at, &conf.to_string()));
     crowd.add(0..10);
@@ -187,7 +187,7 @@ fn t_node_14_triple_nodes_with_learners() {
 
 #[test]
 fn t_node_21_remove_leader_with_priority() {
-    let mut crowd = Crowd::<3>::empty(trio::options(1000));
+    let mut crowd = Crowd::<3>::empty(cluster::options(1000));
     let [a, b, c] = &crowd.addresses;
     let conf = format!("{a}::100,{b}::60,{c}::10");
     (0..3).for_each(|at| crowd.run(at, &conf));
@@ -247,7 +247,7 @@ fn t_node_34_pre_vote_a_removed_member_raises_no_term() {
 
 #[test]
 fn t_node_35_set_peer_1() {
-    let mut crowd = Crowd::<1>::empty(trio::options(1000));
+    let mut crowd = Crowd::<1>::empty(cluster::options(1000));
     crowd.run(0, "");
     crowd.world.wait(Duration::from_millis(1500));
     assert_eq!(crowd.node(0).status().role, Role::Follower, "it waits to be added");
@@ -304,7 +304,7 @@ fn a_node_outside_of_its_own_group_does_not_start() {
     let crowd = Crowd::<2>::empty(NodeOptions::default());
     let [me, other] = &crowd.addresses;
     let started =
-        trio::start(&crowd.world, "crowd", me, other, crowd.folder.path(), &crowd.options);
+        cluster::start(&crowd.world, "crowd", me, other, crowd.folder.path(), &crowd.options);
     let Err(error @ StartError::Identity { .. }) = started else { panic!("it started") };
     assert!(error.to_string().contains("localhost is not 127.0.0.1"), "{error}");
 }
@@ -313,13 +313,13 @@ fn a_node_outside_of_its_own_group_does_not_start() {
 #[test]
 fn three_members_lose_their_disks_one_after_the_other_and_nothing_is_lost() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::start_in(&world, "unit", &trio::options(1000));
+    let mut trio = Trio::start_in(&world, "unit", &cluster::options(1000));
     for at in [0, 1, 2, 0] {
         (0..20).for_each(|number| trio.add(number));
         trio.stop(at);
         trio.wipe(at);
         trio.add(20);
-        trio.start_one(at, &trio::options(1000));
+        trio.start_one(at, &cluster::options(1000));
         let restores = |wanted: bool| {
             let leads = |one: &&NodeStatus| one.role == Role::Leader;
             trio.status().iter().find(leads).is_some_and(|one| one.restoring.is_empty() != wanted)

@@ -1,7 +1,7 @@
 //! The gate of planted bugs: each is found by all that shall find it, every time, and nothing is found where none is switched
 //! on. A bug that survives is a hole in the checks.
 //!
-//! `tests/planted.txt` describes the bugs. They are planted in a copy of the sources only, which is built here.
+//! `tests/sim/mutants.txt` describes the bugs. They are planted in a copy of the sources only, which is built here.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::thread::available_parallelism;
 
-use jraft_tests::planted::copy::{Programs, SWITCH, build, folder};
-use jraft_tests::planted::{BUGS, Bug, Finder, Kind, parse};
+use jraft_tests::mutants::copy::{Programs, SWITCH, build, folder};
+use jraft_tests::mutants::{BUGS, Bug, Finder, Kind, parse};
 use jraft_tests::programs::root;
 use jraft_tests::record;
 
@@ -49,7 +49,7 @@ fn text(output: &Output) -> String {
 fn complaint(programs: &Programs, finder: &Finder, bug: Option<&str>) -> Option<String> {
     let Programs { sim, scripts, core } = programs;
     match finder.kind {
-        Kind::Plan => broken(sim, &format!("tests/corpus/{}.plan", finder.name), bug),
+        Kind::Plan => broken(sim, &format!("tests/sim/corpus/{}.plan", finder.name), bug),
         Kind::Script => panic_of(scripts, &finder.name, bug),
         Kind::Test => panic_of(core, &test_path(&finder.name), bug),
         Kind::Schedules => panic_of(core, SCHEDULES, bug),

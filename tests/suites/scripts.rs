@@ -1,4 +1,4 @@
-//! Scenario scripts in the simulator: one test for each file of `tests/scripts`.
+//! Scenario scripts in the simulator: one test for each file of `tests/sim/scripts`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::fs;
@@ -8,7 +8,7 @@ use jraft_tests::setting;
 use jraft_tests::sim::script::{rewrite, run_script};
 
 fn folder() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scripts")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("sim/scripts")
 }
 
 fn text_of(name: &str) -> String {

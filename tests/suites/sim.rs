@@ -89,7 +89,7 @@ fn json(output: &Output) -> Value {
 }
 
 fn corpus() -> Vec<PathBuf> {
-    let folder = root().join("tests/corpus");
+    let folder = root().join("tests/sim/corpus");
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut plans: Vec<PathBuf> =
         paths.filter(|path| path.extension().is_some_and(|end| end == "plan")).collect();
@@ -115,7 +115,7 @@ fn the_corpus_replays_clean() {
 #[test]
 #[ignore = "builds the simulator, and takes minutes"]
 fn leases_are_as_good_as_the_clocks() {
-    let within = fs::read_to_string(root().join("tests/corpus/leases-within-their-bound.plan"));
+    let within = fs::read_to_string(root().join("tests/sim/corpus/leases-within-their-bound.plan"));
     let mut plan: Plan = within.unwrap().parse().unwrap();
     // Other checks allow for voters whose clocks run up to 1.3 times as fast.
     plan.drifts = vec![-500_000, 290_000, 290_000];

@@ -10,8 +10,8 @@ use std::time::Duration;
 use jraft_core::memory::Network;
 use jraft_core::status::StatusPort;
 use jraft_core::{App, RaftGroupService, Runtime, block_on};
+use jraft_tests::cluster::{self, Trio};
 use jraft_tests::programs::free_addresses;
-use jraft_tests::trio::{self, Trio};
 use jraft_tests::world::World;
 use jraft_tests::{record, until, until_some};
 
@@ -176,7 +176,7 @@ fn a_browser_sees_the_next_leader_without_loading_the_page_again() {
     if Command::new("chromium").arg("--version").stdout(Stdio::null()).status().is_err() {
         return record("NOT TESTED: the scripts of the status page, since there is no `chromium`");
     }
-    let mut trio = Trio::start("unit", &trio::options(300));
+    let mut trio = Trio::start("unit", &cluster::options(300));
     let runtime = trio.world().runtime().build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
     let members = [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",");

@@ -21,8 +21,8 @@ use jraft_core::{Runtime, TlsFiles, block_on};
 use jraft_rpc::io::tls::TlsNet;
 use jraft_rpc::io::{Net, TcpNet};
 use jraft_tests::certificates::{Authority, request, write};
+use jraft_tests::cluster::{self, Trio};
 use jraft_tests::programs::{admin, free_addresses, program, root};
-use jraft_tests::trio::{self, Trio};
 use jraft_tests::until;
 use jraft_tests::wire::request_frame;
 use jraft_tests::world::World;
@@ -60,7 +60,7 @@ impl Certificates {
 }
 
 fn runtime(files: TlsFiles) -> Runtime {
-    trio::silent_runtime().tls(files).build().unwrap()
+    cluster::silent_runtime().tls(files).build().unwrap()
 }
 
 fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
@@ -84,7 +84,7 @@ fn group_in(
 fn start_all(mut trio: Trio, runtime: impl Fn(usize) -> Runtime) -> (Trio, [Runtime; 3]) {
     let runtimes = [0, 1, 2].map(|at| {
         let runtime = runtime(at);
-        trio.start_one_on(&runtime, at, &trio::options(1000));
+        trio.start_one_on(&runtime, at, &cluster::options(1000));
         runtime
     });
     trio.await_leader();
@@ -141,7 +141,7 @@ fn certificates_and_authorities_change_under_load() {
 #[ignore = "takes some seconds"]
 fn a_group_moves_from_plain_to_tls_while_it_works() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
-    let mut trio = Trio::start_in(&world, "moves", &trio::options(1000));
+    let mut trio = Trio::start_in(&world, "moves", &cluster::options(1000));
     trio.add(1);
     let steps: [fn(TlsFiles) -> TlsFiles; 3] = [
         |files| files.plain(PlainRule::Accept).connect_plain(true),
@@ -154,7 +154,7 @@ fn a_group_moves_from_plain_to_tls_while_it_works() {
             trio.stop(at);
             trio.add(number + 1);
             let files = step(certificates.files(&at.to_string()));
-            trio.start_one_on(&runtime_in(&world, files), at, &trio::options(1000));
+            trio.start_one_on(&runtime_in(&world, files), at, &cluster::options(1000));
             number += 2;
             trio.add(number);
             // The next one may stop when this one follows again.
@@ -233,7 +233,7 @@ fn a_flood_of_handshakes_deposes_nobody() {
 fn a_group_commits_during_a_flood_of_handshakes() {
     let certificates = Certificates::new();
     let (mut trio, _runtimes) = group("flood", |at| certificates.files(&format!("m{at}")));
-    let attacker = trio::silent_runtime().build().unwrap();
+    let attacker = cluster::silent_runtime().build().unwrap();
     let handshakes = flood(&trio, &certificates, &attacker.env(), Duration::ZERO);
     until("the flood goes on for 200 handshakes", LONGEST, || {
         trio.add(1);
@@ -328,7 +328,7 @@ fn the_tool_fails_if_it_is_denied_or_the_server_is_not_listed() {
 
 /// What a port answers over TLS to the owner of these files.
 fn get(files: TlsFiles, port: &StatusPort, path: &'static str) -> String {
-    let client = trio::silent_runtime().build().unwrap();
+    let client = cluster::silent_runtime().build().unwrap();
     let net = TlsNet::new(&client.env(), Arc::new(TcpNet), files).unwrap();
     let to = port.address().clone();
     let (sender, answer) = std::sync::mpsc::channel();
@@ -393,7 +393,7 @@ fn the_status_port_shows_itself_to_members_and_admins() {
             assert_eq!(body, text, "{path}");
         }
     }
-    let without = trio::silent_runtime().build().unwrap();
+    let without = cluster::silent_runtime().build().unwrap();
     assert!(block_on(without.serve_status_with_tls("127.0.0.1:0")).is_err());
 }
 
@@ -418,7 +418,7 @@ impl Clock for Frozen {
 #[test]
 fn silent_connections_do_not_block_health_probes() {
     let certificates = Certificates::new();
-    let threads = trio::silent_runtime().build().unwrap();
+    let threads = cluster::silent_runtime().build().unwrap();
     let mut env = threads.env();
     env.clock = Arc::new(Frozen(env.clock));
     let runtime = Runtime::builder().env(env).tls(certificates.files("m0")).build().unwrap();

@@ -17,7 +17,7 @@ use jraft_core::message::{
 use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
 use jraft_core::{RaftError, RaftGroupService};
 use jraft_rpc::bolt::{Class, Frame, ResponseStatus};
-use jraft_tests::trio::{self, Trio};
+use jraft_tests::cluster::{self, Trio};
 use jraft_tests::wire::{Answer, Raw, class, frame, recorded, request_frame};
 use jraft_tests::world::World;
 
@@ -49,7 +49,7 @@ struct Check {
 
 impl Check {
     fn new(group: &'static str) -> Self {
-        let mut trio = Trio::start_in(&World::with_virtual_time(), group, &trio::options(2000));
+        let mut trio = Trio::start_in(&World::with_virtual_time(), group, &cluster::options(2000));
         trio.add(1);
         trio.agree();
         let terms = trio.status().iter().map(|status| status.term).collect();
@@ -356,7 +356,7 @@ fn half_frames_and_crowds_of_connections_disturb_nobody() {
 /// A node with the name that the recorded frames are addressed to. It never stands for election itself.
 fn addressee(world: &World, folder: &std::path::Path) -> RaftGroupService {
     let (me, peers) = ("127.0.0.1:18182", "127.0.0.1:18181,127.0.0.1:18182,127.0.0.1:18183");
-    trio::start(world, "vec", me, peers, folder, &trio::options(3_600_000)).unwrap().0
+    cluster::start(world, "vec", me, peers, folder, &cluster::options(3_600_000)).unwrap().0
 }
 
 /// Where a response frame has the length of its content.

@@ -11,7 +11,7 @@ pub mod env;
 pub mod error;
 pub mod identity;
 pub mod message;
-pub mod meter;
+pub mod metrics;
 pub mod option;
 #[doc(hidden)]
 pub mod pb;
@@ -19,9 +19,9 @@ pub mod report;
 pub mod rpc;
 pub mod sim;
 pub mod snapshot;
+pub mod stats;
 pub mod status;
 pub mod storage;
-pub mod traffic;
 
 pub use cause::Cause;
 pub use conf::{

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::meter::Distribution;
+use crate::metrics::Distribution;
 
 /// Whole milliseconds of a time, as reports hold them.
 pub fn in_millis(time: Duration) -> u64 {

@@ -12,7 +12,7 @@ use crate::env::{BoxFuture, MonoTime, ready};
 use crate::error::{RaftError, Status};
 use crate::identity::{Access, Identity};
 use crate::message::{RaftRequest, RaftResponse};
-use crate::traffic::{PeerTraffic, PortTraffic};
+use crate::stats::{PeerTraffic, PortTraffic};
 
 /// Why a call brought no answer of the expected kind.
 #[non_exhaustive]

@@ -12,8 +12,8 @@ use super::App;
 use super::codec::{read_reply, write_command};
 use super::state::State;
 use crate::closure::Refusal;
+use crate::forwarding::{Answer, Delivery, MachineHandle, RequestId, begin};
 use crate::node::{Node, ProposeError};
-use crate::routed::{Answer, Delivery, MachineHandle, RequestId, begin};
 
 /// A typed handle. Cheap to clone; dropping it stops nothing.
 ///

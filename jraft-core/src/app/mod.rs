@@ -1,12 +1,10 @@
 //! `App`: a replicated value of one serde type. Routing and encoding come with it.
 
-#[cfg(feature = "sim")]
-mod alone;
 mod codec;
+#[cfg(feature = "sim")]
+mod standalone;
 
 mod handle;
-#[cfg(test)]
-mod hook_tests;
 mod machine;
 mod read;
 mod shape;
@@ -19,9 +17,9 @@ mod watch;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-#[cfg(feature = "sim")]
-pub use self::alone::{AppAlone, command_of};
 pub use self::handle::{AppHandle, AppProposal};
+#[cfg(feature = "sim")]
+pub use self::standalone::{AppAlone, command_of};
 use crate::fsm::{GroupTime, Moment};
 
 /// A replicated application in one method.

@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 use super::state::Unread;
 use super::{App, AppHandle};
 use crate::closure::Refusal;
+use crate::forwarding::{FIRST_PAUSE, LONGEST_PAUSE};
 use crate::node::Node;
-use crate::routed::{FIRST_PAUSE, LONGEST_PAUSE};
 
 impl<A: App> AppHandle<A> {
     /// Reads the state as it is after everything that was acknowledged before the call: linearizable, on any member. Nothing is

@@ -3,8 +3,8 @@
 use super::codec::read;
 use super::machine::AppMachine;
 use super::{App, AppHandle};
-use crate::assemble::{RaftGroupBuilder, RaftGroupService, StartError};
-use crate::routed::Program;
+use crate::forwarding::Program;
+use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {
     /// Starts a group whose state is `app`. The handle is typed and works on any member.

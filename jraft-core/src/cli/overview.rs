@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jraft_spi::GroupId;
-use jraft_spi::meter::Distribution;
+use jraft_spi::metrics::Distribution;
 use jraft_spi::report::{NodeReport, PeerReport};
 use serde::Serialize;
 

@@ -10,10 +10,10 @@ use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_spi::status::NodeStatus;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
-use crate::assemble::{
+use crate::memory::Network;
+use crate::service::{
     REPORT, Runtime, UserClient, ask_node, read_status, read_told, status_request,
 };
-use crate::memory::Network;
 
 /// How long a node may take to answer a question.
 const QUESTION: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use jraft_spi::{LogId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::refusal::Refusal;
+use super::rejection::Refusal;
 
 /// How a task ended. Closed on purpose: a fourth ending would be a new contract.
 #[derive(Debug)]

@@ -4,13 +4,13 @@
 
 mod done;
 mod reader;
-mod refusal;
+mod rejection;
 mod task;
 
 pub use done::{Committed, Done, Outcome, Reply};
 pub(crate) use done::{DoneQueue, Ending};
 pub(crate) use reader::{ReadAnswer, Reader};
-pub(crate) use refusal::ENDED;
-pub use refusal::Refusal;
+pub(crate) use rejection::ENDED;
+pub use rejection::Refusal;
 pub(crate) use task::{AcceptedTask, Context};
 pub use task::{Rejected, Task};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jraft_spi::{LogId, Term};
 
 use super::done::{Done, Outcome};
-use super::refusal::Refusal;
+use super::rejection::Refusal;
 
 /// See [`Task::context`].
 pub(crate) type Context = Box<dyn Any + Send>;

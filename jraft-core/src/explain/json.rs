@@ -80,7 +80,7 @@ mod tests {
     use jraft_spi::Cause;
 
     use super::*;
-    use crate::explain::{Fact, Fall, kit::record};
+    use crate::explain::{Fact, Fall, support::record};
 
     #[test]
     fn a_record_reads_as_it_was_written() {

@@ -1,22 +1,22 @@
 //! Why the leader changed, from what the members remember. Pure: it runs in nodes, tools and simulators.
 
 mod json;
+mod leader_terms;
+mod no_leader;
 mod order;
 mod record;
-mod reigns;
 mod rules;
 mod text;
-mod vacancy;
 
 use jraft_spi::Cause;
 use serde::Serialize;
 
+use leader_terms::{Case, reigns};
+pub use no_leader::explain_no_leader;
 pub use record::Record;
 pub(crate) use record::{Fact, Fall};
-use reigns::{Case, reigns};
 pub(crate) use text::Date;
 use text::{Clock, Span};
-pub use vacancy::explain_no_leader;
 
 /// Why a leader leads no longer, or why nobody leads.
 #[non_exhaustive]
@@ -73,6 +73,6 @@ fn story(case: &Case<'_>) -> Option<Story> {
 }
 
 #[cfg(test)]
-mod kit;
+mod support;
 #[cfg(test)]
 mod tests;

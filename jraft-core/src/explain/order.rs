@@ -74,7 +74,7 @@ fn doubt(records: &[Record], record: &Record) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::explain::kit::record;
+    use crate::explain::support::record;
 
     #[test]
     fn a_vote_follows_its_request_and_a_follower_its_leader() {

@@ -3,8 +3,8 @@
 
 use jraft_spi::{Cause, PeerId};
 
+use super::leader_terms::{Case, Witness};
 use super::record::{Fact, Fall};
-use super::reigns::{Case, Witness};
 use super::text::{Clock, Span, names};
 
 /// A cause, and the same in a sentence that begins behind a colon.

@@ -2,7 +2,7 @@
 
 use jraft_spi::Cause;
 
-use super::kit::record;
+use super::support::record;
 use super::{Fact, Fall, Record, explain, explain_no_leader};
 
 const SECOND: u64 = 1000;

@@ -1,6 +1,6 @@
 //! The list of all metrics: name, meaning, and where the value stands in a report.
 
-use jraft_spi::meter::Distribution;
+use jraft_spi::metrics::Distribution;
 use jraft_spi::report::{NodeReport, PeerReport};
 
 /// A metric of nodes.

@@ -7,7 +7,7 @@ use jraft_spi::report::NodeReport;
 use super::metrics::{METRICS, Metric, Read};
 use super::text::{escaped, head, histogram, line};
 use super::{process, traffic};
-use crate::assemble::Runtime;
+use crate::service::Runtime;
 
 impl Runtime {
     /// How the nodes of this runtime are.

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use jraft_spi::meter::Distribution;
+use jraft_spi::metrics::Distribution;
 
 pub(super) fn head(text: &mut String, name: &str, help: &str, kind: &str) {
     let _ = writeln!(text, "# HELP jraft_{name} {help}\n# TYPE jraft_{name} {kind}");

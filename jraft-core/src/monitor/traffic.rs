@@ -1,7 +1,7 @@
 //! The metrics of ports, and of calls to other members.
 
 use jraft_spi::Endpoint;
-use jraft_spi::traffic::{PortTraffic, TlsTraffic};
+use jraft_spi::stats::{PortTraffic, TlsTraffic};
 
 use super::text::{escaped, head, line};
 use crate::node::Node;

@@ -13,27 +13,27 @@ use jraft_spi::{
 };
 use tokio::sync::oneshot;
 
-use super::files::FileService;
+use super::driver::Turn;
+use super::file_service::FileService;
 use super::node_impl::{CommandOf, Disks, NodeImpl};
 use super::recovery::checked_meta;
-use super::turn::Turn;
 use super::view::StatusWatch;
 use crate::closure::Refusal;
 use crate::fsm::StateMachine;
-use crate::lanes::fsm::{FsmHost, FsmWorker};
-use crate::lanes::fsm_queue::FsmCommand;
-use crate::lanes::log::{LogLane, OpenGroup};
-use crate::lanes::reader::ReadLane;
-use crate::lanes::snapshot::{Fetcher, SnapshotCommand, SnapshotLane};
-use crate::raft::parts::event::Event;
-use crate::raft::parts::note::Note;
-use crate::raft::parts::numbers::JobNumber;
-use crate::raft::parts::setup::Setup;
-use crate::raft::parts::snapshot_job::OpenedSnapshot;
-use crate::raft::state::{NodeState, Opened};
+use crate::raft::state::event::Event;
+use crate::raft::state::ids::JobNumber;
+use crate::raft::state::log_event::Note;
+use crate::raft::state::node_state::{NodeState, Opened};
+use crate::raft::state::setup::Setup;
+use crate::raft::state::snapshot::OpenedSnapshot;
 use crate::sync::atomic::Ordering;
 use crate::sync::thread;
 use crate::timer::Timer;
+use crate::worker::fsm::queue::FsmCommand;
+use crate::worker::fsm::{FsmHost, FsmWorker};
+use crate::worker::log::reader::ReadLane;
+use crate::worker::log::{LogLane, OpenGroup};
+use crate::worker::snapshot::{Fetcher, SnapshotCommand, SnapshotLane};
 
 /// What a node is made of.
 pub(crate) struct NodeParts {

@@ -13,25 +13,25 @@ use jraft_spi::storage::LogReader;
 use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, Status};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::files::FileService;
-use super::life::Life;
-use super::meters::NodeMeters;
+use super::file_service::FileService;
+use super::metrics::node_metrics::NodeMeters;
+use super::metrics::recorder::Recorder;
+use super::phase::Life;
 use super::proposal_queue::{ProposalQueue, WhenFull};
 use super::readers::Readers;
-use super::recorder::Recorder;
 use super::timers::NodeTimers;
 use super::view::ViewCell;
 use crate::closure::{DoneQueue, ENDED, Refusal, Rejected, Task};
-use crate::lanes::Inbox;
-use crate::lanes::fsm_queue::FsmLane;
-use crate::lanes::log::LogLane;
-use crate::lanes::reader::ReadLane;
-use crate::lanes::snapshot::SnapshotLane;
-use crate::raft::parts::effect::Caller;
-use crate::raft::parts::event::Event;
-use crate::raft::state::NodeState;
+use crate::raft::state::effect::Caller;
+use crate::raft::state::event::Event;
+use crate::raft::state::node_state::NodeState;
 use crate::sync::RwLock;
 use crate::timer::Timer;
+use crate::worker::Inbox;
+use crate::worker::fsm::queue::FsmLane;
+use crate::worker::log::LogLane;
+use crate::worker::log::reader::ReadLane;
+use crate::worker::snapshot::SnapshotLane;
 
 /// Extracts the application's command from the payload of a data entry. Returns `None` for an
 /// internal entry, and an error message for a payload that cannot be decoded.

@@ -3,7 +3,7 @@
 use jraft_spi::storage::{LOST_MEMBER, RaftMeta, Recovered, StorageError};
 use jraft_spi::{LogIndex, NodeId};
 
-use crate::raft::parts::snapshot_job::OpenedSnapshot;
+use crate::raft::state::snapshot::OpenedSnapshot;
 
 /// Term and vote, if they can belong to the log and the snapshot beside them.
 pub(super) fn checked_meta(

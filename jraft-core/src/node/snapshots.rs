@@ -10,14 +10,14 @@ use jraft_spi::snapshot::SnapshotUri;
 use jraft_spi::{Endpoint, Lineage, LogId, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::files::OpenReader;
+use super::driver::Turn;
+use super::file_service::OpenReader;
 use super::node_impl::NodeImpl;
-use super::turn::Turn;
 use crate::closure::ENDED;
-use crate::lanes::snapshot::SnapshotCommand;
-use crate::raft::parts::effect::{Sent, SentWhat, SnapshotCaller};
-use crate::raft::parts::event::Event;
-use crate::raft::parts::machine_watch::LONG_CALL;
+use crate::raft::state::effect::{Sent, SentWhat, SnapshotCaller};
+use crate::raft::state::event::Event;
+use crate::raft::state::health::fsm_watchdog::LONG_CALL;
+use crate::worker::snapshot::SnapshotCommand;
 
 impl NodeImpl {
     /// Saves a snapshot of what is applied now. See `Node::snapshot`.

@@ -7,11 +7,11 @@ use std::time::Duration;
 use jraft_spi::env::Env;
 use jraft_spi::{NodeId, NodeOptions};
 
-use crate::lanes::Inbox;
-use crate::raft::parts::effect::{TimerAction, TimerKind};
-use crate::raft::parts::event::Event;
-use crate::raft::parts::setup::Timing;
+use crate::raft::state::effect::{TimerAction, TimerKind};
+use crate::raft::state::event::Event;
+use crate::raft::state::setup::Timing;
 use crate::timer::{Adjust, LateRun, RepeatedTimer, Timer, random_in};
+use crate::worker::Inbox;
 
 /// One repeated timer per kind.
 pub(crate) struct NodeTimers {

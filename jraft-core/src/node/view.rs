@@ -11,8 +11,8 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::status::{NodeStatus, Role};
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status, Term};
 
-use crate::raft::parts::common::GroupFacts;
-use crate::raft::state::NodeState;
+use crate::raft::state::membership::cluster_version::GroupFacts;
+use crate::raft::state::node_state::NodeState;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 

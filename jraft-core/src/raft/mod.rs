@@ -9,29 +9,8 @@
 //!
 //! Decisions push effects (`parts/effect`), and what they promise waits for the disk (`parts/gate`, `promise`).
 
-pub(crate) mod append;
-mod common;
-mod compaction;
-mod directory;
-mod early_election;
-mod election;
-mod events;
-mod full_disk;
-#[cfg(feature = "sim")]
-pub(crate) mod inspect;
-mod leader;
-mod lease;
-mod lineage;
-pub(crate) mod parts;
-mod promise;
-mod read_index;
-mod report;
-mod role;
-pub(crate) mod snapshot;
+pub(crate) mod handler;
 pub(crate) mod state;
-mod two_histories;
-mod vote;
-mod writes;
 
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::{Clock, Env, MonoTime};
-use jraft_spi::meter::Distribution;
+use jraft_spi::metrics::Distribution;
 
 use super::late::{LateRun, LateRuns};
 use super::wheel::{Key, Wheel};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jraft_spi::env::{Clock, MonoTime};
-use jraft_spi::meter::{Distribution, Histogram};
+use jraft_spi::metrics::{Distribution, Histogram};
 
 /// What is late by less is not worth a record.
 const LATE: Duration = Duration::from_millis(50);

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use jraft_spi::env::{Env, MonoTime};
-use jraft_spi::meter::Counter;
+use jraft_spi::metrics::Counter;
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{Endpoint, RpcOptions};
 use parking_lot::Mutex;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use jraft_spi::env::{BoxFuture, Env, MonoTime};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
-use jraft_spi::traffic::PeerTraffic;
+use jraft_spi::stats::PeerTraffic;
 use jraft_spi::{Endpoint, RpcOptions};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jraft_spi::Endpoint;
 use jraft_spi::message::{AppendKind, RaftRequest};
-use jraft_spi::traffic::PeerTraffic;
+use jraft_spi::stats::PeerTraffic;
 
 use super::connection::{Connection, Shared, Signals};
 use super::table::Waiter;

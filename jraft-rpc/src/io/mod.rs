@@ -13,7 +13,7 @@ use std::sync::Arc;
 use jraft_spi::Endpoint;
 use jraft_spi::env::{BoxFuture, ready};
 use jraft_spi::identity::Identity;
-use jraft_spi::traffic::TlsTraffic;
+use jraft_spi::stats::TlsTraffic;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use pending::{PendingConnections, PendingSlot};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use jraft_spi::Endpoint;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::rpc::{Listening, RpcError};
-use jraft_spi::traffic::PortTraffic;
+use jraft_spi::stats::PortTraffic;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use jraft_spi::meter::Counter;
-use jraft_spi::traffic::{BadRequests, Connections, PortTraffic};
+use jraft_spi::metrics::Counter;
+use jraft_spi::stats::{BadRequests, Connections, PortTraffic};
 
 use super::places::ConnectionKind;
 use crate::bolt::FrameError;

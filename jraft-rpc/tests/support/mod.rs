@@ -5,9 +5,9 @@
 pub mod by_hand;
 #[cfg(feature = "tls")]
 pub mod certificates;
-#[path = "../../../jraft-core/spi/tests/shared/paced_clock.rs"]
+#[path = "../../../jraft-core/spi/tests/support/paced_clock.rs"]
 mod paced_clock;
-#[path = "../../../jraft-core/spi/tests/shared/tokio_env.rs"]
+#[path = "../../../jraft-core/spi/tests/support/tokio_env.rs"]
 mod tokio_env;
 
 use std::collections::BTreeMap;

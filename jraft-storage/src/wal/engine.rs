@@ -13,12 +13,12 @@ use slog::{Logger, error};
 use super::WalOptions;
 use super::files::OpenFiles;
 use super::format::{DATA_START, Place};
-use super::lane::FileLane;
 use super::pool::Pool;
 use super::reader::GroupReader;
 use super::recover::{Recovery, recover};
 use super::segment::Segment;
 use super::shared::{Shared, Tail};
+use super::worker::FileLane;
 use super::writer::{Change, Writer};
 use crate::disk::{Context, Disk, make_dir};
 

@@ -11,7 +11,6 @@ mod engine;
 mod files;
 mod format;
 mod index;
-mod lane;
 mod pool;
 mod reader;
 mod record;
@@ -20,6 +19,7 @@ mod replay;
 mod scan;
 mod segment;
 mod shared;
+mod worker;
 mod writer;
 
 #[cfg(test)]

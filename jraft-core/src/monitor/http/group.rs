@@ -8,10 +8,10 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::report::NodeReport;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
-use crate::assemble::Runtime;
 use crate::cli::{CliService, MemberAnswer, Overview, Work, work};
 use crate::explain::{Record, Story, explain, explain_no_leader};
 use crate::node::Node;
+use crate::service::Runtime;
 use crate::sync::Mutex;
 
 /// See the [module](self).

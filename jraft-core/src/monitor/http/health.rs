@@ -5,7 +5,7 @@ use std::time::Duration;
 use jraft_spi::report::NodeReport;
 use tokio::sync::oneshot;
 
-use crate::assemble::Runtime;
+use crate::service::Runtime;
 
 /// Whether all is well, and a line for each check.
 pub(super) type Health = (bool, String);

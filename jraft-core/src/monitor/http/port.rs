@@ -21,7 +21,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use super::group::Groups;
 use super::routes::{Routes, is_probe};
 use super::stream::HyperStream;
-use crate::assemble::{Runtime, StartError};
+use crate::service::{Runtime, StartError};
 
 /// A port that shows how the nodes of a runtime are. Dropping this closes it.
 #[must_use = "the port is open as long as this lives"]

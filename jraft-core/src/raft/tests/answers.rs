@@ -8,11 +8,11 @@ use jraft_spi::status::Role;
 use jraft_spi::{Endpoint, NodeOptions};
 
 use super::asks::{append_answer, vote_answer};
-use super::kit::{Group, peer};
 use super::net::Packet;
-use crate::raft::parts::effect::{Effect, TimerKind};
-use crate::raft::parts::note::Note;
-use crate::raft::parts::why::Why;
+use super::support::{Group, peer};
+use crate::raft::state::effect::{Effect, TimerKind};
+use crate::raft::state::log_event::Note;
+use crate::raft::state::reason::Why;
 
 fn is_entries(packet: &Packet) -> bool {
     packet.append_kind() == Some(AppendKind::Entries)

@@ -6,7 +6,7 @@ use jraft_spi::message::{
 };
 use jraft_spi::{LogEntry, LogId, LogIndex, Term};
 
-use super::kit::{Ask, Group, peer};
+use super::support::{Ask, Group, peer};
 
 pub(super) fn vote_request(
     from: usize,

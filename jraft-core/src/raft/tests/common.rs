@@ -3,11 +3,11 @@
 use jraft_spi::message::{MemberReport, RaftRequest, RaftResponse, Readable};
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
-use super::kit::{Group, peer};
 use super::net::{Load, Packet};
+use super::support::{Group, peer};
 use super::time::START_MS;
-use crate::raft::parts::common::LEVEL;
-use crate::raft::parts::effect::TimerKind;
+use crate::raft::state::effect::TimerKind;
+use crate::raft::state::membership::cluster_version::LEVEL;
 
 const HOUR_MS: i64 = 3_600_000;
 

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use jraft_spi::storage::{RaftMeta, ReadLimit, Recovered};
 use jraft_spi::{LogEntry, LogIndex, PeerId, Term};
 
-use crate::raft::parts::effect::{LogChange, Write};
-use crate::raft::parts::numbers::Ticket;
+use crate::raft::state::effect::{LogChange, Write};
+use crate::raft::state::ids::Ticket;
 
 /// What a disk holds.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -5,9 +5,9 @@ use jraft_spi::status::Role;
 use jraft_spi::{NodeOptions, ReadOnlyOption};
 
 use super::disk::Image;
-use super::kit::{Group, peer, reply_to};
 use super::net::Load;
-use crate::raft::parts::effect::TimerKind;
+use super::support::{Group, peer, reply_to};
+use crate::raft::state::effect::TimerKind;
 
 /// Node 0 leads, and everybody knows.
 fn led(size: usize, options: NodeOptions) -> Group {

@@ -5,11 +5,11 @@ use jraft_spi::{NodeOptions, RaftError, Status};
 
 use super::asks::vote_answer;
 use super::disk::Image;
-use super::kit::{Group, at, data, log, peer};
 use super::net::{Load, Packet};
 use super::random::check_timers;
-use crate::raft::parts::effect::{FsmNotice, TimerKind};
-use crate::raft::parts::why::Why;
+use super::support::{Group, at, data, log, peer};
+use crate::raft::state::effect::{FsmNotice, TimerKind};
+use crate::raft::state::reason::Why;
 
 fn impatient() -> NodeOptions {
     let mut options = NodeOptions::default();

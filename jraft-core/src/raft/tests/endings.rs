@@ -5,12 +5,12 @@ use std::sync::Arc;
 use jraft_spi::status::Role;
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
-use super::kit::Group;
 use super::random::check_timers;
+use super::support::Group;
 use crate::closure::Outcome;
-use crate::raft::parts::effect::{Effect, FsmNotice, Step, TimerKind};
-use crate::raft::parts::why::Why;
-use crate::raft::state::NodeState;
+use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerKind};
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
 
 pub(super) fn status() -> Status {
     Status::new(RaftError::EIO, "test")
@@ -102,7 +102,7 @@ fn a_leader_deposed_with_unwritten_entries_writes_them_first() {
     assert_eq!(group.ending(task), "unknown");
     assert_eq!(group.disk(0).durable.log.len(), 4, "the log on the disk has no hole");
     let replaced =
-        super::asks::append((1, 0), 4, super::kit::at(1, 1), &[super::kit::data(2, 4)], 1);
+        super::asks::append((1, 0), 4, super::support::at(1, 1), &[super::support::data(2, 4)], 1);
     assert!(group.append(replaced).accepted().unwrap().1);
     assert_eq!(group.disk(0).durable.log.len(), 2);
 }

@@ -5,12 +5,12 @@ use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
 use super::asks::append;
 use super::disk::{Image, voted};
-use super::kit::{Group, at, data, log, peer, reply_to};
 use super::random::check_timers;
-use crate::raft::append::check_request;
-use crate::raft::parts::effect::{Effect, FsmNotice, TimerKind};
-use crate::raft::parts::note::{Level, Note};
-use crate::raft::parts::why::Why;
+use super::support::{Group, at, data, log, peer, reply_to};
+use crate::raft::handler::replication::append::check_request;
+use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
+use crate::raft::state::log_event::{Level, Note};
+use crate::raft::state::reason::Why;
 
 /// A follower in term `term` with a log of these terms.
 fn follower(term: u64, terms: &[u64]) -> Group {

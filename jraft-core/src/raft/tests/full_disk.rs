@@ -4,10 +4,10 @@ use jraft_spi::status::Role;
 use jraft_spi::{RaftError, Status};
 
 use super::asks::append;
-use super::kit::{Group, at, data};
+use super::support::{Group, at, data};
 use crate::closure::Outcome;
-use crate::raft::parts::effect::TimerKind;
-use crate::raft::parts::numbers::Ticket;
+use crate::raft::state::effect::TimerKind;
+use crate::raft::state::ids::Ticket;
 
 const WHY: &str = "there is no room left for /data/log: free some space there";
 

@@ -6,10 +6,10 @@ use jraft_spi::message::{AppliedSum, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::status::Halted;
 use jraft_spi::{LogId, LogIndex, RaftError, Status};
 
-use super::kit::{Group, at, peer};
+use super::support::{Group, at, peer};
 use crate::closure::Outcome;
-use crate::raft::parts::effect::{Effect, Sent, TimerKind};
-use crate::raft::parts::event::Event;
+use crate::raft::state::effect::{Effect, Sent, TimerKind};
+use crate::raft::state::event::Event;
 
 impl Group {
     /// The state machine of `i` has halted at this entry.

@@ -6,11 +6,11 @@ use jraft_spi::{Configuration, Lineage, LogEntry, LogId, LogIndex, NodeOptions};
 
 use super::asks::append;
 use super::disk::{Disk, Image, voted};
-use super::kit::{Group, at, data, peer};
 use super::random::{Dice, Loses, Swarm, act, give_directories, heal, leader_of_all, schedule};
-use crate::raft::parts::effect::TimerKind;
-use crate::raft::parts::why::Why;
-use crate::raft::state::NodeState;
+use super::support::{Group, at, data, peer};
+use crate::raft::state::effect::TimerKind;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
 
 /// The groups of one seed.
 const SEEDS: u64 = 150;

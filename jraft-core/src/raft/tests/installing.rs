@@ -3,8 +3,8 @@
 use jraft_spi::storage::Recovered;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
-use super::kit::{at, log};
-use crate::raft::parts::log::Log;
+use super::support::{at, log};
+use crate::raft::state::log::Log;
 
 /// Installs a snapshot over a log of the terms 1, 1 and 2. Whether the log stays, its first index, and its last entry.
 fn install(end: LogId) -> (bool, LogIndex, LogId) {

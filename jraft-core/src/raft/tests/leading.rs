@@ -7,10 +7,10 @@ use jraft_spi::{EntryPeers, LogEntry, LogIndex, NodeOptions};
 
 use super::asks::append_answer;
 use super::disk::{Image, voted};
-use super::kit::{Group, Read, at, data, log, peer};
 use super::net::{Load, Packet};
-use crate::raft::parts::effect::{SentWhat, TimerKind};
-use crate::raft::parts::why::Why;
+use super::support::{Group, Read, at, data, log, peer};
+use crate::raft::state::effect::{SentWhat, TimerKind};
+use crate::raft::state::reason::Why;
 
 fn image(term: u64, terms: &[u64]) -> Image {
     Image { meta: voted(term, None), log: log(terms) }
@@ -18,7 +18,7 @@ fn image(term: u64, terms: &[u64]) -> Image {
 
 fn group_of(images: Vec<Image>) -> Group {
     let size = images.len();
-    Group::from(NodeOptions::default(), images, &super::kit::NAMES[..size].join(","))
+    Group::from(NodeOptions::default(), images, &super::support::NAMES[..size].join(","))
 }
 
 /// Answers a request of the leader in the place of its peer, and delivers the answer.

@@ -5,12 +5,12 @@ use jraft_spi::status::Role;
 use jraft_spi::{ConfigurationChange, LogId, LogIndex, NodeOptions, ReadOnlyOption, Term};
 
 use super::asks::append;
-use super::kit::{Group, peer};
 use super::net::{Load, Packet};
+use super::support::{Group, peer};
 use super::transfer::asks_to_stand;
-use crate::raft::parts::effect::TimerKind;
-use crate::raft::parts::why::Why;
-use crate::raft::state::NodeState;
+use crate::raft::state::effect::TimerKind;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
 
 fn options() -> NodeOptions {
     let mut options = NodeOptions::default();

@@ -5,10 +5,10 @@ use jraft_spi::{Configuration, ConfigurationChange, NodeOptions, RaftError, Stat
 use tokio::sync::oneshot;
 
 use super::disk::Image;
-use super::kit::{Group, peer};
 use super::net::{Packet, lost};
-use crate::raft::parts::effect::{ChangeCaller, TimerKind, Unchanged};
-use crate::raft::parts::why::Why;
+use super::support::{Group, peer};
+use crate::raft::state::effect::{ChangeCaller, TimerKind, Unchanged};
+use crate::raft::state::reason::Why;
 
 /// The answer to who asked for a change.
 pub(super) type Answer = oneshot::Receiver<Result<Configuration, Unchanged>>;

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 
-use super::kit::{Call, Group, reply_to};
-use crate::raft::append::check_request;
-use crate::raft::parts::effect::{ReplyTo, Sent, SentWhat, Step};
-use crate::raft::state::NodeState;
+use super::support::{Call, Group, reply_to};
+use crate::raft::handler::replication::append::check_request;
+use crate::raft::state::effect::{ReplyTo, Sent, SentWhat, Step};
+use crate::raft::state::node_state::NodeState;
 
 /// A request or an answer under way.
 #[derive(Clone, Debug)]

@@ -6,8 +6,8 @@ use jraft_spi::status::Role;
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
 use super::disk::Image;
-use super::kit::{Group, log, peer};
 use super::net::{Load, Packet, lost};
+use super::support::{Group, log, peer};
 use super::transfer::asks_to_stand;
 
 /// Members with these priorities and an entry. The timers fire in the order of their times.

@@ -5,9 +5,9 @@ use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
 use super::asks::append;
 use super::disk::{Image, voted};
-use super::kit::{Group, at, data, log};
-use crate::raft::parts::gate::GATE_LIMIT;
-use crate::raft::parts::numbers::Ticket;
+use super::support::{Group, at, data, log};
+use crate::raft::state::ids::Ticket;
+use crate::raft::state::replication::after_persist::GATE_LIMIT;
 
 /// A follower with slow disks, in term 1, with a log of these terms.
 fn follower(terms: &[u64]) -> Group {

@@ -9,12 +9,12 @@ use jraft_spi::{ConfigurationChange, LogIndex, ReadOnlyOption};
 use tokio::sync::oneshot;
 
 use super::disk::{Image, voted};
-use super::kit::{Group, NAMES, log, peer};
 use super::net::{Load, Packet};
+use super::support::{Group, NAMES, log, peer};
 use crate::closure::{ReadAnswer, Reader};
-use crate::raft::parts::effect::{ReadCaller, TimerKind};
-use crate::raft::parts::why::Why;
-use crate::raft::state::NodeState;
+use crate::raft::state::effect::{ReadCaller, TimerKind};
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
 use crate::sync::atomic::AtomicUsize;
 
 /// A read that waits for its index.

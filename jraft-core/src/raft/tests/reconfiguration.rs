@@ -4,11 +4,11 @@ use jraft_spi::status::Role;
 use jraft_spi::{Configuration, ConfigurationChange as Change, NodeOptions, RaftError, Status};
 
 use super::disk::Image;
-use super::kit::{Group, peer};
 use super::members::{Answer, conf, error_of, refusal_of};
-use crate::raft::parts::effect::{TimerKind, Unchanged};
-use crate::raft::parts::why::Why;
-use crate::raft::state::NodeState;
+use super::support::{Group, peer};
+use crate::raft::state::effect::{TimerKind, Unchanged};
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
 
 /// Commits `count` commands through `leader`.
 #[track_caller]

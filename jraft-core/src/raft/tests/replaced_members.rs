@@ -6,9 +6,9 @@ use jraft_spi::{ConfigurationChange, NodeOptions};
 
 use super::asks::vote_answer;
 use super::disk::Disk;
-use super::kit::{Group, at, data, peer};
-use crate::raft::parts::effect::TimerKind;
-use crate::raft::parts::why::Why;
+use super::support::{Group, at, data, peer};
+use crate::raft::state::effect::TimerKind;
+use crate::raft::state::reason::Why;
 
 impl Group {
     /// Nodes with data directories. The first one leads, and has written down who they are.

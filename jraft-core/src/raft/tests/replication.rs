@@ -14,21 +14,21 @@ use jraft_spi::{
 
 use super::asks::{append, append_answer, vote_answer};
 use super::disk::{Image, voted};
-use super::kit::{Group, at, log, peer};
 use super::net::{Load, Packet, lost};
 use super::random::check_timers;
+use super::support::{Group, at, log, peer};
 use super::transfer::asks_to_stand;
-use crate::raft::parts::effect::{Effect, Sent, SentWhat, Step, TimerKind};
-use crate::raft::parts::numbers::Ticket;
-use crate::raft::parts::setup::Setup;
-use crate::raft::parts::snapshot_job::OpenedSnapshot;
-use crate::raft::parts::why::Why;
-use crate::raft::state::{NodeState, Opened};
+use crate::raft::state::effect::{Effect, Sent, SentWhat, Step, TimerKind};
+use crate::raft::state::ids::Ticket;
+use crate::raft::state::node_state::{NodeState, Opened};
+use crate::raft::state::reason::Why;
+use crate::raft::state::setup::Setup;
+use crate::raft::state::snapshot::OpenedSnapshot;
 
 /// Node 0 has just won term 2. All logs had ten entries, and the first probes are in flight.
 fn probing(size: usize) -> Group {
     let image = Image { meta: voted(1, None), log: log(&[1; 10]) };
-    let conf = super::kit::NAMES[..size].join(",");
+    let conf = super::support::NAMES[..size].join(",");
     let mut group = Group::from(NodeOptions::default(), vec![image; size], &conf);
     group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
     group.settle_but(|packet| packet.kind() == "Append");

@@ -3,7 +3,7 @@
 use jraft_spi::report::NodeReport;
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
-use super::kit::{Group, peer};
+use super::support::{Group, peer};
 
 impl Group {
     fn report(&self, i: usize) -> NodeReport {

@@ -9,12 +9,12 @@ use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
 use super::asks::{append_answer, vote_answer};
 use super::disk::{Image, voted};
-use super::kit::{Group, at, log, peer};
 use super::random::check_timers;
+use super::support::{Group, at, log, peer};
 use super::transfer::asks_to_stand;
-use crate::raft::parts::effect::{Effect, FsmNotice, TimerKind};
-use crate::raft::parts::note::Note;
-use crate::raft::parts::why::Why;
+use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
+use crate::raft::state::log_event::Note;
+use crate::raft::state::reason::Why;
 
 fn founded(size: usize) -> Group {
     Group::founded(size, NodeOptions::default())

@@ -7,9 +7,9 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::status::Role;
 use jraft_spi::{LogIndex, NodeOptions, RaftError, Status};
 
-use super::kit::Group;
 use super::net::Packet;
-use crate::raft::parts::effect::TimerKind;
+use super::support::Group;
+use crate::raft::state::effect::TimerKind;
 
 /// Lets `millis` pass, during which heartbeats are answered and the leader checks its majority.
 fn live(group: &mut Group, leader: usize, millis: u64) {

@@ -11,15 +11,15 @@ use jraft_spi::{
 };
 use tokio::sync::oneshot;
 
-use super::kit::{at, data, peer, reply_to};
-use crate::raft::parts::effect::{
+use super::support::{at, data, peer, reply_to};
+use crate::raft::state::effect::{
     Effect, LogChange, SnapshotCaller, SnapshotNews, SnapshotWork, Step, Write,
 };
-use crate::raft::parts::log::EntrySlice;
-use crate::raft::parts::numbers::{JobNumber, Ticket};
-use crate::raft::parts::setup::Setup;
-use crate::raft::parts::snapshot_job::OpenedSnapshot;
-use crate::raft::state::{NodeState, Opened};
+use crate::raft::state::ids::{JobNumber, Ticket};
+use crate::raft::state::log::EntrySlice;
+use crate::raft::state::node_state::{NodeState, Opened};
+use crate::raft::state::setup::Setup;
+use crate::raft::state::snapshot::OpenedSnapshot;
 
 /// A node alone, and what it wants done.
 struct Lone {
@@ -298,7 +298,7 @@ fn a_higher_term_interrupts_a_fetch() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1], false);
     node.step(NodeState::on_start);
     let (_effects, _answer) = node.install(5);
-    let why = || crate::raft::parts::why::Why::NewLeader(peer(2));
+    let why = || crate::raft::state::reason::Why::NewLeader(peer(2));
     assert_eq!(work(&node.step(|state, step| state.step_down(Term(3), why(), step))), [""; 0]);
     assert_eq!(
         work(&node.step(|state, step| state.step_down(Term(4), why(), step))),

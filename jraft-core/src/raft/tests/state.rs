@@ -5,11 +5,11 @@ use jraft_spi::status::Role;
 use jraft_spi::{NodeOptions, Term};
 
 use super::disk::{Image, voted};
-use super::kit::{Group, log, peer};
-use crate::raft::parts::effect::{Effect, Step};
-use crate::raft::parts::note::Note;
-use crate::raft::parts::why::Why;
-use crate::raft::state::NodeState;
+use super::support::{Group, log, peer};
+use crate::raft::state::effect::{Effect, Step};
+use crate::raft::state::log_event::Note;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
 
 /// A follower of term 3 that has voted for node 1, after `spoil`, at the end of a step.
 fn after(spoil: impl FnOnce(&mut NodeState)) {

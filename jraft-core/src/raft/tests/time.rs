@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 
-use super::kit::{Group, Member};
-use crate::raft::parts::effect::TimerKind;
+use super::support::{Group, Member};
+use crate::raft::state::effect::TimerKind;
 
 /// When tests begin, in milliseconds since 1970.
 pub(super) const START_MS: u64 = 1_800_000_000_000;

@@ -6,11 +6,11 @@ use jraft_spi::status::Role;
 use jraft_spi::{Cause, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::kit::{Group, peer};
 use super::net::{Packet, lost};
-use crate::raft::parts::effect::{Caller, FsmNotice, TimerKind};
-use crate::raft::parts::why::Why;
-use crate::raft::state::NodeState;
+use super::support::{Group, peer};
+use crate::raft::state::effect::{Caller, FsmNotice, TimerKind};
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
 
 /// The answer to who asked for a transfer.
 pub(super) type Answer = oneshot::Receiver<Result<(), Status>>;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shuttle::future::block_on;
 
-use super::kit::{Call, at_once, explore};
+use super::support::{Call, at_once, explore};
 use crate::sync::{LaneQueue, thread};
 
 /// What is pushed comes out once and in order, or comes back; and the lane ends.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jraft_spi::env::{Clock, MonoTime};
 
-use super::kit::World;
+use super::support::World;
 use crate::sync::Mutex;
 use crate::timer::Timer;
 

@@ -5,8 +5,8 @@
 //! callback fails" does not hold by intention: Java would wait for its own thread, ours has none.
 
 mod driver;
-mod kit;
 mod repeated;
+mod support;
 #[cfg(feature = "shuttle")]
 mod threads;
 mod wheel;

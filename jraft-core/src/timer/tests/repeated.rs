@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jraft_spi::env::{Rng, SeededRng};
 
-use super::kit::World;
+use super::support::World;
 use crate::sync::Mutex;
 use crate::timer::{Adjust, RepeatedTimer, Timer, random_in};
 

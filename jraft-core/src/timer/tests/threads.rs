@@ -6,7 +6,7 @@ use std::time::Duration;
 use shuttle::future::block_on;
 use tokio::sync::oneshot;
 
-use crate::sync::tests::kit::{Call, Count, HandClock, at_once, env, explore};
+use crate::sync::tests::support::{Call, Count, HandClock, at_once, env, explore};
 use crate::sync::thread;
 use crate::timer::{RepeatedTimer, Timer};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::BoxFuture;
-use jraft_spi::meter::Counter;
-use jraft_spi::traffic::TlsTraffic;
+use jraft_spi::metrics::Counter;
+use jraft_spi::stats::TlsTraffic;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::{Acceptor, ServerConfig};

@@ -4,8 +4,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jraft_spi::env::Env;
-use jraft_spi::meter::Counter;
-use jraft_spi::traffic::TlsTraffic;
+use jraft_spi::metrics::Counter;
+use jraft_spi::stats::TlsTraffic;
 use parking_lot::Mutex;
 use slog::{info, warn};
 use tokio::sync::oneshot;

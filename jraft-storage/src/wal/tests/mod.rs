@@ -7,9 +7,9 @@ mod damage;
 mod failure;
 mod files;
 mod full;
-mod lane;
 mod model;
 mod segments;
+mod worker;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -22,10 +22,10 @@ a plan: if you remove a line, the rest stays as similar as possible. `hurt 5000`
 `partial` adds the phase with a healthy majority.
 
 A VIOLATION is a broken rule, such as `I-1: 0 and 2 both lead term 7`. Each one is a bug, in the library or in the
-simulator. tests/INVARIANTS.md lists the rules.
+simulator. tests/sim/INVARIANTS.md lists the rules.
 
 A TRACE has each event of each node as a line of JSON: elections, messages, what is on each disk, what is applied. Another
-program can check with it whether the run is legal, such as a model of Raft in TLA+. tests/TRACE.md has the format.";
+program can check with it whether the run is legal, such as a model of Raft in TLA+. tests/sim/TRACE.md has the format.";
 
 const HELP_AFTER_FAILURE: &str = "\
 After a violation:
@@ -34,7 +34,7 @@ After a violation:
   2. Make the plan small: most of it has nothing to do with the bug.
        cargo run --release -p jraft-tests --bin sim -- shrink target/sim/seed-17.plan -o small.plan
   3. Fix the bug, and replay the plan again.
-  4. Move the plan to tests/corpus/, where every test run replays it, and add a row to tests/TRACK-RECORD.md.
+  4. Move the plan to tests/sim/corpus/, where every test run replays it, and add a row to tests/sim/TRACK-RECORD.md.
 
 Examples:
   sim run                              100 seeds from 1
@@ -91,7 +91,7 @@ pub(crate) struct RunArgs {
     /// Seeds from 1, until this many hours are simulated
     #[arg(long, group = "which", value_name = "H", value_parser = hours)]
     pub(crate) hours: Option<f64>,
-    /// With --seed: write a JSON line for each event of each node to this file (tests/TRACE.md)
+    /// With --seed: write a JSON line for each event of each node to this file (tests/sim/TRACE.md)
     #[arg(long, value_name = "FILE", requires = "seed", conflicts_with_all = ["seeds", "hours"])]
     pub(crate) trace: Option<PathBuf>,
     #[command(flatten)]
@@ -139,7 +139,7 @@ pub(crate) struct ReplayArgs {
     /// Show this many lines of the timeline, also without a violation [default: 60 after one]
     #[arg(long, value_name = "LINES")]
     pub(crate) timeline: Option<usize>,
-    /// Write a JSON line for each event of each node to this file (tests/TRACE.md)
+    /// Write a JSON line for each event of each node to this file (tests/sim/TRACE.md)
     #[arg(long, value_name = "FILE")]
     pub(crate) trace: Option<PathBuf>,
 }

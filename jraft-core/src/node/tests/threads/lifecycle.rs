@@ -11,12 +11,12 @@ use shuttle::future::block_on;
 use super::{id, nobody};
 use crate::closure::Task;
 use crate::fsm::{ApplyError, Entries, StateMachine};
-use crate::lanes::log::LogLane;
-use crate::lanes::reader::{self, ReadLane};
 use crate::memory::{MemoryLogEngine, MemoryMetaStorage};
 use crate::node::{Node, NodeImpl, NodeParts};
-use crate::sync::tests::kit::{Call, Count, at_once, env, explore};
+use crate::sync::tests::support::{Call, Count, at_once, env, explore};
 use crate::timer::Timer;
+use crate::worker::log::LogLane;
+use crate::worker::log::reader::{self, ReadLane};
 
 struct Machine {
     shutdowns: Count,

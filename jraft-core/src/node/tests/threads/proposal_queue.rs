@@ -7,11 +7,11 @@ use std::task::Poll;
 use shuttle::future::block_on;
 
 use crate::closure::{Refusal, Rejected, Task};
-use crate::lanes::fsm_queue::FsmLane;
 use crate::node::batching::Batching;
 use crate::node::proposal_queue::{ProposalQueue, WhenFull};
-use crate::sync::tests::kit::{Call, HandClock, at_once, explore};
+use crate::sync::tests::support::{Call, HandClock, at_once, explore};
 use crate::sync::{LaneQueue, thread};
+use crate::worker::fsm::queue::FsmLane;
 
 /// A queue of proposals with the part of a node that empties it.
 struct Door {

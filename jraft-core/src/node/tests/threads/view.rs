@@ -11,9 +11,9 @@ use shuttle::future::block_on;
 use super::id;
 use crate::node::StatusWatch;
 use crate::node::view::ViewCell;
-use crate::raft::parts::setup::Setup;
-use crate::raft::state::{NodeState, Opened};
-use crate::sync::tests::kit::{Call, at_once, explore};
+use crate::raft::state::node_state::{NodeState, Opened};
+use crate::raft::state::setup::Setup;
+use crate::sync::tests::support::{Call, at_once, explore};
 
 fn state(term: u64) -> NodeState {
     let opened = Opened {

@@ -1,0 +1,58 @@
+//! An `App` without a node, for a simulator.
+
+use jraft_spi::Status;
+
+use super::codec::write_command;
+use super::machine::AppMachine;
+use super::state::State;
+use super::{App, AppHandle};
+use crate::forwarding::MachineHandle;
+use crate::fsm::{GroupTime, StateMachine};
+
+/// An app without a node.
+pub struct AppAlone<A: App> {
+    machine: AppMachine<A>,
+    state: State<A>,
+}
+
+impl<A: App> AppAlone<A> {
+    /// Makes its state machine.
+    pub fn new(app: A) -> Self {
+        let (machine, state) = AppMachine::new(app);
+        Self { machine, state }
+    }
+
+    /// The state machine.
+    pub const fn machine(&mut self) -> &mut impl StateMachine {
+        &mut self.machine
+    }
+
+    /// Makes handles for a node that runs this state machine.
+    pub fn handles(&self) -> impl Fn(MachineHandle) -> AppHandle<A> + Send + Sync + use<A> {
+        let state = self.state.clone();
+        move |machine| AppHandle::new(machine, state.clone())
+    }
+
+    /// See [`App::wake_at`].
+    pub fn wake_at(&self) -> Option<GroupTime> {
+        self.machine.wake_at()
+    }
+
+    /// Looks at the value.
+    ///
+    /// # Errors
+    /// `apply` has panicked.
+    pub fn read<T>(&self, look: impl FnOnce(&A) -> T) -> Result<T, Status> {
+        self.state.hold().read(look)
+    }
+}
+
+/// A command as it stands in the log.
+///
+/// # Errors
+/// It has no encoding, or none that can be read back.
+pub fn command_of<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    write_command(&mut bytes, cmd).map_err(|error| error.to_string())?;
+    Ok(bytes)
+}

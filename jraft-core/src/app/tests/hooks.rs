@@ -1,0 +1,321 @@
+//! The hooks of an `App`, and who waits for its state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use jraft_spi::status::Role;
+use jraft_spi::{LogIndex, Term};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::{Count, Host, within};
+use crate::app::{App, AppHandle};
+use crate::cli::CliService;
+use crate::closure::Refusal;
+use crate::fsm::{GroupTime, Moment};
+use crate::service::{RaftGroupBuilder, RaftGroupService};
+
+/// Locks that end by themselves.
+#[derive(Default, Serialize, Deserialize)]
+struct Locks {
+    now: GroupTime,
+    token: u64,
+    held: BTreeMap<String, (GroupTime, u64)>,
+    /// Belongs to the process.
+    #[serde(skip)]
+    forks: Arc<AtomicU64>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Acquire(String, u64);
+
+impl App for Locks {
+    type Cmd = Acquire;
+    type Out = Option<u64>;
+
+    fn apply(&mut self, Acquire(name, ms): Acquire) -> Option<u64> {
+        if self.held.contains_key(&name) {
+            return None;
+        }
+        self.held.insert(name, (self.now + Duration::from_millis(ms), self.token));
+        Some(self.token)
+    }
+
+    fn on_moment(&mut self, now: &Moment) {
+        (self.now, self.token) = (now.time, now.id.index.0);
+        self.held.retain(|_, (until, _)| *until > now.time);
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        self.held.values().map(|(until, _)| *until).min()
+    }
+
+    fn on_restored(&mut self, old: Self) {
+        self.forks = old.forks;
+    }
+
+    fn fork(&self) -> Option<Self> {
+        self.forks.fetch_add(1, Ordering::Relaxed);
+        let held = self.held.clone();
+        Some(Self { now: self.now, token: self.token, held, forks: Arc::default() })
+    }
+}
+
+async fn three<A: App + Default>(host: &Host) -> Vec<RaftGroupService<AppHandle<A>>> {
+    let mut members = Vec::new();
+    for me in ["a:1", "b:1", "c:1"] {
+        let builder = host.builder(me, "a:1,b:1,c:1");
+        members.push(builder.start_app(A::default()).await.unwrap());
+    }
+    members
+}
+
+/// A new member gets a snapshot then, and not the entries before it.
+fn without_old_entries(builder: RaftGroupBuilder) -> RaftGroupBuilder {
+    builder.configure(|options| options.raft.log_kept_bytes = 0)
+}
+
+/// Then the first entries of the log are gone.
+const COMPACTION: Duration = Duration::from_millis(300);
+
+/// An older program. It has no field for what the newer one counts.
+#[derive(Default, Serialize, Deserialize)]
+struct Older {
+    sum: i64,
+}
+
+impl App for Older {
+    type Cmd = i64;
+    type Out = i64;
+
+    fn apply(&mut self, add: i64) -> i64 {
+        self.sum += add;
+        self.sum
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Newer {
+    sum: i64,
+    negative: u32,
+}
+
+impl App for Newer {
+    type Cmd = i64;
+    type Out = i64;
+    const VERSION: u32 = 2;
+
+    fn apply(&mut self, add: i64) -> i64 {
+        self.sum += add;
+        self.negative += u32::from(add < 0);
+        self.sum
+    }
+
+    fn needs(add: &i64) -> u32 {
+        if *add < 0 { 2 } else { 1 }
+    }
+}
+
+#[test]
+fn an_older_program_does_not_drop_a_part_of_a_newer_state() {
+    within(async {
+        let host = Host::new();
+        let builder = without_old_entries(host.builder("a:1", "a:1"));
+        let newer = builder.start_app(Newer::default()).await.unwrap();
+        assert_eq!(newer.handle().propose(-5).await.unwrap(), -5);
+        newer.node().snapshot().await.unwrap();
+        host.runtime.env().sleep(COMPACTION).await;
+        newer.handle().propose(1).await.unwrap();
+        let older = host.builder("b:1", "").start_app(Older::default()).await.unwrap();
+        newer.node().add_peer("b:1".parse().unwrap()).await.unwrap();
+        let status = older.node().watch().until(|status| status.halted.is_some()).await;
+        let why = status.halted.unwrap().why.to_string();
+        assert!(why.contains("the group runs version 2 of the application"), "{why}");
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn a_lock_ends_by_itself_though_nobody_sends_a_command() {
+    within(async {
+        let host = Host::new();
+        let members = three::<Locks>(&host).await;
+        let lock = || Acquire("lock".to_owned(), 1000);
+        let clock = host.runtime.env().clock;
+        let begun = clock.now();
+        let token = members[0].handle().propose(lock()).await.unwrap().unwrap();
+        assert_eq!(members[1].handle().propose(lock()).await.unwrap(), None);
+        for member in &members {
+            member.handle().when(|locks| locks.held.is_empty().then_some(())).await.unwrap();
+            let after = clock.now().since(begun);
+            assert!(after >= Duration::from_millis(900), "{after:?}");
+        }
+        let next = members[2].handle().propose(lock()).await.unwrap().unwrap();
+        assert!(next > token);
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn a_snapshot_is_taken_of_a_fork_and_what_belongs_to_the_process_survives_it() {
+    within(async {
+        let host = Host::new();
+        let builder = without_old_entries(host.builder("a:1", "a:1"));
+        let old = builder.start_app(Locks::default()).await.unwrap();
+        let lock = Acquire("lock".to_owned(), 600_000);
+        let (_, at) = old.handle().propose(lock).with_index().await.unwrap();
+        old.node().snapshot().await.unwrap();
+        host.runtime.env().sleep(COMPACTION).await;
+        old.handle().propose(Acquire("other".to_owned(), 600_000)).await.unwrap();
+        let forks = old.handle().read(|locks| Arc::clone(&locks.forks)).await.unwrap();
+        assert_eq!(forks.load(Ordering::Relaxed), 1);
+        // The state of a new member is replaced by the snapshot. Who watches it, goes on watching.
+        let own = Arc::new(AtomicU64::new(77));
+        // Not in the snapshot.
+        let state = Locks { forks: Arc::clone(&own), token: 99, ..Locks::default() };
+        let young = host.builder("b:1", "").start_app(state).await.unwrap();
+        let watch = young.handle().when(|locks| locks.held.get("lock").map(|(_, token)| *token));
+        old.node().add_peer("b:1".parse().unwrap()).await.unwrap();
+        assert_eq!(watch.await.unwrap(), at.0);
+        let kept = young.handle().read_after(at, |locks| Arc::clone(&locks.forks)).await.unwrap();
+        assert!(Arc::ptr_eq(&kept, &own));
+        assert_eq!(young.node().status().snapshot.index, old.node().status().snapshot.index);
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn a_client_reads_its_own_writes_on_any_member() {
+    within(async {
+        let host = Host::new();
+        let members = three::<Count>(&host).await;
+        for number in 1..30 {
+            let (sum, at) = members[number % 3].handle().propose(1).with_index().await.unwrap();
+            let reader = members[(number + 1) % 3].handle();
+            assert!(reader.read_after(at, |count| count.0).await.unwrap() >= sum);
+        }
+        host.runtime.shutdown().await;
+        let late = members[0].handle().read_after(LogIndex(10_000), |count| count.0);
+        assert!(matches!(late.await, Err(Refusal::ShuttingDown(_))));
+    });
+}
+
+#[test]
+fn who_waits_for_a_state_sees_its_own_commands_on_any_member() {
+    within(async {
+        let host = Host::new();
+        let members = three::<Count>(&host).await;
+        for number in 1..30 {
+            let member = members[number % 3].handle();
+            let sum = member.propose(1).await.unwrap();
+            assert!(member.when(|count| Some(count.0)).await.unwrap() >= sum);
+        }
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn only_the_leader_runs_what_is_for_one_member() {
+    within(async {
+        let host = Host::new();
+        let members = three::<Count>(&host).await;
+        let runs = Arc::new(Mutex::new(Vec::<(String, Term)>::new()));
+        let running = Arc::new(AtomicU64::new(0));
+        for member in &members {
+            let (handle, runs) = (member.handle().clone(), Arc::clone(&runs));
+            let running = Arc::clone(&running);
+            host.runtime.env().on_loop("effects", async move {
+                let run = |term| {
+                    runs.lock().push((handle.node().id().to_string(), term));
+                    let running = Running::new(&running);
+                    async move {
+                        std::future::pending::<()>().await;
+                        drop(running);
+                    }
+                };
+                handle.while_leading(run).await;
+            });
+        }
+        for ended in 0..3 {
+            // The next one may have begun before the transfer returns.
+            while runs.lock().len() <= ended {
+                host.runtime.env().sleep(Duration::from_millis(5)).await;
+            }
+            assert_eq!(running.load(Ordering::Relaxed), 1);
+            let leader = members.iter().find(|member| member.node().is_leader()).unwrap();
+            assert_eq!(runs.lock().last().unwrap().0, leader.node().id().to_string());
+            leader.node().transfer_leadership(None, Duration::from_secs(5)).await.unwrap();
+            leader.node().watch().until(|status| status.role == Role::Follower).await;
+        }
+        host.runtime.shutdown().await;
+    });
+}
+
+/// Counts futures that are not dropped.
+struct Running(Arc<AtomicU64>);
+
+impl Running {
+    fn new(count: &Arc<AtomicU64>) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(count))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[expect(clippy::disallowed_types, reason = "an application may do that")]
+type HashMap = std::collections::HashMap<u64, u64>;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Unordered(HashMap);
+
+impl App for Unordered {
+    type Cmd = u64;
+    type Out = ();
+
+    fn apply(&mut self, key: u64) {
+        self.0.insert(key, key);
+    }
+}
+
+#[test]
+fn a_state_without_an_order_is_not_called_different() {
+    within(async {
+        let host = Host::new();
+        let members = three::<Unordered>(&host).await;
+        for key in 0..20 {
+            members[0].handle().propose(key).await.unwrap();
+        }
+        let tool = CliService::in_memory(&host.runtime, &host.network);
+        let conf = "a:1,b:1,c:1".parse().unwrap();
+        let found = tool.compare(&"g".parse().unwrap(), &conf).await.unwrap();
+        assert!(
+            found.states().is_empty() && found.to_string().contains("use `BTreeMap`"),
+            "{found}"
+        );
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn callers_hear_that_the_service_of_their_handle_was_dropped() {
+    within(async {
+        let host = Host::new();
+        let dropped = host.builder("a:1", "a:1").start_app(Count(0)).await.unwrap();
+        let handle = dropped.handle().clone();
+        drop(dropped);
+        handle.node().shutdown().await;
+        let proposed = handle.propose(1).await.unwrap_err().to_string();
+        let read = handle.read(|count| count.0).await.unwrap_err().to_string();
+        for why in [proposed, read] {
+            assert!(why.contains("Was its `RaftGroupService` dropped?"), "{why}");
+        }
+        host.runtime.shutdown().await;
+    });
+}

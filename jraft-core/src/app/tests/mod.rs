@@ -1,0 +1,365 @@
+//! Members of an `App` in one process: what they refuse, and what callers hear.
+
+mod hooks;
+
+use std::future::{Future, poll_fn};
+use std::task::Poll;
+
+use bytes::Bytes;
+use jraft_spi::status::Role;
+use jraft_spi::{PeerId, RaftError, Status};
+use parking_lot::Mutex;
+use serde::ser::Error as _;
+use serde::{Deserialize, Serialize, Serializer};
+use tokio::sync::oneshot;
+
+use super::shape::MAX_DEPTH;
+use super::{App, AppHandle};
+use crate::closure::Refusal;
+use crate::forwarding::tests::send_call;
+use crate::fsm::{ApplyError, Entries, StateMachine};
+pub(crate) use crate::harness::within;
+use crate::harness::{block, blocking_runtime, in_real_time, runtime};
+use crate::memory::Network;
+use crate::node::{Node, ProposeError};
+use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime, block_on};
+
+pub(crate) struct Host {
+    pub(crate) runtime: Runtime,
+    pub(crate) network: Network,
+}
+
+impl Host {
+    pub(crate) fn new() -> Self {
+        Self { runtime: runtime(), network: Network::new() }
+    }
+
+    pub(crate) fn builder(&self, me: &str, conf: &str) -> RaftGroupBuilder {
+        let builder = RaftGroupService::builder("g", me).initial_conf(conf);
+        let builder = builder.runtime(&self.runtime).in_memory(&self.network);
+        builder.configure(|options| options.election_timeout_ms = 1000)
+    }
+
+    /// One that stands for no election as long as a test lasts, and does not try long.
+    fn follower(&self, me: &str, conf: &str) -> RaftGroupBuilder {
+        self.builder(me, conf).configure(|options| {
+            // With this priority it waits for an election timeout even in a new group.
+            options.election_priority = PeerId::PRIORITY_NEVER;
+            options.election_timeout_ms = 600_000;
+            options.rpc.rpc_default_timeout = 300;
+        })
+    }
+
+    /// Sends a payload to `service` as another member does, and as anybody could who reaches its port.
+    async fn send<A: App>(
+        &self,
+        service: &RaftGroupService<AppHandle<A>>,
+        payload: Vec<u8>,
+    ) -> Result<Bytes, Status> {
+        let client = self.network.factory(&self.runtime.env()).client();
+        send_call(service.node(), &*client, payload).await
+    }
+}
+
+/// No `App`: what is committed is passed over.
+struct Bare;
+
+impl StateMachine for Bare {
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        entries.for_each(drop);
+        Ok(())
+    }
+}
+
+async fn follows<H>(service: &RaftGroupService<H>, leader: &Node) {
+    service.node().watch().until(|status| status.leader.as_ref() == Some(leader.id())).await;
+}
+
+async fn leads<H>(service: &RaftGroupService<H>) {
+    service.node().watch().until(|status| status.role == Role::Leader).await;
+}
+
+fn refusal(error: &ProposeError) -> &Status {
+    let ProposeError::Refused(why) = error else { panic!("{error}") };
+    why.status()
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Count(pub(crate) i64);
+
+impl App for Count {
+    type Cmd = i64;
+    type Out = i64;
+
+    fn apply(&mut self, by: i64) -> i64 {
+        self.0 += by;
+        self.0
+    }
+}
+
+#[test]
+fn a_command_of_somebody_else_that_nobody_can_read_is_refused() {
+    within(async {
+        let host = Host::new();
+        let service = host.builder("a:1", "a:1").start_app(Count::default()).await.unwrap();
+        leads(&service).await;
+        for body in [vec![], vec![1, 0, 0xc1], vec![9, 9], b"\x01\x00\xa4text".to_vec()] {
+            let status = host.send(&service, body.clone()).await.expect_err(&format!("{body:?}"));
+            assert!(status.is(RaftError::EINVAL), "{status}");
+            assert!(status.message().starts_with("a:1 cannot read the command"), "{status}");
+        }
+        let body = vec![1, 0, 5];
+        assert_eq!(host.send(&service, body).await.unwrap(), [5][..]);
+        assert_eq!(service.handle().propose(2).await.unwrap(), 7);
+        service.shutdown().await;
+    });
+}
+
+/// As deep as one likes. The decoder counts the levels of lists and maps, but not these.
+#[derive(Serialize, Deserialize)]
+enum Nest {
+    Leaf,
+    Inner(Box<Self>),
+}
+
+impl Nest {
+    fn of_depth(depth: usize) -> Self {
+        (0..depth).fold(Self::Leaf, |inner, _| Self::Inner(Box::new(inner)))
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Nests(usize);
+
+impl App for Nests {
+    type Cmd = Vec<Nest>;
+    type Out = usize;
+
+    fn apply(&mut self, nests: Vec<Nest>) -> usize {
+        self.0 += nests.len();
+        self.0
+    }
+}
+
+#[test]
+fn a_command_that_can_be_written_and_not_read_is_refused() {
+    within(async {
+        let host = Host::new();
+        let service = host.builder("a:1", "a:1").start_app(Nests::default()).await.unwrap();
+        leads(&service).await;
+        let propose = |depth| service.handle().propose(vec![Nest::of_depth(depth)]);
+        let error = propose(MAX_DEPTH).await.unwrap_err();
+        let status = refusal(&error);
+        assert!(status.is(RaftError::EINVAL), "{status}");
+        assert!(status.message().contains("cannot be read back"), "{status}");
+        // So deep that reading it would end the process.
+        let hostile = [&[1, 0, 0x91][..], &b"\x81\xa5Inner".repeat(100_000), b"\xa4Leaf"].concat();
+        let status = host.send(&service, hostile).await.unwrap_err();
+        assert!(status.is(RaftError::EINVAL), "{status}");
+        // Nothing was added, and what can be read is taken.
+        assert_eq!(propose(MAX_DEPTH - 1).await.unwrap(), 1);
+        service.shutdown().await;
+    });
+}
+
+#[test]
+fn a_leader_that_does_not_serve_the_app_has_certainly_not_taken_the_command() {
+    within(async {
+        let host = Host::new();
+        let bare = host.builder("a:1", "a:1,b:1").start(Bare).await.unwrap();
+        let service = host.follower("b:1", "a:1,b:1").start_app(Count::default()).await.unwrap();
+        follows(&service, bare.node()).await;
+        let error = service.handle().propose(1).await.unwrap_err();
+        let status = refusal(&error);
+        assert!(status.is(RaftError::ENOENT), "{status}");
+        host.runtime.shutdown().await;
+    });
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Text(String);
+
+impl App for Text {
+    type Cmd = String;
+    type Out = usize;
+
+    fn apply(&mut self, text: String) -> usize {
+        self.0.push_str(&text);
+        self.0.len()
+    }
+}
+
+#[test]
+fn a_command_that_no_leader_could_take_is_refused_at_once() {
+    within(async {
+        let host = Host::new();
+        let count = host.builder("a:1", "a:1,b:1").start_app(Count::default()).await.unwrap();
+        let text = host.follower("b:1", "a:1,b:1").configure(|options| {
+            options.rpc.rpc_default_timeout = 600_000;
+            options.raft.max_body_size = 1024;
+            options.raft.max_byte_count_per_rpc = 1024;
+            options.rpc.max_frame_bytes = 4096;
+        });
+        let text = text.start_app(Text::default()).await.unwrap();
+        // Any of the three may lead.
+        let error = text.handle().propose("x".repeat(3000)).await.unwrap_err();
+        let status = refusal(&error);
+        assert!(
+            status.is(RaftError::EINVAL) && status.message().contains("`max_frame_bytes`"),
+            "{status}"
+        );
+        // The leader's program knows no such command.
+        follows(&text, count.node()).await;
+        let error = text.handle().propose("x".to_owned()).await.unwrap_err();
+        let status = refusal(&error);
+        assert!(status.is(RaftError::EINVAL), "{status}");
+        assert!(status.message().starts_with("a:1 cannot read"), "{status}");
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn what_was_not_sent_before_the_end_of_the_node_is_refused() {
+    // Dropping the runtime ends its loop thread.
+    in_real_time(async {
+        let host = Host::new();
+        let lonely = host.follower("b:1", "a:1,b:1");
+        let lonely = lonely.configure(|options| options.rpc.rpc_default_timeout = 600_000);
+        let service = lonely.start_app(Count::default()).await.unwrap();
+        let handle = service.handle().clone();
+        let waits_for_a_leader = handle.propose(1);
+        service.shutdown().await;
+        let mut errors = vec![waits_for_a_leader.await.unwrap_err()];
+        errors.push(handle.propose(2).await.unwrap_err());
+        drop(host.runtime);
+        errors.push(handle.propose(3).await.unwrap_err());
+        for error in errors {
+            let status = refusal(&error);
+            assert!(status.is(RaftError::ENODESHUTDOWN), "{status}");
+        }
+        let why = handle.read(|count| count.0).await.unwrap_err();
+        assert!(matches!(why, Refusal::ShuttingDown(_)), "{why}");
+    });
+}
+
+/// Replies that do not come back as they were: an option of nothing, a field that is left out, no encoding at all.
+#[derive(Default, Serialize, Deserialize)]
+struct Lossy;
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Reply {
+    some: Option<()>,
+    kept: i32,
+    #[serde(skip)]
+    skipped: i32,
+    refuses: Refuses,
+}
+
+#[derive(Debug, PartialEq, Deserialize)]
+struct Refuses(bool);
+
+impl Serialize for Refuses {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0 { Err(S::Error::custom("told to refuse")) } else { self.0.serialize(serializer) }
+    }
+}
+
+impl App for Lossy {
+    type Cmd = bool;
+    type Out = Reply;
+
+    fn apply(&mut self, refuses: bool) -> Reply {
+        Reply { some: Some(()), kept: 1, skipped: 2, refuses: Refuses(refuses) }
+    }
+}
+
+#[test]
+fn a_reply_is_the_same_on_every_member() {
+    within(async {
+        let host = Host::new();
+        let leader = host.builder("a:1", "a:1,b:1").start_app(Lossy).await.unwrap();
+        // Proposed before it leads: it finds itself as the leader on the way.
+        let early = leader.handle().propose(false);
+        let follower = host.follower("b:1", "a:1,b:1").start_app(Lossy).await.unwrap();
+        follows(&follower, leader.node()).await;
+        let kept = Reply { some: None, kept: 1, skipped: 0, refuses: Refuses(false) };
+        assert_eq!(early.await.unwrap(), kept);
+        for service in [&leader, &follower] {
+            assert_eq!(service.handle().propose(false).await.unwrap(), kept, "{service:?}");
+            let error = service.handle().propose(true).await.unwrap_err();
+            let ProposeError::Unknown { status } = error else { panic!("{error}") };
+            assert!(status.is(RaftError::EINTERNAL), "{status}");
+            assert!(status.message().ends_with("told to refuse"), "{status}");
+        }
+        host.runtime.shutdown().await;
+    });
+}
+
+/// Adds a number twice. A negative one panics in between.
+#[derive(Default, Serialize, Deserialize)]
+struct Halves(i64, i64);
+
+static HANDLE: Mutex<Option<AppHandle<Halves>>> = Mutex::new(None);
+static GATE: Mutex<Option<oneshot::Receiver<()>>> = Mutex::new(None);
+
+impl App for Halves {
+    type Cmd = i64;
+    type Out = String;
+
+    fn apply(&mut self, number: i64) -> String {
+        self.0 += number;
+        assert!(number >= 0, "told to panic");
+        self.1 += number;
+        let gate = GATE.lock().take();
+        if let Some(gate) = gate {
+            block(gate).unwrap_err();
+        }
+        let Some(handle) = &*HANDLE.lock() else { return String::new() };
+        let local = block_on(handle.read_local(|halves| halves.0));
+        let newest = block_on(handle.read(|halves| halves.0));
+        let proposed = block_on(handle.propose(1));
+        format!("{} {} {}", local.unwrap_err(), newest.unwrap_err(), proposed.unwrap_err())
+    }
+}
+
+#[test]
+fn what_comes_beside_apply_or_from_it_neither_blocks_nor_sees_a_part_of_a_command() {
+    within(async {
+        let host = Host { runtime: blocking_runtime(), network: Network::new() };
+        let service = host.builder("a:1", "a:1").start_app(Halves::default()).await.unwrap();
+        let handle = service.handle().clone();
+        handle.propose(3).await.unwrap();
+        assert_eq!(handle.read_local(|halves| (halves.0, halves.1)).await.unwrap(), (3, 3));
+
+        let (gate, waits_for_it) = oneshot::channel();
+        *GATE.lock() = Some(waits_for_it);
+        let waits = handle.propose(0);
+        // As soon as the lane applies the command, a read waits, and this thread goes on.
+        let read = loop {
+            let mut read = Box::pin(handle.read_local(|halves| halves.1));
+            let polled = poll_fn(|context| Poll::Ready(read.as_mut().poll(context)));
+            match polled.await {
+                Poll::Pending => break read,
+                Poll::Ready(seen) => assert_eq!(seen.unwrap(), 3),
+            }
+            tokio::task::yield_now().await;
+        };
+        drop(gate);
+        waits.await.unwrap();
+        assert_eq!(read.await.unwrap(), 3);
+
+        *HANDLE.lock() = Some(handle.clone());
+        let said = handle.propose(1).await.unwrap();
+        assert_eq!(said.matches("not possible from within `apply`").count(), 3, "{said}");
+        *HANDLE.lock() = None;
+
+        assert!(handle.propose(-1).await.is_err());
+        for read in
+            [handle.read_local(|halves| halves.0).await, handle.read(|halves| halves.0).await]
+        {
+            let why = read.unwrap_err();
+            assert!(matches!(&why, Refusal::Failed(_)), "{why:?}");
+        }
+        host.runtime.shutdown().await;
+    });
+}

@@ -1,0 +1,73 @@
+//! What a member finds out about its state when the group compares its replicas.
+
+use std::io;
+use std::path::Path;
+
+use jraft_spi::LogIndex;
+use jraft_spi::snapshot::{SnapshotDraft, SnapshotTable};
+use jraft_spi::storage::StorageError;
+
+use crate::cli::{Digests, StateDigest, write_digests};
+use crate::fsm::{SaveSnapshot, SnapshotWriter};
+use crate::sync::Mutex;
+
+/// So many comparisons are remembered.
+const MOST: usize = 16;
+
+/// The states of this member at the entries at which the group was compared.
+#[derive(Debug, Default)]
+pub(in crate::forwarding) struct OwnDigests(Mutex<Digests>);
+
+impl OwnDigests {
+    pub(in crate::forwarding) fn put(&self, at: LogIndex, digest: StateDigest) {
+        let mut digests = self.0.lock();
+        digests.insert(at, digest);
+        if digests.len() > MOST {
+            digests.pop_first();
+        }
+    }
+
+    pub(super) fn show(&self) -> String {
+        write_digests(&self.0.lock())
+    }
+}
+
+/// Writes a state down, and keeps only what tells it from others. `more` is what the library knows beside it.
+pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, more: &[u8]) -> StateDigest {
+    let mut nowhere = Nowhere;
+    let account = |_: usize| Ok(());
+    let mut writer = SnapshotWriter::to_compare(&mut nowhere, &account);
+    let saved = save.run(&mut writer).map_err(|error| error.to_string());
+    let saved = saved.and_then(|()| writer.write("jraft", more).map_err(|error| error.to_string()));
+    match saved.and_then(|()| writer.finish().map_err(|error| error.to_string())) {
+        Ok(files) => {
+            let each = files.iter().map(|file| match file.content {
+                Some((len, crc)) => format!("{}:{len}:{crc:08x}", file.name),
+                None => file.name.clone(),
+            });
+            StateDigest::Is(format!("{version} {}", each.collect::<Vec<_>>().join(",")))
+        }
+        Err(why) => StateDigest::Missing(why),
+    }
+}
+
+/// Where the files go.
+struct Nowhere;
+
+impl SnapshotDraft for Nowhere {
+    fn create(&mut self, _: &str) -> io::Result<Box<dyn io::Write + Send>> {
+        Ok(Box::new(io::sink()))
+    }
+
+    fn read(&self, _: &str) -> io::Result<Box<dyn io::Read + Send>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn dir(&self) -> Option<&Path> {
+        None
+    }
+
+    fn seal(&mut self, _: &SnapshotTable) -> Result<(), StorageError> {
+        Ok(())
+    }
+}

@@ -1,0 +1,4 @@
+//! TODO
+
+pub(crate) mod digests;
+pub(crate) mod processor;

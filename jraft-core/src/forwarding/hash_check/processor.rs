@@ -1,0 +1,139 @@
+//! Answers those who compare the replicas of the group.
+
+use std::future::Future;
+use std::time::Duration;
+
+use jraft_spi::identity::Access;
+use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
+use jraft_spi::{LogIndex, RaftError, Status, Term};
+
+use crate::cli::{BEGIN, Comparer, SHOW, compare_request_name, read_difference, write_progress};
+use crate::closure::Outcome;
+use crate::forwarding::envelope;
+use crate::forwarding::member::Member;
+use crate::forwarding::versions::Needs;
+
+/// A leader does not compare by itself if commands wait longer for the encoding of the state.
+const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+/// A new leader, and one that has found no equal states, does not wait longer than this. Some groups elect a leader every day. And during an upgrade,
+/// states differ by new fields.
+const SOON: Duration = Duration::from_secs(3600);
+
+/// See the [module](self).
+pub(in crate::forwarding) struct Compare {
+    name: String,
+    member: Member,
+}
+
+impl Compare {
+    pub(in crate::forwarding) fn new(member: Member) -> Self {
+        Self { name: compare_request_name(member.node.group(), member.node.id()), member }
+    }
+}
+
+/// Gives the order, as a leader. Returns its place in the log.
+fn begin(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Send + use<> {
+    let begun = Needs::order().check(leader).map(|()| {
+        let time = leader.routing.clock.time(&leader.node).unwrap_or_default();
+        leader.node.submit(envelope::compare(time).into())
+    });
+    async move {
+        match begun?.await {
+            Outcome::Committed(committed) => Ok(committed.id.index),
+            other => Err(other.status().clone()),
+        }
+    }
+}
+
+/// Compares the group from time to time, as long as this node leads the term.
+pub(in crate::forwarding) fn compare_regularly(member: Member, term: Term) {
+    let env = member.node.inner().env.clone();
+    let interval = Duration::from_secs(member.node.inner().options.compare_interval_secs);
+    if interval.is_zero() {
+        return;
+    }
+    env.clone().on_loop("regular comparison", async move {
+        let mut watch = member.node.watch();
+        let mut pause = interval.min(SOON);
+        loop {
+            let ended = watch.until(|node| !node.role.is_leader_like() || node.term != term);
+            tokio::select! {
+                biased;
+                _ = ended => return,
+                () = env.sleep(pause) => {}
+            }
+            // Commands would wait too long.
+            let is_short = member.routing.encoding_time() < LONGEST_PAUSE;
+            let is_equal = is_short && compare(&member).await;
+            pause = if is_equal { interval } else { interval.min(SOON) };
+        }
+    });
+}
+
+/// Returns whether all members have the same state.
+async fn compare(leader: &Member) -> bool {
+    match begin(leader).await {
+        Ok(at) => report(leader, at).await,
+        Err(_) => false,
+    }
+}
+
+/// Collects what the members have found at this entry. The report of the leader tells if they differ. Returns whether all of them are equal.
+async fn report(leader: &Member, at: LogIndex) -> bool {
+    let node = &leader.node;
+    let shared = node.inner();
+    let comparer = Comparer { env: &shared.env, client: &*shared.client, group: node.group() };
+    let members = node.status().conf;
+    let found = comparer.collect(&members, at).await;
+    if found.differs() {
+        slog::error!(shared.env.log, "{}", found);
+        shared.compared(Some((at, found.to_string())));
+        comparer.tell(&members, &found).await;
+    } else if found.is_equal() {
+        shared.compared(None);
+    } else {
+        slog::warn!(shared.env.log, "{}", found);
+    }
+    found.is_equal()
+}
+
+impl UserProcessor for Compare {
+    fn request_name(&self) -> &str {
+        &self.name
+    }
+
+    fn access(&self) -> Access {
+        Access::Insider
+    }
+
+    fn handle(&self, request: UserRequest, reply: Replier) {
+        let name = self.name.clone();
+        let answer = move |text: String| Ok(UserMessage::new(name, text));
+        if let Err(why) = self.member.node.allow_tools() {
+            return reply.answer(Err(why));
+        }
+        match &request.body[..] {
+            SHOW => {
+                let progress = write_progress(&self.member.node.status());
+                reply.answer(answer(progress + &self.member.routing.digests.show()));
+            }
+            BEGIN => {
+                let leader = self.member.clone();
+                self.member.node.inner().env.on_loop("comparison", async move {
+                    let begun = begin(&leader).await;
+                    reply.answer(begun.clone().and_then(|at| answer(at.to_string())));
+                    if let Ok(at) = begun {
+                        report(&leader, at).await;
+                    }
+                });
+            }
+            other => reply.answer(match read_difference(other) {
+                Some(difference) => {
+                    self.member.node.inner().compared(Some(difference));
+                    answer(String::new())
+                }
+                None => Err(Status::new(RaftError::EINVAL, "`begin` and `show` are known")),
+            }),
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Routed groups: every member takes commands, and brings them to the leader.
+//!
+//! Their commands are in an envelope ([`envelope`]), which tells the members what became of a command ([`fates`]), which request of a client it
+//! answers ([`remembered`]), and what time it is ([`clock`]). The state machine sees what is in the envelope only. An [`App`](crate::App) is
+//! such a state machine.
+
+mod clock;
+mod command_result;
+mod dedup;
+mod envelope;
+mod fences;
+mod forward;
+mod handle;
+pub(crate) mod hash_check;
+#[cfg(feature = "sim")]
+mod interceptor;
+mod machine;
+mod member;
+mod proposal;
+mod request_id;
+#[cfg(feature = "sim")]
+mod standalone;
+mod start;
+#[cfg(test)]
+#[cfg(feature = "app")]
+pub(crate) mod tests;
+mod tracker;
+mod versions;
+
+#[cfg(feature = "app")]
+pub(crate) use self::command_result::Answer;
+#[cfg(feature = "app")]
+pub(crate) use self::envelope::begin;
+#[cfg(feature = "app")]
+pub(crate) use self::forward::{FIRST_PAUSE, LONGEST_PAUSE};
+pub use self::handle::MachineHandle;
+#[cfg(feature = "sim")]
+pub use self::interceptor::{Escort, Tell};
+#[cfg(feature = "app")]
+pub(crate) use self::member::Program;
+#[cfg(feature = "app")]
+pub(crate) use self::proposal::Delivery;
+pub use self::proposal::MachineProposal;
+pub use self::request_id::{ParseRequestIdError, RequestId};
+#[cfg(feature = "sim")]
+pub use self::standalone::{apply_alone, state_alone};

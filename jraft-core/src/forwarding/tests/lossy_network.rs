@@ -1,0 +1,172 @@
+//! Commands on a network that loses answers and delivers late: each counts once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::env::{BoxFuture, Env, ready};
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::rpc::{
+    Listening, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, UserMessage,
+    UserProcessors,
+};
+use jraft_spi::{Endpoint, Term};
+use parking_lot::Mutex;
+
+use crate::app::tests::{Count, Host, within};
+use crate::forwarding::envelope::Stamp;
+use crate::forwarding::fences::Fences;
+use crate::sync::atomic::{AtomicU64, Ordering};
+
+/// Loses some answers to commands, and delivers some commands when their callers have given up.
+struct Careless {
+    inner: Arc<dyn RaftRpcFactory>,
+    env: Env,
+    commands: Arc<AtomicU64>,
+}
+
+struct Client {
+    inner: Arc<dyn RaftClientService>,
+    env: Env,
+    commands: Arc<AtomicU64>,
+}
+
+impl RaftRpcFactory for Careless {
+    fn client(&self) -> Arc<dyn RaftClientService> {
+        let (env, commands) = (self.env.clone(), Arc::clone(&self.commands));
+        Arc::new(Client { inner: self.inner.client(), env, commands })
+    }
+
+    fn listen(
+        &self,
+        at: &Endpoint,
+        raft: Arc<dyn RaftServerService>,
+        user: Arc<dyn UserProcessors>,
+    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
+        self.inner.listen(at, raft, user)
+    }
+}
+
+impl RaftClientService for Client {
+    fn call(
+        &self,
+        to: &Endpoint,
+        request: RaftRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
+        self.inner.call(to, request, timeout)
+    }
+
+    fn invoke(
+        &self,
+        to: &Endpoint,
+        request: UserMessage,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
+        let number = self.commands.fetch_add(1, Ordering::Relaxed);
+        let (inner, to) = (Arc::clone(&self.inner), to.clone());
+        let lost = Err(RpcError::Lost { to: to.clone(), why: "told to".to_owned() });
+        match number % 7 {
+            0 => {
+                let late = self.env.sleep(Duration::from_millis(number % 60));
+                self.env.on_loop("late", async move {
+                    late.await;
+                    drop(inner.invoke(&to, request, timeout).await);
+                });
+                ready(lost)
+            }
+            3 => {
+                let answer = inner.invoke(&to, request, timeout);
+                self.env.on_loop("lost", async move { drop(answer.await) });
+                ready(lost)
+            }
+            _ => inner.invoke(&to, request, timeout),
+        }
+    }
+}
+
+#[test]
+fn a_command_counts_once_whatever_happens_to_its_messages() {
+    const CALLERS: i64 = 16;
+    const EACH: i64 = 40;
+    within(async {
+        let host = Host::new();
+        let env = host.runtime.env();
+        let (inner, commands) = (host.network.factory(&env), Arc::default());
+        let careless = Arc::new(Careless { inner, env: env.clone(), commands });
+        let mut members = Vec::new();
+        for me in ["a:1", "b:1", "c:1"] {
+            let builder = host.builder(me, "a:1,b:1,c:1").rpc(Arc::clone(&careless) as _);
+            members.push(builder.start_app(Count::default()).await.unwrap());
+        }
+        let wrong = Arc::new(Mutex::new(Vec::new()));
+        let callers = (0..CALLERS).map(|number| {
+            let (handle, wrong) =
+                (members[number as usize % 3].handle().clone(), Arc::clone(&wrong));
+            async move {
+                for _ in 0..EACH {
+                    handle.propose(1).await.unwrap_or_else(|error| {
+                        wrong.lock().push(error.to_string());
+                        0
+                    });
+                }
+            }
+        });
+        let (done, all_done) = tokio::sync::oneshot::channel::<()>();
+        let callers: Vec<_> = callers.collect();
+        env.on_loop("callers", async move {
+            let mut open: Vec<_> = callers.into_iter().map(Box::pin).collect();
+            std::future::poll_fn(|context| {
+                open.retain_mut(|caller| caller.as_mut().poll(context).is_pending());
+                if open.is_empty() { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
+            })
+            .await;
+            drop(done);
+        });
+        // Meanwhile the leadership moves.
+        tokio::pin!(all_done);
+        let mut transfers = 0;
+        loop {
+            tokio::select! {
+                biased;
+                _ = &mut all_done => break,
+                () = env.sleep(Duration::from_millis(150)) => {}
+            }
+            let leader = members.iter().find(|member| member.node().is_leader());
+            if let Some(leader) = leader {
+                let moved = leader.node().transfer_leadership(None, Duration::from_secs(1)).await;
+                transfers += u32::from(moved.is_ok());
+            }
+        }
+        assert!(transfers > 0, "the callers finished before the leadership moved");
+        assert_eq!(*wrong.lock(), Vec::<String>::new());
+        let sum = members[0].handle().read(|count| count.0).await.unwrap();
+        assert_eq!(sum, CALLERS * EACH);
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the other caller needs a thread of its own")]
+fn no_command_slips_in_behind_its_fence() {
+    let fences = Arc::new(Fences::default());
+    let (passed, has_passed) = std::sync::mpsc::channel();
+    let other = Arc::clone(&fences);
+    let put_fence = move || {
+        std::thread::spawn(move || {
+            drop(other.pass(Term(1), Stamp { origin: 7, number: 1 }, true).unwrap());
+            passed.send(()).unwrap();
+        })
+    };
+    let sender = |origin, epoch| Stamp { origin, number: epoch };
+    let command = fences.pass(Term(1), sender(7, 0), false).unwrap();
+    let fence = command.through(|| {
+        let fence = put_fence();
+        has_passed.recv_timeout(Duration::from_millis(100)).unwrap_err();
+        fence
+    });
+    fence.join().unwrap();
+    let is_taken = |term, sender| fences.pass(Term(term), sender, false).is_ok();
+    assert!(!is_taken(1, sender(7, 0)), "its sender has given it up");
+    assert!(is_taken(1, sender(7, 1)) && is_taken(1, sender(8, 0)), "a later one, and another's");
+    assert!(is_taken(2, sender(7, 0)) && !is_taken(1, sender(8, 0)), "each term has its own");
+}

@@ -1,0 +1,338 @@
+//! Routed groups in one process: requests that clients repeat, and the time.
+
+mod lossy_network;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use jraft_spi::env::{BoxFuture, Clock, MonoTime};
+use jraft_spi::rpc::{RaftClientService, UserMessage};
+use jraft_spi::status::Role;
+use jraft_spi::{LogIndex, Status};
+use parking_lot::Mutex;
+
+use super::command_result::Ending;
+use super::envelope::Call;
+use super::forward::request_name;
+use super::{MachineHandle, RequestId};
+use crate::app::tests::{Count, Host, within};
+use crate::cli::CliService;
+use crate::fsm::{ApplyError, Entries, SaveSnapshot, SnapshotReader, StateMachine};
+use crate::node::Node;
+use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
+
+/// Sends a payload to a node as another member does. Returns the reply, or why it was refused.
+pub(crate) async fn send_call(
+    to: &Node,
+    client: &dyn RaftClientService,
+    payload: Vec<u8>,
+) -> Result<Bytes, Status> {
+    let term = to.status().term;
+    let body = Call { term, epoch: 0, payload: payload.into() }.encode();
+    let name = request_name(to.group(), to.id());
+    let patience = Duration::from_secs(30);
+    let answer = client.invoke(to.id().endpoint(), UserMessage::new(name, body), patience);
+    match Ending::decode(&answer.await.unwrap().body).unwrap() {
+        Ending::Committed(_, reply) => Ok(reply),
+        Ending::Refused(why) => Err(why),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Replies with the number of commands and what it was given, and notes the time.
+#[derive(Default)]
+struct Journal(Arc<Mutex<Vec<String>>>);
+
+impl StateMachine for Journal {
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        let mut lines = self.0.lock();
+        for entry in entries {
+            lines.push(String::from_utf8_lossy(entry.data()).into_owned());
+            entry.reply(Bytes::from(format!("{} {}", lines.len(), lines.last().unwrap())));
+        }
+        Ok(())
+    }
+
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        let lines = self.0.lock().join("\n");
+        Some(SaveSnapshot::new(move |writer| Ok(writer.write("lines", lines.as_bytes())?)))
+    }
+
+    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        let lines = String::from_utf8(snapshot.read("lines")?)?;
+        *self.0.lock() = lines.lines().map(str::to_owned).collect();
+        Ok(())
+    }
+}
+
+async fn three(host: &Host) -> Vec<RaftGroupService<MachineHandle>> {
+    let mut members = Vec::new();
+    for me in ["a:1", "b:1", "c:1"] {
+        let builder = host.builder(me, "a:1,b:1,c:1");
+        members.push(builder.start_routed(Journal::default()).await.unwrap());
+    }
+    members
+}
+
+#[test]
+fn a_repeated_request_counts_once_at_whatever_member() {
+    within(async {
+        let host = Host::new();
+        let members = three(&host).await;
+        let id = members[0].handle().new_request_id();
+        let mut replies = Vec::new();
+        // The first two are under way at the same time.
+        let first = members[0].handle().propose_once(id, "buy").with_index();
+        let second = members[1].handle().propose_once(id, "buy").with_index();
+        replies.push(first.await.unwrap());
+        replies.push(second.await.unwrap());
+        for member in &members {
+            replies.push(member.handle().propose_once(id, "buy").with_index().await.unwrap());
+            let other = member.handle().propose_once(id, "sell").await.unwrap_err();
+            assert!(other.to_string().contains("each command needs an id of its own"), "{other}");
+        }
+        for reply in &replies {
+            assert_eq!(reply, &replies[0]);
+            assert_eq!(reply.0, "1 buy");
+        }
+        let other = members[2].handle().new_request_id();
+        assert_eq!(members[2].handle().propose_once(other, "buy").await.unwrap(), "2 buy");
+        assert_eq!(members[1].handle().propose("buy").await.unwrap(), "3 buy");
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn a_member_that_began_with_a_snapshot_remembers_the_requests_before_it() {
+    within(async {
+        let host = Host::new();
+        let builder = host.builder("a:1", "a:1");
+        let builder = builder.configure(|options| options.raft.log_kept_bytes = 0);
+        let old = builder.start_routed(Journal::default()).await.unwrap();
+        let id = old.handle().new_request_id();
+        assert_eq!(old.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
+        old.node().snapshot().await.unwrap();
+        // Then the first entries of the log are gone.
+        host.runtime.env().sleep(Duration::from_millis(300)).await;
+        assert_eq!(old.handle().propose("sell").await.unwrap(), "2 sell");
+        let young = host.builder("b:1", "").start_routed(Journal::default()).await.unwrap();
+        old.node().add_peer("b:1".parse().unwrap()).await.unwrap();
+        old.node().transfer_leadership(None, Duration::from_secs(10)).await.unwrap();
+        young.node().watch().until(|status| status.role == Role::Leader).await;
+        assert_eq!(young.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn requests_from_the_future_are_refused() {
+    within(async {
+        let host = Host::new();
+        let member = host.builder("a:1", "a:1").start_routed(Journal::default()).await.unwrap();
+        let far: RequestId = "7fffffff-ffff-7000-8000-000000000000".parse().unwrap();
+        let error = member.handle().propose_once(far, "buy").await.unwrap_err();
+        assert!(error.is_refused() && error.to_string().contains("ahead of the time"), "{error}");
+        member.shutdown().await;
+    });
+}
+
+/// A group of three, in which the last member has this state machine.
+async fn three_with(host: &Host, last: Journal) -> Vec<RaftGroupService<MachineHandle>> {
+    let mut members = Vec::new();
+    for (me, machine) in [("a:1", Journal::default()), ("b:1", Journal::default()), ("c:1", last)] {
+        let builder = host.builder(me, "a:1,b:1,c:1");
+        members.push(builder.start_routed(machine).await.unwrap());
+    }
+    members
+}
+
+#[test]
+fn a_member_whose_state_differs_is_named() {
+    within(async {
+        let host = Host::new();
+        let odd = Journal::default();
+        let lines = Arc::clone(&odd.0);
+        let members = three_with(&host, odd).await;
+        members[0].handle().propose("one").await.unwrap();
+        let tool = CliService::in_memory(&host.runtime, &host.network);
+        let group = "g".parse().unwrap();
+        let conf = "a:1,b:1,c:1".parse().unwrap();
+        let equal = tool.compare(&group, &conf).await.unwrap();
+        assert!(equal.is_equal(), "{equal}");
+        lines.lock().push("by chance".to_owned());
+        let odd = tool.compare(&group, &conf).await.unwrap();
+        let (at, before) = (odd.at, equal.at);
+        let text = format!(
+            "c:1 has another state than a:1 and b:1 at entry {at}; all were equal at entry {before}."
+        );
+        assert!(odd.to_string().starts_with(&text), "{odd}");
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn a_difference_is_reported_until_a_comparison_finds_none() {
+    within(async {
+        let host = Host::new();
+        let odd = Journal::default();
+        let lines = Arc::clone(&odd.0);
+        let members = three_with(&host, odd).await;
+        members[0].handle().propose("one").await.unwrap();
+        let tool = CliService::in_memory(&host.runtime, &host.network);
+        let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
+        let report = |count| {
+            let (env, members) = (host.runtime.env(), &members);
+            let differs = |member: &&RaftGroupService<MachineHandle>| {
+                member.node().report().states_differ.is_some()
+            };
+            async move {
+                while members.iter().filter(differs).count() != count {
+                    env.sleep(Duration::from_millis(20)).await;
+                }
+            }
+        };
+        lines.lock().push("by chance".to_owned());
+        assert!(tool.compare(&group, &conf).await.unwrap().differs());
+        report(1).await;
+        let leader = tool.get_leader(&group, &conf).await.unwrap();
+        tool.transfer_leader(&group, &conf, None).await.unwrap();
+        members[0]
+            .node()
+            .watch()
+            .until(|status| status.leader.as_ref().is_some_and(|now| *now != leader))
+            .await;
+        // The next leader knows it, too.
+        report(1).await;
+        lines.lock().retain(|line| line != "by chance");
+        let equal = tool.compare(&group, &conf).await.unwrap();
+        assert!(equal.is_equal(), "{equal}");
+        report(0).await;
+        host.runtime.shutdown().await;
+    });
+}
+
+/// Its log may have the command that did something else on each member.
+#[test]
+fn a_member_without_data_gets_the_state_of_the_leader_if_states_differ() {
+    within(async {
+        let host = Host::new();
+        let odd = Journal::default();
+        let lines = Arc::clone(&odd.0);
+        let mut members = three_with(&host, odd).await;
+        members[0].handle().propose("one").await.unwrap();
+        lines.lock().push("by chance".to_owned());
+        let tool = CliService::in_memory(&host.runtime, &host.network);
+        let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
+        let found = tool.compare(&group, &conf).await.unwrap();
+        assert!(found.differs(), "{found}");
+        members.pop().unwrap().shutdown().await;
+        let emptied = host.builder("c:1", "a:1,b:1,c:1").start_routed(Journal::default());
+        let emptied = emptied.await.unwrap();
+        while emptied.node().report().log.snapshot < found.at.0 {
+            host.runtime.env().sleep(Duration::from_millis(20)).await;
+        }
+        host.runtime.shutdown().await;
+    });
+}
+
+fn compares_soon(builder: RaftGroupBuilder) -> RaftGroupBuilder {
+    builder.configure(|options| options.compare_interval_secs = 1)
+}
+
+/// Their snapshots may differ though they hold the same, and be large.
+#[test]
+fn states_on_disks_are_compared_only_when_somebody_asks() {
+    within(async {
+        let host = Host::new();
+        let other = compares_soon(host.builder("b:1", "b:1"));
+        let other = other.start_routed(Journal::default()).await.unwrap();
+        other.handle().propose("one").await.unwrap();
+        let before = other.node().status().last_log.index;
+        // It leads later. Its third entry, after the members and the level, is an order to compare.
+        let app = compares_soon(host.builder("a:1", "a:1")).start_app(Count(0)).await.unwrap();
+        app.node().watch().until(|status| status.applied > LogIndex(2)).await;
+        assert_eq!(other.node().status().last_log.index, before);
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn a_leader_compares_by_itself_and_reports_a_difference() {
+    within(async {
+        let host = Host::new();
+        let (lines, seen) = std::sync::mpsc::channel();
+        let mut members = Vec::new();
+        for (me, count) in [("a:1", 0), ("b:1", 0), ("c:1", 7)] {
+            let log = slog::Logger::root(Lines(lines.clone()), slog::o!());
+            let builder = compares_soon(host.builder(me, "a:1,b:1,c:1")).logger(log);
+            members.push(builder.start_app(Count(count)).await.unwrap());
+        }
+        loop {
+            let said: Vec<String> = seen.try_iter().collect();
+            if said.iter().any(|line| line.starts_with("c:1 has another state than a:1 and b:1 at"))
+            {
+                break;
+            }
+            host.runtime.env().sleep(Duration::from_millis(20)).await;
+        }
+        let mut reports = members.iter().map(|member| member.node().report());
+        let told = reports.find(|report| report.states_differ.is_some()).expect("the leader tells");
+        assert!(told.troubles.contains(told.states_differ.as_ref().unwrap()), "{told:?}");
+        host.runtime.shutdown().await;
+    });
+}
+
+/// Warnings and errors of the log.
+struct Lines(std::sync::mpsc::Sender<String>);
+
+impl slog::Drain for Lines {
+    type Ok = ();
+    type Err = slog::Never;
+
+    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
+        if record.level().is_at_least(slog::Level::Warning) {
+            // The test may be over.
+            drop(self.0.send(record.msg().to_string()));
+        }
+        Ok(())
+    }
+}
+
+/// The clock of a machine that somebody has set wrong.
+struct YearsAhead(Arc<dyn Clock>);
+
+impl Clock for YearsAhead {
+    fn now(&self) -> MonoTime {
+        self.0.now()
+    }
+
+    fn wall(&self) -> SystemTime {
+        self.0.wall() + Duration::from_secs(63 * 365 * 24 * 3600)
+    }
+
+    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
+        self.0.sleep_until(at)
+    }
+}
+
+#[test]
+fn one_wrong_clock_names_no_requests_of_the_future() {
+    within(async {
+        let host = Host::new();
+        let conf = "a:1,b:1/learner";
+        let leader = host.builder("a:1", conf).start_routed(Journal::default()).await.unwrap();
+        let mut env = host.runtime.env();
+        env.clock = Arc::new(YearsAhead(env.clock));
+        let wrong = Runtime::builder().env(env).build().unwrap();
+        let learner = host.builder("b:1", conf).runtime(&wrong);
+        let learner = learner.start_routed(Journal::default()).await.unwrap();
+        let right = leader.handle().new_request_id();
+        assert_eq!(learner.handle().propose_once(right, "buy").await.unwrap(), "1 buy");
+        let future = learner.handle().new_request_id();
+        let error = learner.handle().propose_once(future, "buy").await.unwrap_err();
+        assert!(error.is_refused() && error.to_string().contains("ahead of the time"), "{error}");
+        learner.shutdown().await;
+        host.runtime.shutdown().await;
+    });
+}

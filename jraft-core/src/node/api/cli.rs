@@ -1,0 +1,149 @@
+//! What tools ask of a node over the network (`BaseCliRequestProcessor` and those that extend it).
+
+use std::time::Duration;
+
+use jraft_spi::message::{BeforeAndAfter, CliCommand, CliResponse};
+use jraft_spi::{Cause, Configuration, ConfigurationChange, PeerId, RaftError, Status};
+
+use super::handle::Node;
+use super::proposal::ProposeError;
+use crate::raft::state::log_event::Note;
+
+impl Node {
+    /// Does what a tool asks for, unless `disable_cli` forbids it.
+    pub(super) async fn serve_tool(
+        self,
+        command: CliCommand,
+        by: String,
+    ) -> Result<CliResponse, Status> {
+        self.allow_tools()?;
+        if let Some(wish) = wish(&command) {
+            self.note_wish(by, wish, self.would_end_its_lead(&command));
+        }
+        type Change = ConfigurationChange;
+        match command {
+            CliCommand::GetPeers { only_alive } => {
+                self.list_members(only_alive).map(CliResponse::Members).map_err(Status::from)
+            }
+            CliCommand::AddPeer(peer) => {
+                self.change_voters(Change::add_peers([peer])).await.map(CliResponse::AddPeer)
+            }
+            CliCommand::RemovePeer(peer) => {
+                self.change_voters(Change::remove_peers([peer])).await.map(CliResponse::RemovePeer)
+            }
+            CliCommand::ChangePeers(peers) => {
+                self.change_voters(Change::set_peers(peers)).await.map(CliResponse::ChangePeers)
+            }
+            CliCommand::AddLearners(learners) => {
+                self.change_learners(learners, Change::add_learners).await
+            }
+            CliCommand::RemoveLearners(learners) => {
+                self.change_learners(learners, Change::remove_learners).await
+            }
+            CliCommand::ResetLearners(learners) => {
+                self.change_learners(learners, Change::set_learners).await
+            }
+            CliCommand::TransferLeader(to) => {
+                let within = Duration::from_millis(self.inner().options.election_timeout_ms);
+                self.inner().transfer_leadership(to, within, Cause::Asked).await?;
+                Ok(CliResponse::Done)
+            }
+            CliCommand::ResetPeer(peers) => {
+                self.reset_peers(Configuration::new(peers, Vec::new())).await?;
+                Ok(CliResponse::Done)
+            }
+            CliCommand::Snapshot => {
+                self.snapshot().await?;
+                Ok(CliResponse::Done)
+            }
+        }
+    }
+
+    /// Who wants to change something: for the log, and for questions that come later.
+    fn note_wish(&self, by: String, wish: String, ends: Option<Cause>) {
+        let node = self.inner();
+        let by = if by.is_empty() { "a tool".to_owned() } else { by };
+        let note = Note::Asked { by, wish, ends };
+        slog::info!(node.env.log, "{}", note);
+        node.recorder.add(node.env.clock.now(), note);
+    }
+
+    /// Why this node would lead no longer if it did what a tool wants.
+    fn would_end_its_lead(&self, command: &CliCommand) -> Option<Cause> {
+        let me = &self.inner().id.peer;
+        match command {
+            CliCommand::TransferLeader(_) => Some(Cause::Asked),
+            CliCommand::ResetPeer(_) => Some(Cause::ResetPeers),
+            CliCommand::RemovePeer(peer) if peer == me => Some(Cause::Removed),
+            CliCommand::ChangePeers(peers) if !peers.contains(me) => Some(Cause::Removed),
+            _ => None,
+        }
+    }
+
+    /// Fails if the option `disable_cli` is set.
+    pub(crate) fn allow_tools(&self) -> Result<(), Status> {
+        if !self.inner().options.disable_cli {
+            return Ok(());
+        }
+        let text = format!("Cli service is not allowed to access node {}", self.inner().id);
+        Err(Status::new(RaftError::EACCES, text))
+    }
+
+    async fn change_voters(&self, change: ConfigurationChange) -> Result<BeforeAndAfter, Status> {
+        let (old, new) = self.change_for_tool(change).await?;
+        Ok(BeforeAndAfter { old: old.peers().to_vec(), new: new.peers().to_vec() })
+    }
+
+    async fn change_learners(
+        &self,
+        learners: Vec<PeerId>,
+        change: fn(Vec<PeerId>) -> ConfigurationChange,
+    ) -> Result<CliResponse, Status> {
+        if learners.is_empty() {
+            return Err(Status::new(RaftError::EINVAL, "no learners are named"));
+        }
+        let (old, new) = self.change_for_tool(change(learners)).await?;
+        let old = old.learners().to_vec();
+        let new = new.learners().to_vec();
+        Ok(CliResponse::Learners(BeforeAndAfter { old, new }))
+    }
+
+    /// Changes the members: those before, and those after.
+    async fn change_for_tool(
+        &self,
+        change: ConfigurationChange,
+    ) -> Result<(Configuration, Configuration), Status> {
+        let old = self.status().conf;
+        match self.change_members(change).await {
+            Ok(new) => Ok((old, new)),
+            // The code must tell a tool that the change may still be made. SOFAJRaft answers EPERM, as for a change that was refused.
+            Err(ProposeError::Unknown { status }) => {
+                let text =
+                    format!("it is not known whether the change is made: {}", status.message());
+                Err(Status::new(RaftError::ETIMEDOUT, text))
+            }
+            Err(refused) => Err(refused.into()),
+        }
+    }
+}
+
+/// What a tool wants to change, if it does not only look.
+fn wish(command: &CliCommand) -> Option<String> {
+    let list = |peers: &[PeerId]| {
+        let names: Vec<String> = peers.iter().map(PeerId::to_string).collect();
+        names.join(",")
+    };
+    Some(match command {
+        CliCommand::GetPeers { .. } => return None,
+        CliCommand::AddPeer(peer) => format!("add {peer}"),
+        CliCommand::RemovePeer(peer) => format!("remove {peer}"),
+        CliCommand::ChangePeers(peers) => format!("the voters shall be {}", list(peers)),
+        CliCommand::AddLearners(peers) => format!("add the learners {}", list(peers)),
+        CliCommand::RemoveLearners(peers) => format!("remove the learners {}", list(peers)),
+        CliCommand::ResetLearners(peers) => format!("the learners shall be {}", list(peers)),
+        CliCommand::TransferLeader(Some(peer)) => format!("hand over to {peer}"),
+        CliCommand::TransferLeader(None) => "hand over to the best follower".to_owned(),
+        CliCommand::ResetPeer(peers) => format!("believe that the members are {}", list(peers)),
+        CliCommand::Snapshot => "save a snapshot".to_owned(),
+    })
+}

@@ -1,0 +1,139 @@
+//! `NodeManager`: the nodes of a runtime, and the way of a request to one of them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::rpc::RaftServerService;
+use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
+
+use super::handle::Node;
+use crate::node::file_service::FileService;
+use crate::node::leader_probe::Inquiries;
+use crate::raft::state::effect::ReplyTo;
+use crate::sync::RwLock;
+
+/// The registry of a runtime (not of the process).
+#[derive(Debug, Default)]
+pub struct NodeManager {
+    nodes: RwLock<BTreeMap<GroupId, BTreeMap<PeerId, Node>>>,
+    /// The snapshots that other nodes read here.
+    pub(crate) files: Arc<FileService>,
+    inquiries: Arc<Inquiries>,
+}
+
+impl NodeManager {
+    /// The node of a group with this identity.
+    pub fn get(&self, group: &GroupId, peer: &PeerId) -> Option<Node> {
+        self.nodes.read().get(group)?.get(peer).cloned()
+    }
+
+    /// All nodes of a group.
+    pub fn nodes_of(&self, group: &GroupId) -> Vec<Node> {
+        self.nodes
+            .read()
+            .get(group)
+            .map(|nodes| nodes.values().cloned().collect())
+            .unwrap_or_default()
+    }
+
+    /// All nodes.
+    pub fn all(&self) -> Vec<Node> {
+        self.nodes.read().values().flat_map(BTreeMap::values).cloned().collect()
+    }
+
+    /// Registers a node. False if one of the same identity is there.
+    pub(crate) fn add(&self, node: &Node) -> bool {
+        let mut nodes = self.nodes.write();
+        let group = nodes.entry(node.group().clone()).or_default();
+        if group.contains_key(node.id()) {
+            return false;
+        }
+        group.insert(node.id().clone(), node.clone());
+        true
+    }
+
+    pub(crate) fn remove(&self, node: &Node) {
+        let mut nodes = self.nodes.write();
+        if let Some(group) = nodes.get_mut(node.group()) {
+            group.remove(node.id());
+            if group.is_empty() {
+                nodes.remove(node.group());
+            }
+        }
+    }
+
+    /// SOFAJRaft's words, and whom the sender may have meant: `localhost` is not `127.0.0.1`.
+    fn text_for_unknown(&self, group: &GroupId, peer: &PeerId) -> String {
+        let text = format!("Peer id not found: {peer}, group: {group}");
+        match &self.nodes_of(group)[..] {
+            [one] => format!("{text}; the node here calls itself {}", one.id()),
+            _ => text,
+        }
+    }
+
+    /// For somebody who has asked for a group that has no node here.
+    fn groups_here(&self) -> String {
+        const MOST: usize = 3;
+        let nodes = self.nodes.read();
+        let mut names: Vec<String> = nodes.keys().take(MOST).map(GroupId::to_string).collect();
+        if nodes.len() > MOST {
+            names.push(format!("{} more", nodes.len() - MOST));
+        }
+        match &names[..] {
+            [] => "; no group has a node here".to_owned(),
+            [one] => format!("; the node here belongs to group {one}"),
+            several => format!("; the nodes here belong to groups {}", several.join(", ")),
+        }
+    }
+
+    fn find(&self, request: &RaftRequest) -> Result<Option<Node>, Status> {
+        let Some((group, peer)) = request.target() else { return Ok(None) };
+        let missing = |text: String| Status::new(RaftError::ENOENT, text);
+        if let Some(peer) = peer {
+            let unknown = || {
+                missing(match request {
+                    RaftRequest::Cli(_) if self.nodes_of(group).is_empty() => {
+                        format!("Empty nodes in group {group}{}", self.groups_here())
+                    }
+                    RaftRequest::Cli(_) => format!("Fail to find node {peer} in group {group}"),
+                    RaftRequest::GetLeader(_) if self.nodes_of(group).is_empty() => {
+                        self.text_for_unknown(group, peer) + &self.groups_here()
+                    }
+                    _ => self.text_for_unknown(group, peer),
+                })
+            };
+            return self.get(group, peer).map(Some).ok_or_else(unknown);
+        }
+        let mut nodes = self.nodes_of(group);
+        match nodes.len() {
+            0 => Err(missing(format!("Empty nodes in group {group}{}", self.groups_here()))),
+            1 => Ok(nodes.pop()),
+            several => {
+                let text = format!(
+                    "Peer must be specified since there're {several} nodes in group {group}"
+                );
+                Err(Status::new(RaftError::EINVAL, text))
+            }
+        }
+    }
+}
+
+impl RaftServerService for NodeManager {
+    fn handle(&self, request: RaftRequest, reply: ReplyTo) {
+        if let RaftRequest::GetFile(request) = request {
+            return self.files.get_file(request, reply);
+        }
+        match self.find(&request) {
+            Ok(Some(node)) => node.handle(request, reply),
+            Ok(None) => reply.answer(Ok(RaftResponse::Ping)),
+            Err(status) => reply.answer(Err(status)),
+        }
+    }
+
+    fn leader_hung_up(&self, leader: &Endpoint) {
+        // A node that knows no leader may still have to decide about the last request of this one, and would follow it then.
+        let may_follow = |node: &Node| node.leader().is_none_or(|peer| peer.endpoint() == leader);
+        self.inquiries.begin(leader, self.all().into_iter().filter(may_follow).collect());
+    }
+}

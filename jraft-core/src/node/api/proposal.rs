@@ -1,0 +1,240 @@
+//! `Proposal`: a task as a future.
+
+use std::any::TypeId;
+use std::fmt;
+use std::future::Future;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use jraft_spi::{LogId, LogIndex, RaftError, Status};
+use tokio::sync::oneshot;
+
+use crate::closure::{Outcome, Refusal, Task};
+use crate::node::node_impl::NodeImpl;
+use crate::node::proposal_queue::WhenFull;
+
+/// Why a proposal brought no reply.
+///
+/// `Debug` writes the same sentence as `Display`: a `main` that returns this error prints it so.
+#[non_exhaustive]
+#[derive(Clone, thiserror::Error)]
+pub enum ProposeError {
+    /// Certainly not written: safe to try again.
+    #[error("refused: {0}")]
+    Refused(Refusal),
+    /// Perhaps written.
+    #[error("outcome unknown: {status}")]
+    Unknown {
+        /// Why.
+        status: Status,
+    },
+    /// Committed and applied, but the state machine gave no reply of the wanted type.
+    #[error("committed at {at}, but without a reply of type {wanted}")]
+    NoReply {
+        /// Where it stands in the log.
+        at: LogId,
+        /// The type that was asked for.
+        wanted: &'static str,
+    },
+    /// The request was carried out before, and its reply is not kept any more
+    /// ([`propose_once`](crate::task::MachineHandle::propose_once)).
+    #[error("committed at {at} before; its reply is not kept any more")]
+    ReplyGone {
+        /// The index of its entry.
+        at: LogIndex,
+    },
+}
+
+impl fmt::Debug for ProposeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl ProposeError {
+    /// Whether the proposal was certainly not written, so that it may be repeated blindly.
+    pub const fn is_refused(&self) -> bool {
+        matches!(self, Self::Refused(_))
+    }
+
+    /// What an HTTP service answers.
+    ///
+    /// | status | what happened | its client |
+    /// | ------ | ------------- | ---------- |
+    /// | 400, 413 | nothing: the request is wrong, or its id belongs to another one | must not repeat it |
+    /// | 409 | its id is so old that nobody knows what happened | must not repeat it |
+    /// | 500 | it was carried out, and the reply is lost | need not repeat it |
+    /// | 503 | nothing | may repeat it |
+    /// | 504 | perhaps it was carried out | may repeat it with the same id ([`propose_once`](crate::AppHandle::propose_once)) |
+    pub fn http_status(&self) -> u16 {
+        match self {
+            Self::Refused(why) => why.http_status(),
+            Self::Unknown { status } => match status.error() {
+                RaftError::EINVAL => 400,
+                RaftError::ESTALE => 409,
+                RaftError::EINTERNAL => 500,
+                _ => 504,
+            },
+            Self::NoReply { .. } | Self::ReplyGone { .. } => 500,
+        }
+    }
+}
+
+/// Reads are refused or answered. So one error is enough for a function that reads and proposes.
+impl From<Refusal> for ProposeError {
+    fn from(why: Refusal) -> Self {
+        Self::Refused(why)
+    }
+}
+
+impl From<ProposeError> for Status {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::Refused(why) => why.into(),
+            ProposeError::Unknown { status } => status,
+            ProposeError::NoReply { .. } | ProposeError::ReplyGone { .. } => {
+                Self::new(RaftError::EINTERNAL, error.to_string())
+            }
+        }
+    }
+}
+
+/// A proposal under way, made by [`Node::propose`](crate::node::Node::propose), which says when it is queued and what dropping it means.
+#[must_use = "dropping a proposal loses its result, and withdraws it if it still waits for room"]
+#[derive(Debug)]
+pub struct Proposal<R> {
+    submitted: Submitted,
+    reply: PhantomData<fn() -> R>,
+}
+
+impl<R: Send + 'static> Proposal<R> {
+    pub(crate) const fn new(submitted: Submitted) -> Self {
+        Self { submitted, reply: PhantomData }
+    }
+}
+
+impl<R: Send + 'static> Future for Proposal<R> {
+    type Output = Result<R, ProposeError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let outcome = ready!(Pin::new(&mut self.submitted).poll(context));
+        Poll::Ready(match outcome {
+            Outcome::Committed(mut committed) => {
+                let at = committed.id;
+                let wanted = std::any::type_name::<R>();
+                let reply = committed.reply.take::<R>().or_else(unit);
+                reply.ok_or(ProposeError::NoReply { at, wanted })
+            }
+            Outcome::Refused(why) => Err(ProposeError::Refused(why)),
+            Outcome::Unknown(status) => Err(ProposeError::Unknown { status }),
+        })
+    }
+}
+
+/// `R = ()` accepts any reply, and none.
+fn unit<R: 'static>() -> Option<R> {
+    if TypeId::of::<R>() != TypeId::of::<()>() {
+        return None;
+    }
+    let unit: Box<dyn std::any::Any> = Box::new(());
+    unit.downcast::<R>().ok().map(|unit| *unit)
+}
+
+/// A task under way, whatever it brings.
+#[derive(Debug)]
+pub(crate) struct Submitted {
+    step: Step,
+    node: Arc<NodeImpl>,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// Blocking mode, and the queue is full: waits for room under this number.
+    Waiting { task: Option<Task>, answer: oneshot::Receiver<Outcome>, number: u64 },
+    /// Taken in.
+    Queued(oneshot::Receiver<Outcome>),
+    /// Refused at once.
+    Refused(Option<Refusal>),
+}
+
+impl Submitted {
+    pub(crate) const fn queued(node: Arc<NodeImpl>, answer: oneshot::Receiver<Outcome>) -> Self {
+        Self { step: Step::Queued(answer), node }
+    }
+
+    pub(crate) const fn refused(node: Arc<NodeImpl>, why: Refusal) -> Self {
+        Self { step: Step::Refused(Some(why)), node }
+    }
+
+    pub(crate) fn waiting(
+        node: Arc<NodeImpl>,
+        task: Task,
+        answer: oneshot::Receiver<Outcome>,
+    ) -> Self {
+        let number = node.proposals.number_future();
+        let step = Step::Waiting { task: Some(task), answer, number };
+        Self { step, node }
+    }
+}
+
+impl Future for Submitted {
+    type Output = Outcome;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
+        loop {
+            let this = &mut *self;
+            match &mut this.step {
+                Step::Refused(why) => {
+                    let why = why.take().expect("a future is not polled after its end");
+                    return Poll::Ready(Outcome::Refused(why));
+                }
+                Step::Queued(answer) => {
+                    let outcome = ready!(Pin::new(answer).poll(context));
+                    return Poll::Ready(outcome.unwrap_or_else(|_| {
+                        let text = "the node is gone";
+                        Outcome::Unknown(Status::new(RaftError::ESHUTDOWN, text))
+                    }));
+                }
+                Step::Waiting { task, answer, number } => {
+                    let Some(waiting) = task.take() else { return Poll::Pending };
+                    match this.node.push(waiting, &WhenFull::Wake(*number, context.waker())) {
+                        Ok(()) => {
+                            let (_, unused) = oneshot::channel();
+                            this.step = Step::Queued(std::mem::replace(answer, unused));
+                        }
+                        Err(rejected) if matches!(rejected.why, Refusal::Busy(_)) => {
+                            *task = Some(*rejected.task);
+                            return Poll::Pending;
+                        }
+                        Err(rejected) => this.step = Step::Refused(Some(rejected.why)),
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Submitted {
+    /// Given up while it waits for room, it must not leave its waker behind.
+    fn drop(&mut self) {
+        if let Step::Waiting { number, .. } = self.step {
+            self.node.proposals.forget_future(number);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn http_clients_repeat_an_unknown_request_only_under_an_id_that_counts() {
+        let unknown = |error| ProposeError::Unknown { status: Status::new(error, "") };
+        let errors = [RaftError::EINVAL, RaftError::ESTALE, RaftError::ETIMEDOUT].map(unknown);
+        assert_eq!(errors.map(|error| error.http_status()), [400, 409, 504]);
+        let gone = ProposeError::ReplyGone { at: LogIndex(1) };
+        assert_eq!(gone.http_status(), 500);
+    }
+}

@@ -1,0 +1,43 @@
+//! What a node says of how it is: its state, its view and its meters in one value.
+
+use jraft_spi::LogIndex;
+use jraft_spi::report::{NodeReport, in_millis};
+
+use super::handle::Node;
+use crate::node::node_impl::NodeImpl;
+use crate::raft::state::event::Event;
+
+impl NodeImpl {
+    /// The members were compared: where they have different states, and which of them, in words.
+    pub(crate) fn compared(&self, difference: Option<(LogIndex, String)>) {
+        if let Some((at, _)) = difference {
+            self.inbox.offer(Event::StatesDiffer(at));
+        }
+        self.meters.compared(difference.map(|(_, text)| text));
+    }
+}
+
+impl Node {
+    /// How this node is: a copy of all that it knows. Asking once a second costs a busy node nothing that can be measured.
+    pub fn report(&self) -> NodeReport {
+        let node = self.inner();
+        let now = node.env.clock.now();
+        let mut report = NodeReport::default();
+        report.version = env!("CARGO_PKG_VERSION").to_owned();
+        report.group = node.id.group.to_string();
+        report.node = node.id.peer.to_string();
+        report.wall_ms = node.env.wall_ms();
+        report.up_ms = in_millis(now.since(node.meters.began));
+        let applied = node.view.applied();
+        node.peek(|state| state.add_to_report(now, applied, &mut report));
+        let (leader_known, changes) = node.view.leader_changes();
+        report.leader_known_ms = in_millis(now.since(leader_known));
+        report.leader_changes = changes;
+        report.proposals.waiting = node.proposals.len() as u64;
+        node.meters.add_to_report(&mut report);
+        node.disks.lane.meters.add_to_report(now, &mut report.log);
+        let changed = node.options.rows().into_iter().filter(|row| row.value != row.default);
+        report.options = changed.map(|row| (row.name.to_owned(), row.value)).collect();
+        report
+    }
+}

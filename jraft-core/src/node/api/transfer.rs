@@ -1,0 +1,112 @@
+//! Who leads, and handing that over, as callers see it.
+
+use std::time::Duration;
+
+use jraft_spi::status::{NodeStatus, Role};
+use jraft_spi::{Cause, PeerId, RaftError, Status};
+use tokio::sync::oneshot;
+
+use crate::closure::Refusal;
+use crate::node::node_impl::NodeImpl;
+use crate::raft::state::event::Event;
+
+/// For so long at most a node that shuts down tries to hand over.
+const LONGEST_LEAVE: Duration = Duration::from_secs(2);
+
+impl NodeImpl {
+    /// Runs `work` on the loop as long as the caller waits for it. It needs timers, and the caller may have an executor without any.
+    pub(crate) async fn wait_on_loop<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let (mut sender, answer) = oneshot::channel();
+        self.env.on_loop("caller", async move {
+            tokio::select! {
+                biased;
+                done = work => drop(sender.send(done)),
+                () = sender.closed() => {}
+            }
+        });
+        let gone = |_| {
+            let status = Status::new(RaftError::ENODESHUTDOWN, "the node's loop has ended");
+            Err(Refusal::ShuttingDown(status))
+        };
+        answer.await.unwrap_or_else(gone)
+    }
+
+    /// See `Node::transfer_leadership`.
+    pub(super) async fn transfer_leadership(
+        &self,
+        to: Option<PeerId>,
+        within: Duration,
+        cause: Cause,
+    ) -> Result<PeerId, Refusal> {
+        let wanted = to.clone();
+        self.ask(|caller| Event::Transfer { to: wanted, within, cause, caller }).await?;
+        // This node leads no longer. The successor says so when it is elected.
+        let leader = self.wait_for_leader(within).await?;
+        match to.filter(|to| *to != leader) {
+            None => Ok(leader),
+            Some(to) => {
+                let text = format!("{leader} leads now, not {to}");
+                Err(Refusal::Failed(Status::new(RaftError::ECANCELED, text)))
+            }
+        }
+    }
+
+    /// See `Node::wait_for_leader`.
+    pub(super) async fn wait_for_leader(&self, within: Duration) -> Result<PeerId, Refusal> {
+        let mut watch = self.watch_leader();
+        let found = watch.until(|status| match status.role {
+            Role::Transferring | Role::Uninitialized => false,
+            role => status.leader.is_some() || !role.is_active() || was_removed(status).is_some(),
+        });
+        tokio::select! {
+            biased;
+            status = found => {
+                if let Some(why) = was_removed(&status) {
+                    return Err(why);
+                }
+                status.leader.filter(|_| status.role.is_active()).ok_or_else(|| {
+                    let text = format!("{} is {}", status.id, status.role);
+                    Refusal::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, text))
+                })
+            }
+            () = self.env.sleep(within) => {
+                let mut text = format!("no leader within {} ms", within.as_millis());
+                if let Some(why) = self.view.status().no_leader {
+                    text += &format!(": {}", why.message());
+                }
+                Err(Refusal::Timeout(Status::new(RaftError::ETIMEDOUT, text)))
+            }
+        }
+    }
+
+    /// What a graceful shutdown does first, while this node still takes part: the last snapshot, if an option asks for it, and
+    /// leadership. Until the successor leads, this node votes, and tells others where to go. All callers wait for the same end.
+    pub(crate) async fn hand_over_before_stop(&self) {
+        let mut taken = self.life.handed_over.lock().await;
+        if std::mem::replace(&mut *taken, true) {
+            return;
+        }
+        self.save_last_snapshot().await;
+        let status = self.view.status();
+        let has_others = status.conf.peers().len() > 1;
+        let within = self.election_timeout().min(LONGEST_LEAVE);
+        if status.role == Role::Leader
+            && has_others
+            && let Err(why) = self.transfer_leadership(None, within, Cause::ShutDown).await
+        {
+            slog::info!(self.env.log, "shuts down without a successor"; "why" => %why);
+        }
+    }
+
+    fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.options.election_timeout_ms)
+    }
+}
+
+/// A node that was removed waits for no leader. One that was never added does: it may be added at any time.
+fn was_removed(node: &NodeStatus) -> Option<Refusal> {
+    Refusal::outsider(node).filter(|_| !node.conf.is_empty())
+}

@@ -1,0 +1,156 @@
+//! Reading applied commands back from the log (`NodeImpl#readCommittedUserLog`, `entity.UserLog`).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jraft_spi::status::Role;
+use jraft_spi::{EntryType, LogEntry, LogIndex, RaftError, Status};
+use tokio::sync::oneshot;
+
+use super::handle::Node;
+use crate::closure::ENDED;
+use crate::node::node_impl::NodeImpl;
+use crate::worker::disk_status;
+use crate::worker::log::reader::{EntryJob, Job};
+
+/// A command in the log, as returned by [`Node::read_committed_user_log`].
+#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserLog {
+    /// The index of the entry, which may be greater than the requested index.
+    pub index: LogIndex,
+    /// The command: the bytes that [`Entry::data`](crate::Entry::data) gives the state machine.
+    pub data: Bytes,
+}
+
+/// An error of [`Node::read_committed_user_log`]. The messages are those of SOFAJRaft.
+#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum UserLogError {
+    /// The requested index is 0. The log starts at index 1.
+    #[error("Request index is invalid: 0")]
+    InvalidIndex,
+    /// This node has not applied the requested index yet.
+    #[error("Request index {index} is greater than lastAppliedIndex: {applied}")]
+    NotApplied {
+        /// The requested index.
+        index: LogIndex,
+        /// The last applied index.
+        applied: LogIndex,
+    },
+    /// The entry was removed by log compaction, or replaced by a snapshot from the leader.
+    #[error("User log is deleted at index: {index}")]
+    Compacted {
+        /// The index of the missing entry.
+        index: LogIndex,
+    },
+    /// All entries from the requested index to the last applied index are internal.
+    #[error("No user log between index:{index} and last_applied_index:{applied}")]
+    NoUserLog {
+        /// The requested index.
+        index: LogIndex,
+        /// The last applied index.
+        applied: LogIndex,
+    },
+    /// The node has shut down (`ENODESHUTDOWN`), or the entry cannot be read or decoded (`EIO`).
+    #[error("{0}")]
+    Failed(Status),
+}
+
+impl Node {
+    /// Returns the first command in this node's log at or after `index`.
+    ///
+    /// Internal entries, such as configuration changes, are skipped. The search ends at the last
+    /// entry that this node had applied when the call started, so the result is always committed.
+    /// To iterate, start at `report().log.first` and call again with the returned index plus one,
+    /// until the error is `NotApplied` or `NoUserLog`.
+    ///
+    /// The read is local and works on any member; await [`read_index`](Self::read_index) first to
+    /// include everything that the group has committed. Entries that are no longer in memory are
+    /// read on a background thread, so the future never blocks and runs on any executor.
+    ///
+    /// In a group started with `start_app` or [`start_routed`], the envelope around the command is
+    /// removed, and the entries that the library writes for itself are skipped. The command of an
+    /// `App` is returned as MessagePack; decode it with `rmp_serde::from_slice`. A request that was
+    /// retried with `propose_once` is applied once, but each attempt that reached the log is
+    /// returned.
+    ///
+    /// Follows SOFAJRaft's `Node.readCommittedUserLog`.
+    ///
+    /// # Errors
+    /// See [`UserLogError`]. A failed read does not affect the node.
+    ///
+    /// [`start_routed`]: crate::RaftGroupBuilder::start_routed
+    pub async fn read_committed_user_log(&self, index: LogIndex) -> Result<UserLog, UserLogError> {
+        let node = self.inner();
+        let applied = node.view.applied();
+        if index == LogIndex::ZERO {
+            return Err(UserLogError::InvalidIndex);
+        }
+        if index > applied {
+            return Err(UserLogError::NotApplied { index, applied });
+        }
+        for index in (index.0..=applied.0).map(LogIndex) {
+            let entry = node.applied_entry(index).await?;
+            if entry.kind != EntryType::Data {
+                continue;
+            }
+            let command = match node.envelope {
+                Some(command_of) => {
+                    command_of(entry.data).map_err(|why| unreadable(index, &why))?
+                }
+                None => Some(entry.data),
+            };
+            if let Some(data) = command {
+                return Ok(UserLog { index, data });
+            }
+        }
+        Err(UserLogError::NoUserLog { index, applied })
+    }
+}
+
+impl NodeImpl {
+    /// Looks in memory first: a leader can apply an entry before its own disk has it.
+    async fn applied_entry(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
+        self.check_readable(index)?;
+        if let Some(entry) = self.peek(|state| state.entry_in_memory(index)) {
+            return Ok(entry);
+        }
+        let read = self.read_from_disk(index).await;
+        if read.is_err() {
+            // Compaction or a shutdown may have overtaken the read.
+            self.check_readable(index)?;
+        }
+        read
+    }
+
+    fn check_readable(&self, index: LogIndex) -> Result<(), UserLogError> {
+        if self.view.role() >= Role::Shutting {
+            return Err(shut_down());
+        }
+        if index < self.peek(|state| state.first_log_index()) {
+            return Err(UserLogError::Compacted { index });
+        }
+        Ok(())
+    }
+
+    async fn read_from_disk(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
+        let permit = Arc::clone(&self.entry_reads).acquire_owned().await;
+        let permit = Box::new(permit.map_err(|_| shut_down())?);
+        let (reply, response) = oneshot::channel();
+        let reader = Arc::clone(&self.disks.reader);
+        self.disks.read_lane.push(Job::Entry(EntryJob { reader, index, reply, _permit: permit }));
+        let entries = response.await.map_err(|_| shut_down())?;
+        let entries = entries.map_err(|error| unreadable(index, disk_status(&error).message()))?;
+        let entry = entries.into_iter().find(|entry| entry.id.index == index);
+        entry.ok_or_else(|| unreadable(index, "the log storage does not have it"))
+    }
+}
+
+fn shut_down() -> UserLogError {
+    UserLogError::Failed(Status::new(RaftError::ENODESHUTDOWN, ENDED))
+}
+
+fn unreadable(index: LogIndex, why: &str) -> UserLogError {
+    UserLogError::Failed(Status::new(RaftError::EIO, format!("cannot read entry {index}: {why}")))
+}

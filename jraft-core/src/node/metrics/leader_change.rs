@@ -1,0 +1,34 @@
+//! A new leader writes one line about the one before: until when it led, and why no longer. Whoever reads only logs finds it there.
+
+use jraft_spi::Term;
+use jraft_spi::status::Role;
+
+use crate::explain::explain;
+use crate::node::node_impl::NodeImpl;
+
+/// The end of the last leadership is among so many records.
+const RECENT: usize = 128;
+
+/// What a node knows of its own leadership, from one look to the next.
+#[derive(Default)]
+pub(in crate::node) struct Succession {
+    term: Term,
+    is_told: bool,
+}
+
+impl Succession {
+    /// Asked once a second. The first look only notices that this node leads: some witnesses speak after the election.
+    pub(in crate::node) fn look(&mut self, node: &NodeImpl) {
+        if node.view.role() != Role::Leader {
+            return;
+        }
+        let term = node.view.status().term;
+        if self.term != term {
+            (self.term, self.is_told) = (term, false);
+        } else if !std::mem::replace(&mut self.is_told, true)
+            && let Some(story) = explain(&node.records(RECENT, 0)).last()
+        {
+            slog::info!(node.env.log, "{}", story.text; "cause" => %story.code);
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! A leader whose process has ended is replaced at once, without an election timeout.
+
+use jraft_spi::Endpoint;
+use jraft_spi::env::MonoTime;
+use jraft_spi::status::Role;
+
+use crate::raft::state::effect::Step;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
+
+impl NodeState {
+    /// The machine of the leader has refused a connection at `tried`: its process has ended. Says how many turns others have to stand before
+    /// this node. Nothing if there is, or may be, a leader: then the refusal was false, or came from a network that only this node sees.
+    pub(crate) fn on_leader_gone(
+        &mut self,
+        at: &Endpoint,
+        tried: MonoTime,
+        step: &mut Step,
+    ) -> Option<u32> {
+        let leader = self.leader.clone().filter(|leader| leader.endpoint() == at)?;
+        if self.role != Role::Follower || self.leader_heard > tried {
+            return None;
+        }
+        self.forget_leader(&Why::LeaderGone(leader), step);
+        self.support.withdraw();
+        Some(self.priority.turns_before())
+    }
+
+    /// Some milliseconds after [`Self::on_leader_gone`], or after the start of a new group, and again: stands unless another member does, or there was
+    /// a leader since that time.
+    pub(in crate::raft) fn on_early_turn(&mut self, since: MonoTime, step: &mut Step) {
+        let is_free =
+            self.support.candidate(step.now).is_none_or(|candidate| candidate == self.me());
+        let leaves_it_to_others = self.priority.comes_last() && self.priority.defers();
+        let is_due =
+            self.role == Role::Follower && self.leader.is_none() && self.leader_heard <= since;
+        if is_due && is_free && !leaves_it_to_others {
+            self.start_pre_vote(step);
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Whether this leader should still lead: its majority may be gone, its disk hang, or its state machine have halted (Raft thesis 6.2).
+
+use std::time::Duration;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::status::Halted;
+use jraft_spi::{Cause, PeerId};
+
+use crate::raft::state::effect::Step;
+use crate::raft::state::health::halt::Halt;
+use crate::raft::state::log_event::Note;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
+use crate::raft::state::replication::replicator::Replicator;
+
+/// For so many election timeouts the group may stand still before a leader whose disk hangs resigns.
+const STANDSTILL: u32 = 5;
+
+impl NodeState {
+    /// Leaders, every half election timeout: resigns without a majority that answered within the lease, or if its disk hangs
+    /// while the majority goes on.
+    pub(crate) fn on_step_down_tick(&mut self, step: &mut Step) {
+        if self.leadership.is_none() {
+            return;
+        }
+        self.note_what_is_late(step);
+        if self.is_held_up_by_disk(step.now) {
+            return self.leave_to_others(step);
+        }
+        if let Some(why) = self.majority_gone(step.now) {
+            return self.step_down(self.term, why, step);
+        }
+        self.leave_if_halted(step);
+        self.prefer_higher_priority(step);
+        self.fill_in_incarnations(step);
+        self.heal_member(step);
+        self.look_for_lease(step);
+    }
+
+    fn note_what_is_late(&mut self, step: &mut Step) {
+        let limit = self.timing().leader_lease / 2;
+        if let Some(waits) = self.disk.waits(limit, step.now) {
+            step.note(Note::DiskWaits(waits));
+        }
+        let Some(leadership) = &mut self.leadership else { return };
+        for to in leadership.replicators.values_mut() {
+            if let Some(silent) = to.contact.missed(limit, step.now) {
+                let error = to.contact.last_error();
+                step.note(Note::PeerSilent { peer: to.peer.clone(), silent, error });
+            }
+        }
+    }
+
+    /// Nothing if a majority has answered this leader within the lease.
+    pub(in crate::raft::handler) fn majority_gone(&self, now: MonoTime) -> Option<Why> {
+        [&self.conf.conf, &self.conf.old_conf].into_iter().find_map(|part| {
+            let alive = part.peers().iter().filter(|peer| self.is_alive(peer, now)).count();
+            let of = part.peers().len();
+            let is_gone = of > 0 && alive < part.quorum();
+            is_gone.then(|| Why::MajorityGone { dead: of - alive, of })
+        })
+    }
+
+    /// A call of the application has lasted so long; zero if it has returned. Whether that is worth a line in the log.
+    ///
+    /// A leader hands over with the second line. If others are stuck in the same entry, they have noticed by then, and refuse. Then this
+    /// leader goes on, and tries again with the next line.
+    pub(crate) fn on_long_call(&mut self, lasting: Duration, step: &mut Step) -> bool {
+        let lines = self.machine.look(lasting);
+        if lines > 1
+            && let Ok(successor) = self.successor(None, step.now)
+        {
+            let timeout = self.timing().election_timeout;
+            self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
+        }
+        lines > 0
+    }
+
+    /// The state machine has halted. It stays halted until the node restarts.
+    pub(crate) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
+        step.note(Note::Halted(halted.clone()));
+        self.halt = Some(Halt::new(halted, step.now));
+        self.leave_if_halted(step);
+    }
+
+    /// A leader without its state machine cannot tell how commands end. It leads on only if no other member can lead.
+    fn leave_if_halted(&mut self, step: &mut Step) {
+        if self.halt.as_mut().is_some_and(|halt| halt.is_due(step.now)) {
+            self.leave_while_halted(step);
+        }
+    }
+
+    fn leave_while_halted(&mut self, step: &mut Step) {
+        let Ok(successor) = self.successor(None, step.now) else { return };
+        let timeout = self.timing().election_timeout;
+        let Some(halt) = &mut self.halt else { return };
+        halt.tries(step.now, timeout);
+        self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
+    }
+
+    /// A member that was asked to lead refuses. Most likely its state machine has halted, too: the next one is asked.
+    pub(super) fn successor_refuses(&mut self, peer: PeerId, step: &mut Step) {
+        if let Some(halt) = &mut self.halt {
+            halt.refuses(peer);
+            self.leave_while_halted(step);
+        }
+    }
+
+    pub(in crate::raft::handler) fn is_alive(&self, peer: &PeerId, now: MonoTime) -> bool {
+        let replicator = self.leadership.as_ref().and_then(|mine| mine.replicators.get(peer));
+        let lease = self.timing().leader_lease;
+        let is_alive = |other: &Replicator| {
+            other.new_directory() == 0 && other.contact.has_answered_within(lease, now)
+        };
+        peer == self.me() || replicator.is_some_and(is_alive)
+    }
+
+    /// Whether the disk of this leader has finished no write for an election timeout, in which the majority went on or did all
+    /// there is to do while the log in memory is full.
+    ///
+    /// Or for several timeouts, in which nothing was committed though a follower has everything: the others may need
+    /// entries that only the hung disk holds, and get them from that follower once it leads.
+    fn is_held_up_by_disk(&self, now: MonoTime) -> bool {
+        let timeout = self.timing().election_timeout;
+        let missed = self.disk.missed(now);
+        if missed < timeout {
+            return false;
+        }
+        let last = self.log.last().index;
+        if self.committed() == last {
+            return self.is_log_full() || self.disk.went_on_without() >= timeout;
+        }
+        let successor_has_all =
+            self.best_successor(now).is_some_and(|successor| successor.matched() == last);
+        self.disk.went_on_without() >= timeout
+            || missed >= timeout * STANDSTILL && successor_has_all
+    }
+
+    /// The disk hangs: followers can do better. The candidacy of this node would have to wait for the disk.
+    fn leave_to_others(&mut self, step: &mut Step) {
+        let missed = self.disk.missed(step.now);
+        let full = self.disk_is_full().cloned();
+        self.disk.hold_back();
+        self.step_down(self.term, Why::DiskHangs { missed, full }, step);
+    }
+}

@@ -1,0 +1,82 @@
+//! Who should lead next, and how it is asked to stand (`ReplicatorGroupImpl#findTheNextCandidate`).
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::{RaftRequest, TimeoutNowRequest};
+use jraft_spi::{Cause, PeerId};
+
+use crate::raft::state::effect::{Effect, Sent, SentWhat, Step};
+use crate::raft::state::election::priority::rank;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::replication::replicator::Replicator;
+
+impl NodeState {
+    /// The voter that has most of the log; of several the one of the highest priority. One that is silent or halted is none, nor is one of
+    /// priority 0, unless all are. One that may not stand yet comes last.
+    pub(in crate::raft::handler) fn best_successor(&self, now: MonoTime) -> Option<&Replicator> {
+        let leadership = self.leadership.as_ref()?;
+        let voters = self.conf.list_peers();
+        let should_lead = |peer: &&PeerId| peer.priority() != PeerId::PRIORITY_NEVER;
+        let all_alike = !voters.iter().any(|peer| should_lead(&peer));
+        let heirs = voters
+            .iter()
+            .filter(|peer| (all_alike || should_lead(peer)) && self.is_alive(peer, now))
+            .filter_map(|peer| Some((leadership.replicators.get(peer)?, peer.priority())))
+            .filter(|(successor, _)| successor.contact.is_reachable())
+            .filter(|(successor, _)| !self.is_halted(successor));
+        let may_stand =
+            |successor: &Replicator| !leadership.wants_lease() || successor.contact.may_stand();
+        heirs
+            .max_by_key(|(successor, priority)| {
+                (may_stand(successor), successor.matched(), *priority)
+            })
+            .map(|(successor, _)| successor)
+    }
+
+    /// Whether the state machine of a peer has halted: then it should not lead. It says so in its answers to heartbeats, or refuses.
+    fn is_halted(&self, peer: &Replicator) -> bool {
+        let reports = self.leadership.as_ref().map(|mine| &mine.reports);
+        let says_so = reports.is_some_and(|reports| reports.halted_at(&peer.peer).is_some());
+        says_so || self.halt.as_ref().is_some_and(|halt| halt.has_refused(&peer.peer))
+    }
+
+    /// Hands over to the member of the highest priority once it has everything, if the option asks for that, or if this node leads only
+    /// because no other did.
+    pub(super) fn prefer_higher_priority(&mut self, step: &mut Step) {
+        let prefers = self.setup.options.raft.prefer_higher_priority || self.priority.comes_last();
+        let timeout = self.timing().election_timeout;
+        let Some(leadership) = &self.leadership else { return };
+        if !prefers || !self.hand_back.is_due(step.now, timeout) {
+            return;
+        }
+        let last = self.log.last().index;
+        let is_ready = |peer: &&PeerId| {
+            let replicator = leadership.replicators.get(peer);
+            replicator.is_some_and(|to| to.is_sent(last) && !self.is_halted(to))
+                && self.is_alive(peer, step.now)
+        };
+        let ready = self.conf.conf.peers().iter().filter(is_ready);
+        let best = ready.max_by_key(|peer| rank(peer.priority()));
+        let own = rank(self.priority.own());
+        let Some(to) = best.filter(|best| rank(best.priority()) > own).cloned() else { return };
+        if self.successor(Some(to.clone()), step.now).is_ok() {
+            self.hand_back.tries(step.now, timeout);
+            self.start_transfer(to, timeout, Cause::Priority, None, step);
+        }
+    }
+
+    /// Asks a peer to stand for election at once.
+    pub(super) fn ask_to_stand(&self, peer: PeerId, cause: Cause, step: &mut Step) {
+        let request = RaftRequest::TimeoutNow(TimeoutNowRequest {
+            group: self.id().group.clone(),
+            server: self.me().clone(),
+            peer: peer.clone(),
+            term: self.term,
+            lineage: self.lineage(),
+            cause,
+        });
+        let timeout = self.timing().election_timeout;
+        let what = SentWhat::TimeoutNow;
+        let sent = Sent { peer: peer.clone(), term: self.term, at: step.now, what };
+        step.push(Effect::Send { to: peer, request, timeout, sent });
+    }
+}

@@ -1,0 +1,196 @@
+//! Handing leadership over on purpose (Raft thesis 3.10; `NodeImpl#transferLeadershipTo`).
+//!
+//! The successor must have the whole log before it is asked to stand. As long as it lacks much, this node serves as before. Only for
+//! the last entries it refuses new tasks.
+
+use std::time::Duration;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::RaftResponse;
+use jraft_spi::rpc::RpcError;
+use jraft_spi::status::Role;
+use jraft_spi::{Cause, PeerId};
+
+use crate::raft::state::effect::{Caller, Effect, FsmNotice, Sent, Step};
+use crate::raft::state::leadership::{Transfer, TransferStage};
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
+use crate::raft::state::replication::replicator::Replicator;
+
+impl NodeState {
+    /// Transfers leadership to `to`, or to the best follower, until `within` has passed. Then this node serves as before.
+    pub(crate) fn on_transfer(
+        &mut self,
+        to: Option<PeerId>,
+        within: Duration,
+        cause: Cause,
+        caller: Caller,
+        step: &mut Step,
+    ) {
+        match self.successor(to, step.now) {
+            Ok(to) if to == *self.me() => {
+                step.push(Effect::Answer { to: caller, answer: Ok(()) });
+            }
+            Ok(to) => self.start_transfer(to, within, cause, Some(caller), step),
+            Err(why) => step.push(Effect::Answer { to: caller, answer: Err(why) }),
+        }
+    }
+
+    /// Who leads next, if this node may transfer now.
+    pub(super) fn successor(&self, to: Option<PeerId>, now: MonoTime) -> Result<PeerId, Why> {
+        let Some(leadership) = &self.leadership else { return Err(Why::NotLeader) };
+        if leadership.transfer.is_some() {
+            return Err(Why::HandingOver);
+        }
+        leadership.refuse_if_changing()?;
+        if !self.conf.is_stable() {
+            return Err(Why::ChangesConf);
+        }
+        match to {
+            None => self
+                .best_successor(now)
+                .map(|successor| successor.peer.clone())
+                .ok_or(Why::NoSuccessor),
+            Some(to) if self.conf.contains(&to) => Ok(to),
+            Some(to) => Err(Why::NotMember(to)),
+        }
+    }
+
+    pub(in crate::raft::handler) fn start_transfer(
+        &mut self,
+        to: PeerId,
+        within: Duration,
+        cause: Cause,
+        caller: Option<Caller>,
+        step: &mut Step,
+    ) {
+        let leadership = self.leadership.as_mut().expect("only leaders transfer");
+        let started = step.now;
+        let until = step.now + within;
+        let stage = TransferStage::CatchesUp;
+        let first_goal = self.log.last().index;
+        leadership.transfer =
+            Some(Transfer { to, stage, first_goal, started, until, cause, caller });
+    }
+
+    /// Ends every turn of a leader: looks whether the successor is ready for the next stage.
+    pub(super) fn go_on_with_transfer(&mut self, step: &mut Step) {
+        let Some((transfer, lacks, waits)) = self.transfer_progress(step.now) else { return };
+        let to = transfer.to.clone();
+        let cause = transfer.cause;
+        let asked = transfer.stage == TransferStage::Asked;
+        if step.now >= transfer.until {
+            let after = step.now.since(transfer.started);
+            let successor = self.leadership.as_ref().and_then(|mine| mine.replicators.get(&to));
+            let error = successor.and_then(|to: &Replicator| to.contact.last_error());
+            return self.give_up_transfer(Why::NotTakenOver { to, after, error, asked }, step);
+        }
+        match transfer.stage {
+            TransferStage::CatchesUp if !lacks => {
+                let most = step.now + self.timing().election_timeout;
+                let transfer = self.transfer_mut();
+                transfer.stage = TransferStage::Drains;
+                transfer.until = transfer.until.min(most);
+                let why = Why::HandsOverTo(to, cause);
+                self.change_role(Role::Transferring, self.term, why.clone(), step);
+                step.tell(FsmNotice::LeaderStop(why));
+                if let Some(leadership) = &mut self.leadership {
+                    leadership.leave_lease(&self.log, step);
+                }
+                self.go_on_with_transfer(step);
+            }
+            TransferStage::Drains if !waits => {
+                self.transfer_mut().stage = TransferStage::Asked;
+                self.ask_to_stand(to, cause, step);
+            }
+            _ => {}
+        }
+    }
+
+    /// The transfer; whether its successor lacks so much that this node serves on; whether anything waits for its commit, for the
+    /// successor, or for voters that still keep the lease of this node.
+    fn transfer_progress(&self, now: MonoTime) -> Option<(&Transfer, bool, bool)> {
+        let leadership = self.leadership.as_ref()?;
+        let transfer = leadership.transfer.as_ref()?;
+        let last = self.log.last().index;
+        let successor = leadership.replicators.get(&transfer.to);
+        let is_near = |to: &Replicator| to.matched() >= transfer.first_goal && to.is_sent(last);
+        let lacks = !successor.is_some_and(is_near) || !leadership.has_started();
+        let waits = successor.is_none_or(|to| to.matched() < last)
+            || self.committed() < last
+            || !leadership.is_lease_given_back(&transfer.to, &self.conf, now);
+        Some((transfer, lacks, waits))
+    }
+
+    fn transfer_mut(&mut self) -> &mut Transfer {
+        let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.as_mut());
+        transfer.expect("a transfer is under way")
+    }
+
+    /// Serves as before.
+    fn give_up_transfer(&mut self, why: Why, step: &mut Step) {
+        let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.take());
+        if !self.conf.contains(self.me()) {
+            return self.step_down(self.term, Why::Removed, step);
+        }
+        if self.role == Role::Transferring {
+            self.change_role(Role::Leader, self.term, why.clone(), step);
+            step.tell(FsmNotice::LeaderStart(self.term));
+            if let Some(leadership) = &mut self.leadership {
+                leadership.no_lease_before = step.now + self.setup.timing.election_timeout;
+            }
+        }
+        if let Some(to) = transfer.and_then(|transfer| transfer.caller) {
+            step.push(Effect::Answer { to, answer: Err(why) });
+        }
+    }
+
+    /// Whether a successor was asked to stand. Another one that stands at the same time would take votes from it, and both might fail.
+    pub(super) fn successor_stands(&self) -> bool {
+        let transfer = self.leadership.as_ref().and_then(|mine| mine.transfer.as_ref());
+        transfer.is_some_and(|transfer| transfer.stage == TransferStage::Asked)
+    }
+
+    /// The leadership has ended, and the transfer with it. The node that made this one step down may be its successor.
+    pub(super) fn end_transfer(&mut self, step: &mut Step) {
+        let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.take());
+        if let Some(to) = transfer.and_then(|transfer| transfer.caller) {
+            step.push(Effect::Answer { to, answer: Ok(()) });
+        }
+    }
+
+    /// The successor stands, or will not. Its request for a vote ends this leadership, not this answer: the successor may die
+    /// before.
+    pub(in crate::raft::handler) fn on_timeout_now_answer(
+        &mut self,
+        sent: &Sent,
+        answer: Result<RaftResponse, RpcError>,
+        step: &mut Step,
+    ) {
+        let Some((transfer, ..)) = self.transfer_progress(step.now) else { return };
+        if sent.term != self.term
+            || transfer.to != sent.peer
+            || transfer.stage != TransferStage::Asked
+        {
+            return;
+        }
+        let to = sent.peer.clone();
+        match answer {
+            // The successor does not ask a node for its vote that was removed.
+            Ok(RaftResponse::TimeoutNow(answer)) if answer.success => {
+                if !self.conf.contains(self.me()) {
+                    self.step_down(self.term, Why::Removed, step);
+                }
+            }
+            Ok(RaftResponse::TimeoutNow(answer)) if answer.term > self.term => {
+                self.step_down(answer.term, Why::HigherTermAnswered(to), step);
+            }
+            // Perhaps only the answer was lost, and it stands.
+            Err(RpcError::TimedOut { .. } | RpcError::Lost { .. }) => {}
+            other => {
+                self.give_up_transfer(Why::WillNotStand(to.clone(), other.err()), step);
+                self.successor_refuses(to, step);
+            }
+        }
+    }
+}

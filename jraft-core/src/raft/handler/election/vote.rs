@@ -1,0 +1,191 @@
+//! Answering vote requests, pre-votes and TimeoutNow (Raft thesis 3.4, 3.6.1, 3.10 and 9.6).
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::{
+    RaftResponse, RequestVoteRequest, RequestVoteResponse, TimeoutNowRequest, TimeoutNowResponse,
+    VoteRefusal,
+};
+use jraft_spi::status::Role;
+use jraft_spi::{LogId, PeerId, Term};
+
+use crate::raft::state::effect::{ReplyTo, Step};
+use crate::raft::state::log_event::Note;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
+use crate::raft::state::replication::after_persist::Promise;
+
+impl NodeState {
+    /// A vote request, or a pre-vote.
+    pub(crate) fn on_request_vote(
+        &mut self,
+        request: &RequestVoteRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let sender = (&request.server, request.lineage);
+        let Some(reply) = self.if_kin(sender, reply, step) else { return };
+        if request.last_log != LogId::NONE {
+            self.heard_of_log = Some(step.now);
+        }
+        if request.pre_vote {
+            let refusal = self.refuses_pre_vote(request, step.now);
+            match refusal {
+                None => self.help(&request.server, step.now),
+                Some(VoteRefusal::NewerLog) => self.priority.need(),
+                Some(_) => {}
+            }
+            return match refusal {
+                None => self.answer_vote(reply, None, step),
+                Some(why) => self.refuse_vote(request, why, reply, step),
+            };
+        }
+        self.decide_vote(request, reply, step);
+    }
+
+    fn refuse_vote(
+        &self,
+        request: &RequestVoteRequest,
+        why: VoteRefusal,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let candidate = request.server.clone();
+        step.note(Note::Refuses { candidate, term: request.term, why });
+        self.answer_vote(reply, Some(why), step);
+    }
+
+    fn answer_vote(&self, reply: ReplyTo, refusal: Option<VoteRefusal>, step: &mut Step) {
+        let term = self.term;
+        let incarnation = self.incarnation;
+        let granted = refusal.is_none();
+        // The wall clock follows when the answer leaves.
+        let report = self.report();
+        let response = RequestVoteResponse { term, granted, incarnation, refusal, report };
+        step.reply(reply, RaftResponse::RequestVote(response));
+    }
+
+    /// Changes nothing. A candidate that this node does not know as a member is heard if its log is longer: then the
+    /// configuration of this node may be the stale one.
+    fn refuses_pre_vote(&self, request: &RequestVoteRequest, now: MonoTime) -> Option<VoteRefusal> {
+        if !self.conf.contains(&request.server) && request.last_log <= self.log.last() {
+            return Some(VoteRefusal::NotMember);
+        }
+        if self.role.is_leader_like() || (self.leader.is_some() && self.is_leader_alive(now)) {
+            return Some(VoteRefusal::HasLeader);
+        }
+        if self.lease.binds(now) {
+            return Some(VoteRefusal::Bound);
+        }
+        if request.term < self.term {
+            return Some(VoteRefusal::Voted);
+        }
+        self.refuses_log(request, now)
+            .or_else(|| self.helps_other(request, now).then_some(VoteRefusal::Voted))
+    }
+
+    /// Leaves the election to another candidate for a moment.
+    fn help(&mut self, candidate: &PeerId, now: MonoTime) {
+        self.support.give(candidate, now);
+        self.pre_vote = None;
+    }
+
+    /// Whether this node helps another candidate than the one that asks, or is one. Of two that ask each other, the one with the smaller
+    /// address goes on.
+    fn helps_other(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
+        let candidate = &request.server;
+        self.support.candidate(now).is_some_and(|helped| {
+            let goes_on = self.role == Role::Candidate
+                || (request.last_log == self.log.last() && helped < candidate);
+            helped != candidate && (helped != self.me() || goes_on)
+        })
+    }
+
+    /// Nothing if a candidate's log holds whatever ours may have committed.
+    ///
+    /// A vote for an empty log says that ours is empty, too. It helps to found a group, and so it is given only to a candidate that asks
+    /// all: then nobody has data that the new group would forget.
+    fn refuses_log(&self, request: &RequestVoteRequest, now: MonoTime) -> Option<VoteRefusal> {
+        if request.last_log < self.log.last() {
+            return Some(VoteRefusal::NewerLog);
+        }
+        let founds = request.last_log == LogId::NONE;
+        (founds && (!request.needs_all || self.knows_of_log(now))).then_some(VoteRefusal::Founds)
+    }
+
+    /// Decides on the log in memory, with no wait midway; the grant leaves when it is durable.
+    fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
+        if request.term < self.term {
+            return self.refuse_vote(request, VoteRefusal::Voted, reply, step);
+        }
+        if self.lease.binds(step.now) {
+            return self.refuse_vote(request, VoteRefusal::Bound, reply, step);
+        }
+        if request.term > self.term {
+            let why = Why::HigherTermVote(request.server.clone());
+            self.step_down(request.term, why, step);
+        }
+        // Compared again on a repeat, too: 1.3.14 can ask twice in a term with a shorter log.
+        if let Some(refusal) = self.refuses_log(request, step.now) {
+            return self.refuse_vote(request, refusal, reply, step);
+        }
+        if self.voted_for.is_none() {
+            let candidate = request.server.clone();
+            self.step_down(self.term, Why::VotesFor(candidate.clone()), step);
+            self.set_term_and_vote(self.term, Some(candidate.clone()));
+            self.support.give(&candidate, step.now);
+            step.note(Note::Votes { candidate, term: self.term });
+        }
+        if self.voted_for.as_ref() != Some(&request.server) {
+            return self.refuse_vote(request, VoteRefusal::Voted, reply, step);
+        }
+        let grant = Promise::Vote { term: self.term, candidate: request.server.clone(), reply };
+        self.promise(self.gate.meta_ticket(), grant, step);
+    }
+
+    /// A grant may leave, if it is still one.
+    pub(in crate::raft) fn release_vote(
+        &self,
+        term: Term,
+        candidate: &PeerId,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let granted = self.role.is_active()
+            && self.term == term
+            && self.voted_for.as_ref() == Some(candidate);
+        self.answer_vote(reply, (!granted).then_some(VoteRefusal::Voted), step);
+    }
+
+    /// The leader hands over to this node: it stands at once, without a pre-vote.
+    pub(crate) fn on_timeout_now(
+        &mut self,
+        request: &TimeoutNowRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let sender = (&request.server, request.lineage);
+        let Some(reply) = self.if_kin(sender, reply, step) else { return };
+        if request.term > self.term {
+            let why = Why::HigherTermAsked(request.server.clone());
+            self.step_down(request.term, why, step);
+            return answer_timeout_now(reply, self.term, false, step);
+        }
+        // Without data it would found a group. Members that run SOFAJRaft repeat a vote without a look at their logs.
+        let may = self.role == Role::Follower
+            && self.has_log()
+            && !self.machine.is_stuck()
+            && self.may_stand(step.now);
+        if request.term < self.term || !may {
+            return answer_timeout_now(reply, self.term, false, step);
+        }
+        answer_timeout_now(reply, self.term.next(), true, step);
+        step.note(Note::AskedToLead { leader: request.server.clone(), cause: request.cause });
+        self.hand_back.chosen(step.now);
+        self.elect_self(Why::LeaderHandsOver, step);
+    }
+}
+
+fn answer_timeout_now(reply: ReplyTo, term: Term, success: bool, step: &mut Step) {
+    let response = TimeoutNowResponse { term, success };
+    step.reply(reply, RaftResponse::TimeoutNow(response));
+}

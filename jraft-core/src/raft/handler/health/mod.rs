@@ -1,0 +1,4 @@
+//! TODO
+
+pub(crate) mod full_disk;
+pub(crate) mod report;

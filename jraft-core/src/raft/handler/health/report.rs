@@ -1,0 +1,129 @@
+//! What the state of a node adds to the report of the node.
+
+use std::time::Duration;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::report::{Check, LogReport, NodeReport, PeerReport, in_millis};
+use jraft_spi::status::Role;
+use jraft_spi::{Configuration, LogIndex, PeerId};
+
+use crate::raft::state::leadership::Leadership;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::replication::replicator::Replicator;
+
+impl NodeState {
+    pub(crate) fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
+        let names = |peers: &[PeerId]| peers.iter().map(ToString::to_string).collect();
+        report.role = self.role.to_string();
+        report.term = self.term.0;
+        report.app_version = self.setup.app_version;
+        report.leader = self.leader.as_ref().map(ToString::to_string);
+        report.voters = names(self.conf.conf.peers());
+        report.learners = names(self.conf.conf.learners());
+        report.failed = self.role == Role::Error;
+        if self.leader.is_some() && self.leadership.is_none() {
+            report.leader_silent_ms = Some(millis(now, self.last_leader_contact));
+        }
+        let halted = self.halted().map(|halted| &halted.why);
+        let troubles = [self.error(), halted, self.disk_is_full(), self.no_leader()];
+        report.troubles =
+            troubles.into_iter().flatten().map(|why| why.message().to_owned()).collect();
+        report.log.applied = applied.0;
+        self.add_log(now, &mut report.log);
+        if let Some(leadership) = &self.leadership {
+            let last = self.last_log().index.0;
+            let peers = leadership.replicators.values();
+            let limit = self.timing().election_timeout;
+            report.peers = peers.map(|peer| peer_report(peer, last, limit, now)).collect();
+            report.spare_voters = Some(self.spare_voters(leadership, now));
+            report.states_differ = leadership.agreement.differences();
+        }
+        report.checks = self.checks(now, applied);
+    }
+
+    fn add_log(&self, now: MonoTime, report: &mut LogReport) {
+        report.first = self.log.first().0;
+        report.last = self.log.last().index.0;
+        report.committed = self.log.committed().0;
+        report.snapshot = self.snapshot().index.0;
+        report.snapshot_save_ms = self.snapshots.save_took.map(in_millis);
+        report.snapshot_install_ms = self.snapshots.install_took.map(in_millis);
+        report.memory_bytes = self.log.bytes_in_memory() as u64;
+        report.disk_bytes = self.retention.bytes_after(self.log.first().prev());
+        report.oldest_ms = millis(now, self.retention.oldest().unwrap_or(now));
+        report.disk_full = self.disk_is_full().is_some();
+    }
+
+    /// So many of the voters that answer and count may fail before no majority is left. While members change, both groups of voters need one.
+    fn spare_voters(&self, leadership: &Leadership, now: MonoTime) -> u64 {
+        let answers = |peer: &&PeerId| {
+            let limit = self.timing().leader_lease;
+            let known = leadership.replicators.get(*peer);
+            *peer == self.me()
+                || known.is_some_and(|peer| {
+                    peer.new_directory() == 0 && peer.contact.has_answered_within(limit, now)
+                })
+        };
+        let spare = |conf: &Configuration| {
+            let alive = conf.peers().iter().filter(answers).count();
+            alive.saturating_sub(conf.quorum()) as u64
+        };
+        let new = spare(&self.conf.conf);
+        if self.conf.is_stable() { new } else { new.min(spare(&self.conf.old_conf)) }
+    }
+
+    /// Whether clients, and the next step of a rolling restart, can count on this node. Nothing here depends on how other members are, but that
+    /// there is a leader.
+    fn checks(&self, now: MonoTime, applied: LogIndex) -> Vec<Check> {
+        let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
+        let takes_part = match () {
+            () if !self.role.is_active() => Some(format!("it is {}", self.role)),
+            () if !is_member => Some("it waits until a group adds it".to_owned()),
+            // Others would not count it: were one of them restarted now, the group might stop.
+            () if !self.conf.admits(self.me(), self.incarnation) => Some(
+                "it lost its data, and does not count until the leader has restored it".to_owned(),
+            ),
+            () => self.halted().map(|halted| halted.why.message().to_owned()),
+        };
+        let has_leader = match &self.leader {
+            None => Some("it knows no leader".to_owned()),
+            Some(leader) if self.leadership.is_none() => {
+                let silent = now.since(self.last_leader_contact);
+                (silent > self.timing().election_timeout)
+                    .then(|| format!("{leader} has been silent for {} ms", silent.as_millis()))
+            }
+            Some(_) => None,
+        };
+        let goal = self.first_committed.unwrap_or(LogIndex::ZERO);
+        let behind = goal.0.saturating_sub(applied.0);
+        let is_behind = (behind > 0).then(|| format!("{behind} entries behind"));
+        let is_bound = self.lease.binds_from_before(now) && !self.conf.is_learner(self.me());
+        let may_vote = is_bound.then(|| "it has just started, and may not vote yet".to_owned());
+        vec![
+            Check::new("member", takes_part),
+            Check::new("leader", has_leader),
+            Check::new("applied", is_behind),
+            Check::new("votes", may_vote),
+            Check::new("disk", self.disk_is_full().map(|why| why.message().to_owned())),
+        ]
+    }
+}
+
+fn peer_report(peer: &Replicator, last: u64, limit: Duration, now: MonoTime) -> PeerReport {
+    let mut report = PeerReport::default();
+    report.peer = peer.peer.to_string();
+    report.state = peer.state_name().to_owned();
+    report.lag = last.saturating_sub(peer.matched().0);
+    report.silent_ms = millis(now, peer.contact.last_answer());
+    report.answers = peer.contact.has_answered_within(limit, now);
+    report.round_trip_us = peer.pace().round_trip().map(|nanos| nanos / 1000);
+    report.inflight_bytes = peer.inflight_bytes() as u64;
+    report.window_bytes = peer.pace().window() as u64;
+    report.errors = peer.errors().into();
+    report.error = peer.contact.last_error().map(|error| error.to_string());
+    report
+}
+
+fn millis(now: MonoTime, since: MonoTime) -> u64 {
+    in_millis(now.since(since))
+}

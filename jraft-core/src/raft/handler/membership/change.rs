@@ -1,0 +1,280 @@
+//! Changes of the members (Raft thesis 4.3; `NodeImpl.ConfigurationCtx`).
+//!
+//! New voters get the log before they count. Then two entries follow: a joint one, for which the old and the new voters both need a
+//! majority, and a stable one. If only learners change, the stable one is enough.
+//!
+//! A node uses the newest configuration in its log, committed or not. If that entry is truncated, it goes back to the one before. A voter that
+//! reads there that it was removed still stands for election until it knows that this is committed. Otherwise the group can be stuck: perhaps only
+//! the removed voters have the newest log.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{
+    Cause, Configuration, ConfigurationChange, ConfigurationEntry, LogEntry, LogId, LogIndex,
+    PeerId,
+};
+
+use crate::raft::state::effect::{ChangeCaller, Effect, Step, Unchanged};
+use crate::raft::state::leadership::{Change, ChangeStage, Leadership};
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
+use crate::raft::state::replication::replicator::Replicator;
+
+/// A new voter may be silent for so many election timeouts.
+const PATIENCE: u32 = 5;
+/// So many callers may wait until all members have their data again.
+const MOST_WAITING: usize = 64;
+
+impl Leadership {
+    /// One change of members at a time, and no transfer meanwhile.
+    pub(in crate::raft::handler) fn refuse_if_changing(&self) -> Result<(), Why> {
+        let under_way = self.change.as_ref().map(|change| change.new.clone());
+        under_way.map_or(Ok(()), |new| Err(Why::ChangesMembers(Some(new))))
+    }
+}
+
+impl NodeState {
+    /// Leaders: the members, or only those that have answered within the lease.
+    pub(crate) fn list_members(
+        &self,
+        only_alive: bool,
+        now: MonoTime,
+    ) -> Result<Configuration, Why> {
+        if self.leadership.is_none() {
+            return Err(Why::NotLeader);
+        }
+        let conf = &self.conf.conf;
+        let listed = |peers: &[PeerId]| {
+            let listed = peers.iter().filter(|peer| !only_alive || self.is_alive(peer, now));
+            listed.cloned().collect()
+        };
+        Ok(Configuration::new(listed(conf.peers()), listed(conf.learners())))
+    }
+
+    /// Changes the members. The caller hears how it ended.
+    pub(crate) fn on_change_members(
+        &mut self,
+        change: &ConfigurationChange,
+        caller: ChangeCaller,
+        step: &mut Step,
+    ) {
+        let new = match self.plan_change(change) {
+            Ok(new) => new,
+            Err(why) => return answer(caller, Err(Unchanged::Refused(why)), step),
+        };
+        let last = self.log.last().index;
+        let forced = change.is_forced();
+        let leadership = self.leadership.as_mut().expect("only leaders plan changes");
+        // Members are equal whatever their priorities are. Their texts are not.
+        if new == self.conf.conf && new.to_string() == self.conf.conf.to_string() {
+            return match leadership.restoring.is_empty() {
+                true => answer(caller, Ok(new), step),
+                false if leadership.await_restored.len() < MOST_WAITING => {
+                    leadership.await_restored.push(caller);
+                }
+                false => answer(caller, Err(Unchanged::Refused(Why::ChangesMembers(None))), step),
+            };
+        }
+        leadership.replicate_to([new.peers(), new.learners()].concat(), last, step.now);
+        let stage = ChangeStage::CatchesUp;
+        leadership.change = Some(Box::new(Change { new, stage, forced, caller }));
+    }
+
+    /// The configuration after the change, if it can be made now. That in force must be committed before. It stands in the first entry
+    /// of this leader or behind it: otherwise an older change might still come to light (Raft, "bug in single-server membership
+    /// changes").
+    fn plan_change(&self, change: &ConfigurationChange) -> Result<Configuration, Why> {
+        let Some(leadership) = &self.leadership else { return Err(Why::NotLeader) };
+        if leadership.transfer.is_some() {
+            return Err(Why::HandingOver);
+        }
+        leadership.refuse_if_changing()?;
+        if !self.is_conf_settled() {
+            return Err(Why::ChangesMembers(None));
+        }
+        let new = change.apply(&self.conf.conf).map_err(Why::BadChange)?;
+        match self.conf.conf.peers().iter().find(|peer| new.is_learner(peer)) {
+            Some(peer) => Err(Why::BadChange(format!("{peer} votes: remove it, then add it"))),
+            None => Ok(new),
+        }
+    }
+
+    /// Whether nothing but the first entry of this leader, or the last change, keeps it from changing the members. That takes a moment.
+    pub(crate) fn settles(&self) -> bool {
+        let is_busy = |mine: &Leadership| mine.change.is_some() || mine.transfer.is_some();
+        let may_change = self.is_conf_settled();
+        self.leadership.as_deref().is_some_and(|mine| !may_change && !is_busy(mine))
+    }
+
+    /// Ends every turn of a leader: looks whether the new voters have caught up.
+    pub(in crate::raft::handler) fn go_on_with_change(&mut self, step: &mut Step) {
+        let Some(leadership) = &self.leadership else { return };
+        let Some(change) = leadership.change.as_ref() else { return };
+        // An entry that only says who the members are may still be on its way.
+        if change.stage != ChangeStage::CatchesUp || self.committed() < self.conf.id.index {
+            return;
+        }
+        let last = self.log.last().index;
+        let margin = self.setup.options.catchup_margin;
+        let goal = LogIndex(last.0.saturating_sub(margin));
+        let (added, removed) = change.new.diff(&self.conf.conf);
+        let of = |peer: &PeerId| leadership.replicators.get(peer);
+        let silence = self.timing().election_timeout * PATIENCE;
+        let is_silent = |to: &Replicator| step.now.since(to.contact.last_answer()) > silence;
+        if let Some(peer) = added.iter().find(|peer| of(peer).is_none_or(is_silent)) {
+            let why = Why::NotCaughtUp(
+                peer.clone(),
+                of(peer).and_then(|to: &Replicator| to.contact.last_error()),
+            );
+            return self.give_up_change(why, step);
+        }
+        if !added.iter().all(|peer| of(peer).is_some_and(|to| to.has_reached(goal))) {
+            return;
+        }
+        let voters = change.new.peers();
+        let alive = voters.iter().filter(|peer| self.is_alive(peer, step.now)).count();
+        if alive < change.new.quorum() && !change.forced {
+            let errors = voters.iter().filter_map(|peer| of(peer)?.contact.last_error()).collect();
+            let why = Why::NoNewMajority { alive, of: voters.len(), errors };
+            return self.give_up_change(why, step);
+        }
+        let new = change.new.clone();
+        let is_joint = !(added.is_empty() && removed.is_empty());
+        let old = if is_joint { self.conf.conf.clone() } else { Configuration::default() };
+        let change = self.leadership.as_mut().and_then(|mine| mine.change.as_mut());
+        change.expect("it is under way").stage = ChangeStage::Logged;
+        self.append_conf(new, old, step);
+    }
+
+    /// Nothing is in the log: the members stay as they are.
+    fn give_up_change(&mut self, why: Why, step: &mut Step) {
+        let Some(leadership) = &mut self.leadership else { return };
+        let change = leadership.change.take();
+        leadership.drop_removed(&self.conf);
+        if let Some(change) = change {
+            answer(change.caller, Err(Unchanged::Refused(why)), step);
+        }
+    }
+
+    /// Leaders: the change that waits for new voters is not wanted any more. One that is in the log takes its course.
+    pub(crate) fn on_cancel_change(&mut self, step: &mut Step) -> Result<(), Why> {
+        let Some(leadership) = &self.leadership else { return Err(Why::NotLeader) };
+        match leadership.change.as_ref().map(|change| change.stage) {
+            Some(ChangeStage::Logged) => Err(Why::ChangesMembers(None)),
+            Some(ChangeStage::CatchesUp) => {
+                self.give_up_change(Why::Cancelled, step);
+                Ok(())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Adds an entry that holds a configuration. It is in force at once.
+    pub(in crate::raft::handler) fn append_conf(
+        &mut self,
+        conf: Configuration,
+        old: Configuration,
+        step: &mut Step,
+    ) {
+        self.log_conf(ConfigurationEntry::new(LogId::NONE, conf, old), step);
+    }
+
+    /// The same. The entry may name members already.
+    pub(super) fn log_conf(&mut self, mut entry: ConfigurationEntry, step: &mut Step) {
+        let id = LogId::new(self.log.last().index.next(), self.term);
+        self.name_incarnations(&mut entry);
+        let entry = LogEntry::configuration(id, entry.to_peers());
+        self.append_own(vec![self.with_checksum(entry)], step);
+    }
+
+    /// Leaders: the configuration in force is committed. Goes on with the change, also if another leader began it.
+    pub(in crate::raft) fn conf_committed(&mut self, step: &mut Step) {
+        let Some(leadership) = &mut self.leadership else { return };
+        leadership.notify_removed(&self.conf, &self.log, step);
+        leadership.drop_removed(&self.conf);
+        if !self.conf.is_stable() {
+            let conf = self.conf.conf.clone();
+            return self.append_conf(conf, Configuration::default(), step);
+        }
+        self.note_restored(step);
+        let Some(leadership) = &mut self.leadership else { return };
+        if let Some(change) =
+            leadership.change.take_if(|change| change.stage == ChangeStage::Logged)
+        {
+            answer(change.caller, Ok(self.conf.conf.clone()), step);
+        }
+        if !self.conf.contains(self.me()) {
+            self.leave_group(step);
+        }
+    }
+
+    /// This leader was removed. It hands over, so that nobody has to wonder what became of the last entries.
+    fn leave_group(&mut self, step: &mut Step) {
+        match self.best_successor(step.now).map(|successor| successor.peer.clone()) {
+            Some(successor) => {
+                let timeout = self.timing().election_timeout;
+                self.start_transfer(successor, timeout, Cause::Removed, None, step);
+            }
+            None => self.step_down(self.term, Why::Removed, step),
+        }
+    }
+
+    /// The leadership has ended, and nobody here will hear how the change ends.
+    pub(in crate::raft::handler) fn leave_change(&mut self, step: &mut Step) {
+        let Some(leadership) = &mut self.leadership else { return };
+        for caller in leadership.await_restored.drain(..) {
+            answer(caller, Err(Unchanged::Unknown(Why::SteppedDown)), step);
+        }
+        let Some(change) = leadership.change.take() else { return };
+        let why = Why::SteppedDown;
+        let unchanged = match change.stage {
+            ChangeStage::CatchesUp => Unchanged::Refused(why),
+            ChangeStage::Logged => Unchanged::Unknown(why),
+        };
+        answer(change.caller, Err(unchanged), step);
+    }
+
+    /// The leader of this group, unless it is silent, or has lost its majority.
+    fn living_leader(&self, now: MonoTime) -> Option<PeerId> {
+        let is_alive = match self.leadership {
+            Some(_) => self.majority_gone(now).is_none(),
+            None => self.is_leader_alive(now),
+        };
+        self.leader.clone().filter(|_| is_alive)
+    }
+
+    /// Makes `conf` the members without asking anybody, after most of the old ones were lost for ever. It is in the log when this node
+    /// has been elected by them.
+    pub(crate) fn on_reset_peers(
+        &mut self,
+        conf: Configuration,
+        step: &mut Step,
+    ) -> Result<(), Why> {
+        if !self.role.is_active() {
+            return Err(Why::NotActive(self.id().clone(), self.role));
+        }
+        self.leadership.as_ref().map_or(Ok(()), |mine| mine.refuse_if_changing())?;
+        if !conf.is_valid() {
+            return Err(Why::BadChange(format!("{conf:?} has no voters, or a learner among them")));
+        }
+        if !conf.contains(self.me()) {
+            let text = format!("{} is not among {conf}: tell those that are", self.me());
+            return Err(Why::BadChange(text));
+        }
+        let is_same = self.conf.is_stable() && self.conf.conf.to_string() == conf.to_string();
+        match self.living_leader(step.now) {
+            Some(leader) if !is_same => return Err(Why::GroupLives(leader)),
+            Some(_) => return Ok(()),
+            None if is_same && self.is_reset() && self.contradiction.is_none() => return Ok(()),
+            // Also if these are the members: some may have other data directories than the log says.
+            None => {}
+        }
+        self.contradiction = None;
+        self.force_conf(conf, step);
+        self.begin_new_history(step);
+        Ok(())
+    }
+}
+
+pub(super) fn answer(to: ChangeCaller, answer: Result<Configuration, Unchanged>, step: &mut Step) {
+    step.push(Effect::AnswerChange { to, answer });
+}

@@ -1,0 +1,120 @@
+//! Which group a node belongs to: whom it hears, and how a new history begins.
+//!
+//! The first leader draws a number and writes it into its log (`Lineage`, in each configuration entry). A node remembers it in `raft_meta` when
+//! the entry is committed, and its requests carry it. So two groups with the same name do not mix. SOFAJRaft's members send no number, and are
+//! heard by all. As leaders they leave it out of the entries that they send. So a leader whose log has entries, but no number, draws none: others
+//! may know one. A group that SOFAJRaft founded has none.
+//!
+//! A survivor whose members were reset by hand begins a new history of the group. It lacks what only the lost members had. The next leader draws
+//! a new number, and writes the old one beside it. So other survivors follow, and members that come back with the old number are refused. The
+//! terms of the new history begin far above the old ones: entries of both can have the same index, and must differ in their terms.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{Lineage, LogId, PeerId, Term};
+
+use crate::raft::state::effect::{ReplyTo, Step};
+use crate::raft::state::log_event::Note;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
+
+impl NodeState {
+    /// Where the answer to a request goes; nothing if the sender belongs to another group, or this node takes no part any more: then that is
+    /// the answer. Comes before a look at the term: that of another group means nothing here.
+    pub(in crate::raft) fn if_kin(
+        &mut self,
+        (sender, theirs): (&PeerId, Lineage),
+        reply: ReplyTo,
+        step: &mut Step,
+    ) -> Option<ReplyTo> {
+        let reply = self.if_active(reply, step)?;
+        let reply = self.if_undisputed(reply, step)?;
+        if !self.gate.is_durable(self.new_life) {
+            step.refuse(reply, Why::BeginsNewLife);
+            return None;
+        }
+        if self.lineage().admits(theirs) {
+            return Some(reply);
+        }
+        self.refused_strangers += 1;
+        if self.refused_strangers.is_power_of_two() {
+            step.note(Note::OtherGroup(sender.clone()));
+        }
+        step.refuse(reply, Why::OtherGroup(self.id().clone()));
+        None
+    }
+
+    /// Which group this node says it belongs to. One that has an entry of a new history has left the old one, though another leader may
+    /// still give the new one another number.
+    pub(in crate::raft) fn lineage(&self) -> Lineage {
+        let in_log = self.conf.lineage;
+        if in_log.parent != 0 && in_log.parent == self.lineage.own {
+            return self.lineage.child();
+        }
+        self.lineage
+    }
+
+    /// What a new leader writes into its log: the number that it knows, or one that it draws. No other directory and no other term give the
+    /// same.
+    pub(in crate::raft) fn lineage_to_lead(&self, now: MonoTime) -> Lineage {
+        let known = [self.conf.lineage, self.lineage];
+        // In any other log a leader that runs SOFAJRaft may have left out the number that other members know.
+        let is_first = self.log.last() == LogId::NONE || self.begins_history();
+        // Without a data directory the group ends with its processes.
+        let drawn = if is_first && self.incarnation != 0 { self.draw(now) } else { 0 };
+        let is_ours = |known: &Lineage| known.own != 0 && self.lineage.admits(*known);
+        let new = Lineage { own: drawn, parent: self.lineage.parent };
+        known.into_iter().find(is_ours).unwrap_or(new)
+    }
+
+    /// A configuration was committed: it says which group this is, and who the members are.
+    pub(in crate::raft) fn follow_group(&mut self) {
+        let committed = self.log.conf_at(self.committed());
+        let named = committed.lineage;
+        let term = committed.id.term;
+        if self.reset.take_if(|reset| reset.instead_of < term).is_some() {
+            self.learnt_group = true;
+        }
+        // A member that catches up reads of histories that have ended. With the number of such a one it would refuse its leader.
+        let has_ended = self.leadership.is_none() && !named.admits(self.leaders_lineage);
+        // Never back to the history before.
+        let is_new = named.own != 0 && named != self.lineage && self.lineage.admits(named);
+        if is_new && !has_ended {
+            self.learnt_group = true;
+            self.lineage = named;
+        }
+    }
+
+    /// This node goes on without members that may have newer entries. It leaves their history, and refuses them from now on.
+    pub(super) fn begin_new_history(&mut self, step: &mut Step) {
+        // What the log says may not be known to be committed yet.
+        let in_log = self.log.last_conf().lineage;
+        let known = if in_log.own == 0 { self.lineage } else { in_log };
+        self.change_meta();
+        self.lineage = known.child();
+        self.step_down(self.next_term(step.now), Why::ResetPeers, step);
+    }
+
+    /// The term of the next election. Old and new entries can have the same index, and must then differ in their terms. So a new history
+    /// begins at a place that the old one never reaches.
+    pub(in crate::raft) fn next_term(&self, now: MonoTime) -> Term {
+        let leap = if self.begins_history() { self.draw(now) >> 32 } else { 0 };
+        Term(self.term.0 + 1 + leap)
+    }
+
+    /// Whether no leader has given the new history its number yet.
+    const fn begins_history(&self) -> bool {
+        self.lineage.own == 0 && self.lineage.parent != 0
+    }
+
+    /// A number that no other data directory draws, nor this one at another time.
+    pub(in crate::raft) fn draw(&self, now: MonoTime) -> u64 {
+        mix(self.incarnation ^ mix(self.term.0 ^ mix(now.as_nanos()))).max(1)
+    }
+}
+
+/// Spreads the bits of a number (the finalizer of SplitMix64).
+const fn mix(number: u64) -> u64 {
+    let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ (number >> 31)
+}

@@ -1,0 +1,159 @@
+//! Members that lost their data: a leader does not count them, restores them, and writes down who the others are.
+//!
+//! Each data directory has a random number, its incarnation. A node sends it with every answer, and configuration entries record it for each voter
+//! (`ConfigurationEntry::incarnations`). From then on a vote or an acknowledgement with another number does not count. The first entry of a leader
+//! records those that voted for it. When the others have answered, it adds an entry that records all.
+//!
+//! A leader restores a voter that answers from another directory. It forgets what it knew of it, and sends it a current snapshot, or the log if it cannot. When the voter
+//! has caught up, a joint configuration makes it count again: the old half lacks it, and the new half names its new directory. A majority of *n*
+//! voters and one of the *n - 1* others always share a voter. So it does not matter what the lost directory has promised, or whether it comes back.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, PeerId};
+
+use super::change::answer;
+use crate::raft::handler::replication::responses::Answer;
+use crate::raft::state::effect::{Sent, SentWhat, Step};
+use crate::raft::state::log_event::Note;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::replication::replicator::Replicator;
+
+impl NodeState {
+    /// Whether an answer counts: not if it comes from a voter that lost its data. That one gets the log like a learner. Nothing if the
+    /// answer is one of an earlier life of the peer.
+    pub(in crate::raft::handler) fn admit(
+        &mut self,
+        sent: &Sent,
+        answer: &Answer,
+        step: &mut Step,
+    ) -> Option<bool> {
+        let leadership = self.leadership.as_mut()?;
+        let to = leadership.replicators.get(&sent.peer)?;
+        let (SentWhat::Heartbeat { version } | SentWhat::Append { version, .. }) = sent.what else {
+            return Some(true);
+        };
+        if to.is_older(version) {
+            return None;
+        }
+        let Ok(said) = answer else { return Some(to.new_directory() == 0) };
+        let peer = &sent.peer;
+        let incarnation = said.incarnation;
+        if self.conf.contains(peer) {
+            let before = leadership.known.of(peer).filter(|_| incarnation != 0);
+            let is_other = before.is_some_and(|known| known != incarnation);
+            if is_other || !self.conf.admits(peer, incarnation) {
+                if to.new_directory() != incarnation {
+                    step.note(Note::LostData(peer.clone()));
+                    if !leadership.restoring.contains(peer) {
+                        leadership.restoring.push(peer.clone());
+                    }
+                    let last = self.log.last().index;
+                    let fresh = leadership.next_version();
+                    let to = leadership.replicators.get_mut(peer).expect("it was there");
+                    to.begin_anew(incarnation, fresh, last, step.now);
+                    return None;
+                }
+                return Some(false);
+            }
+        }
+        leadership.known.learn(peer, incarnation);
+        Some(true)
+    }
+
+    /// Leaders, now and then: a voter that lost its data, and has got all of it back, counts again from a joint change on. The old half
+    /// lacks it, the new half has its new data directory. A majority of all voters and one of all but a single voter always share
+    /// a voter, so it does not matter what the lost directory has promised, or whether it comes back.
+    pub(in crate::raft::handler) fn heal_member(&mut self, step: &mut Step) {
+        let Some(peer) = self.restored_member(step.now) else { return };
+        let Some(leadership) = &mut self.leadership else { return };
+        let to = leadership.replicators.get_mut(&peer).expect("it was found there");
+        let incarnation = to.new_directory();
+        to.welcome();
+        leadership.next_healing = step.now + self.setup.timing.election_timeout;
+        leadership.known.learn(&peer, incarnation);
+        leadership.agreement.forget(&peer);
+        self.losses.restored(&peer, step.now);
+        let conf = self.conf.conf.clone();
+        let learners = self.conf.conf.learners().to_vec();
+        let others = conf.peers().iter().filter(|other| **other != peer).cloned().collect();
+        let mut entry =
+            ConfigurationEntry::new(LogId::NONE, conf, Configuration::new(others, learners));
+        entry.name_incarnation(&peer, incarnation);
+        step.note(Note::Restored(peer));
+        self.log_conf(entry, step);
+    }
+
+    /// A voter that lost its data, has nearly all of it again, and may count now. One at a time, with a pause between them.
+    fn restored_member(&self, now: MonoTime) -> Option<PeerId> {
+        let leadership = self.leadership.as_ref()?;
+        let is_asked = !leadership.await_restored.is_empty();
+        let is_quiet = leadership.change.is_none() && leadership.transfer.is_none();
+        let is_settled = self.is_conf_settled() && self.committed() >= self.conf.id.index;
+        let restores = self.setup.options.raft.restore_lost_members || is_asked;
+        if !(restores && is_quiet && is_settled) || now < leadership.next_healing {
+            return None;
+        }
+        let timing = self.timing();
+        let margin = self.setup.options.catchup_margin;
+        let goal = LogIndex(self.log.last().index.0.saturating_sub(margin));
+        let is_ready = |to: &&Replicator| {
+            to.new_directory() != 0
+                && to.contact.has_answered_within(timing.leader_lease, now)
+                && to.has_reached(goal)
+                && (is_asked || self.losses.allow(&to.peer, now, timing.election_timeout))
+        };
+        leadership.replicators.values().find(is_ready).map(|to| to.peer.clone())
+    }
+
+    /// Voters that lost their data, and that this leader restores. The next disk may be lost when there is none.
+    pub(crate) fn restoring(&self) -> &[PeerId] {
+        self.leadership.as_ref().map_or(&[], |leadership| &leadership.restoring)
+    }
+
+    /// The members in force are committed: those that were restored count now.
+    pub(super) fn note_restored(&mut self, step: &mut Step) {
+        self.losses.keep(|peer| self.conf.contains(peer));
+        let Some(leadership) = &mut self.leadership else { return };
+        let replicators = &leadership.replicators;
+        leadership
+            .restoring
+            .retain(|peer| replicators.get(peer).is_some_and(|to| to.new_directory() != 0));
+        if leadership.restoring.is_empty() {
+            for caller in leadership.await_restored.drain(..) {
+                answer(caller, Ok(self.conf.conf.clone()), step);
+            }
+        }
+    }
+
+    /// Writes down which group this is and who the voters are, as far as this leader knows.
+    pub(super) fn name_incarnations(&self, entry: &mut ConfigurationEntry) {
+        entry.inherit_incarnations(&self.conf);
+        entry.name_incarnation(self.me(), self.incarnation);
+        let Some(leadership) = &self.leadership else { return };
+        entry.lineage = leadership.sender.lineage;
+        for peer in entry.list_peers() {
+            entry.name_incarnation(&peer, leadership.known.of(&peer).unwrap_or_default());
+        }
+    }
+
+    /// Leaders: adds an entry with the same members if this leader has learnt who they are. The entry of its election names only those
+    /// that voted for it.
+    pub(in crate::raft::handler) fn fill_in_incarnations(&mut self, step: &mut Step) {
+        let Some(leadership) = &self.leadership else { return };
+        let is_quiet = leadership.change.is_none() && leadership.transfer.is_none();
+        if !is_quiet || !self.conf.is_stable() || self.committed() < self.conf.id.index {
+            return;
+        }
+        let mut named = ConfigurationEntry::clone(&self.conf);
+        self.name_incarnations(&mut named);
+        if named != *self.conf {
+            self.append_conf(named.conf, named.old_conf, step);
+        }
+    }
+
+    /// Leaders: whether the members in force are committed by an entry of this leader. An entry behind it may say who they are.
+    pub(super) fn is_conf_settled(&self) -> bool {
+        let settled = self.log.conf_at(self.committed());
+        settled.id.term == self.term && settled.is_stable() && settled.conf == self.conf.conf
+    }
+}

@@ -1,0 +1,194 @@
+//! AppendEntries on the receiving node (Raft thesis 3.5).
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::{AppendEntriesRequest, AppendEntriesResponse, AppendKind, MemberReport};
+use jraft_spi::status::Role;
+use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, RaftError, Status, Term};
+
+use crate::raft::state::effect::{LogChange, ReplyTo, Step, Write};
+use crate::raft::state::log::EntrySlice;
+use crate::raft::state::log_event::Note;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
+use crate::raft::state::replication::after_persist::{Accept, Promise};
+
+/// What can be said of a request without the node: done before the door, since checksums cost.
+pub(crate) fn check_request(request: &AppendEntriesRequest, checksums: bool) -> Result<(), Status> {
+    let invalid = |text: String| Err(Status::new(RaftError::EINVAL, text));
+    let mut index = request.prev.index;
+    let mut term = request.prev.term;
+    for entry in request.entries.entries() {
+        index = index.next();
+        let LogEntry { id, .. } = entry;
+        if id.index != index {
+            return invalid(format!("entry {} stands where {index} belongs", id.index));
+        }
+        if id.term < term || id.term > request.term {
+            let after = term;
+            let of = request.term;
+            return invalid(format!("entry {index} of term {} behind {after} in {of}", id.term));
+        }
+        term = id.term;
+        if checksums {
+            entry.verify_checksum().or_else(|wrong| invalid(wrong.to_string()))?;
+        }
+    }
+    Ok(())
+}
+
+impl NodeState {
+    /// Heartbeat, probe or entries, already checked by [`check_request`].
+    pub(crate) fn on_append_entries(
+        &mut self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        arrived: MonoTime,
+        step: &mut Step,
+    ) {
+        let sender = (&request.server, request.lineage);
+        let Some(reply) = self.if_kin(sender, reply, step) else { return };
+        if request.term < self.term || !self.obey(request.term, &request.server, step) {
+            return self.refuse_append(request, reply, None, step);
+        }
+        self.leaders_lineage = request.lineage;
+        self.last_leader_contact = step.now;
+        self.leader_heard = arrived;
+        self.first_committed.get_or_insert(request.committed);
+        if request.kind == AppendKind::Heartbeat {
+            self.hear_of_members(request, step.now);
+        }
+        if self.lacks_acknowledged(request) {
+            self.begin_new_life(step);
+            return step.refuse(reply, Why::BeginsNewLife);
+        }
+        if !self.log.holds(request.prev) {
+            let last = self.log.last().index;
+            return self.refuse_append(request, reply, Some(last), step);
+        }
+        match request.kind {
+            AppendKind::Heartbeat | AppendKind::Probe => self.accept_empty(request, reply, step),
+            AppendKind::Entries => self.accept_entries(request, reply, step),
+        }
+    }
+
+    fn refuse_append(
+        &self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        last_log_index: Option<LogIndex>,
+        step: &mut Step,
+    ) {
+        let answer = AppendEntriesResponse {
+            term: self.term,
+            success: false,
+            last_log_index,
+            incarnation: self.incarnation,
+            lease: 0,
+            report: MemberReport::default(),
+        };
+        self.answer_append(reply, answer, request.kind == AppendKind::Heartbeat, step);
+    }
+
+    /// Becomes follower of the sender. False if there are two leaders in one term: then both resign to the next.
+    pub(in crate::raft) fn obey(&mut self, term: Term, server: &PeerId, step: &mut Step) -> bool {
+        let newer = term > self.term;
+        if let Some(known) = self.leader.as_ref().filter(|known| !newer && *known != server) {
+            let why = Why::TwoLeaders(known.clone(), server.clone());
+            self.step_down(term.next(), why, step);
+            return false;
+        }
+        if newer || self.role != Role::Follower {
+            self.step_down(term, Why::NewLeader(server.clone()), step);
+        }
+        if self.leader.is_none() {
+            self.follow_leader(server.clone(), step);
+        }
+        true
+    }
+
+    /// Matches, but promises no entries: an answer to an empty request never counts as one.
+    fn accept_empty(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
+        let accept = Accept {
+            term: request.term,
+            commit: request.committed.min(request.prev.index),
+            last_log_index: Some(self.log.last().index),
+            is_heartbeat: request.kind == AppendKind::Heartbeat,
+            lease: self.grant_lease(request, step.now),
+            reply,
+        };
+        self.promise(self.gate.meta_ticket(), Promise::Accept(accept), step);
+    }
+
+    fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
+        if self.is_log_full() {
+            return step.refuse(reply, self.log_is_full());
+        }
+        let entries = EntrySlice::whole(request.entries.clone());
+        if let Err(index) = self.take_entries(&entries, &request.server, step) {
+            return self.contradict(&request.server, index, reply, step);
+        }
+        let accept = Accept {
+            term: request.term,
+            commit: request.committed.min(entries.last()),
+            last_log_index: None,
+            is_heartbeat: false,
+            lease: self.grant_lease(request, step.now),
+            reply,
+        };
+        // Also for entries that were there already: the original may still be on its way to the disk.
+        self.promise(self.gate.newest_ticket(), Promise::Accept(accept), step);
+    }
+
+    /// Drops what is there, truncates what contradicts it, appends the rest. An entry that contradicts what is committed is an
+    /// error.
+    fn take_entries(
+        &mut self,
+        entries: &EntrySlice,
+        leader: &PeerId,
+        step: &mut Step,
+    ) -> Result<(), LogIndex> {
+        let last = self.log.last().index;
+        let committed = self.committed();
+        let differs = |entry: &&LogEntry| {
+            // What was compacted was committed, and is therefore the same.
+            entry.id.index >= self.log.first()
+                && self.log.term_of(entry.id.index) != Some(entry.id.term)
+        };
+        let Some(from) = entries.entries().iter().find(differs).map(|entry| entry.id.index) else {
+            return Ok(());
+        };
+        if from <= committed {
+            return Err(from);
+        }
+        if from <= last {
+            let first = LogId::new(from, self.log.term_of(from).unwrap_or_default());
+            let last = self.log.last();
+            let leader = leader.clone();
+            step.note(Note::CutsOff { first, last, leader });
+            self.log.truncate_suffix(from.prev());
+            let change = LogChange::TruncateSuffix(from.prev());
+            self.write_log(Write::Log(change), from.prev(), step);
+        }
+        if let Some(news) = entries.between(from, entries.last()) {
+            self.log.append(news);
+            self.write_unwritten(step);
+        }
+        self.follow_conf(step);
+        Ok(())
+    }
+
+    /// Whether the log holds more in memory than it may, or its disk is full: neither tasks nor entries are taken then.
+    pub(in crate::raft) fn is_log_full(&self) -> bool {
+        let budget = self.setup.options.raft.max_logs_in_memory_bytes;
+        usize::try_from(budget).is_ok_and(|budget| self.log.bytes_in_memory() > budget)
+            || self.disk_is_full().is_some()
+    }
+
+    /// The leader says what is committed, and this request proves that this node has it.
+    pub(in crate::raft) fn commit_as_told(&mut self, index: LogIndex, step: &mut Step) {
+        let index = index.min(self.log.last().index);
+        if index > self.committed() {
+            self.commit(index, step);
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! How a node starts, follows, steps down and ends (`NodeImpl#init`, `stepDown`, `onError`, `shutdown`).
+
+use std::sync::Arc;
+
+use jraft_spi::status::Role;
+use jraft_spi::{LogId, PeerId, Status, Term};
+
+use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
+use crate::raft::state::election::no_leader::NoLeader;
+use crate::raft::state::election::priority::Priority;
+use crate::raft::state::health::peer_health::Vitals;
+use crate::raft::state::log_event::Note;
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Why;
+
+impl NodeState {
+    pub(in crate::raft) fn change_role(
+        &mut self,
+        role: Role,
+        term: Term,
+        why: Why,
+        step: &mut Step,
+    ) {
+        self.change_role_with(role, term, why, None, step);
+    }
+
+    fn change_role_with(
+        &mut self,
+        role: Role,
+        term: Term,
+        why: Why,
+        vitals: Option<Box<Vitals>>,
+        step: &mut Step,
+    ) {
+        let from = (self.role, self.term);
+        let to = (role, term);
+        self.role = role;
+        if from != to {
+            step.note(Note::Role { from, to, why, vitals });
+        }
+    }
+
+    /// Starts to take part.
+    pub(crate) fn on_start(&mut self, step: &mut Step) {
+        if self.role != Role::Uninitialized {
+            return;
+        }
+        self.change_role(Role::Follower, self.term, Why::Started, step);
+        self.last_leader_contact = step.now;
+        self.settle_snapshot(step);
+        if self.stands_aside(step) {
+            return;
+        }
+        if self.conf.conf.is_empty() {
+            step.note(Note::WaitsToBeAdded);
+            return;
+        }
+        let known = &self.conf;
+        let initial = &self.initial_conf;
+        if known.id != LogId::NONE && !initial.is_empty() && !known.conf.has_same_members(initial) {
+            step.note(Note::OtherMembers(Arc::clone(known), initial.clone()));
+        }
+        if let Some(owner) = self.directory_owner(self.me(), self.incarnation) {
+            step.note(Note::DirectoryOf(owner));
+        }
+        self.restart_election_timer(step);
+        let alone = self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
+        if alone {
+            self.elect_self(Why::OnlyMember, step);
+        } else if !self.has_log() && !self.priority.prefers_some() {
+            // A new group begins when its last member is up, and does not wait for a timeout. If there is a leader, the other members do not vote for this node.
+            // With priorities it waits: the preferred member might be the last to start.
+            step.push(Effect::StandEarly { turns: 0 });
+        }
+    }
+
+    /// Makes this node a follower in `term`, from any active role.
+    pub(crate) fn step_down(&mut self, term: Term, why: Why, step: &mut Step) {
+        if !self.role.is_active() {
+            return;
+        }
+        if self.role == Role::Candidate {
+            step.timer(TimerKind::Vote, TimerAction::Stop);
+        }
+        let last = self.log.last().index;
+        let vitals = self.leadership.as_ref().map(|mine| Box::new(mine.vitals(last, step.now)));
+        if self.role.is_leader_like() {
+            self.end_leadership(&why, step);
+        }
+        self.forget_leader(&why, step);
+        self.candidacy = None;
+        self.pre_vote = None;
+        self.change_role_with(Role::Follower, term.max(self.term), why, vitals, step);
+        self.last_leader_contact = step.now;
+        if term > self.term {
+            self.leave_snapshot_of_old_leader(step);
+            self.set_term_and_vote(term, None);
+        }
+        self.restart_election_timer(step);
+    }
+
+    /// Forgets the leader; the state machine hears of it if this node followed one.
+    pub(super) fn forget_leader(&mut self, why: &Why, step: &mut Step) {
+        self.refuse_readers(why, step);
+        if let Some(leader) = self.leader.take().filter(|_| !self.role.is_leader_like()) {
+            self.priority = Priority::new(&self.setup, &self.conf, Some(&leader));
+            let term = self.term;
+            let why = why.clone();
+            let silent = step.now.since(self.last_leader_contact);
+            step.note(Note::Leaves { leader: leader.clone(), term, silent, why: why.clone() });
+            step.tell(FsmNotice::StopFollowing { leader, term, why });
+        }
+    }
+
+    pub(super) fn follow_leader(&mut self, leader: PeerId, step: &mut Step) {
+        let term = self.term;
+        let why = Why::NewLeader(leader.clone());
+        step.note(Note::Follows { leader: leader.clone(), term });
+        // Votes for an election that is not needed any more.
+        self.pre_vote = None;
+        self.no_leader = NoLeader::default();
+        self.priority = Priority::new(&self.setup, &self.conf, None);
+        self.leader = Some(leader.clone());
+        step.tell(FsmNotice::StartFollowing { leader, term, why });
+    }
+
+    /// Pushes the election out: an election timeout counts from the last word of a leader, or from a vote or a change of the role.
+    pub(in crate::raft) fn restart_election_timer(&self, step: &mut Step) {
+        if !self.conf.is_learner(self.me()) {
+            let elapsed = step.now.since(self.last_leader_contact);
+            step.timer(TimerKind::Election, TimerAction::RestartSince(elapsed));
+        }
+    }
+
+    /// Something failed for good: this node promises nothing any more. Only a restart helps. Before its start, too: then it
+    /// never takes part.
+    pub(crate) fn on_error(&mut self, error: &Status, step: &mut Step) {
+        if !self.role.is_active() && self.role != Role::Uninitialized {
+            return;
+        }
+        step.note(Note::Fails(error.clone()));
+        if self.role.is_active() {
+            self.step_down(self.term, Why::Failed(error.clone()), step);
+            step.timer(TimerKind::Election, TimerAction::Stop);
+            self.drop_promises(step);
+            self.drop_snapshots(step);
+        }
+        self.change_role(Role::Error, self.term, Why::Failed(error.clone()), step);
+        self.error = Some(error.clone());
+        step.tell(FsmNotice::Error(error.clone()));
+    }
+
+    /// A decision broke an invariant: what this node believes cannot be trusted, so it ends here, without a word to its
+    /// peers.
+    pub(crate) fn break_down(&mut self, broken: &str, step: &mut Step) {
+        let why = Why::Broken(broken.to_owned());
+        let from = (self.role, self.term);
+        self.role = Role::Error;
+        let mut readers = self.pending_reads.take_readers();
+        if let Some(leadership) = &mut self.leadership {
+            readers.append(&mut leadership.take_readers());
+        }
+        self.leader = None;
+        self.leadership = None;
+        self.candidacy = None;
+        self.pre_vote = None;
+        self.drop_promises(step);
+        self.drop_snapshots(step);
+        self.forget_unwritten();
+        let abandoned = std::mem::take(&mut step.effects);
+        step.push(Effect::Abandoned(abandoned));
+        step.push(Effect::AnswerReads { to: readers, answer: Err(why.clone()) });
+        let status = why.status();
+        let to = (self.role, self.term);
+        step.note(Note::Role { from, to, why: why.clone(), vitals: None });
+        step.note(Note::Fails(status.clone()));
+        for timer in TimerKind::ALL {
+            step.timer(timer, TimerAction::Stop);
+        }
+        step.push(Effect::GiveUpPending { why });
+        step.tell(FsmNotice::Error(status.clone()));
+        self.error = Some(status);
+    }
+
+    /// Stops taking part.
+    pub(crate) fn on_shutdown(&mut self, step: &mut Step) {
+        self.step_down(self.term, Why::ShutsDown, step);
+        step.timer(TimerKind::Election, TimerAction::Stop);
+        self.drop_promises(step);
+        self.drop_snapshots(step);
+        if self.role < Role::Shutting {
+            self.change_role(Role::Shutting, self.term, Why::ShutsDown, step);
+        }
+    }
+
+    /// Everything is closed.
+    pub(crate) fn on_closed(&mut self) {
+        self.role = Role::Shutdown;
+    }
+}

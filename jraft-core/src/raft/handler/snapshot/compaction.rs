@@ -1,0 +1,114 @@
+//! When a snapshot is due, and which entries go then.
+
+use std::time::Duration;
+
+use jraft_spi::LogIndex;
+use jraft_spi::env::MonoTime;
+
+use crate::raft::state::effect::{Effect, Step};
+use crate::raft::state::log::Tail;
+use crate::raft::state::node_state::NodeState;
+
+impl NodeState {
+    /// Looks from time to time whether a snapshot is due, and whether the log is longer than it has to be.
+    pub(in crate::raft) fn keep_log_short(&mut self, applied: LogIndex, step: &mut Step) {
+        if !self.snapshots.possible || !self.role.is_active() || step.now < self.next_look {
+            return;
+        }
+        self.next_look = step.now + PERIOD;
+        let last = self.log.last().index;
+        let total = self.log.appended_bytes();
+        self.retention.note(last, total, self.tail(), step.now);
+        if self.may_save(applied, step)
+            && (self.must_save_for_newcomers(applied, step) || self.is_snapshot_due(applied, step))
+        {
+            self.save_snapshot(step);
+        }
+        self.compact(applied, step);
+    }
+
+    fn tail(&self) -> Tail {
+        let raft = &self.setup.options.raft;
+        Tail { bytes: raft.log_kept_bytes, age: Duration::from_secs(raft.log_kept_secs) }
+    }
+
+    /// Whether members without data can get neither the log nor a snapshot.
+    fn must_save_for_newcomers(&self, applied: LogIndex, step: &Step) -> bool {
+        let Some(leadership) = &self.leadership else { return false };
+        let waiting = leadership.replicators.values().filter(|to| to.wants_snapshot(step.now));
+        let mut withheld = waiting.map(|to| leadership.sender.withheld(to));
+        withheld.any(|upto| self.snapshots.last.index < upto && upto <= applied)
+    }
+
+    /// Where members were found to have different states; zero if they were not, or if this node
+    /// cannot save a snapshot that includes that index.
+    pub(in crate::raft) fn last_difference(&self) -> LogIndex {
+        let has_state = self.snapshots.possible && self.halt.is_none();
+        if has_state && self.differed_at <= self.committed() {
+            self.differed_at
+        } else {
+            LogIndex::ZERO
+        }
+    }
+
+    /// False without snapshot support, after a halt, and for a while after a snapshot has failed.
+    pub(in crate::raft) fn can_save(&self, now: MonoTime) -> bool {
+        self.snapshots.possible && self.halt.is_none() && now >= self.snapshots.not_before
+    }
+
+    fn may_save(&self, applied: LogIndex, step: &Step) -> bool {
+        applied > self.snapshots.last.index && self.snapshots.is_idle() && self.can_save(step.now)
+    }
+
+    fn is_snapshot_due(&self, applied: LogIndex, step: &Step) -> bool {
+        let options = &self.setup.options;
+        let snapshots = &self.snapshots;
+        if applied.0 - snapshots.last.index.0 < options.snapshot_log_index_margin {
+            return false;
+        }
+        let share = self.share();
+        let interval = u64::try_from(options.snapshot_interval_secs).unwrap_or_default();
+        let interval = Duration::from_secs(interval) * share / 100;
+        let by_time = interval > Duration::ZERO && step.now.since(snapshots.since) >= interval;
+        let bytes = options.raft.snapshot_log_bytes;
+        let limit = bytes.max(snapshots.bytes) / 100 * u64::from(share);
+        let grown = self.retention.bytes_after(snapshots.last.index);
+        by_time || (bytes > 0 && grown >= limit)
+    }
+
+    /// How long this node waits, as a share of what the options say (percent). It differs from member to member, so that they do not
+    /// save at the same moment. The leader waits longest: it has most to do.
+    fn share(&self) -> u32 {
+        if self.role.is_leader_like() {
+            return 200;
+        }
+        let members = self.conf.list_peers();
+        let place = members.iter().position(|peer| peer == self.me()).unwrap_or_default();
+        100 + (place * 100 / members.len().max(1)) as u32
+    }
+
+    /// Forgets entries that a snapshot holds. It keeps a tail for followers that are slightly behind, and what a follower needs that
+    /// catches up. Entries that the state machine has still to read stay, too: an installed snapshot may hold some of them.
+    fn compact(&mut self, applied: LogIndex, step: &mut Step) {
+        let behind = self.retention.behind(self.tail(), step.now);
+        let mut upto = behind.min(self.snapshots.oldest()).min(applied);
+        let needed = self.leadership.as_ref().and_then(|leader| leader.needed(step.now));
+        if let Some(needed) = needed.filter(|needed| *needed < upto) {
+            let limit = self.setup.options.raft.log_kept_for_peer_bytes;
+            if self.retention.bytes_after(needed) <= limit {
+                upto = needed;
+            }
+        }
+        if upto >= self.log.first() {
+            self.log.compact(upto);
+            self.retention.forget(upto);
+            if let Some(leadership) = &mut self.leadership {
+                leadership.give_up_installs(upto, step.now);
+            }
+            step.push(Effect::Compact { first_kept: upto.next() });
+        }
+    }
+}
+
+/// The time between two looks.
+const PERIOD: Duration = Duration::from_millis(100);

@@ -1,0 +1,5 @@
+//! TODO
+
+pub(crate) mod compaction;
+pub(crate) mod job;
+pub(crate) mod send;

@@ -1,0 +1,4 @@
+//! TODO
+
+pub(crate) mod granted_lease;
+pub(crate) mod pending_reads;

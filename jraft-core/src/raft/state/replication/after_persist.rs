@@ -1,0 +1,182 @@
+//! The gate for promises: nothing that a node promises leaves before what it promises is on the disk.
+//!
+//! A promise is a granted vote, a `success = true` to AppendEntries (heartbeats too), and our own RequestVotes. Whatever goes to
+//! the disk gets a ticket, and reaches the disk in the order of the tickets. A promise waits for the newest ticket of what it
+//! stands on. There is no exception for repeats: a second append of a new term waits like the first.
+
+use std::collections::VecDeque;
+
+use jraft_spi::storage::Contradiction;
+use jraft_spi::{LogId, LogIndex, PeerId, Term};
+
+use crate::raft::state::effect::ReplyTo;
+use crate::raft::state::ids::{JobNumber, Ticket};
+
+/// How many promises may wait. A full gate drops its oldest one: the peer asks again.
+pub(crate) const GATE_LIMIT: usize = 8192;
+
+/// What leaves once its ticket is durable, if it still fits then.
+#[derive(Debug)]
+pub(crate) enum Promise {
+    /// A granted vote.
+    Vote { term: Term, candidate: PeerId, reply: ReplyTo },
+    /// Entries accepted, or an empty request that matched.
+    Accept(Accept),
+    /// Our RequestVotes of a term.
+    RequestVotes { term: Term, last_log: LogId },
+    /// A complete draft becomes the newest snapshot.
+    Publish { number: JobNumber, installed: bool },
+    /// An installed snapshot and the log behind it fit together.
+    Settle(JobNumber),
+    /// A leader is told that this node has everything up to the end of its snapshot.
+    Installed { term: Term, reply: ReplyTo },
+    /// The node ends, and will know why.
+    Fail(Contradiction),
+}
+
+/// See [`Promise::Accept`].
+#[derive(Debug)]
+pub(crate) struct Accept {
+    pub(crate) term: Term,
+    /// What may be committed once this is durable.
+    pub(crate) commit: LogIndex,
+    /// Named in the answer to a request without entries.
+    pub(crate) last_log_index: Option<LogIndex>,
+    /// Whether it answers a heartbeat: then the node says more of itself.
+    pub(crate) is_heartbeat: bool,
+    /// The number of the lease that is granted with it.
+    pub(crate) lease: u64,
+    pub(crate) reply: ReplyTo,
+}
+
+/// Tickets, and the promises that wait for them.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    issued: Ticket,
+    durable: Ticket,
+    /// Of the last change of term or vote.
+    meta: Ticket,
+    /// In the order of their tickets.
+    held: VecDeque<(Ticket, Promise)>,
+}
+
+impl Gate {
+    /// The ticket of the next write.
+    pub(crate) const fn issue(&mut self) -> Ticket {
+        self.issued.0 += 1;
+        self.issued
+    }
+
+    /// The same for a change of term or vote.
+    pub(crate) const fn issue_meta(&mut self) -> Ticket {
+        self.meta = self.issue();
+        self.meta
+    }
+
+    /// What stands on term and vote alone waits for this, and not for entries that came later.
+    pub(crate) const fn meta_ticket(&self) -> Ticket {
+        self.meta
+    }
+
+    /// What stands on the log waits for this.
+    pub(crate) const fn newest_ticket(&self) -> Ticket {
+        self.issued
+    }
+
+    /// Everything up to `ticket` is on the disk. False if that was known.
+    pub(crate) fn reach(&mut self, ticket: Ticket) -> bool {
+        assert!(
+            ticket <= self.issued,
+            "{ticket:?} was never handed out, the last is {:?}",
+            self.issued
+        );
+        let news = ticket > self.durable;
+        self.durable = self.durable.max(ticket);
+        news
+    }
+
+    /// Whether everything up to `ticket` is on the disk.
+    pub(crate) fn is_durable(&self, ticket: Ticket) -> bool {
+        ticket <= self.durable
+    }
+
+    /// Holds a promise. What is given back did not fit and must be refused.
+    #[must_use]
+    pub(crate) fn hold(&mut self, after: Ticket, promise: Promise) -> Option<Promise> {
+        let place = self.held.partition_point(|&(ticket, _)| ticket <= after);
+        self.held.insert(place, (after, promise));
+        if self.held.len() > GATE_LIMIT {
+            self.held.pop_front().map(|(_, oldest)| oldest)
+        } else {
+            None
+        }
+    }
+
+    /// A promise that may leave now.
+    pub(crate) fn release(&mut self) -> Option<Promise> {
+        let durable = self.durable;
+        self.held.pop_front_if(|(after, _)| *after <= durable).map(|(_, promise)| promise)
+    }
+
+    /// Drops everything held: the node failed, or is going down.
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Promise> {
+        std::mem::take(&mut self.held).into_iter().map(|(_, promise)| promise)
+    }
+
+    /// How many promises wait.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn held(&self) -> usize {
+        self.held.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request_votes(term: u64) -> Promise {
+        Promise::RequestVotes { term: Term(term), last_log: LogId::NONE }
+    }
+
+    fn term_of(promise: Option<Promise>) -> Option<u64> {
+        match promise? {
+            Promise::RequestVotes { term, .. } => Some(term.0),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn promises_leave_in_the_order_of_their_tickets() {
+        let mut gate = Gate::default();
+        let (meta, log) = (gate.issue_meta(), gate.issue());
+        assert_eq!((gate.meta_ticket(), gate.newest_ticket()), (meta, log));
+        assert!(gate.hold(log, request_votes(1)).is_none());
+        // It promises no entries, and does not wait behind one that does.
+        assert!(gate.hold(meta, request_votes(2)).is_none());
+        assert!(gate.hold(meta, request_votes(3)).is_none());
+        assert!(gate.release().is_none());
+        assert!(gate.reach(meta));
+        assert_eq!([term_of(gate.release()), term_of(gate.release())], [Some(2), Some(3)]);
+        assert!(gate.release().is_none() && gate.held() == 1);
+        assert!(gate.reach(log) && !gate.reach(meta) && !gate.reach(log), "nothing new");
+        assert_eq!(term_of(gate.release()), Some(1));
+        assert_eq!(gate.held(), 0);
+    }
+
+    #[test]
+    fn a_full_gate_gives_the_oldest_promise_back() {
+        let mut gate = Gate::default();
+        let ticket = gate.issue();
+        for term in 0..GATE_LIMIT as u64 {
+            assert!(gate.hold(ticket, request_votes(term)).is_none());
+        }
+        assert_eq!(term_of(gate.hold(ticket, request_votes(9999))), Some(0));
+        assert_eq!(gate.held(), GATE_LIMIT);
+    }
+
+    #[test]
+    #[should_panic(expected = "was never handed out")]
+    fn a_ticket_from_nowhere_is_a_broken_invariant() {
+        Gate::default().reach(Ticket(1));
+    }
+}

@@ -1,0 +1,172 @@
+//! `Sender`: makes the requests of one leadership: heartbeats, probes, entries (Raft thesis 10.2.2 for the pipeline).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::message::{
+    AppendEntriesRequest, AppendKind, EntryBatch, LeaseRequest, RaftRequest, Readable,
+};
+use jraft_spi::storage::ReadLimit;
+use jraft_spi::{Lineage, LogId, LogIndex, ReadOnlyOption, Term};
+
+use super::flow_control::patience;
+use super::replicator::Replicator;
+use crate::raft::state::effect::{Effect, Sent, SentWhat, Step};
+use crate::raft::state::log::{BatchLimit, Log};
+use crate::raft::state::setup::Setup;
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(crate) struct Sender {
+    pub(crate) setup: Arc<Setup>,
+    pub(crate) term: Term,
+    /// What each request asks for; nothing if reads always ask.
+    pub(crate) lease: Option<LeaseRequest>,
+    /// Which group this is, as the log of this leader says.
+    pub(crate) lineage: Lineage,
+    /// What all members can read. Heartbeats say it.
+    pub(crate) readable: Readable,
+    /// Where the states of members were found to differ; zero if the leader cannot repair that.
+    pub(crate) differed_at: LogIndex,
+    /// Whether the leader can expect to save a snapshot.
+    pub(crate) can_save: bool,
+}
+
+impl Sender {
+    pub(crate) fn new(setup: Arc<Setup>, term: Term) -> Self {
+        let ms = setup.options.election_timeout_ms;
+        let by_lease = setup.options.raft.read_only_options == ReadOnlyOption::LeaseBased;
+        let lease = by_lease.then_some(LeaseRequest { number: 1, ms });
+        Self {
+            setup,
+            term,
+            lease,
+            lineage: Lineage::UNKNOWN,
+            readable: Readable::LEAST,
+            differed_at: LogIndex::ZERO,
+            can_save: false,
+        }
+    }
+
+    /// The peer gets entries up to this index only as part of a snapshot; zero if there are none.
+    ///
+    /// Replaying them could repeat what made a member diverge, or the halt for which an operator
+    /// emptied its directory. A leader that cannot save a snapshot sends an emptied member whatever
+    /// it has, since most directories are lost for other reasons.
+    pub(crate) fn withheld(&self, to: &Replicator) -> LogIndex {
+        if self.can_save { self.differed_at.max(to.emptied_at()) } else { self.differed_at }
+    }
+
+    /// Sends what the window of the peer allows.
+    pub(crate) fn fill_window(&self, to: &mut Replicator, log: &mut Log, step: &mut Step) {
+        if to.wants_probe(step.now) {
+            return self.send_probe(to, log, step);
+        }
+        let raft = &self.setup.options.raft;
+        let requests =
+            if raft.replicator_pipeline { raft.max_replicator_inflight_msgs as usize } else { 1 };
+        while to.next_index() <= log.last().index && to.wants_entries(step.now, requests) {
+            if to.next_index() <= self.withheld(to) {
+                return to.needs_snapshot();
+            }
+            let limit = self.batch_limit(to.pace().request());
+            match log.batch(to.next_index(), limit) {
+                Some(batch) => self.send_entries(to, batch, log, step),
+                None if to.next_index() < log.first() => to.needs_snapshot(),
+                None => read_entries(to, limit, step),
+            }
+        }
+    }
+
+    /// What one request may hold to a peer whose link should carry so many bytes at a time.
+    pub(crate) fn batch_limit(&self, bytes: usize) -> BatchLimit {
+        let raft = &self.setup.options.raft;
+        BatchLimit {
+            entries: raft.max_entries_size as usize,
+            bytes: (raft.max_body_size as usize).min(bytes),
+            frame: self.setup.frame_room,
+        }
+    }
+
+    fn send_probe(&self, to: &mut Replicator, log: &Log, step: &mut Step) {
+        let prev = to.next_index().prev();
+        let Some(term) = log.term_of(prev) else { return to.needs_snapshot() };
+        let what = SentWhat::Append { version: to.version(), seq: to.sent(0, 0) };
+        let request = (AppendKind::Probe, LogId::new(prev, term), EntryBatch::default());
+        // Nothing else leaves before a probe is answered: a lost one must not stall the peer for long.
+        self.send(to, request, what, self.setup.timing.election_timeout, log, step);
+    }
+
+    /// Sends entries that follow what the peer was sent before.
+    pub(crate) fn send_entries(
+        &self,
+        to: &mut Replicator,
+        entries: EntryBatch,
+        log: &Log,
+        step: &mut Step,
+    ) {
+        let prev = to.next_index().prev();
+        let Some(term) = log.term_of(prev) else { return to.needs_snapshot() };
+        let bytes = entries.entries().iter().map(|entry| entry.data.len()).sum();
+        let seq = to.sent(entries.len() as u64, bytes);
+        let what = SentWhat::Append { version: to.version(), seq };
+        // Its answer comes after those of all that is on its way already.
+        let timeout = self.setup.timing.rpc + patience(to.inflight_bytes());
+        let request = (AppendKind::Entries, LogId::new(prev, term), entries);
+        self.send(to, request, what, timeout, log, step);
+    }
+
+    /// Says that this leader lives, and what is committed. It never waits behind entries, here or on the wire. One at a time.
+    pub(crate) fn send_heartbeat(&self, to: &mut Replicator, log: &Log, step: &mut Step) {
+        if !to.start_heartbeat() {
+            return;
+        }
+        let what = SentWhat::Heartbeat { version: to.version() };
+        // It may overtake entries, so it names only what the peer is known to have. If that is compacted, the peer just
+        // hears that the leader lives.
+        let matched = to.matched();
+        let prev = log.term_of(matched).map_or(LogId::NONE, |term| LogId::new(matched, term));
+        let request = (AppendKind::Heartbeat, prev, EntryBatch::default());
+        self.send(to, request, what, self.setup.timing.election_timeout / 2, log, step);
+    }
+
+    fn send(
+        &self,
+        to: &mut Replicator,
+        (kind, prev, entries): (AppendKind, LogId, EntryBatch),
+        what: SentWhat,
+        timeout: Duration,
+        log: &Log,
+        step: &mut Step,
+    ) {
+        let committed = log.committed();
+        let peer = to.peer.clone();
+        let proven = entries.entries().last().map_or(prev.index, |last| last.id.index);
+        to.tells(committed.min(proven));
+        to.contact.asked_at(step.now);
+        let request = RaftRequest::AppendEntries(AppendEntriesRequest {
+            group: self.setup.id.group.clone(),
+            server: self.setup.me().clone(),
+            peer: peer.clone(),
+            term: self.term,
+            prev,
+            committed,
+            kind,
+            entries,
+            lease: self.lease,
+            lineage: self.lineage,
+            readable: if kind == AppendKind::Heartbeat { self.readable } else { Readable::LEAST },
+        });
+        let sent = Sent { peer: peer.clone(), term: self.term, at: step.now, what };
+        step.push(Effect::Send { to: peer, request, timeout, sent });
+    }
+}
+
+fn read_entries(to: &mut Replicator, limit: BatchLimit, step: &mut Step) {
+    to.start_reading();
+    let limit = ReadLimit { entries: limit.entries, bytes: limit.bytes };
+    let peer = to.peer.clone();
+    let version = to.version();
+    let from = to.next_index();
+    step.push(Effect::ReadLog { peer, version, from, limit });
+}

@@ -1,0 +1,569 @@
+//! A group of pure nodes with a network, disks and a clock that only the test moves.
+//!
+//! `Group` does what `Turn` does with effects, one node at a time, and asks `Truth` after every step. With quick disks
+//! (the default) whatever is handed to a disk is durable at the end of the call; see [`Group::slow`].
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::rpc::RpcError;
+use jraft_spi::status::Role;
+use jraft_spi::storage::ReadLimit;
+use jraft_spi::{
+    Configuration, LogEntry, LogId, LogIndex, NodeId, NodeOptions, PeerId, Status, Term,
+};
+use tokio::sync::oneshot;
+
+use super::disk::{Disk, Image};
+use super::net::{Load, Packet, hear, lost};
+use super::reads::Waiting;
+use super::truth::{Before, Truth};
+use crate::closure::{AcceptedTask, Committed, Done, Outcome, Refusal, Reply, Task};
+use crate::raft::state::effect::{
+    Effect, FsmNotice, LogChange, ReplyTo, Sent, Step, TimerAction, TimerKind, Write,
+};
+use crate::raft::state::ids::Version;
+use crate::raft::state::log::EntrySlice;
+use crate::raft::state::node_state::{NodeState, Opened};
+use crate::raft::state::replication::replicator::Replicator;
+use crate::raft::state::setup::Setup;
+use crate::sync::Mutex;
+
+/// A request that a node has not answered yet.
+pub(super) struct Call {
+    pub(super) request: RaftRequest,
+    pub(super) packet: Packet,
+    pub(super) answer: oneshot::Receiver<Result<RaftResponse, Status>>,
+}
+
+/// What a peer asked to be read from the disk.
+pub(super) struct Read {
+    pub(super) peer: PeerId,
+    pub(super) version: Version,
+    pub(super) from: LogIndex,
+    pub(super) limit: ReadLimit,
+}
+
+/// How tasks ended, by number.
+pub(super) type Endings = Arc<Mutex<BTreeMap<u64, Vec<Outcome>>>>;
+
+/// One node of the group: up while it has a state.
+pub(super) struct Member {
+    pub(super) id: PeerId,
+    pub(super) state: Option<NodeState>,
+    pub(super) disk: Disk,
+    pub(super) timers: BTreeMap<TimerKind, MonoTime>,
+    pub(super) outbox: Vec<Effect>,
+    pub(super) reads: VecDeque<Read>,
+    pub(super) applied: LogIndex,
+    pub(super) notices: Vec<FsmNotice>,
+    /// How many milliseconds its wall clock is ahead of the test's.
+    pub(super) clock_ahead: i64,
+    pub(super) app_version: u32,
+    /// Whether it lost its disk, for which Raft answers for nothing.
+    pub(super) wiped: bool,
+    pub(super) slow: bool,
+    pub(super) life: u64,
+    /// The number of its data directory; 0 if it has none.
+    pub(super) directory: u64,
+    pending: VecDeque<AcceptedTask>,
+    pub(super) readers: Vec<Waiting>,
+    pub(super) calls: Vec<Call>,
+}
+
+/// Nodes that live and die in one test.
+pub(super) struct Group {
+    pub(super) members: Vec<Member>,
+    pub(super) net: VecDeque<Packet>,
+    pub(super) now: MonoTime,
+    pub(super) truth: Truth,
+    pub(super) endings: Endings,
+    /// Directed links that lose everything.
+    pub(super) cut: Vec<(usize, usize)>,
+    /// Who has started to stand without waiting for a timeout.
+    pub(super) early: Vec<usize>,
+    pub(super) tasks: u64,
+    pub(super) options: Arc<NodeOptions>,
+    conf: Configuration,
+    /// Numbers for the random part of timeouts.
+    pub(super) spread: u64,
+}
+
+pub(super) const NAMES: [&str; 5] = ["a:1", "b:1", "c:1", "d:1", "e:1"];
+
+pub(super) fn peer(i: usize) -> PeerId {
+    NAMES[i].parse().unwrap()
+}
+
+pub(super) fn at(index: u64, term: u64) -> LogId {
+    LogId::new(LogIndex(index), Term(term))
+}
+
+pub(super) fn data(index: u64, term: u64) -> LogEntry {
+    let payload = format!("{term}/{index}").into_bytes();
+    LogEntry::data(at(index, term), payload.into()).with_checksum()
+}
+
+/// A log whose entries have these terms.
+pub(super) fn log(terms: &[u64]) -> Vec<LogEntry> {
+    (1..).zip(terms).map(|(index, &term)| data(index, term)).collect()
+}
+
+impl Group {
+    pub(super) fn new(size: usize) -> Self {
+        Self::with(size, NodeOptions::default())
+    }
+
+    pub(super) fn with(size: usize, options: NodeOptions) -> Self {
+        Self::from(options, vec![Image::default(); size], &NAMES[..size].join(","))
+    }
+
+    /// Nodes with one entry in their logs: a majority elects a leader. Without data, all would have to vote for it.
+    pub(super) fn founded(size: usize, options: NodeOptions) -> Self {
+        let image = Image { log: log(&[0]), ..Image::default() };
+        Self::from(options, vec![image; size], &NAMES[..size].join(","))
+    }
+
+    /// Nodes that find `images` on their disks, with an initial configuration.
+    pub(super) fn from(options: NodeOptions, images: Vec<Image>, conf: &str) -> Self {
+        let mut group = Self {
+            members: Vec::new(),
+            net: VecDeque::new(),
+            now: MonoTime::from_nanos(1_000_000_000),
+            truth: Truth::default(),
+            endings: Endings::default(),
+            cut: Vec::new(),
+            early: Vec::new(),
+            tasks: 0,
+            options: Arc::new(options),
+            conf: conf.parse().unwrap(),
+            spread: 0,
+        };
+        for (i, image) in images.into_iter().enumerate() {
+            let before = Term::ZERO;
+            group.truth.saw_entries(before, &image.log);
+            group.members.push(Member::new(peer(i), image));
+            group.start(i);
+        }
+        group
+    }
+
+    pub(super) fn state(&self, i: usize) -> &NodeState {
+        self.members[i].state.as_ref().expect("the node is up")
+    }
+
+    pub(super) fn disk(&self, i: usize) -> &Disk {
+        &self.members[i].disk
+    }
+
+    pub(super) fn is_up(&self, i: usize) -> bool {
+        self.members[i].state.is_some()
+    }
+
+    // Nodes.
+
+    pub(super) fn start(&mut self, i: usize) {
+        self.open(i);
+        self.act(i, NodeState::on_start);
+    }
+
+    /// A node that has read its disk and takes no part yet.
+    pub(super) fn open(&mut self, i: usize) {
+        let member = &mut self.members[i];
+        let id = NodeId::new("g".parse().unwrap(), member.id.clone());
+        let mut recovered = member.disk.durable.recovered();
+        recovered.incarnation = member.directory;
+        let opened = Opened {
+            meta: member.disk.durable.meta.clone(),
+            recovered,
+            snapshot: Default::default(),
+            initial_conf: self.conf.clone(),
+        };
+        member.life += 1;
+        member.applied = LogIndex::ZERO;
+        let app_version = member.app_version;
+        let setup = Setup { app_version, ..Setup::new(id, Arc::clone(&self.options)) };
+        member.state = Some(NodeState::new(setup, opened, self.now));
+    }
+
+    /// The power fails. Of the writes that were not synced `reached` are on the disk nevertheless, and perhaps the save.
+    pub(super) fn crash(&mut self, i: usize, reached: usize, with_save: bool) {
+        let member = &mut self.members[i];
+        let image = member.disk.crash(reached, with_save);
+        let (id, life, slow) = (member.id.clone(), member.life, member.slow);
+        let (wiped, directory) = (member.wiped, member.directory);
+        let (clock_ahead, app_version) = (member.clock_ahead, member.app_version);
+        // Callers learn of a lost connection.
+        let calls = std::mem::take(&mut member.calls);
+        *member = Member {
+            life,
+            wiped,
+            slow,
+            directory,
+            clock_ahead,
+            app_version,
+            ..Member::new(id, image)
+        };
+        for call in calls {
+            self.answer(call.packet, Err(lost()));
+        }
+    }
+
+    pub(super) fn restart(&mut self, i: usize) {
+        self.crash(i, 0, false);
+        self.start(i);
+    }
+
+    /// The disk is lost altogether.
+    pub(super) fn wipe(&mut self, i: usize) {
+        self.crash(i, 0, false);
+        self.members[i].disk = Disk::default();
+        self.members[i].wiped = true;
+        // A new number for each directory, as long as there are any.
+        let directory = self.members[i].directory;
+        self.members[i].directory =
+            if directory < 1 << 40 { directory * 10 } else { directory + 7 };
+        self.start(i);
+    }
+
+    /// From here on the disks of `i` move by [`Self::save`], [`Self::write`] and [`Self::sync`] only.
+    pub(super) fn slow(&mut self, i: usize) {
+        self.members[i].slow = true;
+    }
+
+    pub(super) fn quick(&mut self, i: usize) {
+        self.members[i].slow = false;
+        self.run_disks(i);
+    }
+
+    // Steps and turns.
+
+    /// Decides, and leaves what was decided in the outbox.
+    pub(super) fn step<R>(
+        &mut self,
+        i: usize,
+        decide: impl FnOnce(&mut NodeState, &mut Step) -> R,
+    ) -> R {
+        let member = &mut self.members[i];
+        let state = member.state.as_mut().expect("the node is up");
+        let before = Before::of(state);
+        let mut step = Step { now: self.now, effects: std::mem::take(&mut member.outbox) };
+        DECIDES.set(true);
+        let answer = decide(state, &mut step);
+        state.finish_step(&mut step);
+        DECIDES.set(false);
+        member.outbox = step.effects;
+        self.truth.after_step(i, self.now, before, &self.members);
+        answer
+    }
+
+    /// Carries out what was decided.
+    pub(super) fn turn(&mut self, i: usize) {
+        let halted = self.state(i).halted().map(|halted| halted.at.prev());
+        let applied = halted.unwrap_or(self.members[i].applied);
+        self.step(i, |state, step| state.on_turn_end(applied, step));
+        for effect in std::mem::take(&mut self.members[i].outbox) {
+            self.carry_out(i, effect);
+        }
+    }
+
+    /// A step, a turn, and whatever quick disks do then.
+    pub(super) fn act<R>(
+        &mut self,
+        i: usize,
+        decide: impl FnOnce(&mut NodeState, &mut Step) -> R,
+    ) -> R {
+        let answer = self.step(i, decide);
+        self.turn(i);
+        if !self.members[i].slow {
+            self.run_disks(i);
+        }
+        answer
+    }
+
+    pub(super) fn run_disks(&mut self, i: usize) {
+        while self.save(i) || self.write(i) || self.sync(i) || self.read(i) {}
+    }
+
+    /// The save of term and vote under way is finished. False if there is none.
+    pub(super) fn save(&mut self, i: usize) -> bool {
+        let Some(ticket) = self.members[i].disk.finish_save() else { return false };
+        self.step(i, |state, step| state.on_durable(ticket, step));
+        self.turn(i);
+        true
+    }
+
+    /// The next change of the log is written, but not synced.
+    pub(super) fn write(&mut self, i: usize) -> bool {
+        if let Some(Write::Log(LogChange::Append(slice))) = self.members[i].disk.next_write() {
+            let before = self.members[i].disk.written.term_of(slice.first().prev());
+            self.truth.saw_entries(before.expect("the log has no holes"), slice.entries());
+        }
+        self.members[i].disk.write_one()
+    }
+
+    /// What is written becomes durable.
+    pub(super) fn sync(&mut self, i: usize) -> bool {
+        let Some(ticket) = self.members[i].disk.sync() else { return false };
+        self.step(i, |state, step| state.on_durable(ticket, step));
+        self.turn(i);
+        true
+    }
+
+    /// A read for a peer that is far behind is served from what is written.
+    pub(super) fn read(&mut self, i: usize) -> bool {
+        let member = &mut self.members[i];
+        let Some(Read { peer, version, from, limit }) = member.reads.pop_front() else {
+            return false;
+        };
+        let entries = member.disk.written.read(from, limit);
+        self.truth.stats.reads += 1;
+        self.step(i, |state, step| state.on_log_read(&peer, version, entries, step));
+        self.turn(i);
+        true
+    }
+
+    fn carry_out(&mut self, i: usize, effect: Effect) {
+        let member = &mut self.members[i];
+        match effect {
+            Effect::Write { write, ticket } => {
+                if let Write::Log(LogChange::TruncateSuffix(last_kept)) = &write {
+                    self.truth.truncates(member, *last_kept);
+                }
+                member.disk.hand_over(write, ticket);
+            }
+            Effect::ReadLog { peer, version, from, limit } => {
+                member.reads.push_back(Read { peer, version, from, limit });
+            }
+            Effect::Send { to, request, sent, .. } => self.send(i, &to, request, sent),
+            Effect::Reply { to, answer } => {
+                to.answer(answer.map_err(|why| why.status()));
+                self.collect_answers(i);
+            }
+            Effect::AnswerHeartbeat { to, mut answer } => {
+                answer.report.wall_ms = member.wall_ms(self.now);
+                to.answer(Ok(RaftResponse::AppendEntries(answer)));
+                self.collect_answers(i);
+            }
+            Effect::Commit { from_disk, slices, upto } => self.apply(i, from_disk, &slices, upto),
+            Effect::Fsm(notice) => member.notices.push(notice),
+            Effect::Accepted(tasks) => member.pending.extend(tasks),
+            Effect::Refused { task, why } => {
+                end(task.done, Outcome::Refused(Refusal::Busy(why.status())));
+            }
+            Effect::GiveUpPending { why } => {
+                for task in std::mem::take(&mut member.pending) {
+                    self.truth.stats.unknown += 1;
+                    end(task.done, Outcome::Unknown(why.status()));
+                }
+            }
+            Effect::Answer { to, answer } => {
+                drop(to.0.send(answer.map_err(|why| why.status())));
+            }
+            Effect::AnswerChange { to, answer } => drop(to.0.send(answer)),
+            Effect::AnswerReads { to, answer } => self.answer_reads(i, to, &answer),
+            Effect::Abandoned(effects) => drop(effects),
+            Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),
+            Effect::Timer(kind, TimerAction::Restart) => self.arm(i, kind, Duration::ZERO),
+            Effect::Timer(kind, TimerAction::RestartSince(elapsed)) => self.arm(i, kind, elapsed),
+            Effect::StandEarly { .. } => self.early.push(i),
+            Effect::Note(..) | Effect::TryDiskAgain => {}
+            Effect::SendSnapshot { .. }
+            | Effect::SaveState(_)
+            | Effect::LoadState(_)
+            | Effect::StopFetch(_)
+            | Effect::Snapshot(..)
+            | Effect::AnswerSnapshot { .. }
+            | Effect::Compact { .. } => panic!("these nodes have no snapshots"),
+        }
+    }
+
+    fn send(&mut self, i: usize, to: &PeerId, request: RaftRequest, sent: Sent) {
+        self.truth.sends(i, &self.members, &request);
+        let caller = self.members[i].life;
+        // Peers outside of the test are never reached, and never heard of.
+        let Some(to) = self.members.iter().position(|member| member.id == *to) else { return };
+        self.net.push_back(Packet { from: i, to, load: Load::Request(request), sent, caller });
+    }
+
+    pub(super) fn collect_answers(&mut self, i: usize) {
+        let mut calls = std::mem::take(&mut self.members[i].calls);
+        let mut at = 0;
+        while at < calls.len() {
+            let Ok(answer) = calls[at].answer.try_recv() else {
+                at += 1;
+                continue;
+            };
+            let call = calls.remove(at);
+            if let Ok(answer) = &answer {
+                self.truth.answers(i, &self.members[i], &call.request, answer);
+            }
+            self.answer(call.packet, answer.map_err(RpcError::Remote));
+        }
+        self.members[i].calls = calls;
+    }
+
+    /// Sends an answer to the request that `packet` was.
+    pub(super) fn answer(&mut self, packet: Packet, answer: Result<RaftResponse, RpcError>) {
+        let (from, to) = (packet.to, packet.from);
+        self.net.push_back(Packet { from, to, load: Load::Answer(answer), ..packet });
+    }
+
+    fn apply(
+        &mut self,
+        i: usize,
+        from_disk: Option<(LogIndex, LogIndex)>,
+        slices: &[EntrySlice],
+        upto: LogIndex,
+    ) {
+        let member = &mut self.members[i];
+        let mut entries = Vec::new();
+        if let Some((first, last)) = from_disk {
+            let limit = ReadLimit { entries: (last.0 - first.0 + 1) as usize, bytes: usize::MAX };
+            entries = member.disk.written.read(first, limit);
+        }
+        slices.iter().for_each(|slice| entries.extend_from_slice(slice.entries()));
+        for entry in &entries {
+            assert_eq!(entry.id.index, member.applied.next(), "entries are applied in order");
+            self.truth.applies(entry);
+            member.applied = entry.id.index;
+            let waits = |task: &mut AcceptedTask| task.id.index <= entry.id.index;
+            let Some(task) = member.pending.pop_front_if(waits) else { continue };
+            assert_eq!(task.id, entry.id, "a task waits for an entry that passed");
+            let committed = Committed { id: entry.id, reply: Reply::default() };
+            end(task.done, Outcome::Committed(committed));
+        }
+        assert_eq!(member.applied, upto, "everything committed is applied");
+    }
+
+    // Tasks.
+
+    /// Proposes `count` tasks; the number of the first.
+    pub(super) fn propose(&mut self, i: usize, count: u64) -> u64 {
+        let first = self.queue(i, count);
+        self.turn(i);
+        if !self.members[i].slow {
+            self.run_disks(i);
+        }
+        first
+    }
+
+    /// The same without the turn.
+    pub(super) fn queue(&mut self, i: usize, count: u64) -> u64 {
+        let first = self.tasks + 1;
+        self.tasks += count;
+        let mut tasks = (first..=self.tasks).map(|number| self.task(number)).collect();
+        self.step(i, |state, step| state.on_apply(&mut tasks, step));
+        first
+    }
+
+    pub(super) fn task(&self, number: u64) -> Task {
+        let endings = Arc::clone(&self.endings);
+        Task::new(number.to_be_bytes().to_vec())
+            .done(move |outcome| endings.lock().entry(number).or_default().push(outcome))
+    }
+
+    /// How a task ended: "committed", "refused", "unknown", "open", or a complaint.
+    pub(super) fn ending(&self, number: u64) -> &'static str {
+        match self.endings.lock().get(&number).map(Vec::as_slice) {
+            None => "open",
+            Some([Outcome::Committed(_)]) => "committed",
+            Some([Outcome::Refused(_)]) => "refused",
+            Some([Outcome::Unknown(_)]) => "unknown",
+            Some(_) => "ended more than once",
+        }
+    }
+
+    // Short cuts.
+
+    /// Elects `i`, with whomever it reaches; whatever is sent then arrives.
+    #[track_caller]
+    pub(super) fn elect(&mut self, i: usize) {
+        self.pass(3000);
+        self.fire(i, TimerKind::Election);
+        self.settle();
+        assert_eq!(self.state(i).role(), Role::Leader, "{} is elected", NAMES[i]);
+    }
+
+    /// An outsider's request, and the answer if it leaves at once.
+    pub(super) fn request(&mut self, to: usize, request: RaftRequest) -> Ask {
+        let (reply, answer) = reply_to();
+        self.act(to, |state, step| hear(state, &request, reply, step));
+        Ask(answer)
+    }
+}
+
+thread_local! {
+    /// A node of this thread decides, under its lock in a real one.
+    static DECIDES: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Where an answer goes, and where it can be seen.
+pub(super) fn reply_to() -> (ReplyTo, oneshot::Receiver<Result<RaftResponse, Status>>) {
+    let (sender, answer) = oneshot::channel();
+    let reply = ReplyTo::new(move |result| {
+        assert!(!DECIDES.get(), "answered under the lock of the node: {result:?}");
+        drop(sender.send(result));
+    });
+    (reply, answer)
+}
+
+/// An answer that an outsider waits for.
+pub(super) struct Ask(oneshot::Receiver<Result<RaftResponse, Status>>);
+
+impl Ask {
+    /// The answer, if it has left.
+    pub(super) fn get(&mut self) -> Option<Result<RaftResponse, Status>> {
+        self.0.try_recv().ok()
+    }
+}
+
+impl Member {
+    fn new(id: PeerId, image: Image) -> Self {
+        Self {
+            id,
+            state: None,
+            disk: Disk::of(image),
+            timers: BTreeMap::new(),
+            outbox: Vec::new(),
+            reads: VecDeque::new(),
+            applied: LogIndex::ZERO,
+            notices: Vec::new(),
+            clock_ahead: 0,
+            app_version: 1,
+            wiped: false,
+            slow: false,
+            life: 0,
+            directory: 0,
+            pending: VecDeque::new(),
+            readers: Vec::new(),
+            calls: Vec::new(),
+        }
+    }
+
+    /// The requests that wait for an answer of this node.
+    pub(super) fn unanswered(&self) -> usize {
+        self.calls.len()
+    }
+}
+
+fn end(done: Option<Done>, outcome: Outcome) {
+    if let Some(done) = done {
+        done.run(outcome);
+    }
+}
+
+impl NodeState {
+    /// The peers that it replicates to as a leader.
+    pub(super) fn replicators(&self) -> impl Iterator<Item = &Replicator> {
+        self.leadership.iter().flat_map(|leadership| leadership.replicators())
+    }
+
+    pub(super) fn replicator(&self, peer: &PeerId) -> &Replicator {
+        self.replicators().find(|to| to.peer == *peer).expect("it leads this peer")
+    }
+}

@@ -1,0 +1,425 @@
+//! `RaftGroupBuilder`: everything that can be said of a membership before it starts.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use jraft_spi::identity::Access;
+use jraft_spi::rpc::{RaftRpcFactory, UserMessage, UserProcessor, UserRequest};
+use jraft_spi::snapshot::SnapshotStorage;
+use jraft_spi::storage::RaftMetaStorage;
+use jraft_spi::{
+    Configuration, Endpoint, GroupId, NodeId, NodeOptions, ParseError, PeerId, Status,
+};
+use tokio::sync::oneshot;
+
+use super::engine::SharedLogEngine;
+use super::error::StartError;
+use super::group_service::RaftGroupService;
+use super::plan::{MakeProcessor, Plan, Unclaimed};
+use super::processors::FnProcessor;
+use super::runtime::Runtime;
+use super::runtime::listeners::Transport;
+use super::storages::Storages;
+use crate::fsm::StateMachine;
+use crate::memory::Network;
+use crate::node::{CommandOf, Node};
+
+type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
+
+impl RaftGroupService {
+    /// A membership of `me` in `group`. Errors in the texts come out of `start`.
+    ///
+    /// The other members find this one as `me`: an address or a name, and a port.
+    ///
+    /// ```
+    /// # use jraft_core::RaftGroupService;
+    /// let builder = RaftGroupService::builder("counter", "node1.example:8081")
+    ///     .initial_conf("node1.example:8081,node2.example:8081,node3.example:8081")
+    ///     .listen("0.0.0.0:8081")
+    ///     .configure(|options| options.election_timeout_ms = 500);
+    /// # drop(builder);
+    /// ```
+    pub fn builder<G, P>(group: G, me: P) -> RaftGroupBuilder
+    where
+        G: TryInto<GroupId>,
+        G::Error: Into<ParseError>,
+        P: TryInto<PeerId>,
+        P::Error: Into<ParseError>,
+    {
+        let group = group.try_into().map_err(Into::into);
+        let me = me.try_into().map_err(Into::into);
+        RaftGroupBuilder::new(group, me.and_then(PeerId::reachable))
+    }
+}
+
+/// Starts a [`RaftGroupService`]. Nothing happens before `start`.
+#[must_use = "a builder does nothing until it is started"]
+pub struct RaftGroupBuilder {
+    group: Result<GroupId, ParseError>,
+    me: Result<PeerId, ParseError>,
+    initial_conf: Result<Configuration, ParseError>,
+    listen: Option<Result<Endpoint, ParseError>>,
+    options: NodeOptions,
+    app_version: u32,
+    envelope: Option<CommandOf>,
+    changes: Vec<ChangeOptions>,
+    runtime: Option<Runtime>,
+    logger: Option<slog::Logger>,
+    #[cfg(feature = "wal")]
+    data_dir: Option<std::path::PathBuf>,
+    #[cfg(feature = "wal")]
+    recover_from: Option<std::path::PathBuf>,
+    network: Option<Network>,
+    storages: Storages,
+    rpc: Option<Arc<dyn RaftRpcFactory>>,
+    processors: Vec<MakeProcessor>,
+}
+
+impl RaftGroupBuilder {
+    fn new(group: Result<GroupId, ParseError>, me: Result<PeerId, ParseError>) -> Self {
+        Self {
+            group,
+            me,
+            initial_conf: Ok(Configuration::default()),
+            listen: None,
+            options: NodeOptions::default(),
+            app_version: 1,
+            envelope: None,
+            changes: Vec::new(),
+            runtime: None,
+            logger: None,
+            #[cfg(feature = "wal")]
+            data_dir: None,
+            #[cfg(feature = "wal")]
+            recover_from: None,
+            network: None,
+            storages: Storages::default(),
+            rpc: None,
+            processors: Vec::new(),
+        }
+    }
+
+    /// The members of a new group. Used only while the log is empty. Keep it up to date when the members change: if all members in an old list
+    /// lose their disks, they may begin an empty group beside a newer member that has the data. Left out, or with the texts `""` and `"-"`, the node waits until
+    /// the leader of a group adds it ([`Node::add_peer`]).
+    pub fn initial_conf<C>(mut self, conf: C) -> Self
+    where
+        C: TryInto<Configuration>,
+        C::Error: Into<ParseError>,
+    {
+        self.initial_conf = match conf.try_into().map_err(Into::into) {
+            Err(error) if error.is_no_members() => Ok(Configuration::default()),
+            conf => conf.and_then(Configuration::reachable),
+        };
+        self
+    }
+
+    /// Opens the port at this address of the machine, such as `0.0.0.0:8081` for all of them. Left out, where the name or address of the
+    /// member leads. Needed behind NAT and in containers, where others know the machine by an address that it does not have.
+    ///
+    /// A network in memory has no such addresses, and ignores this.
+    pub fn listen<E>(mut self, at: E) -> Self
+    where
+        E: TryInto<Endpoint>,
+        E::Error: Into<ParseError>,
+    {
+        self.listen = Some(at.try_into().map_err(Into::into).and_then(Endpoint::reachable));
+        self
+    }
+
+    /// Runs on the threads of this runtime. Left out, the service has a runtime of its own.
+    pub fn runtime(mut self, runtime: &Runtime) -> Self {
+        self.runtime = Some(runtime.clone());
+        self
+    }
+
+    /// Keeps log, term and vote in this directory. Each group, and each node, needs a directory of its own.
+    #[cfg(feature = "wal")]
+    pub fn data_dir(mut self, path: impl Into<std::path::PathBuf>) -> Self {
+        self.data_dir = Some(path.into());
+        self
+    }
+
+    /// Starts a new group from a copy of a snapshot, after the old group was lost: `snapshot` is a directory like
+    /// `<data directory>/snapshot/snapshot_4711`. Every member must be given the same copy and the same [`Self::initial_conf`], and an empty
+    /// data directory. The group begins when all members are up.
+    ///
+    /// Leave it out at later starts. It does nothing then, unless a member has lost its disk: that one would begin with old data.
+    #[cfg(feature = "wal")]
+    pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
+        self.recover_from = Some(snapshot.into());
+        self
+    }
+
+    /// Keeps log, term and vote in memory, and calls the other nodes of this network without bytes.
+    pub fn in_memory(mut self, network: &Network) -> Self {
+        self.network = Some(network.clone());
+        self
+    }
+
+    /// The options, all of them.
+    pub fn options(mut self, options: NodeOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Changes options. Runs when the service starts, after everything that [`Self::options`] was given, whichever was
+    /// called first; several changes run in their order.
+    ///
+    /// ```
+    /// # let builder = jraft_core::RaftGroupService::builder("counter", "a:1");
+    /// let builder = builder.configure(|options| {
+    ///     options.election_timeout_ms = 500;
+    ///     options.raft.snapshot_log_bytes = 1 << 30;
+    /// });
+    /// # drop(builder);
+    /// ```
+    pub fn configure(mut self, change: impl FnOnce(&mut NodeOptions) + Send + 'static) -> Self {
+        self.changes.push(Box::new(change));
+        self
+    }
+
+    /// Up to which version this member knows the commands of the application. The other members hear it.
+    pub(crate) fn app_version(mut self, version: u32) -> Self {
+        self.app_version = version;
+        self
+    }
+
+    /// Declares that every command in the log has an envelope, so raw tasks must be rejected.
+    pub(crate) const fn enveloped(mut self, command_of: CommandOf) -> Self {
+        self.envelope = Some(command_of);
+        self
+    }
+
+    /// Where the log lines of this node go. Left out, where the runtime's go. It may be as slow as that one.
+    pub fn logger(mut self, logger: slog::Logger) -> Self {
+        self.logger = Some(logger);
+        self
+    }
+
+    /// Keeps the log here, instead of in the data directory.
+    pub fn log_engine(mut self, engine: &SharedLogEngine) -> Self {
+        self.storages.engine = Some(engine.clone());
+        self
+    }
+
+    /// Keeps term and vote here, instead of in the data directory.
+    pub fn meta_storage(mut self, storage: impl RaftMetaStorage) -> Self {
+        self.storages.meta = Some(Box::new(storage));
+        self
+    }
+
+    /// Keeps snapshots here, instead of in the data directory.
+    pub fn snapshot_storage(mut self, storage: impl SnapshotStorage) -> Self {
+        self.storages.snapshots = Some(Box::new(storage));
+        self
+    }
+
+    /// Uses this transport, instead of bolt. Groups of one address in one runtime share a port, and so have to be given
+    /// the same one.
+    pub fn rpc(mut self, factory: Arc<dyn RaftRpcFactory>) -> Self {
+        self.rpc = Some(factory);
+        self
+    }
+
+    /// Answers requests of the application, from the moment on when the port opens.
+    pub fn user_processor<P: UserProcessor>(
+        mut self,
+        make: impl FnOnce(&Node) -> P + Send + 'static,
+    ) -> Self {
+        self.processors.push(Box::new(move |node| Arc::new(make(node))));
+        self
+    }
+
+    /// Registers an async handler for the application request `name`.
+    ///
+    /// `access` declares who may send the request when TLS is on; other senders get `EACCES`. For
+    /// finer rules, check [`UserRequest::identity`] in the handler. The returned future is polled on
+    /// the event loop and must not block.
+    pub fn on_request<F, A>(self, name: impl Into<String>, access: Access, call: F) -> Self
+    where
+        F: Fn(Node, UserRequest) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<UserMessage, Status>> + Send + 'static,
+    {
+        let name = name.into();
+        self.user_processor(move |node: &Node| {
+            let env = node.inner().env.clone();
+            let node = node.clone();
+            FnProcessor::new(name, access, env, move |request| call(node.clone(), request))
+        })
+    }
+
+    /// Opens the storage, opens the port, takes part. Does not wait for a leader.
+    ///
+    /// ```
+    /// # use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine, block_on, memory::Network};
+    /// # block_on(async {
+    /// struct Counter(i64);
+    ///
+    /// impl StateMachine for Counter {
+    ///     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+    ///         for entry in entries {
+    ///             self.0 += i64::from_be_bytes(entry.data()[..].try_into()?);
+    ///         }
+    ///         Ok(())
+    ///     }
+    /// }
+    ///
+    /// let builder = RaftGroupService::builder("counter", "a:1").initial_conf("a:1");
+    /// let service = builder.in_memory(&Network::new()).start(Counter(0)).await?;
+    /// # service.shutdown().await;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// See [`StartError`]. A failed start leaves nothing behind.
+    pub async fn start(self, machine: impl StateMachine) -> Result<RaftGroupService, StartError> {
+        self.start_boxed(Box::new(machine)).await
+    }
+
+    /// On the loop, to the end: a caller that gives up leaves no half-started node.
+    pub(crate) async fn start_boxed(
+        self,
+        machine: Box<dyn StateMachine>,
+    ) -> Result<RaftGroupService, StartError> {
+        let runtime = match &self.runtime {
+            Some(runtime) => runtime.clone(),
+            None => match &self.logger {
+                Some(logger) => Runtime::builder().logger(logger.clone()).build()?,
+                None => Runtime::new()?,
+            },
+        };
+        let plan = self.plan(runtime.clone())?;
+        let (sender, started) = oneshot::channel();
+        let env = plan.env.clone();
+        env.on_loop("start", async move {
+            let started = plan.carry_out(machine).await.map(|member| Unclaimed(Some(member)));
+            // A caller that gave up: what comes back is dropped, and stops.
+            drop(sender.send(started));
+        });
+        let gone = || StartError::Threads(std::io::Error::other("the loop has ended"));
+        let started = started.await.map_err(|_| gone())?;
+        if started.is_err() {
+            // A program may end now, and its lines say more than the error.
+            runtime.log_lines_written().await;
+        }
+        started?.claim().map(RaftGroupService::new).ok_or_else(gone)
+    }
+
+    /// Everything that can be wrong without a disk or a port.
+    fn plan(self, runtime: Runtime) -> Result<Plan, StartError> {
+        let id = NodeId::new(self.group?, self.me?);
+        let initial_conf = self.initial_conf?;
+        if let Err(why) = check_identity(&id.peer, &initial_conf) {
+            return Err(StartError::Identity { node: id, why });
+        }
+        let listen = self.listen.transpose()?;
+        let mut options = self.options;
+        self.changes.into_iter().for_each(|change| change(&mut options));
+        options.validate()?;
+        let one = runtime.next_loop();
+        let mut env = one.env.clone();
+        let timer = one.timer.clone();
+        if let Some(logger) = self.logger {
+            env.log = runtime.tame(logger);
+        }
+        let missing = |missing, call| StartError::Missing { missing, call };
+        let mut storages = self.storages;
+        let mut rpc = self.rpc;
+        let transport = match (&rpc, &self.network) {
+            (Some(given), _) => Transport::Given(Arc::clone(given)),
+            (None, Some(network)) => Transport::Memory(network.clone()),
+            (None, None) => Transport::BuiltIn,
+        };
+        if matches!(transport, Transport::BuiltIn) {
+            runtime.inner().net.check_tls(id.peer.endpoint().host(), &env.log);
+        }
+        if let Some(network) = &self.network {
+            storages = storages.or_in_memory();
+            rpc = rpc.or_else(|| Some(network.factory(&env)));
+        }
+        #[cfg(feature = "wal")]
+        if self.data_dir.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+            return Err(missing("the path of the data directory", "data_dir"));
+        }
+        #[cfg(feature = "wal")]
+        if let Some(path) = &self.data_dir {
+            storages = storages.or_in_directory(path, &id.group, &options.raft, &runtime, &env.log);
+        }
+        Ok(Plan {
+            engine: storages.engine.ok_or_else(|| missing("a log", "data_dir"))?,
+            meta: storages.meta.ok_or_else(|| missing("a place for term and vote", "data_dir"))?,
+            snapshots: storages.snapshots,
+            rpc: rpc
+                .or_else(|| runtime.inner().net.factory(&env, &options.rpc))
+                .ok_or_else(|| missing("a transport", "rpc"))?,
+            listen: match transport {
+                Transport::Memory(_) => None,
+                Transport::BuiltIn | Transport::Given(_) => listen,
+            },
+            transport,
+            id,
+            initial_conf,
+            options,
+            app_version: self.app_version,
+            envelope: self.envelope,
+            runtime,
+            env,
+            timer,
+            processors: self.processors,
+            #[cfg(feature = "wal")]
+            recovers: self.data_dir.zip(self.recover_from),
+        })
+    }
+}
+
+const ANY_ADDRESS: [&str; 3] = ["", "0.0.0.0", "[::]"];
+
+/// Whether this can be a member of a group that begins like that.
+fn check_identity(me: &PeerId, initial_conf: &Configuration) -> Result<(), String> {
+    if ANY_ADDRESS.contains(&me.endpoint().host()) {
+        let text = "its address stands for all addresses of a machine. Take one under which the others find it, and \
+                    `.listen(..)` (`--listen`) if the port is to be open at all addresses";
+        return Err(text.to_owned());
+    }
+    if initial_conf.peers().is_empty() {
+        return Ok(());
+    }
+    let of_conf = |why| format!("its initial configuration is {initial_conf}: {why}");
+    initial_conf.check().map_err(of_conf)?;
+    if initial_conf.contains(me) || initial_conf.is_learner(me) {
+        return Ok(());
+    }
+    Err(format!(
+        "it is not in its initial configuration {initial_conf}. Names count: localhost is not 127.0.0.1. A node that is to join a \
+         group later starts without an initial configuration"
+    ))
+}
+
+impl std::fmt::Debug for RaftGroupBuilder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "RaftGroupBuilder({:?}, {:?})", self.group, self.me)
+    }
+}
+
+#[cfg(test)]
+#[cfg(not(feature = "shuttle"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_of_options_come_after_the_options_whatever_the_order_of_the_calls() {
+        let mut given = NodeOptions::default();
+        given.snapshot_interval_secs = 5;
+        let builder = RaftGroupService::builder("g", "a:1")
+            .configure(|options| options.election_timeout_ms = 700)
+            .configure(|options| options.election_timeout_ms += 1)
+            .options(given)
+            .in_memory(&Network::new());
+        let plan = builder.plan(Runtime::new().unwrap()).unwrap();
+        let timeout = plan.options.election_timeout_ms;
+        let interval = plan.options.snapshot_interval_secs;
+        assert_eq!((timeout, interval), (701, 5));
+    }
+}

@@ -1,0 +1,93 @@
+//! Loggers that panic, block and are slow.
+
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use slog::info;
+
+use super::*;
+use crate::service::block_on;
+use crate::sync::Mutex;
+
+struct Calls<F>(AssertUnwindSafe<F>);
+
+impl<F: Fn(String)> Drain for Calls<F> {
+    type Ok = ();
+    type Err = Never;
+
+    fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> Result<(), Never> {
+        self.0(record.msg().to_string());
+        Ok(())
+    }
+
+    fn is_enabled(&self, _: slog::Level) -> bool {
+        panic!("this may block, too: a logger behind a lock takes it here")
+    }
+}
+
+/// A logger that hands the text of each line to `call`.
+pub(in crate::service) fn calling(call: impl Fn(String) + Send + Sync + 'static) -> Logger {
+    Logger::root(Calls(AssertUnwindSafe(call)), o!())
+}
+
+/// A logger that takes a line whenever it is told to, and the lines that it took.
+fn waiting() -> (Logger, Sender<()>, Receiver<String>) {
+    let ((go, told), (sender, lines)) = (channel(), channel());
+    let (told, sender) = (Mutex::new(told), Mutex::new(sender));
+    let logger = calling(move |line| {
+        // Nobody to wait for: then it goes on.
+        let _ = told.lock().recv();
+        let _ = sender.lock().send(line);
+    });
+    (logger, go, lines)
+}
+
+#[test]
+fn a_logger_that_panics_loses_its_line_and_nothing_else() {
+    let (sender, lines) = channel();
+    let sender = Mutex::new(sender);
+    let logger = calling(move |line| {
+        assert_ne!(line, "bad", "the disk is full");
+        sender.lock().send(line).unwrap();
+    });
+    let thread = LogThread::start().unwrap();
+    for log in [guarded(logger.clone()), thread.relay(logger)] {
+        info!(log, "bad"; "with" => "a value");
+        info!(log, "good");
+        assert_eq!(lines.recv().unwrap(), "good");
+    }
+}
+
+#[test]
+fn a_logger_that_blocks_loses_lines_holds_nobody_up_and_tells_how_many() {
+    let (logger, go, lines) = waiting();
+    let thread = LogThread::start().unwrap();
+    let log = thread.relay(logger);
+    info!(log, "0");
+    while thread.inbox.lines.load(Ordering::Relaxed) > 0 {
+        std::thread::yield_now();
+    }
+    (1..3 * MOST_LINES).for_each(|number| info!(log, "{}", number));
+    drop(go);
+    block_on(thread.written()).unwrap();
+    info!(log, "the last one");
+    drop((log, thread));
+    let lines: Vec<String> = lines.iter().collect();
+    let (kept, rest) = lines.split_at(MOST_LINES + 1);
+    assert!(kept.iter().enumerate().all(|(at, line)| *line == at.to_string()), "{kept:?}");
+    let dropped = format!("{} log lines were dropped here", 2 * MOST_LINES - 1);
+    assert!(rest[0].starts_with(&dropped), "{}", rest[0]);
+    assert_eq!(rest[1..], ["the last one"]);
+}
+
+#[test]
+fn what_was_logged_is_written_before_the_thread_says_so() {
+    let (logger, go, lines) = waiting();
+    let thread = LogThread::start().unwrap();
+    let log = thread.relay(logger);
+    info!(log, "one");
+    let mut written = thread.written();
+    assert!(written.try_recv().is_err(), "the logger has not taken it yet");
+    go.send(()).unwrap();
+    block_on(written).unwrap();
+    assert_eq!(lines.try_recv().unwrap(), "one");
+}

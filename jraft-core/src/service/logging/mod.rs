@@ -1,0 +1,6 @@
+//! TODO
+
+pub(crate) mod default_logger;
+pub(crate) mod logger;
+#[cfg(feature = "tracing")]
+pub(crate) mod tracing;

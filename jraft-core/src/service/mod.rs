@@ -1,0 +1,27 @@
+//! What an application starts: `Runtime`, `RaftGroupService` and its builder. The one place that names an adapter.
+
+pub(crate) mod admin;
+mod block_on;
+mod builder;
+mod engine;
+mod error;
+mod group_service;
+pub(crate) mod logging;
+mod plan;
+mod processors;
+mod runtime;
+mod storages;
+
+pub(crate) use admin::records::{clock_request, records_request};
+pub(crate) use admin::rpc::{REPORT, ask_node, read_told};
+pub(crate) use admin::status::{read_status, status_request};
+pub use block_on::block_on;
+pub use builder::RaftGroupBuilder;
+pub use engine::SharedLogEngine;
+pub use error::StartError;
+pub use group_service::RaftGroupService;
+#[cfg(feature = "tracing")]
+pub use logging::tracing::tracing_logger;
+#[cfg(feature = "tls")]
+pub use runtime::tls::{PlainRule, TlsFiles};
+pub use runtime::{Runtime, RuntimeBuilder, UserClient};

@@ -1,0 +1,155 @@
+//! Requests of the application: the registry of a port, and processors made of closures.
+
+use std::collections::BTreeMap;
+use std::future::{Future, poll_fn};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::Status;
+use jraft_spi::env::Env;
+use jraft_spi::identity::Access;
+use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserProcessors, UserRequest};
+
+use crate::sync::RwLock;
+
+/// The processors of one port, by name.
+#[derive(Default)]
+pub(super) struct Registry(RwLock<BTreeMap<String, Arc<dyn UserProcessor>>>);
+
+impl Registry {
+    /// Registers all or none; the name that is taken already otherwise.
+    pub(super) fn add(&self, processors: &[Arc<dyn UserProcessor>]) -> Result<(), String> {
+        let mut registered = self.0.write();
+        let mut names: Vec<&str> = processors.iter().map(|one| one.request_name()).collect();
+        names.sort_unstable();
+        let twice = names.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
+        let taken = names.iter().find(|name| registered.contains_key(**name)).copied();
+        if let Some(name) = twice.or(taken) {
+            return Err(name.to_owned());
+        }
+        for processor in processors {
+            registered.insert(processor.request_name().to_owned(), Arc::clone(processor));
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove(&self, names: &[String]) {
+        let mut registered = self.0.write();
+        for name in names {
+            registered.remove(name);
+        }
+    }
+}
+
+impl UserProcessors for Registry {
+    fn find(&self, name: &str) -> Option<Arc<dyn UserProcessor>> {
+        self.0.read().get(name).cloned()
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.read().keys().cloned().collect()
+    }
+}
+
+/// A processor made of an async closure; its futures are polled on the loop.
+pub(super) struct FnProcessor<F> {
+    name: Arc<str>,
+    access: Access,
+    env: Env,
+    call: Arc<F>,
+}
+
+/// A handler that keeps the loop busy for so long at a time is worth a line: heartbeats wait for it.
+const TOO_LONG: Duration = Duration::from_secs(1);
+
+impl<F> FnProcessor<F> {
+    pub(super) fn new(name: String, access: Access, env: Env, call: F) -> Self {
+        Self { name: name.into(), access, env, call: Arc::new(call) }
+    }
+}
+
+impl<F, A> UserProcessor for FnProcessor<F>
+where
+    F: Fn(UserRequest) -> A + Send + Sync + 'static,
+    A: Future<Output = Result<UserMessage, Status>> + Send + 'static,
+{
+    fn request_name(&self) -> &str {
+        &self.name
+    }
+
+    fn access(&self) -> Access {
+        self.access
+    }
+
+    fn handle(&self, request: UserRequest, reply: Replier) {
+        let call = Arc::clone(&self.call);
+        let name = Arc::clone(&self.name);
+        let env = self.env.clone();
+        let mut answer = Box::pin(async move { reply.answer(call(request).await) });
+        let watched = poll_fn(move |context| {
+            let start = env.clock.now();
+            let polled = answer.as_mut().poll(context);
+            let lasted = env.clock.now().since(start);
+            if lasted >= TOO_LONG {
+                slog::warn!(
+                    env.log,
+                    "the handler of the request {:?} has blocked the loop for {:?}, and all nodes with it",
+                    name,
+                    lasted
+                );
+            }
+            polled
+        });
+        self.env.on_loop("user request", watched);
+    }
+}
+
+#[cfg(all(test, not(feature = "shuttle")))]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::mpsc::channel;
+    use std::time::SystemTime;
+
+    use jraft_spi::env::{BoxFuture, Clock, MonoTime, ready};
+
+    use super::*;
+    use crate::service::logging::logger::tests::calling;
+    use crate::service::runtime::os_env::LoopThread;
+    use crate::sync::Mutex;
+
+    /// Each look at it takes two seconds.
+    #[derive(Default)]
+    struct Jumps(AtomicU64);
+
+    impl Clock for Jumps {
+        fn now(&self) -> MonoTime {
+            MonoTime::from_nanos(self.0.fetch_add(2_000_000_000, Ordering::Relaxed))
+        }
+
+        fn wall(&self) -> SystemTime {
+            SystemTime::UNIX_EPOCH
+        }
+
+        fn sleep_until(&self, _: MonoTime) -> BoxFuture<'static, ()> {
+            ready(())
+        }
+    }
+
+    #[test]
+    fn a_handler_that_blocks_the_loop_is_named() {
+        let (sender, lines) = channel();
+        let sender = Mutex::new(sender);
+        let log = calling(move |line| sender.lock().send(line).unwrap_or_default());
+        let thread = LoopThread::start(0, &log).unwrap();
+        let mut env = thread.env.clone();
+        env.clock = Arc::new(Jumps::default());
+        let slow = |_| ready(Ok(UserMessage::new("slow", "")));
+        let processor = FnProcessor::new("slow".to_owned(), Access::Anyone, env, slow);
+        let (sender, answer) = channel();
+        let reply = Replier::new(move |answer| sender.send(answer).unwrap());
+        processor.handle(UserRequest::new("".into()), reply);
+        answer.recv().unwrap().unwrap();
+        let line = lines.recv().unwrap();
+        assert!(line.contains("\"slow\" has blocked the loop for 2s"), "{line}");
+    }
+}

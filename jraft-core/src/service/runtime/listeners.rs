@@ -1,0 +1,121 @@
+//! The ports of a runtime: nodes of one address share one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jraft_spi::Endpoint;
+use jraft_spi::rpc::{
+    Listening, RaftRpcFactory, RaftServerService, RpcError, UserProcessor, UserProcessors,
+};
+use jraft_spi::stats::PortTraffic;
+use tokio::sync::Mutex;
+
+use crate::memory::Network;
+use crate::node::{Node, NodeManager};
+use crate::service::admin::records::tell_records;
+use crate::service::admin::rpc::{REPORT, Tells};
+use crate::service::admin::status::TellStatus;
+use crate::service::error::StartError;
+use crate::service::processors::Registry;
+
+/// Open ports, by address, and the nodes that answer there.
+pub(in crate::service) struct Listeners {
+    ports: Mutex<BTreeMap<Endpoint, Port>>,
+    manager: Arc<NodeManager>,
+}
+
+struct Port {
+    transport: Transport,
+    users: usize,
+    registry: Arc<Registry>,
+    listening: Box<dyn Listening>,
+}
+
+/// Which transport a node uses: those of one address share a port, which can only be a port of one.
+///
+/// Holds what it compares by its address in memory, so that nothing else comes to lie there.
+pub(in crate::service) enum Transport {
+    /// The one that is built in.
+    BuiltIn,
+    Memory(Network),
+    Given(Arc<dyn RaftRpcFactory>),
+}
+
+impl Transport {
+    fn is(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::BuiltIn, Self::BuiltIn) => true,
+            (Self::Memory(one), Self::Memory(other)) => one.is(other),
+            (Self::Given(one), Self::Given(other)) => Arc::ptr_eq(one, other),
+            _ => false,
+        }
+    }
+}
+
+/// A node's share in a port.
+pub(in crate::service) struct PortShare {
+    pub(in crate::service) at: Endpoint,
+    names: Vec<String>,
+}
+
+impl Listeners {
+    pub(in crate::service) fn new(manager: Arc<NodeManager>) -> Self {
+        Self { ports: Mutex::default(), manager }
+    }
+
+    /// Registers the processors, then opens the port if it is not open: there is no window without them.
+    pub(in crate::service) async fn join(
+        &self,
+        (transport, factory): (Transport, &dyn RaftRpcFactory),
+        at: &Endpoint,
+        processors: &[Arc<dyn UserProcessor>],
+    ) -> Result<PortShare, StartError> {
+        let names = processors.iter().map(|one| one.request_name().to_owned()).collect();
+        let duplicate = |name| StartError::Duplicate(format!("the request name {name}"));
+        let mut ports = self.ports.lock().await;
+        if let Some(port) = ports.get_mut(at) {
+            if !port.transport.is(&transport) {
+                let why = "a node of this runtime listens there, with another transport".to_owned();
+                return Err(RpcError::Listen { at: at.clone(), why }.into());
+            }
+            port.registry.add(processors).map_err(duplicate)?;
+            port.users += 1;
+        } else {
+            let registry = Arc::new(Registry::default());
+            let status: Arc<dyn UserProcessor> = Arc::new(TellStatus(Arc::clone(&self.manager)));
+            let report: Arc<dyn UserProcessor> = Arc::new(Tells {
+                question: REPORT,
+                manager: Arc::clone(&self.manager),
+                tell: Node::report,
+            });
+            let records = tell_records(&self.manager);
+            registry
+                .add(&[&[status, report][..], &records, processors].concat())
+                .map_err(duplicate)?;
+            let raft = Arc::clone(&self.manager) as Arc<dyn RaftServerService>;
+            let users = Arc::clone(&registry) as Arc<dyn UserProcessors>;
+            let listening = factory.listen(at, raft, users).await?;
+            ports.insert(at.clone(), Port { transport, users: 1, registry, listening });
+        }
+        Ok(PortShare { at: at.clone(), names })
+    }
+
+    /// What each port has counted. Nothing while one is being opened or closed.
+    pub(super) fn traffic(&self) -> Vec<(Endpoint, PortTraffic)> {
+        let Ok(ports) = self.ports.try_lock() else { return Vec::new() };
+        ports.iter().map(|(at, port)| (at.clone(), port.listening.traffic())).collect()
+    }
+
+    /// Gives a share back; the last one closes the port.
+    pub(in crate::service) async fn leave(&self, share: PortShare) {
+        let mut ports = self.ports.lock().await;
+        let Some(port) = ports.get_mut(&share.at) else { return };
+        port.registry.remove(&share.names);
+        port.users -= 1;
+        if port.users == 0
+            && let Some(port) = ports.remove(&share.at)
+        {
+            port.listening.close().await;
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Says when a loop stands still. Code of the application that blocks there stops all nodes of the loop, and none of them could tell.
+
+use std::io;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+use jraft_spi::env::Env;
+
+use super::os_env::start_thread;
+
+/// Asks the loop again and again whether it turns, until `ended` closes. Tells when it has not for `patience`, then ever more rarely.
+pub(super) fn watch_loop(env: Env, patience: Duration, ended: Receiver<()>) -> io::Result<()> {
+    start_thread("jraft-watch", async move {
+        while ended.recv_timeout(patience) == Err(RecvTimeoutError::Timeout) {
+            let (sender, turned) = channel();
+            // The watch may have ended.
+            env.on_loop("watch", async move { sender.send(()).unwrap_or_default() });
+            let mut wait = patience;
+            let mut waited = patience;
+            while turned.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
+                slog::warn!(
+                    env.log,
+                    "the loop has stood still for {:?}, and all its nodes with it: something blocks there, such as a handler of `on_request`, \
+                     a `UserProcessor`, or a state machine with `apply_place = inline`",
+                    waited
+                );
+                (wait, waited) = (waited, waited * 2);
+            }
+        }
+    })
+}
+
+#[cfg(all(test, not(feature = "shuttle")))]
+mod tests {
+    use super::*;
+    use crate::service::logging::logger::tests::calling;
+    use crate::service::runtime::os_env::LoopThread;
+    use crate::sync::Mutex;
+
+    #[test]
+    fn a_loop_that_something_blocks_is_told_of_ever_more_rarely() {
+        let (sender, lines) = channel();
+        let sender = Mutex::new(sender);
+        // The test may have ended.
+        let log = calling(move |line| sender.lock().send(line).unwrap_or_default());
+        let thread = LoopThread::start(0, &log).unwrap();
+        let (_running, ended) = channel();
+        let (go, waits) = channel::<()>();
+        // Before the watch starts: a loop that is merely slow would cause an extra first line.
+        thread.env.on_loop("blocks", async move { waits.recv().unwrap_or_default() });
+        watch_loop(thread.env.clone(), Duration::from_millis(50), ended).unwrap();
+        for part in ["for 50ms,", "for 100ms,", "for 200ms,"] {
+            let line = lines.recv().unwrap();
+            assert!(line.contains(part), "{line}");
+        }
+        drop(go);
+    }
+}

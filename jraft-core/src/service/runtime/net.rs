@@ -1,0 +1,100 @@
+//! The network that all ports and clients of a runtime share: TCP, with TLS if the runtime has certificates.
+
+use std::sync::Arc;
+
+#[cfg(feature = "bolt")]
+use jraft_rpc::io::{Net, TcpNet};
+use jraft_spi::RpcOptions;
+use jraft_spi::env::Env;
+use jraft_spi::rpc::RaftRpcFactory;
+
+use crate::service::error::StartError;
+
+/// What was said of it.
+#[derive(Default)]
+pub(in crate::service) struct NetSettings {
+    /// Replaces TCP.
+    #[cfg(feature = "bolt")]
+    pub(in crate::service) base: Option<Arc<dyn Net>>,
+    #[cfg(feature = "tls")]
+    pub(in crate::service) tls: Option<jraft_rpc::io::tls::TlsFiles>,
+}
+
+impl NetSettings {
+    pub(in crate::service) fn build(self, env: &Env) -> Result<SharedNet, StartError> {
+        let _ = env;
+        #[cfg(feature = "bolt")]
+        let base = self.base.unwrap_or_else(|| Arc::new(TcpNet));
+        Ok(SharedNet {
+            #[cfg(feature = "tls")]
+            tls: (self.tls)
+                .map(|files| jraft_rpc::io::tls::TlsNet::new(env, Arc::clone(&base), files))
+                .transpose()
+                .map_err(|error| StartError::Tls(error.to_string()))?,
+            #[cfg(feature = "bolt")]
+            base,
+            #[cfg(feature = "bolt")]
+            sightings: jraft_rpc::Sightings::default(),
+        })
+    }
+}
+
+/// See the [module](self).
+pub(in crate::service) struct SharedNet {
+    #[cfg(feature = "bolt")]
+    base: Arc<dyn Net>,
+    #[cfg(feature = "tls")]
+    pub(in crate::service) tls: Option<jraft_rpc::io::tls::TlsNet>,
+    #[cfg(feature = "bolt")]
+    sightings: jraft_rpc::Sightings,
+}
+
+impl SharedNet {
+    /// Warns if the TLS settings of the member at `host` are likely to be wrong.
+    #[cfg(feature = "tls")]
+    pub(in crate::service) fn check_tls(&self, host: &str, log: &slog::Logger) {
+        if self.tls.as_ref().is_some_and(|tls| !tls.lists_members()) {
+            slog::warn!(
+                log,
+                "`members` is not set: every certificate of the CA can write to the log"
+            );
+        }
+        if let Some(name) = self.tls.as_ref().and_then(|tls| tls.missing_name(host)) {
+            slog::warn!(
+                log,
+                "other members will refuse to connect: the certificate of this process has no subjectAltName {}",
+                name
+            );
+        }
+    }
+
+    #[cfg(not(feature = "tls"))]
+    pub(in crate::service) fn check_tls(&self, _: &str, _: &slog::Logger) {}
+
+    /// The transport of a node that names none.
+    #[cfg(feature = "bolt")]
+    pub(in crate::service) fn factory(
+        &self,
+        env: &Env,
+        options: &RpcOptions,
+    ) -> Option<Arc<dyn RaftRpcFactory>> {
+        let net = Arc::clone(&self.base);
+        #[cfg(feature = "tls")]
+        let net = match &self.tls {
+            Some(tls) => Arc::new(tls.clone()),
+            None => net,
+        };
+        let factory = jraft_rpc::BoltRpcFactory::new(env.clone(), net, options.clone());
+        Some(Arc::new(factory.with_sightings(&self.sightings)))
+    }
+
+    /// None is built in.
+    #[cfg(not(feature = "bolt"))]
+    pub(in crate::service) fn factory(
+        &self,
+        _: &Env,
+        _: &RpcOptions,
+    ) -> Option<Arc<dyn RaftRpcFactory>> {
+        None
+    }
+}

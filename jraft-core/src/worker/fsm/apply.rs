@@ -1,0 +1,193 @@
+//! How the lane of a state machine applies entries: in runs of user data, with the configurations between them.
+
+use std::iter::Peekable;
+use std::sync::Arc;
+
+use jraft_spi::storage::ReadLimit;
+use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, Status, sim_point};
+
+use super::queue::ApplyRange;
+use super::{FsmWorker, halted, overtaken, shut_down};
+use crate::closure::{AcceptedTask, Committed, Outcome, Reply};
+use crate::fsm::{ApplyError, Entries, Slot};
+use crate::raft::state::event::Event;
+use crate::raft::state::log::EntrySlice;
+
+/// How much of the log is read from the disk at once.
+const READ: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
+
+/// Those who wait for entries, in the order of the entries.
+type Waiters = Peekable<std::vec::IntoIter<AcceptedTask>>;
+
+impl FsmWorker {
+    pub(super) async fn apply(&mut self, range: ApplyRange) {
+        let mut waiters = range.tasks.into_iter().peekable();
+        if self.end_of_work().is_none()
+            && !self.overtaken
+            && let Err(status) = self.apply_all(range.from_disk, &range.slices, &mut waiters).await
+            && self.halted.is_none()
+        {
+            if self.host.ends() {
+                self.error = Some(status);
+            } else {
+                self.fail(status);
+            }
+        }
+        let overtaken = self.overtaken.then(overtaken);
+        if let Some(status) = self.end_of_work().or(overtaken) {
+            waiters.for_each(|task| {
+                self.end(task.done, task.context, Outcome::Unknown(status.clone()));
+            });
+        } else {
+            assert_eq!(self.applied, range.upto, "everything committed is applied");
+        }
+        self.release_waiting();
+    }
+
+    async fn apply_all(
+        &mut self,
+        from_disk: Option<(LogIndex, LogIndex)>,
+        slices: &[EntrySlice],
+        waiters: &mut Waiters,
+    ) -> Result<(), Status> {
+        if let Some((mut next, last)) = from_disk {
+            let mut entries = Vec::new();
+            while next <= last {
+                if self.host.ends() {
+                    return Err(shut_down());
+                }
+                entries.clear();
+                if let Err(status) = self.read(next, &mut entries) {
+                    self.overtaken = self.is_overtaken();
+                    return if self.overtaken { Ok(()) } else { Err(status) };
+                }
+                entries.retain(|entry| entry.id.index <= last);
+                self.apply_entries(&entries, waiters)?;
+                next = self.applied.next();
+                // Inline, the loop has more to do than to replay a whole log.
+                tokio::task::yield_now().await;
+            }
+        }
+        slices.iter().try_for_each(|slice| self.apply_entries(slice.entries(), waiters))
+    }
+
+    fn read(&self, from: LogIndex, entries: &mut Vec<LogEntry>) -> Result<(), Status> {
+        let io = |text: String| Status::new(RaftError::EIO, text);
+        self.reader.read(from, READ, entries).map_err(|error| io(error.to_string()))?;
+        match entries.first() {
+            Some(first) if first.id.index == from => Ok(()),
+            _ => Err(io(format!("Corrupted entry at index={from}, not found"))),
+        }
+    }
+
+    /// Applies runs of user data as batches, and takes note of everything else.
+    fn apply_entries(&mut self, entries: &[LogEntry], waiters: &mut Waiters) -> Result<(), Status> {
+        let mut rest = entries;
+        while let Some(first) = rest.first() {
+            assert_eq!(first.id.index, self.applied.next(), "entries are applied in order");
+            if first.kind != EntryType::Data {
+                self.take_note(first);
+                self.term = first.id.term;
+                self.publish(first.id.index);
+                rest = &rest[1..];
+                continue;
+            }
+            let is_data = |entry: &&LogEntry| entry.kind == EntryType::Data;
+            let (run, after) = rest.split_at(rest.iter().take_while(is_data).count());
+            self.apply_run(run, waiters)?;
+            self.term = run.last().map_or(self.term, |last| last.id.term);
+            rest = after;
+        }
+        self.adder.add(entries, |sum| self.node.offer(Event::Applied(sum)));
+        Ok(())
+    }
+
+    fn take_note(&mut self, entry: &LogEntry) {
+        let Some(mut conf) = ConfigurationEntry::from_entry(entry) else { return };
+        conf.inherit_if_bare(&self.members);
+        self.take_members(conf);
+    }
+
+    pub(super) fn take_members(&mut self, conf: ConfigurationEntry) {
+        if conf.is_stable() {
+            let method = "on_configuration_committed";
+            let told = self
+                .call(method, |machine| machine.on_configuration_committed(&conf.conf, conf.id));
+            self.survived(told, method);
+        }
+        self.members = conf;
+    }
+
+    fn apply_run(&mut self, run: &[LogEntry], waiters: &mut Waiters) -> Result<(), Status> {
+        let mut slots: Vec<Slot> = run
+            .iter()
+            .map(|entry| Slot {
+                task: waiters
+                    .next_if(|task| task.id == entry.id)
+                    .or_else(|| self.orphans.take(entry.id)),
+                reply: None,
+            })
+            .collect();
+        let host = Arc::clone(&self.host);
+        let before = self.applied;
+        let mut published = before;
+        let mut publish = |index: LogIndex| {
+            published = published.max(index);
+            host.applied(index);
+        };
+        let is_late = || host.is_late();
+        let mut entries = Entries::new(run, &mut slots, &mut publish, &is_late);
+        sim_point!("before batch");
+        let result = self.call("on_apply", |machine| machine.on_apply(&mut entries));
+        sim_point!("after batch");
+        let handed_out = entries.handed_out();
+        let left = entries.len();
+        let handed_out = handed_out.map_or(before, |id| id.index);
+        let result =
+            result.unwrap_or_else(|panic| Err(ApplyError::from_panic("on_apply", &*panic)));
+        let failure = match result {
+            Ok(()) if left == 0 || host.is_late() => None,
+            Ok(()) => Some((0, format!("on_apply returned with {left} entries left"))),
+            Err(error) => Some((error.rolled_back(), error.to_string())),
+        };
+        let applied = failure.as_ref().map_or(handed_out, |(rolled_back, _)| {
+            LogIndex(handed_out.0.saturating_sub(*rolled_back as u64)).max(published)
+        });
+        self.publish(applied);
+        let is_cut = left > 0 && failure.is_none();
+        let failure = failure.map(|(_, cause)| halted(applied.next(), &cause));
+        let status = failure.as_ref().map(|halted| halted.why.clone());
+        let status = status.or_else(|| is_cut.then(shut_down));
+        self.closures(|lane| lane.end_run(run, slots, applied, status.as_ref()));
+        if let Some(halted) = failure {
+            self.halt(halted);
+        }
+        status.map_or(Ok(()), Err)
+    }
+
+    /// Runs the closures of the tasks of a batch.
+    fn end_run(
+        &self,
+        run: &[LogEntry],
+        slots: Vec<Slot>,
+        applied: LogIndex,
+        error: Option<&Status>,
+    ) {
+        for (entry, slot) in run.iter().zip(slots) {
+            let Some(AcceptedTask { done, context, .. }) = slot.task else { continue };
+            let outcome = match error.filter(|_| entry.id.index > applied) {
+                Some(status) => Outcome::Unknown(status.clone()),
+                None => {
+                    Outcome::Committed(Committed { id: entry.id, reply: Reply::new(slot.reply) })
+                }
+            };
+            self.end(done, context, outcome);
+        }
+    }
+
+    pub(in crate::worker) fn publish(&mut self, index: LogIndex) {
+        self.applied = index;
+        self.host.applied(index);
+        sim_point!("applied published");
+    }
+}

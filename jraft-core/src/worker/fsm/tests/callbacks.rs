@@ -1,0 +1,238 @@
+//! The scenarios of SOFAJRaft's `FSMCallerTest` and `IteratorTest`: arguments, rollback, failures.
+
+use std::ops::RangeInclusive;
+
+use jraft_spi::LogEntry;
+use jraft_spi::message::EntryBatch;
+use jraft_spi::storage::LogEngine;
+
+use super::*;
+use crate::closure::AcceptedTask;
+use crate::fsm::{ApplyError, Entries};
+use crate::memory::MemoryLogEngine;
+use crate::raft::state::log::EntrySlice;
+use crate::sync::Mutex;
+use crate::worker::fsm::queue::ApplyRange;
+
+type OnApply = fn(&mut Entries<'_>, &Calls) -> Result<(), ApplyError>;
+
+/// Records calls to the state machine and to the node, in order.
+#[derive(Clone, Default)]
+struct Calls(Arc<Mutex<Vec<String>>>);
+
+impl Calls {
+    fn push(&self, call: impl Into<String>) {
+        self.0.lock().push(call.into());
+    }
+
+    /// The recorded calls that start with `prefix`, without it.
+    fn of(&self, prefix: &str) -> Vec<String> {
+        self.0.lock().iter().filter_map(|call| call.strip_prefix(prefix)).map(Into::into).collect()
+    }
+}
+
+impl FsmHost for Calls {
+    fn applied(&self, index: LogIndex) {
+        self.push(format!("applied {index}"));
+    }
+
+    fn ends(&self) -> bool {
+        false
+    }
+
+    fn refusal(&self, status: Status) -> Refusal {
+        Refusal::Busy(status)
+    }
+
+    fn warn(&self, _: &str) {}
+}
+
+struct Machine(Calls, OnApply);
+
+impl StateMachine for Machine {
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        self.0.push(format!("batch {}", entries.len()));
+        self.1(entries, &self.0)
+    }
+
+    fn on_leader_start(&mut self, term: Term) {
+        self.0.push(format!("role leader of {term}"));
+    }
+
+    fn on_leader_stop(&mut self, why: &Status) {
+        self.0.push(format!("role not leader: {why}"));
+    }
+
+    fn on_start_following(&mut self, change: &LeaderChange) {
+        self.0.push(format!("role follows {} in {}: {}", change.leader, change.term, change.why));
+    }
+
+    fn on_stop_following(&mut self, change: &LeaderChange) {
+        self.0.push(format!("role left {} in {}: {}", change.leader, change.term, change.why));
+    }
+
+    fn on_error(&mut self, why: &Status) {
+        self.0.push(format!("error {why}"));
+    }
+
+    fn on_shutdown(&mut self) {
+        self.0.push("shutdown");
+    }
+}
+
+struct Fixture {
+    worker: FsmWorker,
+    calls: Calls,
+}
+
+impl Fixture {
+    fn new(on_apply: OnApply) -> Self {
+        let calls = Calls::default();
+        let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
+        let (machine, host) = (Box::new(Machine(calls.clone(), on_apply)), Arc::new(calls.clone()));
+        let lane = Arc::new(FsmLane::new(1));
+        Self { worker: FsmWorker::new(machine, host, Arc::default(), lane, reader, None), calls }
+    }
+
+    fn run(&mut self, command: FsmCommand) {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.block_on(self.worker.carry_out(command));
+    }
+
+    /// Commits entries of term 1 whose payload is their index, each with a closure.
+    fn commit(&mut self, indexes: RangeInclusive<u64>) {
+        let id = |index| LogId::new(LogIndex(index), Term(1));
+        let task = |index| {
+            let calls = self.calls.clone();
+            let done = Done::new(move |outcome| match outcome {
+                Outcome::Committed(_) => calls.push(format!("committed {index}")),
+                other => calls.push(format!("failed {index} {}", other.status().error())),
+            });
+            AcceptedTask { id: id(index), done: Some(done), context: None }
+        };
+        let entry = |index: u64| LogEntry::data(id(index), index.to_string().into());
+        let slices = vec![EntrySlice::whole(EntryBatch::new(indexes.clone().map(entry).collect()))];
+        let (upto, tasks) = (LogIndex(*indexes.end()), indexes.map(task).collect());
+        self.run(FsmCommand::Apply(ApplyRange { from_disk: None, slices, upto, tasks }));
+    }
+
+    /// Asserts that entries 1 to `applied` are committed for their callers, and the rest of ten fail.
+    #[track_caller]
+    fn assert_halted_after(&self, applied: u64) {
+        assert_eq!(self.worker.applied, LogIndex(applied));
+        assert_eq!(self.worker.halted.as_ref().map(|halted| halted.at.0), Some(applied + 1));
+        let committed: Vec<_> = (1..=applied).map(|index| index.to_string()).collect();
+        let failed: Vec<_> = (applied + 1..=10).map(|i| format!("{i} ESTATEMACHINE")).collect();
+        assert_eq!((self.calls.of("committed "), self.calls.of("failed ")), (committed, failed));
+    }
+}
+
+#[test]
+fn t_fsm_3_and_15_a_batch_visits_each_entry_once_and_advances_the_applied_index() {
+    let mut fixture = Fixture::new(|entries, calls| {
+        for entry in entries.by_ref() {
+            assert!(entry.is_local() && entry.id().term == Term(1));
+            assert_eq!(entry.data(), &entry.id().index.to_string());
+            calls.push(format!("entry {}", entry.id().index));
+        }
+        assert!(entries.next().is_none());
+        Ok(())
+    });
+    fixture.commit(1..=10);
+    fixture.commit(11..=11);
+    let all: Vec<_> = (1..=11).map(|index| index.to_string()).collect();
+    assert_eq!(fixture.calls.of("batch "), ["10", "1"]);
+    assert_eq!(fixture.calls.of("applied "), ["10", "11"]);
+    assert_eq!((fixture.calls.of("entry "), fixture.calls.of("committed ")), (all.clone(), all));
+}
+
+#[test]
+fn t_fsm_2_a_missing_committed_entry_fails_the_node() {
+    let mut fixture = Fixture::new(|_, _| Ok(()));
+    fixture.worker.applied = LogIndex(10);
+    let (upto, from_disk) = (LogIndex(11), Some((LogIndex(11), LogIndex(11))));
+    fixture.run(FsmCommand::Apply(ApplyRange { from_disk, slices: vec![], upto, tasks: vec![] }));
+    let expected = Status::new(RaftError::EIO, "Corrupted entry at index=11, not found");
+    let events = fixture.worker.node.abandon();
+    assert!(matches!(&events[..], [Event::Failed(status)] if *status == expected));
+    assert_eq!((fixture.worker.applied, fixture.calls.of("batch ")), (LogIndex(10), vec![]));
+}
+
+#[test]
+fn t_fsm_10_to_12_callbacks_get_the_arguments_of_their_notices() {
+    let mut fixture = Fixture::new(|_, _| Ok(()));
+    let leader: jraft_spi::PeerId = "b:1".parse().unwrap();
+    let (found, lost) = (Why::NewLeader(leader.clone()), Why::LeaderLost(leader.clone()));
+    let error = Status::new(RaftError::EIO, "log failure");
+    let expected = [
+        "leader of 11".to_owned(),
+        format!("not leader: {}", found.status()),
+        format!("follows b:1 in 12: {}", found.status()),
+        format!("left b:1 in 12: {}", lost.status()),
+    ];
+    for notice in [
+        FsmNotice::LeaderStart(Term(11)),
+        FsmNotice::LeaderStop(found.clone()),
+        FsmNotice::StartFollowing { leader: leader.clone(), term: Term(12), why: found },
+        FsmNotice::StopFollowing { leader, term: Term(12), why: lost },
+        FsmNotice::Error(error.clone()),
+    ] {
+        fixture.run(FsmCommand::Notice(notice));
+    }
+    assert_eq!(fixture.calls.of("role "), expected);
+    assert_eq!(fixture.calls.of("error "), [error.to_string()]);
+}
+
+#[test]
+fn t_fsm_1_and_14_a_panic_is_not_retried_and_does_not_prevent_the_shutdown() {
+    let mut fixture = Fixture::new(|entries, _| {
+        entries.for_each(|entry| assert_ne!(entry.data(), "4", "bad payload"));
+        Ok(())
+    });
+    fixture.commit(1..=5);
+    fixture.commit(6..=10);
+    fixture.assert_halted_after(3);
+    assert_eq!(fixture.calls.of("batch "), ["5"]);
+    let (sender, mut joined) = tokio::sync::oneshot::channel();
+    fixture.run(FsmCommand::Shutdown(sender));
+    assert_eq!((joined.try_recv(), fixture.calls.of("shutdown").len()), (Ok(()), 1));
+}
+
+#[test]
+fn t_fsm_17_and_18_a_rollback_fails_the_closures_from_its_first_entry_on() {
+    let mut fixture = Fixture::new(|entries, _| {
+        entries.for_each(drop);
+        Err(ApplyError::new("test").roll_back(5))
+    });
+    fixture.commit(1..=10);
+    fixture.assert_halted_after(5);
+    let error = "the state machine has halted at entry 6: test. Restart this member with a fixed \
+                 binary or, if the leader runs the same binary, has applied the entry and has not \
+                 halted, with an empty data directory (ESTATEMACHINE)";
+    assert_eq!(fixture.calls.of("error "), [error]);
+}
+
+#[test]
+fn t_fsm_19_a_rollback_stops_at_the_last_commit() {
+    let mut fixture = Fixture::new(|entries, calls| {
+        entries.take(5).for_each(drop);
+        entries.commit();
+        assert_eq!(calls.of("applied "), ["5"]);
+        entries.for_each(drop);
+        Err(ApplyError::new("test").roll_back(10))
+    });
+    fixture.commit(1..=10);
+    fixture.assert_halted_after(5);
+}
+
+#[test]
+fn t_fsm_21_nothing_is_rolled_back_if_each_entry_was_committed() {
+    let mut fixture = Fixture::new(|entries, _| {
+        while entries.next().is_some() {
+            entries.commit();
+        }
+        Err(ApplyError::new("test").roll_back(10))
+    });
+    fixture.commit(1..=10);
+    fixture.assert_halted_after(10);
+}

@@ -1,0 +1,122 @@
+//! A `Done` runs exactly once, whatever becomes of it and whenever the lane ends.
+
+use std::sync::Arc;
+
+use jraft_spi::storage::LogEngine;
+use jraft_spi::{LogId, LogIndex, RaftError, Status, Term};
+use shuttle::future::block_on;
+use tokio::sync::oneshot;
+
+use crate::closure::{AcceptedTask, Done, DoneQueue, Outcome, Refusal};
+use crate::fsm::{ApplyError, Entries, StateMachine};
+use crate::memory::MemoryLogEngine;
+use crate::sync::tests::support::{Call, Count, at_once, explore};
+use crate::sync::thread;
+use crate::worker::fsm::queue::{ApplyRange, FsmCommand, FsmLane};
+use crate::worker::fsm::{FsmHost, FsmWorker};
+
+struct Nothing;
+
+impl StateMachine for Nothing {
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        entries.for_each(drop);
+        Ok(())
+    }
+}
+
+impl FsmHost for Nothing {
+    fn applied(&self, _: LogIndex) {}
+
+    fn ends(&self) -> bool {
+        false
+    }
+
+    fn refusal(&self, status: Status) -> Refusal {
+        Refusal::Busy(status)
+    }
+
+    fn warn(&self, text: &str) {
+        panic!("{text}");
+    }
+}
+
+fn worker(queue: &Arc<FsmLane>) -> FsmWorker {
+    let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
+    FsmWorker::new(
+        Box::new(Nothing),
+        Arc::new(Nothing),
+        Arc::default(),
+        Arc::clone(queue),
+        reader,
+        None,
+    )
+}
+
+/// Committed entries that somebody waits for. There are none, so that he hears when the range is dropped.
+fn range(done: Done) -> ApplyRange {
+    let task =
+        AcceptedTask { id: LogId::new(LogIndex(1), Term(1)), done: Some(done), context: None };
+    let tasks = vec![task];
+    ApplyRange { from_disk: None, slices: Vec::new(), upto: LogIndex::ZERO, tasks }
+}
+
+fn refused() -> Outcome {
+    Outcome::Refused(Refusal::Busy(Status::new(RaftError::EBUSY, "no")))
+}
+
+/// Shuts the lane down as a node does.
+fn end(queue: &FsmLane) {
+    let (sender, done) = oneshot::channel();
+    queue.push(FsmCommand::Shutdown(sender));
+    block_on(done).unwrap();
+    queue.lane.close();
+}
+
+#[test]
+fn a_done_runs_once_run_dropped_or_enqueued_while_the_lane_ends() {
+    explore(1_500, || {
+        let queue = Arc::new(FsmLane::new(1));
+        let runs: [Count; 3] = Default::default();
+        let home = Arc::clone(&queue) as Arc<dyn DoneQueue>;
+        let done = |i: usize| {
+            let count = runs[i].clone();
+            let mut done = Done::new(move |_| count.add(1));
+            done.taken_in(&home);
+            done
+        };
+        let (sender, answer) = oneshot::channel();
+        let mut waiting = Done::wake(sender);
+        waiting.taken_in(&home);
+        let (dropped, ended, applied) = (done(0), done(1), done(2));
+        let lane = thread::spawn({
+            let run = queue.lane.run(worker(&queue));
+            move || block_on(run)
+        });
+        let of = |call: fn(&FsmLane, Done), done: Done| -> Call {
+            let queue = Arc::clone(&queue);
+            Box::new(move || call(&queue, done))
+        };
+        at_once([
+            of(|_, done| drop(done), dropped),
+            of(
+                |queue, done| {
+                    queue.push(FsmCommand::End {
+                        done: Some(done),
+                        context: None,
+                        outcome: refused(),
+                    })
+                },
+                ended,
+            ),
+            of(|queue, done| queue.push(FsmCommand::Apply(range(done))), applied),
+            of(|_, done| drop(done), waiting),
+            Box::new(move || assert!(matches!(block_on(answer), Ok(Outcome::Unknown(_))))),
+            Box::new({
+                let queue = Arc::clone(&queue);
+                move || end(&queue)
+            }),
+        ]);
+        lane.join().unwrap();
+        assert_eq!(runs.map(|count| count.get()), [1, 1, 1]);
+    });
+}

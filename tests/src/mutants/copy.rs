@@ -1,0 +1,167 @@
+//! A copy of the sources with all bugs planted, each behind its switch, and the programs that are built from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::weave::weave;
+use super::{BUGS, Bug, Edit};
+use crate::programs::{cargo_in, root, target};
+use crate::sources::files;
+
+/// The variable that names the bug to switch on, for every program and test of the copy.
+pub const SWITCH: &str = "JRAFT_MUTANT";
+
+/// Where the switch is: every package knows this one.
+const SWITCH_FILE: &str = "jraft-core/spi/src/lib.rs";
+
+/// Where warnings are switched off: code with switches has many, and they would hide an error.
+const LINTS_FILE: &str = "Cargo.toml";
+const LINTS: &str = "[workspace.lints.rust]\n";
+
+/// What is built from the copy.
+#[derive(Debug)]
+pub struct Programs {
+    /// The simulator.
+    pub sim: PathBuf,
+    /// The suite of the scripts.
+    pub scripts: PathBuf,
+    /// The tests inside `jraft-core`.
+    pub core: PathBuf,
+}
+
+/// The folder of the copy, beside the folders of the profiles. Its own builds go to `target` in it.
+pub fn folder() -> PathBuf {
+    target().join("planted")
+}
+
+/// Brings the copy up to date and builds it. What has not changed is neither written nor built again.
+///
+/// # Errors
+/// The edits that do not fit their files, or what the compiler says.
+pub fn build(bugs: &[Bug]) -> Result<Programs, String> {
+    let planted = plant(&root(), bugs)?;
+    let folder = folder();
+    write(&folder, &planted).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let packages = ["-p", "jraft-core", "-p", "jraft-tests", "--lib", "--test", "scripts"];
+    let arguments =
+        [&["test", "--no-run", "--message-format=json-render-diagnostics"], &packages[..]];
+    let output = cargo_in(&folder, &folder.join("target"), &arguments.concat());
+    if !output.status.success() {
+        let said = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("the sources do not compile with the bugs of {BUGS}:\n{said}"));
+    }
+    let built = String::from_utf8_lossy(&output.stdout);
+    let program = |kind: &str, name: &str| {
+        let program = built.lines().find_map(|line| executable(line, kind, name));
+        program.ok_or_else(|| format!("cargo has not built the {kind} {name}"))
+    };
+    Ok(Programs {
+        sim: program("bin", "sim")?,
+        scripts: program("test", "scripts")?,
+        core: program("lib", "jraft_core")?,
+    })
+}
+
+/// The program that a line of cargo's tells of, if it is this one.
+fn executable(line: &str, kind: &str, name: &str) -> Option<PathBuf> {
+    let told: Value = serde_json::from_str(line).ok()?;
+    let target = &told["target"];
+    let is_it = target["name"] == name && target["kind"][0] == kind;
+    told["executable"].as_str().filter(|_| is_it).map(PathBuf::from)
+}
+
+/// All files below `root`, by their paths from there, with the bugs.
+fn plant(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
+    let mut edits: BTreeMap<&Path, Vec<(&str, &Edit)>> = BTreeMap::new();
+    for bug in bugs {
+        for edit in &bug.edits {
+            edits.entry(Path::new(&edit.file)).or_default().push((&bug.name, edit));
+        }
+    }
+    let mut planted = BTreeMap::new();
+    let mut wrong = Vec::new();
+    for path in files(root) {
+        let mut text =
+            fs::read(root.join(&path)).map_err(|error| format!("{}: {error}", path.display()))?;
+        if let Some(edits) = edits.remove(&*path) {
+            match weave(&String::from_utf8_lossy(&text), &edits) {
+                Ok(woven) => text = woven.into_bytes(),
+                Err(why) => wrong.push(why),
+            }
+        }
+        if path == Path::new(SWITCH_FILE) {
+            text.extend(switch(bugs).into_bytes());
+        }
+        if path == Path::new(LINTS_FILE) {
+            let silent = format!("{LINTS}warnings = \"allow\"\n");
+            text = String::from_utf8_lossy(&text).replace(LINTS, &silent).into_bytes();
+        }
+        planted.insert(path, text);
+    }
+    for (path, edits) in edits {
+        wrong.extend(edits.iter().map(|(bug, edit)| {
+            format!("{bug}: there is no file {} ({BUGS}:{})", path.display(), edit.line)
+        }));
+    }
+    if wrong.is_empty() { Ok(planted) } else { Err(wrong.join("\n")) }
+}
+
+/// The function that every planted bug asks whether it is switched on.
+fn switch(bugs: &[Bug]) -> String {
+    let names: Vec<&str> = bugs.iter().map(|bug| bug.name.as_str()).collect();
+    format!(
+        "
+extern crate self as jraft_spi;
+
+/// Whether this planted bug is switched on.
+pub fn planted(bug: &str) -> bool {{
+    static NAME: std::sync::LazyLock<Option<String>> = std::sync::LazyLock::new(|| {{
+        // Not `env::var`: the simulator catches nodes that ask for one.
+        let (_, name) = std::env::vars().find(|(name, _)| name == {SWITCH:?})?;
+        if !{names:?}.contains(&&*name) {{
+            eprintln!(\"{SWITCH}: there is no bug {{name}}\");
+            std::process::exit(2);
+        }}
+        Some(name)
+    }});
+    NAME.as_deref() == Some(bug)
+}}
+"
+    )
+}
+
+/// Writes what is new, and removes what is gone: cargo looks at the times of files.
+fn write(folder: &Path, planted: &BTreeMap<PathBuf, Vec<u8>>) -> std::io::Result<()> {
+    fs::create_dir_all(folder)?;
+    let old: BTreeSet<PathBuf> = files(folder).into_iter().collect();
+    for gone in old.iter().filter(|path| !planted.contains_key(*path)) {
+        fs::remove_file(folder.join(gone))?;
+    }
+    for (path, text) in planted {
+        let path = folder.join(path);
+        if fs::read(&path).is_ok_and(|old| old == *text) {
+            continue;
+        }
+        if let Some(parent) = path.parent() {
+            fs::create_dir_all(parent)?;
+        }
+        fs::write(&path, text)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether they are found takes minutes to tell. That a change has moved the code around one is told at once.
+    #[test]
+    fn each_bug_fits_the_sources() {
+        let text = fs::read_to_string(root().join(BUGS)).unwrap();
+        let bugs = super::super::parse(&text).unwrap();
+        plant(&root(), &bugs).unwrap_or_else(|wrong| panic!("{wrong}"));
+    }
+}

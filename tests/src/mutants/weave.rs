@@ -1,0 +1,185 @@
+//! Puts planted bugs into the text of a source file, each behind its switch.
+
+use std::cmp::Reverse;
+use std::ops::Range;
+
+use super::{BUGS, Edit};
+
+/// A piece of a file, and what a bug makes of it.
+struct Change<'a> {
+    place: Range<usize>,
+    bug: &'a str,
+    wrong: &'a str,
+}
+
+/// The file with a switch at each edit: `if jraft_spi::planted("M7") { wrong } else { right }`.
+///
+/// # Errors
+/// The edits that do not fit the file, each with the code that it looks for.
+pub(super) fn weave(source: &str, edits: &[(&str, &Edit)]) -> Result<String, String> {
+    let code = dense(source);
+    let (mut changes, mut misfits) = (Vec::new(), Vec::new());
+    for &(bug, edit) in edits {
+        match locate(&code, bug, edit) {
+            Ok(change) => changes.push(change),
+            Err(why) => {
+                let Edit { file, line, text } = edit;
+                misfits.push(format!("{bug}: {file} {why} ({BUGS}:{line}):\n{text}"));
+            }
+        }
+    }
+    if !misfits.is_empty() {
+        return Err(misfits.join("\n"));
+    }
+    // What lies inside another change comes behind it.
+    changes.sort_by_key(|change| (change.place.start, Reverse(change.place.end)));
+    with_switches(source, 0..source.len(), &changes)
+}
+
+/// The bytes that are not white space, with their places.
+fn dense(text: &str) -> Vec<(usize, u8)> {
+    text.bytes().enumerate().filter(|(_, byte)| !byte.is_ascii_whitespace()).collect()
+}
+
+/// Finds the code that an edit changes. White space does not count, so that a line may be broken elsewhere.
+fn locate<'a>(code: &[(usize, u8)], bug: &'a str, edit: &'a Edit) -> Result<Change<'a>, String> {
+    let marked = parts(&edit.text);
+    let [before, right, wrong, after] =
+        marked.ok_or("needs exactly one change, marked as [-right-]{+wrong+}")?;
+    let wanted = dense(&[before, right, after].concat());
+    let (first, length) = (dense(before).len(), dense(right).len());
+    if wanted.is_empty() {
+        return Err("cannot be changed without some code that is there".to_owned());
+    }
+    let fits = |here: &&[(usize, u8)]| here.iter().zip(&wanted).all(|(a, b)| a.1 == b.1);
+    let found: Vec<_> = code.windows(wanted.len()).filter(fits).collect();
+    let here = match found[..] {
+        [here] => here,
+        [] => return Err("does not hold this code".to_owned()),
+        _ => return Err(format!("holds this code {} times; name more of it", found.len())),
+    };
+    // Code is added right behind what stands before it, or in front of the rest if nothing does.
+    let start = match (length, first) {
+        (0, 1..) => here[first - 1].0 + 1,
+        _ => here[first].0,
+    };
+    let end = if length == 0 { start } else { here[first + length - 1].0 + 1 };
+    Ok(Change { place: start..end, bug, wrong: wrong.trim() })
+}
+
+/// The code before the change, the right code, the wrong code, and the code behind them.
+fn parts(text: &str) -> Option<[&str; 4]> {
+    let (before, right, rest) = match text.split_once("[-") {
+        Some((before, rest)) => {
+            let (right, rest) = rest.split_once("-]")?;
+            (before, right, rest)
+        }
+        None => {
+            let (before, rest) = text.split_at(text.find("{+")?);
+            (before, "", rest)
+        }
+    };
+    let (wrong, after) = match rest.strip_prefix("{+") {
+        Some(rest) => rest.split_once("+}")?,
+        None => ("", rest),
+    };
+    let is_one = ["[-", "-]", "{+", "+}"].iter().all(|mark| !after.contains(mark));
+    is_one.then_some([before, right, wrong, after])
+}
+
+/// The text of `place` with its changes. Several bugs may change the same code, or one a part of what another changes.
+fn with_switches(
+    source: &str,
+    place: Range<usize>,
+    changes: &[Change<'_>],
+) -> Result<String, String> {
+    let (mut text, mut at, mut rest) = (String::new(), place.start, changes);
+    while let [Change { place: here, bug, wrong }, others @ ..] = rest {
+        let inside = others.iter().take_while(|other| other.place.start < here.end).count();
+        let (inner, behind) = others.split_at(inside);
+        if let Some(other) = inner.iter().find(|other| other.place.end > here.end) {
+            let both = &source[here.start..other.place.end];
+            let other = other.bug;
+            return Err(format!("{bug} and {other} overlap: both must mark all of\n{both}"));
+        }
+        let right = with_switches(source, here.clone(), inner)?;
+        text.push_str(&source[at..here.start]);
+        text.push_str(&switch(bug, &source[here.clone()], &right, wrong));
+        (at, rest) = (here.end, behind);
+    }
+    text.push_str(&source[at..place.end]);
+    Ok(text)
+}
+
+/// The code that does one or the other. `right` is `original`, perhaps with the switches of other bugs.
+fn switch(bug: &str, original: &str, right: &str, wrong: &str) -> String {
+    let is_preparation = ["let ", "pub"].iter().any(|word| wrong.starts_with(word));
+    if original.is_empty() && is_preparation {
+        return format!(" {wrong} ");
+    }
+    let switch = format!("if jraft_spi::planted({bug:?}) {{ {wrong} }} else {{ {right} }}");
+    let is_statement = original.is_empty() || original.ends_with([';', '}']);
+    if is_statement { format!(" {switch} ") } else { format!("({switch})") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Plants a bug for each text: M1, M2 and so on.
+    fn planted(source: &str, texts: &[&str]) -> Result<String, String> {
+        let edit =
+            |text: &&str| Edit { file: "a.rs".to_owned(), line: 7, text: (*text).to_owned() };
+        let edits: Vec<Edit> = texts.iter().map(edit).collect();
+        let names = ["M1", "M2", "M3"];
+        weave(source, &names.into_iter().zip(&edits).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn the_right_code_stays_where_the_bug_is_switched_off() {
+        for (edit, woven) in [
+            (
+                "if [-a < b-]{+true+} {",
+                "if (if jraft_spi::planted(\"M1\") { true } else { a < b }) { c(); }",
+            ),
+            ("[-c();-]", "if a < b {  if jraft_spi::planted(\"M1\") {  } else { c(); }  }"),
+            (
+                "c(); {+d();+}",
+                "if a < b { c(); if jraft_spi::planted(\"M1\") { d(); } else {  }  }",
+            ),
+            ("{+let d = 1;+} c();", "if a < b {  let d = 1; c(); }"),
+            (
+                "b\n  {[-c();-]{+d();+}}",
+                "if a < b {  if jraft_spi::planted(\"M1\") { d(); } else { c(); }  }",
+            ),
+        ] {
+            assert_eq!(planted("if a < b { c(); }", &[edit]).as_deref(), Ok(woven), "{edit}");
+        }
+    }
+
+    #[test]
+    fn bugs_may_change_the_same_code_or_a_part_of_it() {
+        let woven = planted("x = a + b;", &["[-a + b-]{+1+}", "[-a + b-]{+2+}", "[-a-]{+3+} + b"]);
+        let part = "(if jraft_spi::planted(\"M3\") { 3 } else { a }) + b";
+        let second = format!("(if jraft_spi::planted(\"M2\") {{ 2 }} else {{ {part} }})");
+        let all = format!("x = (if jraft_spi::planted(\"M1\") {{ 1 }} else {{ {second} }});");
+        assert_eq!(woven, Ok(all));
+        let wrong = planted("a + b + c", &["[-a + b-]{+1+}", "[-b + c-]{+2+}"]).unwrap_err();
+        assert_eq!(wrong, "M1 and M2 overlap: both must mark all of\na + b + c");
+    }
+
+    #[test]
+    fn what_does_not_fit_is_told_with_its_code() {
+        for (edit, why) in [
+            ("[-b-]{+c+}", "does not hold this code"),
+            ("[-a-]{+c+}", "holds this code 2 times"),
+            ("a = 1", "exactly one change"),
+            ("[-a-]{+b+} = [-1-]{+2+}", "exactly one change"),
+            ("{+b();+}", "without some code"),
+        ] {
+            let told = planted("a = a;", &[edit]).unwrap_err();
+            assert!(told.starts_with("M1: a.rs ") && told.contains(why), "{told}");
+            assert!(told.ends_with(&format!("(tests/sim/mutants.txt:7):\n{edit}")), "{told}");
+        }
+    }
+}

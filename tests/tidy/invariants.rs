@@ -1,0 +1,55 @@
+//! The page of invariants names each one that the sources speak of.
+
+use std::collections::BTreeSet;
+
+use super::source::Source;
+use super::{assert_clean, assert_finds, repository};
+
+const PAGE: &str = "tests/sim/INVARIANTS.md";
+
+/// The numbers of all `I-7` in a text, with their lines.
+fn named(text: &str) -> Vec<(usize, u32)> {
+    let mut found = Vec::new();
+    for (line, text) in (1..).zip(text.lines()) {
+        for (at, _) in text.match_indices("I-") {
+            let inside_a_word = text[..at].ends_with(|before: char| before.is_alphanumeric());
+            let digits: String = text[at + 2..].chars().take_while(char::is_ascii_digit).collect();
+            if let Ok(number) = digits.parse()
+                && !inside_a_word
+            {
+                found.push((line, number));
+            }
+        }
+    }
+    found
+}
+
+/// Rows of the page begin with their invariant.
+fn listed(page: &str) -> BTreeSet<u32> {
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| "));
+    rows.filter_map(|row| named(row.split(" |").next()?).first().map(|&(_, number)| number))
+        .collect()
+}
+
+fn invariants_are_listed(files: &[Source]) -> Vec<String> {
+    let all = repository();
+    let page = all.iter().find(|file| file.path == PAGE).expect("the page of invariants is gone");
+    let listed = listed(&page.text);
+    let mut found = Vec::new();
+    for file in files {
+        for (line, number) in named(&file.text) {
+            if !listed.contains(&number) {
+                found.push(format!("{}:{line}: {PAGE} does not list I-{number}", file.path));
+            }
+        }
+    }
+    found
+}
+
+/// That the files which the page names exist is checked for all documents.
+#[test]
+fn every_invariant_is_on_its_page() {
+    assert_clean(&invariants_are_listed(repository()));
+    let unknown = concat!("// I-1, I-2 and I", "-999, but not API", "-999");
+    assert_finds(1, "x.rs", unknown, invariants_are_listed);
+}

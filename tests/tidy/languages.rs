@@ -1,0 +1,122 @@
+//! Chinese pages have the same parts as the English ones, and the table of Java and Rust lines has lines that compile.
+
+use super::documents::{blocks, get};
+use super::{assert_clean, repository};
+
+/// English pages, and the same in Chinese.
+const PAGES: [(&str, &str); 2] =
+    [("README.md", "docs/README.zh.md"), ("docs/sofajraft.md", "docs/sofajraft.zh.md")];
+/// The table of Java lines beside Rust lines, and the programs that have them.
+const TABLE: &str = "docs/sofajraft.md";
+const JAVA: &str = include_str!("../interop/java/src/main/java/demo/Lines.java");
+const RUST: &str = "jraft-core/tests/beside_java.rs";
+const LEAST_LINES: usize = 12;
+
+/// How deep each heading is. A `#` within a block of code begins a comment.
+fn headings(text: &str) -> Vec<usize> {
+    let mut in_code = false;
+    let mut found = Vec::new();
+    for line in text.lines() {
+        in_code ^= line.starts_with("```");
+        let depth = line.bytes().take_while(|byte| *byte == b'#').count();
+        if !in_code && depth > 0 {
+            found.push(depth);
+        }
+    }
+    found
+}
+
+/// Blocks of code without the comments of a shell, `# ..`: these may be translated.
+fn code(text: &str) -> Vec<Vec<&str>> {
+    blocks(text).into_iter().map(|block| block.into_iter().map(without_comment).collect()).collect()
+}
+
+fn without_comment(line: &str) -> &str {
+    let begins = if line.starts_with("# ") { Some(0) } else { line.find(" # ") };
+    line[..begins.unwrap_or(line.len())].trim_end()
+}
+
+/// What the translation lacks, or has in another form.
+fn differences(english: &str, chinese: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    let ours = headings(english);
+    let theirs = headings(chinese);
+    if ours != theirs {
+        found.push(format!("headings of the depths {theirs:?} instead of {ours:?}"));
+    }
+    let ours = code(english);
+    let theirs = code(chinese);
+    if ours.len() != theirs.len() {
+        found.push(format!("{} blocks of code instead of {}", theirs.len(), ours.len()));
+    }
+    for (ours, theirs) in ours.iter().zip(&theirs).filter(|(ours, theirs)| ours != theirs) {
+        found.push(format!("this code differs: {theirs:#?} instead of {ours:#?}"));
+    }
+    if !names_a_commit(chinese) {
+        found.push("the last line names the commit that the page follows".to_owned());
+    }
+    found
+}
+
+/// `提交 ..` with the beginning of a hash.
+fn names_a_commit(text: &str) -> bool {
+    let last = text.lines().last().unwrap_or_default();
+    let hash = last.split("提交 `").nth(1).and_then(|rest| rest.split('`').next());
+    hash.is_some_and(|hash| hash.len() >= 7 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Lines of the table that no program has. `rustfmt` may have cut them into several.
+fn lines_that_nobody_compiles(table: &str, java: &str, rust: &str) -> Vec<String> {
+    let dense = |text: &str| text.split_whitespace().collect::<String>();
+    let java = dense(java);
+    let rust = dense(rust);
+    let mut found = Vec::new();
+    let mut lines = 0;
+    let rows = table.lines().skip_while(|line| *line != "| Java | Rust |").skip(2);
+    for row in rows.take_while(|line| line.starts_with('|')) {
+        let cells: Vec<&str> = row.split('`').skip(1).step_by(2).collect();
+        let [ours, theirs] = cells[..] else { panic!("two lines of code, not {row}") };
+        lines += 1;
+        if !java.contains(&dense(ours)) {
+            found.push(format!("no Java program has: {ours}"));
+        }
+        if !rust.contains(&dense(theirs)) {
+            found.push(format!("no Rust program has: {theirs}"));
+        }
+    }
+    if lines < LEAST_LINES {
+        found.push(format!("the table has {lines} rows, not {LEAST_LINES}"));
+    }
+    found
+}
+
+#[test]
+fn chinese_pages_have_the_parts_of_the_english_ones() {
+    let files = repository();
+    for (english, chinese) in PAGES {
+        let found = differences(&get(files, english).text, &get(files, chinese).text);
+        let found: Vec<String> = found.iter().map(|what| format!("{chinese}: {what}")).collect();
+        assert_clean(&found);
+    }
+    let english = "# A\n```sh\nls # all\n# x\n```\n## B\n";
+    let end = "提交 `0123abc`。\n";
+    let check = |chinese: &str| differences(english, chinese).len();
+    assert_eq!(check(&format!("# 一\n```sh\nls # 全部\n# 甲\n```\n## 二\n{end}")), 0);
+    assert_eq!(check(&format!("# 一\n```sh\nls -l # 全部\n\n```\n## 二\n{end}")), 1, "other code");
+    assert_eq!(check(&format!("# 一\n```sh\nls\n\n```\n### 二\n{end}")), 1, "another depth");
+    assert_eq!(check(&format!("# 一\n## 二\n{end}")), 1, "no code");
+    assert_eq!(check("# 一\n```sh\nls\n\n```\n## 二\n"), 1, "no commit");
+}
+
+#[test]
+fn java_lines_and_those_beside_them_compile() {
+    let files = repository();
+    let table = &get(files, TABLE).text;
+    assert_clean(&lines_that_nobody_compiles(table, JAVA, &get(files, RUST).text));
+    let table = "| Java | Rust |\n| - | - |\n| `a.b();` | `a.b()?;` |\n".to_owned();
+    let more = "| `a.b();` | `a.b()?;` |\n".repeat(LEAST_LINES - 1);
+    let check = |table: &str, java, rust| lines_that_nobody_compiles(table, java, rust).len();
+    assert_eq!(check(&(table.clone() + &more), "a .b();", "a\n.b()?;"), 0);
+    assert_eq!(check(&(table.clone() + &more), "", "a.b()?;"), LEAST_LINES);
+    assert_eq!(check(&table, "a.b();", "a.b()?;"), 1);
+}

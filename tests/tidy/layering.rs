@@ -1,0 +1,330 @@
+//! Who may know whom, read from `use` lines and paths (ARCHITECTURE.md, the code map).
+
+use super::source::{Source, has_word};
+use super::{assert_clean, assert_finds, repository};
+
+/// The folder in which a node decides: pure, same input, same output.
+const DECISIONS: &str = "jraft-core/src/raft/";
+
+/// What decisions may bring in: values. A name that ends in `::` stands for all below it.
+const VALUES: &[&str] = &[
+    "std::collections::BTreeMap",
+    "std::collections::BTreeSet",
+    "std::collections::VecDeque",
+    "std::fmt",
+    "std::sync::Arc",
+    "std::time::Duration",
+    "bytes::Bytes",
+    "jraft_spi::message::",
+    "jraft_spi::report::",
+    "jraft_spi::status::",
+    // Time comes as a value; the clock does not.
+    "jraft_spi::env::MonoTime",
+    // Of the ports, what they carry.
+    "jraft_spi::rpc::RpcError",
+    "jraft_spi::storage::Contradiction",
+    "jraft_spi::storage::MembersReset",
+    "jraft_spi::storage::RaftMeta",
+    "jraft_spi::storage::ReadLimit",
+    "jraft_spi::storage::Recovered",
+    "jraft_spi::snapshot::SnapshotTable",
+    "jraft_spi::snapshot::SnapshotUri",
+    "crate::closure::",
+    "crate::raft::",
+    // Other files of the folder.
+    "super::",
+    "self::",
+    "buffer::",
+    "retention::",
+    "terms::",
+];
+
+/// What effects bring in besides: where answers go.
+const WAYS_OUT: [&str; 2] = ["tokio::sync::oneshot", "jraft_spi::rpc::Replier"];
+
+/// Words that mean waiting, threads, chance or the outside world.
+const NOT_IN_DECISIONS: [&str; 14] = [
+    "async",
+    "await",
+    "slog",
+    "parking_lot",
+    "tokio",
+    "Mutex",
+    "RwLock",
+    "Instant",
+    "SystemTime",
+    "Clock",
+    "Rng",
+    "Spawner",
+    "Env",
+    "thread",
+];
+
+fn decisions(files: &[Source]) -> impl Iterator<Item = &Source> {
+    files.iter().filter(|file| file.path.starts_with(DECISIONS) && !file.is_test())
+}
+
+fn decisions_are_pure(files: &[Source]) -> Vec<String> {
+    let mut found = Vec::new();
+    for file in decisions(files) {
+        let is_effect = file.path.ends_with("effect.rs");
+        for path in file.uses() {
+            let reply = is_effect && WAYS_OUT.contains(&path.as_str());
+            if !reply && !is_value(&path) {
+                found.push(format!("{} decides, and must not know {path}", file.path));
+            }
+        }
+        for word in NOT_IN_DECISIONS {
+            let reply = is_effect && word == "tokio";
+            if !reply && has_word(file.product_code(), word) {
+                found.push(format!("{} decides, and must not know `{word}`", file.path));
+            }
+        }
+    }
+    found
+}
+
+fn is_value(path: &str) -> bool {
+    // Entities stand at the root of the vocabulary, and are types: their names begin with a capital.
+    let entity = path.strip_prefix("jraft_spi::").is_some_and(|name| {
+        !name.contains("::") && name.starts_with(|first: char| first.is_ascii_uppercase())
+    });
+    entity
+        || VALUES.iter().any(|value| match value.ends_with("::") {
+            true => path.starts_with(value),
+            false => path == *value,
+        })
+}
+
+/// Where something may be named, and by whom only.
+const OWNERS: &[(&str, &str, &[&str])] = &[
+    // The two adapters.
+    (
+        "jraft_rpc",
+        "jraft-core/src/",
+        // The status port needs its sockets.
+        &["jraft-core/src/service/", "jraft-core/src/monitor/http/"],
+    ),
+    ("jraft_storage", "jraft-core/src/", &["jraft-core/src/service/"]),
+    // The state of a node, behind its door.
+    ("NodeState", "jraft-core/src/", &["jraft-core/src/raft/", "jraft-core/src/node/"]),
+    // A part of it does not know the whole.
+    ("NodeState", "jraft-core/src/raft/state/", &[]),
+    (
+        "RwLock",
+        "jraft-core/src/node/",
+        &["jraft-core/src/node/node_impl.rs", "jraft-core/src/node/api/manager.rs"],
+    ),
+    // The locks, which panic in a simulation instead of waiting, and what explores schedules of threads.
+    ("parking_lot", "jraft-core/src/", &["jraft-core/src/sync/"]),
+    ("shuttle", "jraft-core/src/", &["jraft-core/src/sync/"]),
+    // The disk's owner, the state machine's owner.
+    (
+        "LogStorage",
+        "jraft-core/src/",
+        &["jraft-core/src/worker/log/writer.rs", "jraft-core/src/memory/"],
+    ),
+    ("RaftMetaStorage", "jraft-core/src/node/", &["jraft-core/src/node/lifecycle.rs"]),
+    // The wire's own types.
+    ("prost", "jraft-core/src/", &[]),
+    ("pb", "jraft-core/src/", &[]),
+];
+
+fn things_have_owners(files: &[Source]) -> Vec<String> {
+    let mut found = Vec::new();
+    for (word, within, owners) in OWNERS {
+        let others = files.iter().filter(|file| {
+            file.is_rust()
+                && !file.is_test()
+                && file.path.starts_with(within)
+                && !owners.iter().any(|owner| file.path.starts_with(owner))
+        });
+        for file in others.filter(|file| has_word(file.product_code(), word)) {
+            found.push(format!("{} names {word}, which belongs to {owners:?}", file.path));
+        }
+    }
+    found
+}
+
+/// Files of the programs are used through `fs_err`: its errors name the file.
+fn errors_name_the_file(files: &[Source]) -> Vec<String> {
+    let programs = files.iter().filter(|file| {
+        file.is_rust() && !file.is_test() && file.path.starts_with("jraft-example/src/")
+    });
+    let std_fs = |file: &&Source| {
+        let code = file.product_code();
+        code.contains("std::fs") || code.contains("std::{fs")
+    };
+    programs.filter(std_fs).map(|file| format!("{}: std::fs", file.path)).collect()
+}
+
+/// The folders of the core. Each may bring in those behind it, and none before it.
+const FOLDERS: [&str; 14] = [
+    "app", "routed", "monitor", "cli", "assemble", "node", "lanes", "raft", "fsm", "closure",
+    "explain", "memory", "timer", "sync",
+];
+
+fn no_import_runs_upwards(files: &[Source]) -> Vec<String> {
+    let place = |folder: &str| FOLDERS.iter().position(|known| *known == folder);
+    let mut found = Vec::new();
+    for file in files.iter().filter(|file| file.is_rust() && !file.is_test()) {
+        let Some((folder, _)) =
+            (file.path.strip_prefix("jraft-core/src/")).and_then(|path| path.split_once('/'))
+        else {
+            continue;
+        };
+        let Some(own) = place(folder) else {
+            found.push(format!("{}: where does {folder} stand among the folders?", file.path));
+            continue;
+        };
+        for path in file.uses() {
+            let other = path.strip_prefix("crate::").and_then(|path| path.split("::").next());
+            if other.and_then(place).is_some_and(|other| other < own) {
+                found.push(format!("{} must not know {path}, which is above it", file.path));
+            }
+        }
+    }
+    found
+}
+
+/// A package, and the packages that it names nowhere: not in its code, its tests or its manifest.
+const PACKAGES: &[(&str, &[&str])] = &[
+    (
+        "jraft-core/spi/",
+        &["jraft_core", "jraft_rpc", "jraft_storage", "jraft_example", "jraft_tests"],
+    ),
+    ("jraft-rpc/", &["jraft_core", "jraft_storage", "jraft_example", "jraft_tests"]),
+    ("jraft-storage/", &["jraft_core", "jraft_rpc", "jraft_example", "jraft_tests"]),
+    ("jraft-core/", &["jraft_example", "jraft_tests"]),
+    ("jraft-example/", &["jraft_rpc", "jraft_storage", "jraft_spi", "jraft_tests"]),
+    // With `jraft_tests` the hooks of the simulator would be measured, too.
+    ("tests/bench/", &["jraft_rpc", "jraft_storage", "jraft_spi", "jraft_tests"]),
+];
+
+fn packages_know_only_lower_ones(files: &[Source]) -> Vec<String> {
+    let mut found = Vec::new();
+    for (folder, strangers) in PACKAGES {
+        for file in files.iter().filter(|file| file.path.starts_with(folder)) {
+            let code = match file.path.rsplit('.').next() {
+                Some("rs") => file.code.clone(),
+                Some("toml") => without_hash_comments(&file.text).replace('-', "_"),
+                _ => continue,
+            };
+            for stranger in strangers.iter().filter(|stranger| has_word(&code, stranger)) {
+                found.push(format!("{} must not name {stranger}", file.path));
+            }
+        }
+    }
+    found
+}
+
+fn without_hash_comments(toml: &str) -> String {
+    toml.lines()
+        .map(|line| line.split('#').next().unwrap_or_default())
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+/// `select!` looks at its branches in order, or a run cannot be repeated.
+fn selects_are_biased(files: &[Source]) -> Vec<String> {
+    let mut found = Vec::new();
+    for file in
+        files.iter().filter(|file| file.is_rust() && !file.path.starts_with("jraft-example"))
+    {
+        for (at, _) in file.code.match_indices("select! {") {
+            if !file.code[at + "select! {".len()..].trim_start().starts_with("biased;") {
+                found.push(format!(
+                    "{}:{}: `select!` without `biased;`",
+                    file.path,
+                    file.line_of(at)
+                ));
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn decisions_know_values_only() {
+    assert_clean(&decisions_are_pure(repository()));
+    for (count, planted) in [
+        (2, "use jraft_spi::env::Clock as _;"),
+        (1, "use jraft_spi::storage::LogReader;"),
+        (2, "use parking_lot::Once;"),
+        (2, "use tokio::sync::oneshot;"),
+        (1, "use crate::node::shared::Disks;"),
+        (1, "use crate::lanes::log::LogLane;"),
+        (1, "fn f() { std::thread::yield_now() }"),
+        (
+            0,
+            "use jraft_spi::{PeerId, Term};\n// async\n#[cfg(test)]\nmod tests {\nuse tokio::x;\n}",
+        ),
+    ] {
+        assert_finds(
+            count,
+            "jraft-core/src/raft/handler/election/vote.rs",
+            planted,
+            decisions_are_pure,
+        );
+    }
+    assert_finds(
+        0,
+        "jraft-core/src/raft/state/effect.rs",
+        "use tokio::sync::oneshot;",
+        decisions_are_pure,
+    );
+    assert_finds(0, "jraft-core/src/node/driver.rs", "use tokio::sync::watch;", decisions_are_pure);
+}
+
+#[test]
+fn things_are_named_by_their_owners_only() {
+    assert_clean(&things_have_owners(repository()));
+    let planted = "fn f(disk: &mut dyn LogStorage, net: jraft_rpc::X) {}";
+    assert_finds(2, "jraft-core/src/worker/fsm.rs", planted, things_have_owners);
+    assert_finds(1, "jraft-core/src/worker/log/writer.rs", planted, things_have_owners);
+    assert_finds(0, "jraft-core/src/worker/fsm.rs", "// NodeState", things_have_owners);
+    let planted = "use parking_lot::Mutex;";
+    assert_finds(1, "jraft-core/src/timer/driver.rs", planted, things_have_owners);
+    assert_finds(0, "jraft-core/src/sync/mod.rs", planted, things_have_owners);
+}
+
+#[test]
+fn errors_of_files_name_the_file() {
+    assert_clean(&errors_name_the_file(repository()));
+    let path = "jraft-example/src/server.rs";
+    assert_finds(1, path, "use std::fs;", errors_name_the_file);
+    assert_finds(0, path, "use fs_err as fs;", errors_name_the_file);
+}
+
+#[test]
+fn the_folders_of_the_core_have_an_order() {
+    assert_clean(&no_import_runs_upwards(repository()));
+    for (count, path, planted) in [
+        (1, "jraft-core/src/raft/handler/election/vote.rs", "use crate::node::view::ViewCell;"),
+        (
+            1,
+            "jraft-core/src/raft/handler/election/vote.rs",
+            "use crate::lanes::{reader::ReadLane};",
+        ),
+        (1, "jraft-core/src/worker/log/mod.rs", "use crate::node::Node;"),
+        (0, "jraft-core/src/node/driver.rs", "use crate::raft::state::effect::Effect;"),
+        (1, "jraft-core/src/attic/old.rs", "use std::fmt;"),
+    ] {
+        assert_finds(count, path, planted, no_import_runs_upwards);
+    }
+}
+
+#[test]
+fn packages_name_only_those_below_them() {
+    assert_clean(&packages_know_only_lower_ones(repository()));
+    assert_finds(1, "jraft-rpc/tests/x.rs", "use jraft_core::Node;", packages_know_only_lower_ones);
+    assert_finds(1, "jraft-storage/Cargo.toml", "jraft-rpc = \"1\"", packages_know_only_lower_ones);
+    assert_finds(0, "jraft-storage/src/x.rs", "//! Not jraft_core.", packages_know_only_lower_ones);
+}
+
+#[test]
+fn every_select_is_biased() {
+    assert_clean(&selects_are_biased(repository()));
+    let planted = "async fn f() { tokio::select! {\n a = b => {} } }";
+    assert_finds(1, "jraft-rpc/src/x.rs", planted, selects_are_biased);
+}
