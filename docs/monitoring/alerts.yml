@@ -153,7 +153,7 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "{{ $labels.node }} needed {{ $value | humanizeDuration }} for a snapshot. The log of the leader reaches back less than twice as far."
-      description: "Soon a new member of group {{ $labels.group }} may not catch up: when it has the snapshot, the entries behind it are gone, and it begins anew. Raise log_kept_bytes, log_kept_secs and log_kept_for_peer_bytes, or look at its link and its disk."
+      description: "Soon a new member of group {{ $labels.group }} may not catch up: when it has the snapshot, the entries behind it are gone, and it begins anew. Raise log_retention_bytes, log_retention_secs and log_retention_for_peer_bytes, or look at its link and its disk."
 
   - alert: JraftSnapshotHangs
     expr: jraft_peer_needs_snapshot == 1

@@ -244,7 +244,7 @@ impl Tool {
         let answers = self.cli.ask_members(&self.group, members).await;
         // Another group may live at the addresses of the lost members.
         let is_foreign = |leader: &MemberAnswer| match (&leader.status, &status) {
-            (Some(leader), Some(survivor)) => !leader.lineage.admits(survivor.lineage),
+            (Some(leader), Some(survivor)) => !leader.cluster_id.admits(survivor.cluster_id),
             _ => false,
         };
         let has_majority = |leader: &MemberAnswer| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use jraft_core::PeerId;
 use jraft_core::admin::{MemberAnswer, Standing};
-use jraft_core::members::{Configuration, Lineage};
+use jraft_core::members::{ClusterId, Configuration};
 use jraft_core::status::NodeStatus;
 use serde_json::{Value, json};
 
@@ -106,7 +106,7 @@ const OTHER_GROUP: &str = "another group of this name";
 struct Group {
     leader: Option<PeerId>,
     members: Option<Configuration>,
-    lineage: Lineage,
+    cluster_id: ClusterId,
     /// Members that lost their data, and do not count yet.
     restoring: Vec<PeerId>,
 }
@@ -123,7 +123,7 @@ impl Group {
         Self {
             leader: leader.map(|answer| answer.peer.clone()),
             members: leader.and_then(|answer| answer.members.clone()),
-            lineage: status.map_or(Lineage::UNKNOWN, |status| status.lineage),
+            cluster_id: status.map_or(ClusterId::UNKNOWN, |status| status.cluster_id),
             restoring: status.map_or(Vec::new(), |status| status.restoring.clone()),
         }
     }
@@ -145,9 +145,10 @@ impl Group {
         if seen.leader == self.leader {
             return false;
         }
-        let lineage = seen.status.as_ref().map_or(Lineage::UNKNOWN, |status| status.lineage);
-        if self.lineage.own != 0 && lineage.own != 0 {
-            return self.lineage.is_apart_from(lineage);
+        let cluster_id =
+            seen.status.as_ref().map_or(ClusterId::UNKNOWN, |status| status.cluster_id);
+        if self.cluster_id.own != 0 && cluster_id.own != 0 {
+            return self.cluster_id.is_apart_from(cluster_id);
         }
         // Nodes of SOFAJRaft have no number.
         !is_member(&seen.peer) && seen.leader.as_ref().is_some_and(|one| !is_member(one))

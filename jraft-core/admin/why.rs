@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use jraft_core::admin::{
-    Cause, MemberRecords, Record, Story, explain, explain_no_leader, timeline,
+    Cause, Diagnosis, MemberRecords, Record, explain, explain_no_leader, timeline,
 };
 use jraft_core::report::in_millis;
 use jraft_core::{RaftError, Status};
@@ -99,7 +99,7 @@ impl Told {
     }
 
     /// What is wrong now comes first.
-    fn report(&self, no_leader: Option<&Story>, stories: &[Story]) -> Report {
+    fn report(&self, no_leader: Option<&Diagnosis>, stories: &[Diagnosis]) -> Report {
         let texts: Vec<String> = no_leader.into_iter().chain(stories).map(tell).collect();
         let text = match &texts[..] {
             [] => "no change of leaders is remembered. `status` says who leads".to_owned(),
@@ -117,7 +117,7 @@ impl Told {
     }
 }
 
-fn tell(story: &Story) -> String {
+fn tell(story: &Diagnosis) -> String {
     let facts: String = story.facts.iter().map(|fact| format!("\n  {fact}")).collect();
     let advice = match story.code {
         Cause::Unknown => String::new(),

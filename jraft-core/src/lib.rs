@@ -73,9 +73,9 @@ mod worker;
 
 #[cfg(feature = "app")]
 pub use app::{App, AppHandle};
-pub use closure::{Outcome, Refusal, Task};
+pub use closure::{Outcome, Rejection, Task};
 pub use forwarding::RequestId;
-pub use fsm::{ApplyError, Entries, Entry, GroupTime, Moment, StateMachine};
+pub use fsm::{ApplyContext, ApplyError, Entries, Entry, GroupTime, StateMachine};
 #[doc(inline)]
 pub use jraft_spi::{NodeOptions, PeerId, RaftError, RaftOptions, Status};
 pub use node::{Node, ProposeError};
@@ -96,7 +96,7 @@ pub mod admin {
         CliService, Comparison, MemberAnswer, MemberRecords, MemberRow, Overview, RouteTable,
         Standing, StateDigest, Work,
     };
-    pub use crate::explain::{Record, Story, explain, explain_no_leader, timeline};
+    pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
     pub use crate::node::NodeManager;
     #[doc(inline)]
     pub use jraft_spi::Cause;
@@ -106,8 +106,8 @@ pub mod admin {
 pub mod members {
     #[doc(inline)]
     pub use jraft_spi::{
-        Ballot, Configuration, ConfigurationChange, ConfigurationEntry, Endpoint, GroupId, Lineage,
-        NodeId, ParseError,
+        Ballot, ClusterId, Configuration, ConfigurationChange, ConfigurationEntry, Endpoint,
+        GroupId, NodeId, ParseError,
     };
 }
 
@@ -117,8 +117,7 @@ pub mod option {
     pub use crate::service::PlainRule;
     #[doc(inline)]
     pub use jraft_spi::{
-        ApplyPlace, ApplyTaskMode, OptionError, OptionRow, OptionWarning, ReadOnlyOption,
-        RpcOptions,
+        ApplyMode, ApplyTaskMode, OptionError, OptionRow, OptionWarning, ReadOnlyOption, RpcOptions,
     };
 }
 
@@ -161,8 +160,8 @@ pub mod storage {
 pub mod task {
     #[cfg(feature = "app")]
     pub use crate::app::AppProposal;
-    pub use crate::closure::{Committed, Done, Rejected, Reply};
-    pub use crate::forwarding::{MachineHandle, MachineProposal, ParseRequestIdError};
+    pub use crate::closure::{Committed, Done, RejectedTask, Reply};
+    pub use crate::forwarding::{ParseRequestIdError, RawHandle, RawProposal};
     pub use crate::node::{Proposal, ReadIndex};
 }
 
@@ -171,8 +170,8 @@ pub mod task {
 pub mod sim {
     #[cfg(feature = "app")]
     pub use crate::app::{AppAlone, command_of};
-    pub use crate::forwarding::{Escort, Tell, apply_alone, state_alone};
-    pub use crate::node::{Inside, PeerProgress};
+    pub use crate::forwarding::{ClientInterceptor, Tell, apply_alone, state_alone};
+    pub use crate::node::{Inspector, PeerProgress};
     #[doc(inline)]
     pub use jraft_spi::sim::*;
 }

@@ -8,7 +8,7 @@ use jraft_core::admin::CliService;
 use jraft_core::members::{Configuration, Endpoint, GroupId};
 use jraft_core::rpc::{Access, Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::task::Rejected;
+use jraft_core::task::RejectedTask;
 use jraft_core::{
     ApplyError, Entries, Node, NodeOptions, Outcome, PeerId, RaftGroupService, Runtime,
     StateMachine, Task,
@@ -61,7 +61,7 @@ impl UserProcessor for Add {
                 other => Err(other.status().clone()),
             });
         });
-        self.0.apply(task).unwrap_or_else(Rejected::refuse);
+        self.0.apply(task).unwrap_or_else(RejectedTask::refuse);
     }
 }
 

@@ -138,7 +138,7 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
         last_log: LogId::new(LogIndex(99), Term(term)),
         pre_vote: false,
         needs_all: false,
-        lineage: Default::default(),
+        cluster_id: Default::default(),
     })
 }
 

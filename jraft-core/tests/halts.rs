@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::support::{FAIL, LIMIT, PEERS, Sum, Trio, number, quick, runtime, tick, within};
+use crate::support::{FAIL, LIMIT, PEERS, Sum, TestCluster, number, quick, runtime, tick, within};
 use crate::watching::Lines;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage};
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::{LogIndex, SharedLogEngine, StorageError};
 use jraft_core::{
-    App, AppHandle, ApplyError, Entries, GroupTime, Moment, Node, NodeOptions, PeerId,
-    ProposeError, RaftGroupBuilder, RaftGroupService, Refusal, Runtime, StateMachine,
+    App, AppHandle, ApplyContext, ApplyError, Entries, GroupTime, Node, NodeOptions, PeerId,
+    ProposeError, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -142,7 +142,7 @@ async fn until(node: &Node, wanted: impl FnMut(&NodeStatus) -> bool) -> NodeStat
 }
 
 /// A member that cannot apply `Double` refuses this at once, and says so.
-async fn is_refused<T>(call: impl Future<Output = Result<T, Refusal>>, at: LogIndex) {
+async fn is_refused<T>(call: impl Future<Output = Result<T, Rejection>>, at: LogIndex) {
     let why = tokio::select! {
         biased;
         answer = call => answer.err().expect("it is refused"),
@@ -151,7 +151,7 @@ async fn is_refused<T>(call: impl Future<Output = Result<T, Refusal>>, at: LogIn
     let text = why.to_string();
     assert!(text.contains(&format!("halted at entry {at}: ")), "{text}");
     assert!(text.contains("unknown variant `Double`"), "{text}");
-    assert!(matches!(why, Refusal::Failed(_)), "{text}");
+    assert!(matches!(why, Rejection::Failed(_)), "{text}");
 }
 
 #[test]
@@ -423,18 +423,18 @@ fn the_log_names_the_entry_the_cause_and_the_way_out() {
 #[test]
 fn if_all_are_halted_one_leads_and_refuses_tasks() {
     within(async {
-        let mut trio = Trio::start(short()).await;
-        let node = trio.lead_node().await;
+        let mut cluster = TestCluster::start(short()).await;
+        let node = cluster.lead_node().await;
         node.propose::<i64>(number(FAIL)).await.unwrap_err();
-        for service in &trio.services {
+        for service in &cluster.services {
             until(service.node(), |status| status.halted.is_some()).await;
         }
-        let leader = trio.leader().await;
-        trio.services.remove(leader).shutdown().await;
-        trio.heard.remove(leader);
+        let leader = cluster.leader().await;
+        cluster.services.remove(leader).shutdown().await;
+        cluster.heard.remove(leader);
         // Nobody wants to lead, for ten election timeouts. Then one leads, and may just try to hand over.
         loop {
-            let node = trio.lead_node().await;
+            let node = cluster.lead_node().await;
             let error = node.propose::<i64>(number(1)).await.unwrap_err();
             assert!(error.is_refused(), "{error}");
             if error.to_string().contains("halted at entry 2: told to fail") {
@@ -443,10 +443,10 @@ fn if_all_are_halted_one_leads_and_refuses_tasks() {
             tick(20).await;
         }
         // An operator can act.
-        let is_here = |peer: &PeerId| trio.services.iter().any(|one| one.node().id() == peer);
+        let is_here = |peer: &PeerId| cluster.services.iter().any(|one| one.node().id() == peer);
         let mut all = PEERS.iter().map(|peer| peer.parse().unwrap());
         let gone = all.find(|peer| !is_here(peer)).unwrap();
-        while trio.lead_node().await.remove_peer(gone.clone()).await.is_err() {
+        while cluster.lead_node().await.remove_peer(gone.clone()).await.is_err() {
             tick(20).await;
         }
     });
@@ -467,7 +467,7 @@ impl App for Timer {
         self.due = Some(self.now + Duration::from_secs(1));
     }
 
-    fn on_moment(&mut self, now: &Moment) {
+    fn on_moment(&mut self, now: &ApplyContext) {
         assert!(self.due.is_none_or(|due| now.time < due), "the timer is broken");
         self.now = now.time;
     }

@@ -279,7 +279,7 @@ impl Sending {
             }
         });
         let mut options = quick();
-        (options.raft.log_kept_bytes, options.raft.log_kept_for_peer_bytes) = (0, 0);
+        (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) = (0, 0);
         change(&mut options);
         let builder = RaftGroupService::builder("by-hand", PEERS[0]).initial_conf(PEERS.join(","));
         let builder = builder.runtime(&runtime).options(options).data_dir(dir.path());

@@ -81,7 +81,7 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
     };
     let kind = if text.is_some() { AppendKind::Entries } else { AppendKind::Heartbeat };
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: "by-hand".parse().unwrap(),
         server: leader.parse().unwrap(),
         peer: PEERS[1].parse().unwrap(),

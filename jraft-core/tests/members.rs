@@ -6,8 +6,8 @@ use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};
 use jraft_core::memory::Network;
 use jraft_core::{
-    App, AppHandle, Node, NodeOptions, PeerId, ProposeError, RaftError, RaftGroupService, Refusal,
-    Runtime,
+    App, AppHandle, Node, NodeOptions, PeerId, ProposeError, RaftError, RaftGroupService,
+    Rejection, Runtime,
 };
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -85,7 +85,7 @@ fn peer(at: usize) -> PeerId {
 fn t_node_39_and_53_a_new_member_installs_a_snapshot_then_leads() {
     within(async {
         let group = Group::start(|options| {
-            options.raft.log_kept_bytes = 0;
+            options.raft.log_retention_bytes = 0;
             options.raft.snapshot_bytes_per_sec = 20_000;
         })
         .await;
@@ -112,7 +112,7 @@ fn t_node_39_and_53_a_new_member_installs_a_snapshot_then_leads() {
 fn t_node_62_change_peers_at_random_with_snapshots() {
     within(async {
         let group = Group::start(|options| {
-            options.raft.log_kept_bytes = 0;
+            options.raft.log_retention_bytes = 0;
             options.raft.snapshot_log_bytes = 5000;
         })
         .await;
@@ -155,8 +155,8 @@ fn who_is_no_member_says_so_at_once_and_names_those_who_are() {
             tick(10).await;
         }
         let others: Configuration = "a:1,b:1".parse().unwrap();
-        let says = |why: &Refusal| match why {
-            Refusal::NotMember { members, .. } => members.clone(),
+        let says = |why: &Rejection| match why {
+            Rejection::NotMember { members, .. } => members.clone(),
             other => panic!("{other}"),
         };
         let removed = group.nodes[2].handle();

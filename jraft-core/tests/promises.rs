@@ -4,25 +4,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::{
-    FAIL, PANIC, PEERS, Sum, TEXT, Trio, block, blocking_runtime, in_real_time, number, quick,
-    runtime, single_voter, tick, within,
+    FAIL, PANIC, PEERS, Sum, TEXT, TestCluster, block, blocking_runtime, in_real_time, number,
+    quick, runtime, single_voter, tick, within,
 };
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::option::ApplyTaskMode;
 use jraft_core::status::{Halted, Role};
 use jraft_core::storage::{LogIndex, SharedLogEngine, Term};
-use jraft_core::task::Rejected;
+use jraft_core::task::RejectedTask;
 use jraft_core::{
     ApplyError, Entries, Node, NodeOptions, Outcome, ProposeError, RaftError, RaftGroupService,
-    Refusal, Runtime, StartError, StateMachine, Task,
+    Rejection, Runtime, StartError, StateMachine, Task,
 };
 use tokio::sync::mpsc;
 
 #[test]
 fn t_node_9_proposals_and_tasks_of_one_thread_keep_their_order() {
     within(async {
-        let trio = Trio::start(quick()).await;
-        let node = trio.lead_node().await;
+        let cluster = TestCluster::start(quick()).await;
+        let node = cluster.lead_node().await;
         let (sender, mut ends) = mpsc::unbounded_channel();
         let mut proposals = Vec::new();
         for round in 0..50 {
@@ -44,10 +44,10 @@ fn t_node_9_proposals_and_tasks_of_one_thread_keep_their_order() {
 #[test]
 fn a_proposal_is_counted_by_the_node_that_took_it() {
     within(async {
-        let trio = Trio::start(quick()).await;
-        let leader = trio.lead_node().await;
+        let cluster = TestCluster::start(quick()).await;
+        let leader = cluster.lead_node().await;
         leader.propose::<i64>(number(1)).await.unwrap();
-        for node in trio.services.iter().map(RaftGroupService::node) {
+        for node in cluster.services.iter().map(RaftGroupService::node) {
             assert_eq!(node.report().proposals.committed, u64::from(node.id() == leader.id()));
         }
     });
@@ -58,8 +58,8 @@ fn a_batch_that_is_committed_in_pieces_ends_in_pieces() {
     within(async {
         let mut options = quick();
         options.raft.max_entries_size = 1;
-        let trio = Trio::start(options).await;
-        let node = trio.lead_node().await;
+        let cluster = TestCluster::start(options).await;
+        let node = cluster.lead_node().await;
         // Taken in together, and sent one by one.
         let proposals: Vec<_> = (0..200).map(|_| node.propose::<i64>(number(1))).collect();
         for (total, proposal) in (1..).zip(proposals) {
@@ -74,11 +74,11 @@ fn m36_a_leader_that_loses_its_group_leaves_the_outcome_unknown() {
         let mut options = quick();
         // So long the node waits for news of the task after it has lost the leadership.
         options.rpc.rpc_default_timeout = 500;
-        let mut trio = Trio::start(options).await;
-        let leader = trio.leader().await;
-        let service = trio.services.swap_remove(leader);
-        let heard = trio.heard.swap_remove(leader);
-        for other in trio.services.drain(..) {
+        let mut cluster = TestCluster::start(options).await;
+        let leader = cluster.leader().await;
+        let service = cluster.services.swap_remove(leader);
+        let heard = cluster.heard.swap_remove(leader);
+        for other in cluster.services.drain(..) {
             other.shutdown().await;
         }
         let error = service.node().propose::<i64>(number(1)).await.unwrap_err();
@@ -98,16 +98,16 @@ fn m36_a_leader_that_loses_its_group_leaves_the_outcome_unknown() {
 #[test]
 fn refusals_say_why_and_change_nothing() {
     within(async {
-        let trio = Trio::start(quick()).await;
-        let leader = trio.leader().await;
-        let node = trio.services[leader].node().clone();
-        let follower = trio.services[(leader + 1) % 3].node().clone();
+        let cluster = TestCluster::start(quick()).await;
+        let leader = cluster.leader().await;
+        let node = cluster.services[leader].node().clone();
+        let follower = cluster.services[(leader + 1) % 3].node().clone();
 
         let refused = follower.propose::<i64>(number(1)).await.unwrap_err();
         let ProposeError::Refused(why) = refused else { panic!() };
         let sentence = format!("{} does not lead; {} does (EPERM)", follower.id(), node.id());
         assert_eq!(why.to_string(), sentence);
-        let Refusal::NotLeader { status, leader: Some(known), .. } = why else { panic!("{why}") };
+        let Rejection::NotLeader { status, leader: Some(known), .. } = why else { panic!("{why}") };
         assert!(status.is(RaftError::EPERM) && known == *node.id(), "{status}");
 
         let (sender, mut ends) = mpsc::unbounded_channel();
@@ -119,7 +119,7 @@ fn refusals_say_why_and_change_nothing() {
 
         let huge = vec![0; NodeOptions::default().rpc.max_frame_bytes as usize];
         let rejected = node.apply(Task::new(huge)).unwrap_err();
-        assert!(matches!(rejected.why, Refusal::TooLarge(_)), "{rejected}");
+        assert!(matches!(rejected.why, Rejection::TooLarge(_)), "{rejected}");
         assert_eq!(node.propose::<i64>(number(7)).await.unwrap(), 7, "nothing was added");
     });
 }
@@ -127,8 +127,8 @@ fn refusals_say_why_and_change_nothing() {
 #[test]
 fn a_reply_of_another_type_says_where_the_entry_stands() {
     within(async {
-        let trio = Trio::start(quick()).await;
-        let node = trio.lead_node().await;
+        let cluster = TestCluster::start(quick()).await;
+        let node = cluster.lead_node().await;
         let error = node.propose::<i64>(number(TEXT)).await.unwrap_err();
         let ProposeError::NoReply { at, .. } = error else { panic!("{error}") };
         assert_eq!(at.index, node.status().committed);
@@ -141,9 +141,9 @@ fn a_reply_of_another_type_says_where_the_entry_stands() {
 fn a_state_machine_that_fails_or_panics_halts_and_its_node_goes_on() {
     for what in [FAIL, PANIC] {
         within(async {
-            let mut trio = Trio::start(quick()).await;
-            let leader = trio.leader().await;
-            let node = trio.services[leader].node().clone();
+            let mut cluster = TestCluster::start(quick()).await;
+            let leader = cluster.leader().await;
+            let node = cluster.services[leader].node().clone();
             assert_eq!(node.propose::<i64>(number(5)).await.unwrap(), 5);
             let error = node.propose::<i64>(number(what)).await.unwrap_err();
             let ProposeError::Unknown { status } = error else { panic!("{error}") };
@@ -152,8 +152,8 @@ fn a_state_machine_that_fails_or_panics_halts_and_its_node_goes_on() {
             assert!(seen.role.is_active() && seen.error.is_none(), "{seen:?}");
             assert_eq!(seen.halted, Some(Halted::new(LogIndex(3), status)));
             assert_eq!(seen.applied.0, 2, "the failed entry is not applied");
-            trio.services.remove(leader).shutdown().await;
-            let heard = trio.heard[leader].lock().unwrap().clone();
+            cluster.services.remove(leader).shutdown().await;
+            let heard = cluster.heard[leader].lock().unwrap().clone();
             let end = ["no leader: EBADNODE", "error: ESTATEMACHINE", "shutdown"];
             assert!(heard.ends_with(&end.map(str::to_owned)), "it hears nothing else: {heard:?}");
         });
@@ -163,8 +163,8 @@ fn a_state_machine_that_fails_or_panics_halts_and_its_node_goes_on() {
 #[test]
 fn a_panic_in_a_closure_hurts_nobody_else() {
     within(async {
-        let trio = Trio::start(quick()).await;
-        let node = trio.lead_node().await;
+        let cluster = TestCluster::start(quick()).await;
+        let node = cluster.lead_node().await;
         node.apply(Task::new(number(1)).done(|_| panic!("of the user"))).unwrap();
         assert_eq!(node.propose::<i64>(number(1)).await.unwrap(), 2);
     });
@@ -175,8 +175,8 @@ fn t_node_2_every_closure_runs_once_whatever_the_queue_says() {
     within(async {
         let mut options = quick();
         options.raft.disruptor_buffer_size = 2;
-        let trio = Trio::start(options).await;
-        let node = trio.lead_node().await;
+        let cluster = TestCluster::start(options).await;
+        let node = cluster.lead_node().await;
         let runs = Arc::new(AtomicUsize::new(0));
         let mut given_back = 0;
         for task in 0..2000 {
@@ -189,7 +189,7 @@ fn t_node_2_every_closure_runs_once_whatever_the_queue_says() {
                 runs.fetch_add(1, Ordering::SeqCst);
             };
             if let Err(rejected) = node.apply(Task::new(number(1)).done(count)) {
-                assert!(matches!(rejected.why, Refusal::Busy(_)), "{rejected}");
+                assert!(matches!(rejected.why, Rejection::Busy(_)), "{rejected}");
                 rejected.refuse();
                 given_back += 1;
             }
@@ -208,8 +208,8 @@ fn a_blocking_entrance_waits_for_room() {
         let mut options = quick();
         options.raft.disruptor_buffer_size = 2;
         options.apply_task_mode = ApplyTaskMode::Blocking;
-        let trio = Trio::start(options).await;
-        let node = trio.lead_node().await;
+        let cluster = TestCluster::start(options).await;
+        let node = cluster.lead_node().await;
         let caller = node.clone();
         let apply_all = move || (0..500).for_each(|_| caller.apply(Task::new(number(1))).unwrap());
         // Virtual time does not advance while a blocking task runs.
@@ -229,9 +229,9 @@ fn proposals_wait_for_room_as_long_as_there_will_be_some() {
         let mut options = quick();
         options.raft.disruptor_buffer_size = 2;
         options.apply_task_mode = ApplyTaskMode::Blocking;
-        let mut trio = Trio::start(options).await;
-        let leader = trio.leader().await;
-        let service = trio.services.swap_remove(leader);
+        let mut cluster = TestCluster::start(options).await;
+        let leader = cluster.leader().await;
+        let service = cluster.services.swap_remove(leader);
         let propose = || (0..100).map(|_| service.node().propose::<i64>(number(1)));
         // All are woken when there is room, and most find none.
         #[allow(clippy::disallowed_methods, reason = "a test has tasks of its own")]
@@ -262,7 +262,7 @@ fn callers_without_a_pause_starve_nobody() {
         let push = |node: Node, stop: Arc<AtomicBool>| {
             move || {
                 while !stop.load(Ordering::Relaxed) {
-                    node.apply(Task::new(number(1))).unwrap_or_else(Rejected::refuse);
+                    node.apply(Task::new(number(1))).unwrap_or_else(RejectedTask::refuse);
                 }
             }
         };
@@ -362,20 +362,20 @@ fn nobody_is_told_to_lead_whose_state_machine_is_behind() {
 #[test]
 fn t_node_55_following_starts_and_stops_in_pairs() {
     within(async {
-        let mut trio = Trio::start(quick()).await;
-        let leader = trio.leader().await;
-        trio.services[leader].node().propose::<i64>(number(1)).await.unwrap();
-        trio.services.remove(leader).shutdown().await;
-        let heard = trio.heard.remove(leader).lock().unwrap().clone();
+        let mut cluster = TestCluster::start(quick()).await;
+        let leader = cluster.leader().await;
+        cluster.services[leader].node().propose::<i64>(number(1)).await.unwrap();
+        cluster.services.remove(leader).shutdown().await;
+        let heard = cluster.heard.remove(leader).lock().unwrap().clone();
         assert_eq!(
             heard.iter().filter(|what| what.starts_with("leader of")).count(),
             1,
             "{heard:?}"
         );
         assert_eq!(heard.last().unwrap(), "shutdown");
-        let next = trio.leader().await;
-        trio.services[next].node().propose::<i64>(number(1)).await.unwrap();
-        let follower = trio.heard[1 - next].lock().unwrap().clone();
+        let next = cluster.leader().await;
+        cluster.services[next].node().propose::<i64>(number(1)).await.unwrap();
+        let follower = cluster.heard[1 - next].lock().unwrap().clone();
         assert_eq!(
             (follower[0].as_str(), follower[1].as_str(), follower.len()),
             (&*format!("following {}", PEERS[leader]), &*format!("lost {}", PEERS[leader]), 3),
@@ -456,19 +456,19 @@ async fn share_addresses(runtime: Runtime, peers: &[&str]) {
 #[test]
 fn after_a_shutdown_everything_is_refused_and_all_wait_for_the_same_end() {
     within(async {
-        let mut trio = Trio::start(quick()).await;
-        let leader = trio.leader().await;
-        let node = trio.services[leader].node().clone();
+        let mut cluster = TestCluster::start(quick()).await;
+        let leader = cluster.leader().await;
+        let node = cluster.services[leader].node().clone();
         let open = node.propose::<i64>(number(1));
-        let service = trio.services.remove(leader);
+        let service = cluster.services.remove(leader);
         let (other, third) = (node.clone(), node.clone());
         tokio::join!(service.shutdown(), other.shutdown(), third.shutdown());
         assert!(open.await.is_ok_and(|total| total == 1) || node.status().role == Role::Shutdown);
         let rejected = node.apply(Task::new(number(1))).unwrap_err();
-        assert!(matches!(rejected.why, Refusal::ShuttingDown(_)), "{rejected}");
+        assert!(matches!(rejected.why, Rejection::ShuttingDown(_)), "{rejected}");
         let refused = node.propose::<i64>(number(1)).await.unwrap_err();
         assert!(refused.is_refused(), "{refused}");
-        trio.runtime.shutdown().await;
+        cluster.runtime.shutdown().await;
     });
 }
 

@@ -6,7 +6,7 @@ use crate::support::{
 use jraft_core::memory::Network;
 use jraft_core::option::ReadOnlyOption;
 use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyError, Entries, Node, RaftGroupService, Refusal, Runtime, StateMachine};
+use jraft_core::{ApplyError, Entries, Node, RaftGroupService, Rejection, Runtime, StateMachine};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// Applies an entry when the test says so, or fails.
@@ -59,7 +59,7 @@ fn t_node_26_a_read_does_not_wait_for_ever() {
     within(async {
         let (runtime, service, go_on) = held(-1).await;
         let why = service.node().read_index().await.unwrap_err();
-        assert!(matches!(&why, Refusal::Timeout(_)), "{why}");
+        assert!(matches!(&why, Rejection::Timeout(_)), "{why}");
         let text =
             "read-index request timeout: this member has applied entry 1, and the read needs 2:";
         assert!(why.status().message().starts_with(text), "{why}");

@@ -1,6 +1,6 @@
 //! What a node tells of its past: who wanted something of it, and how busy it was.
 
-use crate::support::{Sum, Trio, number, quick, runtime, tick, within};
+use crate::support::{Sum, TestCluster, number, quick, runtime, tick, within};
 use jraft_core::admin::{Cause, explain};
 use jraft_core::memory::Network;
 use jraft_core::message::{CliCommand, CliRequest, RaftRequest};
@@ -21,8 +21,8 @@ async fn remembers(node: &Node, what: &str) -> String {
 #[test]
 fn who_asked_for_another_leader_is_told() {
     within(async {
-        let trio = Trio::start(quick()).await;
-        let node = trio.lead_node().await;
+        let cluster = TestCluster::start(quick()).await;
+        let node = cluster.lead_node().await;
         node.propose::<i64>(number(1)).await.unwrap();
         let request = RaftRequest::Cli(CliRequest {
             group: "trio".parse().unwrap(),
@@ -30,12 +30,13 @@ fn who_asked_for_another_leader_is_told() {
             command: CliCommand::TransferLeader(None),
             by: "10.0.0.7 (alice)".to_owned(),
         });
-        trio.runtime.node_manager().ask(request).await.unwrap();
+        cluster.runtime.node_manager().ask(request).await.unwrap();
         remembers(&node, "10.0.0.7 (alice) asks: hand over to the best follower").await;
         node.watch()
             .until(|status| status.leader.as_ref().is_some_and(|new| new != node.id()))
             .await;
-        let records: Vec<_> = trio.services.iter().flat_map(|one| one.node().recorder()).collect();
+        let records: Vec<_> =
+            cluster.services.iter().flat_map(|one| one.node().recorder()).collect();
         let last = explain(&records).pop().unwrap();
         assert_eq!(last.code, Cause::Asked, "{}", last.text);
         assert!(last.text.contains("10.0.0.7 (alice) asked it to hand over to"), "{}", last.text);

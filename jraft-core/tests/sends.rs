@@ -9,7 +9,7 @@ use std::path::Path;
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::rpc::UserClient;
 use jraft_core::status::StatusWatch;
-use jraft_core::task::{MachineProposal, Proposal, ReadIndex};
+use jraft_core::task::{Proposal, RawProposal, ReadIndex};
 use jraft_core::{Node, RaftGroupBuilder, Runtime};
 
 use crate::support::counter::Counter;
@@ -68,7 +68,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
         CliService::reset_peer(any(), any(), any(), any());
         CliService::snapshot(any(), any(), any());
         CliService::transfer_leader(any(), any(), any(), any());
-        MachineProposal::with_index(any());
+        RawProposal::with_index(any());
         Node::add_peer(any(), any());
         Node::cancel_change(any());
         Node::change_members(any(), any());
@@ -82,7 +82,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
         Node::wait_for_leader(any(), any());
         RaftGroupBuilder::start(any(), any::<Box<dyn jraft_core::StateMachine>>());
         RaftGroupBuilder::start_app(any(), Counter(0));
-        RaftGroupBuilder::start_routed(any(), any::<Box<dyn jraft_core::StateMachine>>());
+        RaftGroupBuilder::start_forwarding(any(), any::<Box<dyn jraft_core::StateMachine>>());
         RaftGroupService::shutdown(any());
         RaftGroupService::stopped(any());
         RouteTable::refresh_configuration(any(), any(), any());
@@ -94,7 +94,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
     };
     let _: &dyn Fn() = &|| {
         must_send(any::<AppProposal>());
-        must_send(any::<MachineProposal>());
+        must_send(any::<RawProposal>());
         must_send(any::<Proposal<()>>());
         must_send(any::<ReadIndex>());
     };
@@ -110,7 +110,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
     };
     let futures = [
         "AppProposal",
-        "MachineProposal",
+        "RawProposal",
         "Proposal",
         "RaftGroupBuilder::start_version",
         "ReadIndex",

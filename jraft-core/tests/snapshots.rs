@@ -9,7 +9,7 @@ use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
 use jraft_core::storage::SharedLogEngine;
 use jraft_core::{
-    App, AppHandle, ApplyError, Entries, NodeOptions, RaftGroupService, Refusal, Runtime,
+    App, AppHandle, ApplyError, Entries, NodeOptions, RaftGroupService, Rejection, Runtime,
     StateMachine,
 };
 
@@ -72,7 +72,7 @@ impl Group {
             .runtime(&self.runtime)
             .configure(|options| {
                 options.election_timeout_ms = 300;
-                options.raft.log_kept_bytes = 0;
+                options.raft.log_retention_bytes = 0;
             })
             .configure(change)
             .in_memory(&self.network)
@@ -253,7 +253,7 @@ fn t_node_42_no_snapshot() {
         service.node().propose::<()>("x").await.unwrap();
         for _ in 0..2 {
             let refused = service.node().snapshot().await.unwrap_err();
-            assert!(matches!(refused, Refusal::Invalid(_)), "{refused}");
+            assert!(matches!(refused, Rejection::Invalid(_)), "{refused}");
         }
         service.shutdown().await;
     });

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use jraft_core::members::Configuration;
 use jraft_core::storage::LogId;
 use jraft_core::{
-    App, AppHandle, ApplyError, Entries, Moment, ProposeError, RaftGroupService, RequestId,
+    App, AppHandle, ApplyContext, ApplyError, Entries, ProposeError, RaftGroupService, RequestId,
     StateMachine,
 };
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,7 @@ impl App for New {
         self.total
     }
 
-    fn on_moment(&mut self, now: &Moment) {
+    fn on_moment(&mut self, now: &ApplyContext) {
         self.version = now.version;
     }
 
@@ -259,7 +259,7 @@ fn a_new_group_rejects_commands_until_its_learner_has_reported() {
         let start = async |at| {
             let builder = places.builder(at).initial_conf("a:1,b:1/learner");
             let gate = tokio::sync::watch::channel(true).1;
-            builder.runtime(&blocking_runtime()).start_routed(Clock { gate }).await.unwrap()
+            builder.runtime(&blocking_runtime()).start_forwarding(Clock { gate }).await.unwrap()
         };
         let voter = start(0).await;
         let error = voter.handle().propose("").await.unwrap_err();
@@ -334,7 +334,7 @@ fn a_leader_writes_no_command_without_a_time_before_it_has_replayed_the_level() 
         let (open, gate) = tokio::sync::watch::channel(true);
         let start = async |at| {
             let builder = places.builder(at).runtime(&runtime);
-            builder.start_routed(Clock { gate: gate.clone() }).await.unwrap()
+            builder.start_forwarding(Clock { gate: gate.clone() }).await.unwrap()
         };
         let members = [start(0).await, start(1).await, start(2).await];
         let before = members[0].handle().propose("").await.unwrap();

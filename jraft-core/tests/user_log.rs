@@ -205,7 +205,7 @@ fn a_routed_group_returns_commands_without_envelopes_and_internal_entries() {
         for (me, disk) in PEERS.into_iter().zip(&disks) {
             let builder = RaftGroupService::builder("g", me).initial_conf(PEERS.join(","));
             let builder = disk.attach(builder.runtime(&runtime).in_memory(&network));
-            services.push(builder.start_routed(Recorder::default()).await.unwrap());
+            services.push(builder.start_forwarding(Recorder::default()).await.unwrap());
         }
         let mut expected = Vec::new();
         // The leader proposes one of these, and followers forward the others.

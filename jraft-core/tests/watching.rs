@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support::nobody::Nobody;
 use crate::support::{
-    PEERS, Sum, Trio, in_real_time, number, poll_once, quick, runtime, tick, within,
+    PEERS, Sum, TestCluster, in_real_time, number, poll_once, quick, runtime, tick, within,
 };
 use jraft_core::admin::NodeManager;
 use jraft_core::message::{
@@ -36,7 +36,7 @@ fn peer(text: &str) -> PeerId {
 
 fn vote(pre_vote: bool, term: u64) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: "trio".try_into().expect("a name"),
         server: peer("b:1"),
         peer: peer("a:1"),
@@ -49,7 +49,7 @@ fn vote(pre_vote: bool, term: u64) -> RaftRequest {
 
 fn heartbeat(term: u64) -> RaftRequest {
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: "trio".try_into().expect("a name"),
         server: peer("b:1"),
         peer: peer("a:1"),
@@ -115,10 +115,10 @@ fn check_view(status: &NodeStatus) {
 #[allow(clippy::disallowed_methods, reason = "sixteen threads are what is tried")]
 fn s0_17_and_19_and_s4_14_sixteen_readers_never_see_half_a_change() {
     within(async {
-        let mut trio = Trio::start(quick()).await;
-        let leader = trio.leader().await;
+        let mut cluster = TestCluster::start(quick()).await;
+        let leader = cluster.leader().await;
         let stop = Arc::new(AtomicBool::new(false));
-        let nodes: Vec<Node> = trio.services.iter().map(|one| one.node().clone()).collect();
+        let nodes: Vec<Node> = cluster.services.iter().map(|one| one.node().clone()).collect();
         let read = |looks: Arc<AtomicU64>| {
             let (nodes, stop) = (nodes.clone(), Arc::clone(&stop));
             move || {
@@ -147,8 +147,8 @@ fn s0_17_and_19_and_s4_14_sixteen_readers_never_see_half_a_change() {
             }
             nodes[leader].propose::<i64>(number(1)).await.expect("a leader");
         }
-        trio.services.remove(leader).shutdown().await;
-        trio.leader().await;
+        cluster.services.remove(leader).shutdown().await;
+        cluster.leader().await;
         stop.store(true, Ordering::Relaxed);
         for reader in readers {
             reader.join().expect("no assertion failed");
@@ -281,8 +281,8 @@ fn s0_15_queues_of_two_block_nobody() {
         options.raft.max_entries_size = 1;
         options.raft.max_replicator_inflight_msgs = 1;
         options.raft.max_logs_in_memory_bytes = 2000;
-        let trio = Trio::start(options).await;
-        let node = trio.lead_node().await;
+        let cluster = TestCluster::start(options).await;
+        let node = cluster.lead_node().await;
         let mut done = 0;
         while done < 200 {
             match node.propose::<i64>(number(1)).await {

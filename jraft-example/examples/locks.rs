@@ -26,7 +26,7 @@ use std::{collections::BTreeMap, env::args, error::Error, time::Duration};
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Router, routing};
-use jraft_core::{App, AppHandle, GroupTime, Moment, ProposeError, RaftGroupService};
+use jraft_core::{App, AppHandle, ApplyContext, GroupTime, ProposeError, RaftGroupService};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -82,7 +82,7 @@ impl App for Locks {
     }
 
     /// Called before each command, and when `wake_at` says so.
-    fn on_moment(&mut self, now: &Moment) {
+    fn on_moment(&mut self, now: &ApplyContext) {
         self.now = now.time;
         self.index = now.id.index.0;
         self.held.retain(|_, lock| lock.until > now.time);

@@ -2,7 +2,7 @@
 
 use jraft_core::members::GroupId;
 use jraft_core::rpc::{UserMessage, UserRequest};
-use jraft_core::{App, AppHandle, ProposeError, RaftError, Refusal, RequestId, Status};
+use jraft_core::{App, AppHandle, ProposeError, RaftError, Rejection, RequestId, Status};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -92,8 +92,8 @@ pub enum NotAcked {
     Unknown(String),
 }
 
-impl From<Refusal> for NotAcked {
-    fn from(why: Refusal) -> Self {
+impl From<Rejection> for NotAcked {
+    fn from(why: Rejection) -> Self {
         Self::Refused(why.to_string())
     }
 }
@@ -135,7 +135,7 @@ async fn fulfil(counter: &AppHandle<Counter>, wish: Wish) -> Result<Value, NotAc
     })
 }
 
-async fn stats(counter: &AppHandle<Counter>) -> Result<Stats, Refusal> {
+async fn stats(counter: &AppHandle<Counter>) -> Result<Stats, Rejection> {
     // First, so that the value has all that is said to be applied.
     let status = counter.node().status();
     let value = counter.read_local(|counter| counter.value).await?;

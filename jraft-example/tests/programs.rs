@@ -186,7 +186,7 @@ async fn three_servers_serve_and_say_who_leads() {
 #[ignore = "takes some seconds"]
 async fn servers_go_on_from_snapshots_their_own_and_the_leaders() {
     let runtime = Runtime::new().unwrap();
-    let options = ["snapshot_interval_secs=1", "log_kept_bytes=0"];
+    let options = ["snapshot_interval_secs=1", "log_retention_bytes=0"];
     let (mut cluster, leader) = three(&runtime, &options).await;
     let mut client = cluster.client(Duration::from_secs(20));
     let [first, second, third] = [(); 3].map(|()| new_request_id());

@@ -33,7 +33,7 @@ fn t_rpc_9_and_12_and_15_and_16_every_message_comes_back() {
             assert_eq!(call(append(5, 0)).await, Ok(appended(5)));
             assert_eq!(call(append(5, 3)).await, Ok(appended(5)));
             let now = RaftRequest::TimeoutNow(TimeoutNowRequest {
-                lineage: Default::default(),
+                cluster_id: Default::default(),
                 cause: Default::default(),
                 group: "counter".parse().unwrap(),
                 server: "127.0.0.1:8081".parse().unwrap(),

@@ -21,14 +21,14 @@ struct JavaResponse {
 }
 
 const MEMBER: MemberReport = MemberReport {
-    readable: Readable { level: 2, app_version: 300 },
+    readable: SupportedVersions { level: 2, app_version: 300 },
     wall_ms: 1_800_000_000_000,
     halted_at: Some(LogIndex(4711)),
-    applied: Some(AppliedSum { after: LogIndex(3), upto: LogIndex(4096), sum: u64::MAX }),
+    applied: Some(AppliedHash { after: LogIndex(3), upto: LogIndex(4096), sum: u64::MAX }),
 };
 
 /// The content of a request with this claim, and what a server reads there.
-fn told(entries: u64, readable: Readable) -> (Vec<u8>, Readable) {
+fn told(entries: u64, readable: SupportedVersions) -> (Vec<u8>, SupportedVersions) {
     let RaftRequest::AppendEntries(mut request) = append(5, entries) else { unreachable!() };
     request.readable = readable;
     let bytes = encode_request(&RaftRequest::AppendEntries(request), 0).to_frame(1, 1);
@@ -63,16 +63,16 @@ fn reported(report: MemberReport) -> (Vec<u8>, MemberReport) {
 
 #[test]
 fn heartbeats_say_what_all_members_read() {
-    let (plain, nothing) = told(0, Readable::LEAST);
+    let (plain, nothing) = told(0, SupportedVersions::LEAST);
     let (content, read) = told(0, MEMBER.readable);
-    assert_eq!((nothing, read), (Readable::LEAST, MEMBER.readable));
+    assert_eq!((nothing, read), (SupportedVersions::LEAST, MEMBER.readable));
     // Fields 103 and 104, behind what an older member and SOFAJRaft read.
     assert_eq!(content, [&plain[..], &[0xb8, 6, 2, 0xc0, 6, 0xac, 2]].concat());
 }
 
 #[test]
 fn requests_with_entries_are_as_short_as_before() {
-    assert_eq!(told(2, MEMBER.readable), told(2, Readable::LEAST));
+    assert_eq!(told(2, MEMBER.readable), told(2, SupportedVersions::LEAST));
 }
 
 #[test]
@@ -89,13 +89,13 @@ fn answers_to_heartbeats_say_what_the_member_is() {
 #[test]
 fn strange_numbers_do_no_harm() {
     let odd = MemberReport {
-        readable: Readable { level: 0, app_version: u32::MAX },
+        readable: SupportedVersions { level: 0, app_version: u32::MAX },
         wall_ms: u64::MAX,
         halted_at: Some(LogIndex(u64::MAX)),
         applied: None,
     };
     let (_, read) = reported(odd);
-    assert_eq!(read.readable, Readable { level: 1, app_version: u32::MAX });
+    assert_eq!(read.readable, SupportedVersions { level: 1, app_version: u32::MAX });
     assert_eq!((read.wall_ms, read.halted_at), (u64::MAX, Some(LogIndex(i64::MAX as u64))));
     assert_eq!(told(0, odd.readable).1, read.readable);
 }

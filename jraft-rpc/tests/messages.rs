@@ -5,7 +5,7 @@ use crate::support::*;
 use bytes::Bytes;
 use jraft_rpc::bolt::{Accepts, Class, Frame, ResponseFrame, ResponseStatus};
 use jraft_rpc::convert::{
-    Expected, MAX_ENTRIES, Refusal, ResponseError, decode_request, decode_response,
+    Expected, MAX_ENTRIES, Rejection, ResponseError, decode_request, decode_response,
     decode_user_response, encode_error, encode_request, encode_response,
 };
 use jraft_spi::message::*;
@@ -21,7 +21,7 @@ fn response_of(bytes: &[u8]) -> ResponseFrame {
     }
 }
 
-fn request_of(bytes: &[u8]) -> Result<RaftRequest, Refusal> {
+fn request_of(bytes: &[u8]) -> Result<RaftRequest, Rejection> {
     let decoded = decode(Accepts::Requests, 1 << 20, bytes);
     let Ok(Some(Frame::Request(frame))) = decoded else { panic!("no frame") };
     let class = Class::find(&frame.class).unwrap();
@@ -74,8 +74,8 @@ fn decode_append(content: Proto) -> Result<AppendEntriesRequest, String> {
     match decode_request(Class::AppendEntriesRequest, &header.0, &content.0.into()) {
         Ok(RaftRequest::AppendEntries(append)) => Ok(append),
         Ok(other) => panic!("{other:?}"),
-        Err(Refusal::Unparsable(why)) => Err(format!("unparsable: {why}")),
-        Err(Refusal::Invalid(status)) => {
+        Err(Rejection::Unparsable(why)) => Err(format!("unparsable: {why}")),
+        Err(Rejection::Invalid(status)) => {
             assert!(status.is(RaftError::EINVAL));
             Err(status.message().to_owned())
         }
@@ -217,7 +217,7 @@ fn terms_that_no_election_made_are_refused_in_every_message() {
             (Class::TimeoutNowRequest, ids().number(4, term), "term"),
         ] {
             let why = format!("{field} is beyond the last term, {last}: {term}");
-            let invalid = Err(Refusal::Invalid(Status::new(RaftError::EINVAL, why)));
+            let invalid = Err(Rejection::Invalid(Status::new(RaftError::EINVAL, why)));
             assert_eq!(ask(class, &body), invalid, "{class:?}");
         }
         for (class, expected) in answers {
@@ -256,7 +256,7 @@ fn t_rpc_15_bad_groups_and_peers_are_refused_with_a_reason() {
         let ids = Proto::default().bytes(1, group).bytes(2, server).bytes(3, peer);
         let rest = ids.number(4, 1).number(5, 0).number(6, 0).number(7, 1);
         match decode_request(Class::RequestVoteRequest, &[], &rest.0.into()) {
-            Err(Refusal::Invalid(status)) => status.message().to_owned(),
+            Err(Rejection::Invalid(status)) => status.message().to_owned(),
             other => format!("{other:?}"),
         }
     };

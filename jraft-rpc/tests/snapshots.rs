@@ -5,7 +5,7 @@ use crate::support::{decode, encode};
 use bytes::Bytes;
 use jraft_rpc::bolt::{Accepts, Class, Frame, ResponseFrame};
 use jraft_rpc::convert::{
-    Expected, Refusal, ResponseError, decode_request, decode_response, encode_request,
+    Expected, Rejection, ResponseError, decode_request, decode_response, encode_request,
     encode_response,
 };
 use jraft_spi::message::*;
@@ -15,7 +15,7 @@ use prost::Message;
 fn install() -> InstallSnapshotRequest {
     let conf = |text: &str| text.parse::<Configuration>().unwrap();
     InstallSnapshotRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: "counter".parse().unwrap(),
         server: "a:1".parse().unwrap(),
         peer: "b:2::50".parse().unwrap(),
@@ -48,8 +48,8 @@ fn changed<M: Message + Default>(request: &RaftRequest, change: impl FnOnce(&mut
 
 fn refusal(class: Class, content: &Bytes) -> String {
     match decode_request(class, &[], content) {
-        Err(Refusal::Unparsable(why)) => format!("unparsable: {why}"),
-        Err(Refusal::Invalid(status)) => status.to_string(),
+        Err(Rejection::Unparsable(why)) => format!("unparsable: {why}"),
+        Err(Rejection::Invalid(status)) => status.to_string(),
         other => panic!("not refused: {other:?}"),
     }
 }

@@ -10,7 +10,7 @@ use jraft_rpc::bolt::{
     Accepts, BoltCodec, Class, Frame, FrameError, RequestFrame, ResponseFrame, ResponseStatus,
 };
 use jraft_rpc::convert::{
-    Expected, Refusal, ResponseError, decode_request, decode_response, encode_error,
+    Expected, Rejection, ResponseError, decode_request, decode_response, encode_error,
     encode_request, encode_response,
 };
 use jraft_spi::message::{
@@ -161,12 +161,12 @@ fn requests_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
     check_refused(refused);
 }
 
-fn check_refused(refused: Vec<(String, Refusal)>) {
+fn check_refused(refused: Vec<(String, Rejection)>) {
     let mut texts = refused
         .into_iter()
         .map(|(name, refusal)| match refusal {
-            Refusal::Unparsable(why) => format!("{name}: unparsable: {why}"),
-            Refusal::Invalid(status) => format!("{name}: {status}"),
+            Rejection::Unparsable(why) => format!("{name}: unparsable: {why}"),
+            Rejection::Invalid(status) => format!("{name}: {status}"),
         })
         .collect::<Vec<_>>();
     texts.sort();

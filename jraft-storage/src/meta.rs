@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use jraft_spi::entity::{PeerId, Term};
 use jraft_spi::storage::{
-    Contradiction, Durable, MembersReset, RaftMeta, RaftMetaStorage, StorageError,
+    Durable, ForcedConfiguration, LogDivergence, RaftMeta, RaftMetaStorage, StorageError,
 };
-use jraft_spi::{Lineage, pb};
+use jraft_spi::{ClusterId, pb};
 use prost::Message;
 
 use crate::disk::{Context, Disk, make_dir, read_small, replace_small};
@@ -55,7 +55,7 @@ impl FileMetaStorage {
                 "{} lists entry {index} for `jraft-admin skip`, which this version does not \
                  support: applying the entry would make this member diverge. Start the previous \
                  version, finish the `skip` if it was interrupted, run `jraft-admin snapshot` for \
-                 this member (`snapshots_kept` times, with a write in between), and upgrade \
+                 this member (`max_snapshots` times, with a write in between), and upgrade \
                  again. Or, if the leader has already skipped the entry, start this member with \
                  an empty data directory",
                 self.path.display()
@@ -115,12 +115,12 @@ fn encode(meta: &RaftMeta) -> Result<Vec<u8>, StorageError> {
         term: Some(term),
         votedfor: Some(vote.to_string()),
         longest_lease_ms: Some(meta.longest_lease_ms).filter(|longest| *longest != 0),
-        lineage: meta.lineage.numbers().collect(),
+        cluster_id: meta.cluster_id.numbers().collect(),
         incarnation: Some(meta.incarnation).filter(|number| *number != 0),
         reset_members: meta.reset.as_ref().map(|reset| reset.members.to_string()),
         reset_instead_of: meta.reset.as_ref().map(|reset| reset.instead_of.0),
-        contradicted_by: meta.contradiction.as_ref().map(|other| other.leader.to_string()),
-        contradicted_at: meta.contradiction.as_ref().map(|other| other.index.0),
+        contradicted_by: meta.divergence.as_ref().map(|other| other.leader.to_string()),
+        contradicted_at: meta.divergence.as_ref().map(|other| other.index.0),
         ..Default::default()
     };
     let mut bytes = message.encode_to_vec();
@@ -157,24 +157,24 @@ fn decode(bytes: &[u8]) -> Result<RaftMeta, String> {
     let vote: PeerId = vote.parse().map_err(|error| format!("its vote: {error}"))?;
     let voted_for = Some(vote).filter(|vote| !vote.is_empty());
     let longest_lease_ms = meta.longest_lease_ms.unwrap_or_default();
-    let lineage = Lineage::of_numbers(&meta.lineage);
+    let cluster_id = ClusterId::of_numbers(&meta.cluster_id);
     let reset = match meta.reset_members.as_deref().zip(meta.reset_instead_of) {
         Some((members, at)) => {
             let members = members.parse().map_err(|error| format!("its members: {error}"))?;
-            Some(MembersReset { members, instead_of: Term(at) })
+            Some(ForcedConfiguration { members, instead_of: Term(at) })
         }
         None => None,
     };
-    let contradiction = match meta.contradicted_by.as_deref().zip(meta.contradicted_at) {
+    let divergence = match meta.contradicted_by.as_deref().zip(meta.contradicted_at) {
         Some((leader, index)) => {
             let leader = leader.parse().map_err(|error| format!("another leader: {error}"))?;
-            Some(Contradiction { leader, index: index.into() })
+            Some(LogDivergence { leader, index: index.into() })
         }
         None => None,
     };
     let term = Term(term);
     let incarnation = meta.incarnation.unwrap_or_default();
-    Ok(RaftMeta { term, voted_for, longest_lease_ms, lineage, reset, incarnation, contradiction })
+    Ok(RaftMeta { term, voted_for, longest_lease_ms, cluster_id, reset, incarnation, divergence })
 }
 
 /// The first entry that an earlier version has skipped, or was about to skip.

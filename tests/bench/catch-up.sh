@@ -55,7 +55,7 @@ row "half of that" "$line"
 
 say "two members write until a snapshot of $mib MiB has replaced the start of the log"
 data=$(new_folder catch-up)
-with=(--warmup 60 --seconds 40 --rate "$rate" --snapshot-secs 25 --state-mib "$mib" --set log_kept_bytes=0
+with=(--warmup 60 --seconds 40 --rate "$rate" --snapshot-secs 25 --state-mib "$mib" --set log_retention_bytes=0
   --set "snapshot_bytes_per_sec=$limit")
 for port in "${ports[@]:0:2}"; do start "$port" "${with[@]}"; done
 sleep 62

@@ -62,7 +62,7 @@ start() { # INDEX: one process of the group; it goes on with the log that it has
     run_sofa "$version" 1g "${args[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   else
     # Otherwise it keeps more of the log behind a snapshot than one run writes.
-    "$programs/jraft-bench" "${args[@]}" --set log_kept_bytes=0 --set read_only_options=lease_based \
+    "$programs/jraft-bench" "${args[@]}" --set log_retention_bytes=0 --set read_only_options=lease_based \
       "${certificates[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   fi
   pid[$i]=$!

@@ -113,7 +113,7 @@ struct Member {
 }
 
 /// The group.
-pub struct Trio {
+pub struct TestCluster {
     group: &'static str,
     members: Vec<Member>,
     /// Everything that was acknowledged, in order.
@@ -122,7 +122,7 @@ pub struct Trio {
     _folder: tempfile::TempDir,
 }
 
-impl Trio {
+impl TestCluster {
     /// Three places with TCP addresses, and nobody there yet.
     pub fn empty(group: &'static str) -> Self {
         Self::empty_in(&World::with_tcp(), group)
@@ -147,10 +147,10 @@ impl Trio {
 
     /// The same in any world.
     pub fn start_in(world: &World, group: &'static str, options: &NodeOptions) -> Self {
-        let mut trio = Self::empty_in(world, group);
-        (0..3).for_each(|at| trio.start_one(at, options));
-        trio.await_leader();
-        trio
+        let mut cluster = Self::empty_in(world, group);
+        (0..3).for_each(|at| cluster.start_one(at, options));
+        cluster.await_leader();
+        cluster
     }
 
     /// Starts the node of a place.

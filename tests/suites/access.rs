@@ -16,7 +16,7 @@ use jraft_core::rpc::{
     Access, Listening, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, UserMessage,
     UserProcessors,
 };
-use jraft_core::{App, AppHandle, RaftError, RaftGroupService, Refusal, Runtime, Task, TlsFiles};
+use jraft_core::{App, AppHandle, RaftError, RaftGroupService, Rejection, Runtime, Task, TlsFiles};
 use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::bolt::Class;
 use jraft_rpc::io::tls::TlsNet;
@@ -161,7 +161,7 @@ fn raw_proposals_are_rejected_in_an_app_group() {
         let error = node.node().propose::<()>("junk").await.unwrap_err();
         assert!(error.is_refused() && error.to_string().contains("raw proposals"), "{error}");
         let rejected = node.node().apply(Task::new("junk")).unwrap_err();
-        assert!(matches!(rejected.why, Refusal::Invalid(_)), "{rejected}");
+        assert!(matches!(rejected.why, Rejection::Invalid(_)), "{rejected}");
         assert_eq!(node.handle().propose(1).await.unwrap(), 6);
     });
 }

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use jraft_core::{App, RaftGroupService, block_on};
-use jraft_tests::cluster::{self, Trio};
+use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::{admin, free_addresses};
 use jraft_tests::until;
 use jraft_tests::world::World;
@@ -67,22 +67,22 @@ fn newcomer(world: &World, me: &str, folder: &tempfile::TempDir) -> RaftGroupSer
 #[test]
 #[ignore = "builds the tool"]
 fn members_and_leadership_are_administered_from_the_command_line() {
-    let mut trio = Trio::start("unit", &cluster::options(1000));
-    trio.add(1);
-    let peers = [0, 1, 2].map(|at| trio.address(at).to_owned());
+    let mut cluster = TestCluster::start("unit", &cluster::options(1000));
+    cluster.add(1);
+    let peers = [0, 1, 2].map(|at| cluster.address(at).to_owned());
     let admin = Admin { peers: peers.join(",") };
-    let leader = trio.address(trio.await_leader()).to_owned();
+    let leader = cluster.address(cluster.await_leader()).to_owned();
     assert_eq!(admin.done(&["leader"]), [&leader[..]]);
     assert_eq!(admin.done(&["peers"]), peers);
     assert_eq!(admin.json(&["peers", "--alive"]), (0, json!({ "peers": peers })));
     assert!(admin.done(&["learners"]).is_empty());
 
     let (folder, [new]) = (tempfile::tempdir().unwrap(), free_addresses());
-    let service = newcomer(trio.world(), &new, &folder);
+    let service = newcomer(cluster.world(), &new, &folder);
     let (exit, _, err) = Admin { peers: new.clone() }.run(&["reset-peers", &new, "--yes"]);
     assert!(exit == 1 && err.contains(&format!("{new} has no data")), "{err}");
     assert_eq!(admin.done(&["add-learner", &new]), [&new[..]]);
-    trio.world().until("it is alive", || admin.done(&["learners", "--alive"]) == [&new[..]]);
+    cluster.world().until("it is alive", || admin.done(&["learners", "--alive"]) == [&new[..]]);
     assert!(admin.done(&["remove-learner", &new]).is_empty());
     assert_eq!(admin.done(&["add-learner", &new]), [&new[..]]);
     let four = [&peers[..], std::slice::from_ref(&new)].concat();
@@ -97,11 +97,11 @@ fn members_and_leadership_are_administered_from_the_command_line() {
     assert_eq!(admin.done(&["peers"]), peers);
 
     // One of the first three gives way to the new one, and once more after that is done.
-    let old = trio.await_leader();
-    let others = || peers.iter().filter(|peer| *peer != trio.address(old)).cloned();
+    let old = cluster.await_leader();
+    let others = || peers.iter().filter(|peer| *peer != cluster.address(old)).cloned();
     let after: Vec<String> = others().chain([new.clone()]).collect();
     for _ in 0..2 {
-        assert_eq!(admin.changed(&["replace", trio.address(old), &new]), after);
+        assert_eq!(admin.changed(&["replace", cluster.address(old), &new]), after);
     }
     let admin = Admin { peers: after.join(",") };
     assert_eq!(admin.done(&["transfer", &new]), [&new[..]]);
@@ -112,7 +112,7 @@ fn members_and_leadership_are_administered_from_the_command_line() {
         admin.json(&["leader"]).1["leader"]
     );
     // The last entries of the new leader may still be in flight.
-    let (exit, status) = trio.world().until_some("all have the same log", || {
+    let (exit, status) = cluster.world().until_some("all have the same log", || {
         let (exit, status) = admin.json(&["status"]);
         let last = json!(service.node().status().last_log.index.0);
         let rows = status["members"].as_array().unwrap();
@@ -122,27 +122,27 @@ fn members_and_leadership_are_administered_from_the_command_line() {
     assert!(exit == 0 && rows.len() == 3, "{status}");
     assert!(rows.iter().all(|row| row["answers"] == true && row["kind"] == "voter"), "{status}");
     block_on(service.shutdown());
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 #[test]
 #[ignore = "builds the tool"]
 fn the_status_names_members_whose_state_machines_have_halted() {
-    let trio = Trio::start("unit", &cluster::options(1000));
-    let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
+    let cluster = TestCluster::start("unit", &cluster::options(1000));
+    let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
     // No number.
-    let command = trio.node(trio.await_leader()).propose::<usize>(vec![7]);
+    let command = cluster.node(cluster.await_leader()).propose::<usize>(vec![7]);
     block_on(command).unwrap_err();
-    let all = || trio.status().iter().all(|status| status.halted.is_some());
+    let all = || cluster.status().iter().all(|status| status.halted.is_some());
     until("all have halted", Duration::from_secs(60), all);
-    let at = trio.status()[0].applied.0 + 1;
+    let at = cluster.status()[0].applied.0 + 1;
     let (exit, status, _) = admin.run(&["status"]);
     let says = format!("the state machine has halted at entry {at}: ");
     assert_eq!((exit, status.matches(&says).count()), (1, 3), "{status}");
     let (_, status) = admin.json(&["status"]);
     let rows = status["members"].as_array().unwrap();
     assert!(rows.iter().all(|row| row["halted_at"] == at && row["trouble"] == true), "{status}");
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 /// A replicated number, in a program of this version.
@@ -194,8 +194,8 @@ fn the_status_shows_the_versions_of_members_while_they_differ() {
 fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
     let mut options = cluster::options(1000);
     options.snapshot_interval_secs = 0;
-    let mut trio = Trio::start("unit", &options);
-    let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
+    let mut cluster = TestCluster::start("unit", &options);
+    let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
     let [nobody] = free_addresses();
     for wrong in [&["leader", "x"][..], &["add", "nonsense"], &[], &["peers", "--wait", "0"]] {
         assert_eq!(admin.run(wrong).0, 2, "{wrong:?}");
@@ -210,27 +210,29 @@ fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
     );
     assert_eq!(admin.json(&["add", &nobody]).1["code"], "ECATCHUP");
     assert!(admin.run(&["promote", &nobody]).2.contains("is no learner of unit: use `add`"));
-    assert!(admin.run(&["remove-learner", trio.address(0)]).2.contains("it votes: use `remove`"));
+    assert!(
+        admin.run(&["remove-learner", cluster.address(0)]).2.contains("it votes: use `remove`")
+    );
     assert!(admin.run(&["remove-learner", &nobody]).2.contains("is no learner of unit"));
     admin.done(&["add-learner", &nobody]);
     assert!(admin.run(&["promote", &nobody]).2.contains("It must follow its leader"));
     admin.done(&["remove-learner", &nobody]);
     // Its state machine has no snapshots.
-    assert_eq!(admin.run(&["snapshot", trio.address(0)]).0, 1);
+    assert_eq!(admin.run(&["snapshot", cluster.address(0)]).0, 1);
     // A change that waits for its new voter.
     let (exit, _, err) = admin.run(&["add", &nobody, "--wait", "1"]);
     assert!(exit == 3 && err.starts_with("outcome unknown: "), "{exit} {err}");
 
     // Two are lost for ever. The third goes on alone, if somebody confirms that, and if they are really lost.
-    let survivor = trio.address(0).to_owned();
+    let survivor = cluster.address(0).to_owned();
     let alone = Admin { peers: survivor.clone() };
     let (exit, _, err) = alone.run(&["reset-peers", &survivor, "--yes"]);
-    let leader = trio.address(trio.await_leader());
+    let leader = cluster.address(cluster.await_leader());
     assert_eq!(exit, 1);
     assert_eq!(err, format!("refused: the group has a leader, {leader}: use `change` (EINVAL)"));
-    trio.stop(1);
-    trio.stop(2);
-    let is_alone = || trio.node(0).status().leader.is_none();
+    cluster.stop(1);
+    cluster.stop(2);
+    let is_alone = || cluster.node(0).status().leader.is_none();
     until("it knows no leader", Duration::from_secs(60), is_alone);
     let (exit, status, _) = admin.run(&["status"]);
     assert_eq!((exit, &admin.json(&["status"]).1["leader"]), (1, &Value::Null));
@@ -248,32 +250,32 @@ fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
     let (exit, _, err) = admin.run(&reset);
     assert!(exit == 1 && err.contains("there will be two groups"), "{err}");
     assert!(err.contains("Run it again and type yes, or add --yes"), "{err}");
-    assert_eq!(trio.node(0).status().conf.peers().len(), 3);
+    assert_eq!(cluster.node(0).status().conf.peers().len(), 3);
     admin.done(&[&reset[..], &["--yes"]].concat());
-    assert_eq!(trio.await_leader(), 0);
+    assert_eq!(cluster.await_leader(), 0);
     assert_eq!(admin.done(&["peers"]), [&survivor[..]]);
     admin.done(&reset);
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 #[test]
 #[ignore = "builds the tool"]
 fn a_typo_in_the_name_of_a_group_is_told() {
-    let trio = Trio::start("units", &cluster::options(1000));
-    let admin = Admin { peers: trio.address(0).to_owned() };
+    let cluster = TestCluster::start("units", &cluster::options(1000));
+    let admin = Admin { peers: cluster.address(0).to_owned() };
     let (exit, out, _) = admin.run(&["status"]);
     assert!(exit == 1 && out.starts_with("no node here is a member of unit:"), "{out}");
     assert!(out.contains("the node here belongs to group units"), "{out}");
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 #[test]
 #[ignore = "builds the tool"]
 fn two_groups_of_one_name_are_told_apart() {
-    let twins = [(); 2].map(|()| Trio::start("unit", &cluster::options(1000)));
-    let peers = twins.each_ref().map(|trio| {
-        trio.await_leader();
-        [0, 1, 2].map(|at| trio.address(at).to_owned())
+    let twins = [(); 2].map(|()| TestCluster::start("unit", &cluster::options(1000)));
+    let peers = twins.each_ref().map(|cluster| {
+        cluster.await_leader();
+        [0, 1, 2].map(|at| cluster.address(at).to_owned())
     });
     let (exit, status, _) = Admin { peers: peers.concat().join(",") }.run(&["status"]);
     assert_eq!(exit, 1, "{status}");
@@ -287,7 +289,7 @@ fn two_groups_of_one_name_are_told_apart() {
     );
 
     // One that has the address of a member, and no leader.
-    let [trio, mut other] = twins;
+    let [cluster, mut other] = twins;
     other.stop(1);
     other.stop(2);
     let is_alone = || other.node(0).status().leader.is_none();
@@ -297,65 +299,65 @@ fn two_groups_of_one_name_are_told_apart() {
     let (exit, status) = admin.json(&["status"]);
     assert_eq!((exit, &status["members"][3]["peer"]), (1, &json!(foreign)), "{status}");
     assert_eq!(status["members"][3]["kind"], "another group of this name", "{status}");
-    [trio, other].into_iter().for_each(Trio::shutdown);
+    [cluster, other].into_iter().for_each(TestCluster::shutdown);
 }
 
 #[test]
 #[ignore = "builds the tool"]
 fn a_member_that_needs_help_is_named_and_tells_scripts() {
-    let mut trio = Trio::start("unit", &cluster::options(1000));
-    let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
-    let all_follow = || trio.status().iter().all(|status| status.leader.is_some());
+    let mut cluster = TestCluster::start("unit", &cluster::options(1000));
+    let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
+    let all_follow = || cluster.status().iter().all(|status| status.leader.is_some());
     until("all follow", Duration::from_secs(60), all_follow);
     assert_eq!(admin.run(&["status"]).0, 0);
-    let down = (trio.await_leader() + 1) % 3;
-    trio.stop(down);
+    let down = (cluster.await_leader() + 1) % 3;
+    cluster.stop(down);
     let (exit, status, _) = admin.run(&["status"]);
-    let look = format!("; look at {}", trio.address(down));
+    let look = format!("; look at {}", cluster.address(down));
     assert!(exit == 1 && status.lines().next().unwrap().ends_with(&look), "{exit}: {status}");
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 /// A member that hangs: the kernel takes connections for it, and nobody answers.
-fn hang(trio: &mut Trio, at: usize) -> TcpListener {
-    trio.stop(at);
-    TcpListener::bind(trio.address(at)).unwrap()
+fn hang(cluster: &mut TestCluster, at: usize) -> TcpListener {
+    cluster.stop(at);
+    TcpListener::bind(cluster.address(at)).unwrap()
 }
 
 /// The suite `cluster` checks on virtual time how long these commands take.
 #[test]
 #[ignore = "builds the tool"]
 fn commands_work_while_members_hang_and_name_them() {
-    let mut trio = Trio::start("unit", &cluster::options(1000));
-    let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
-    let first = hang(&mut trio, 0);
-    let leader = trio.address(trio.await_leader()).to_owned();
+    let mut cluster = TestCluster::start("unit", &cluster::options(1000));
+    let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
+    let first = hang(&mut cluster, 0);
+    let leader = cluster.address(cluster.await_leader()).to_owned();
     for command in [&["leader"][..], &["peers"], &["transfer", &leader]] {
         assert_eq!(admin.run(command).0, 0, "{command:?}");
     }
     let (exit, status, _) = admin.run(&["status"]);
-    let silent = format!("{}  voter, does not answer", trio.address(0));
+    let silent = format!("{}  voter, does not answer", cluster.address(0));
     assert!(exit == 1 && status.contains(&silent), "{status}");
 
-    let second = hang(&mut trio, 1);
-    until("no leader", Duration::from_secs(60), || trio.leader().is_none());
+    let second = hang(&mut cluster, 1);
+    until("no leader", Duration::from_secs(60), || cluster.leader().is_none());
     let (exit, status, _) = admin.run(&["status"]);
     assert!(exit == 1 && status.matches("does not answer: ").count() == 2, "{status}");
     let (exit, _, why) = admin.run(&["leader"]);
     for at in [0, 1] {
-        let silent = format!("{} did not answer", trio.address(at));
+        let silent = format!("{} did not answer", cluster.address(at));
         assert!(exit == 1 && why.contains(&silent), "{why}");
     }
     drop((first, second));
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 #[test]
 #[ignore = "builds the tool"]
 fn the_tool_tells_why_the_leader_changed() {
-    let mut trio = Trio::start("unit", &cluster::options(1000));
-    let admin = Admin { peers: [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",") };
-    let old = trio.await_leader();
+    let mut cluster = TestCluster::start("unit", &cluster::options(1000));
+    let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
+    let old = cluster.await_leader();
     admin.done(&["transfer", "best"]);
     let (exit, told) = admin.json(&["why"]);
     assert_eq!((exit, &told["stories"][0]["code"]), (0, &json!("asked")), "{told}");
@@ -387,9 +389,9 @@ fn the_tool_tells_why_the_leader_changed() {
     assert_eq!(why("").0, 1);
 
     // The successor knows why the old leader has handed over, also when that is gone.
-    trio.stop(old);
+    cluster.stop(old);
     let (exit, text, _) = admin.run(&["why"]);
     assert!(exit == 1 && text.contains("it was asked to hand over to"), "{text}");
-    assert!(text.contains(&format!("{} does not tell", trio.address(old))), "{text}");
-    trio.shutdown();
+    assert!(text.contains(&format!("{} does not tell", cluster.address(old))), "{text}");
+    cluster.shutdown();
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use jraft_core::admin::{Cause, CliService, Record, explain};
 use jraft_core::status::Role;
 use jraft_core::storage::LogIndex;
-use jraft_core::task::Rejected;
-use jraft_core::{NodeOptions, Outcome, ProposeError, Refusal, Task};
-use jraft_tests::cluster::{self, Trio};
+use jraft_core::task::RejectedTask;
+use jraft_core::{NodeOptions, Outcome, ProposeError, Rejection, Task};
+use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::world::World;
 
 const LONGEST: Duration = Duration::from_secs(60);
@@ -33,7 +33,7 @@ fn t_node_1_init_shutdown() {
         world.block_on(service.shutdown());
         assert_eq!(node.status().role, Role::Shutdown);
         let refused = node.apply(Task::new(vec![0; 8])).unwrap_err();
-        assert!(matches!(refused.why, Refusal::ShuttingDown(_)), "{refused}");
+        assert!(matches!(refused.why, Rejection::ShuttingDown(_)), "{refused}");
     }
 }
 
@@ -58,13 +58,13 @@ fn t_node_2_node_task_overload() {
                     committed.fetch_add(1, Ordering::SeqCst);
                 }
                 Outcome::Refused(why) => {
-                    let expected = matches!(why, Refusal::Busy(_) | Refusal::NotLeader { .. });
+                    let expected = matches!(why, Rejection::Busy(_) | Rejection::NotLeader { .. });
                     assert!(expected, "{why}");
                 }
                 Outcome::Unknown(why) => panic!("{why}"),
             }
         });
-        node.apply(task).unwrap_or_else(Rejected::refuse);
+        node.apply(task).unwrap_or_else(RejectedTask::refuse);
     }
     world.until("every closure has run", || ended.load(Ordering::SeqCst) == 10);
     world.wait(Duration::from_millis(50));
@@ -92,61 +92,61 @@ fn t_node_4_and_58_single_node() {
 #[test]
 fn t_node_5_no_leader() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::empty_in(&world, "unit");
-    trio.start_one(0, &quick());
+    let mut cluster = TestCluster::empty_in(&world, "unit");
+    cluster.start_one(0, &quick());
     world.wait(Duration::from_secs(1));
     for number in 0..10 {
-        match trio.propose(0, number) {
-            Err(ProposeError::Refused(Refusal::NotLeader { leader: None, .. })) => {}
+        match cluster.propose(0, number) {
+            Err(ProposeError::Refused(Rejection::NotLeader { leader: None, .. })) => {}
             other => panic!("{other:?}"),
         }
     }
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 #[test]
 fn t_node_7_vote_timedout_step_down() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::start_in(&world, "unit", &quick());
-    trio.add(1);
-    let leader = trio.await_leader();
-    let term = trio.node(leader).status().term;
+    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    cluster.add(1);
+    let leader = cluster.await_leader();
+    let term = cluster.node(leader).status().term;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
-    followers.iter().for_each(|&at| trio.stop(at));
-    world.until("it steps down", || trio.leader().is_none());
+    followers.iter().for_each(|&at| cluster.stop(at));
+    world.until("it steps down", || cluster.leader().is_none());
     // Time for two more elections.
     world.wait(Duration::from_millis(2500));
-    let status = trio.node(leader).status();
+    let status = cluster.node(leader).status();
     assert_eq!((status.role, status.term), (Role::Follower, term), "alone, it raises no term");
-    followers.iter().for_each(|&at| trio.start_one(at, &quick()));
-    trio.await_leader();
-    trio.add(2);
-    trio.agree();
-    trio.shutdown();
+    followers.iter().for_each(|&at| cluster.start_one(at, &quick()));
+    cluster.await_leader();
+    cluster.add(2);
+    cluster.agree();
+    cluster.shutdown();
 }
 
 #[test]
 fn t_node_9_triple_nodes() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::start_in(&world, "unit", &quick());
-    trio.reach(1);
+    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    cluster.reach(1);
     for number in 0..10 {
-        trio.add(number);
+        cluster.add(number);
     }
-    trio.reach(11);
-    trio.agree();
+    cluster.reach(11);
+    cluster.agree();
     // A task that nobody waits for, and one with a closure.
-    let leader = trio.await_leader();
+    let leader = cluster.await_leader();
     let (told, heard) = std::sync::mpsc::channel();
     let with_closure = Task::new(vec![0; 8]).done(move |outcome| told.send(outcome).unwrap());
-    trio.node(leader).apply(Task::new(vec![0; 8])).unwrap();
-    trio.node(leader).apply(with_closure).unwrap();
+    cluster.node(leader).apply(Task::new(vec![0; 8])).unwrap();
+    cluster.node(leader).apply(with_closure).unwrap();
     let outcome = world.until_some("an outcome", || heard.try_recv().ok());
     let Outcome::Committed(committed) = outcome else { panic!("{outcome:?}") };
     // The leader may have named the members in one more entry.
     assert!(committed.id.index >= LogIndex(13), "{committed:?}");
-    trio.reach(committed.id.index.0);
-    trio.shutdown();
+    cluster.reach(committed.id.index.0);
+    cluster.shutdown();
 }
 
 #[test]
@@ -154,13 +154,13 @@ fn t_node_11_triple_nodes_with_soft_mem_limit() {
     let world = World::with_virtual_time();
     let mut options = quick();
     options.raft.max_logs_in_memory_bytes = 100;
-    let mut trio = Trio::start_in(&world, "unit", &options);
+    let mut cluster = TestCluster::start_in(&world, "unit", &options);
     for number in 0..10 {
-        trio.add(number);
+        cluster.add(number);
     }
-    trio.reach(11);
-    trio.agree();
-    trio.shutdown();
+    cluster.reach(11);
+    cluster.agree();
+    cluster.shutdown();
 }
 
 #[test]
@@ -171,105 +171,109 @@ fn t_node_23_checksum() {
         options.raft.enable_log_entry_checksum = on;
         options
     };
-    let mut trio = Trio::empty_in(&world, "unit");
+    let mut cluster = TestCluster::empty_in(&world, "unit");
     for on in [[true; 3], [false, true, true], [false; 3], [true; 3]] {
-        (0..3).for_each(|at| trio.start_one(at, &with(on[at])));
-        trio.await_leader();
-        trio.add(5);
-        trio.agree();
-        (0..3).for_each(|at| trio.stop(at));
+        (0..3).for_each(|at| cluster.start_one(at, &with(on[at])));
+        cluster.await_leader();
+        cluster.add(5);
+        cluster.agree();
+        (0..3).for_each(|at| cluster.stop(at));
     }
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 #[test]
 fn t_node_30_leader_fail() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::start_in(&world, "unit", &quick());
-    (0..10).for_each(|number| trio.add(number));
-    let old = trio.await_leader();
-    trio.stop(old);
-    (10..20).for_each(|number| trio.add(number));
-    trio.wipe(old);
-    trio.start_one(old, &quick());
-    trio.admit_again(old);
-    (20..30).for_each(|number| trio.add(number));
-    trio.agree();
-    trio.shutdown();
+    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    (0..10).for_each(|number| cluster.add(number));
+    let old = cluster.await_leader();
+    cluster.stop(old);
+    (10..20).for_each(|number| cluster.add(number));
+    cluster.wipe(old);
+    cluster.start_one(old, &quick());
+    cluster.admit_again(old);
+    (20..30).for_each(|number| cluster.add(number));
+    cluster.agree();
+    cluster.shutdown();
 }
 
 #[test]
 fn t_node_45_leader_should_not_change() {
     let world = World::with_virtual_time();
-    let trio = Trio::start_in(&world, "unit", &quick());
-    trio.reach(1);
-    let before: Vec<_> = trio.status().into_iter().map(|one| (one.term, one.leader)).collect();
+    let cluster = TestCluster::start_in(&world, "unit", &quick());
+    cluster.reach(1);
+    let before: Vec<_> = cluster.status().into_iter().map(|one| (one.term, one.leader)).collect();
     world.wait(Duration::from_millis(2500));
-    let after: Vec<_> = trio.status().into_iter().map(|one| (one.term, one.leader)).collect();
+    let after: Vec<_> = cluster.status().into_iter().map(|one| (one.term, one.leader)).collect();
     assert_eq!(before, after);
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 #[test]
 fn t_node_46_recover_follower() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::start_in(&world, "unit", &quick());
-    let follower = (trio.await_leader() + 1) % 3;
-    trio.stop(follower);
-    (0..30).for_each(|number| trio.add(number));
-    trio.start_one(follower, &quick());
-    trio.agree();
-    trio.shutdown();
+    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let follower = (cluster.await_leader() + 1) % 3;
+    cluster.stop(follower);
+    (0..30).for_each(|number| cluster.add(number));
+    cluster.start_one(follower, &quick());
+    cluster.agree();
+    cluster.shutdown();
 }
 
 /// Commands go on while each member in turn is stopped and started again. The one that leads hands over first.
 #[test]
 fn t_node_51_a_rolling_restart_refuses_nothing_for_long() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::start_in(&world, "unit", &quick());
+    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
     for round in 0..3_i64 {
-        trio.add(round);
-        let old = trio.await_leader();
-        let term = trio.node(old).status().term;
-        trio.stop(old);
-        let next = trio.leader().expect("the successor leads when the old leader is down");
-        assert_eq!(trio.node(next).status().term, term.next(), "one election, without a pre-vote");
-        trio.add(round + 100);
-        trio.start_one(old, &quick());
+        cluster.add(round);
+        let old = cluster.await_leader();
+        let term = cluster.node(old).status().term;
+        cluster.stop(old);
+        let next = cluster.leader().expect("the successor leads when the old leader is down");
+        assert_eq!(
+            cluster.node(next).status().term,
+            term.next(),
+            "one election, without a pre-vote"
+        );
+        cluster.add(round + 100);
+        cluster.start_one(old, &quick());
     }
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 /// The leader's connection for entries is up again while the one for TimeoutNow is in its backoff.
 #[test]
 fn a_member_that_has_just_restarted_takes_over_leadership() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::start_in(&world, "unit", &quick());
-    let old = trio.await_leader();
+    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let old = cluster.await_leader();
     let next = (old + 1) % 3;
     // A connection for entries that has been idle for a second reconnects on demand, immediately.
     world.wait(Duration::from_secs(3));
-    trio.stop(next);
+    cluster.stop(next);
     world.wait(Duration::from_millis(1));
-    trio.start_one(next, &quick());
-    trio.add(1);
-    let peer = trio.node(next).id().clone();
-    let transfer = trio.node(old).transfer_leadership(Some(peer.clone()), LONGEST);
+    cluster.start_one(next, &quick());
+    cluster.add(1);
+    let peer = cluster.node(next).id().clone();
+    let transfer = cluster.node(old).transfer_leadership(Some(peer.clone()), LONGEST);
     assert_eq!(world.block_on(transfer).unwrap(), peer);
-    trio.agree();
-    trio.shutdown();
+    cluster.agree();
+    cluster.shutdown();
 }
 
 /// A member hangs if the kernel accepts connections for it and nothing responds.
 #[test]
 fn members_that_hang_delay_an_admin_client_by_two_seconds_at_most() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::start_in(&world, "unit", &quick());
-    let (group, conf) = (trio.group().parse().unwrap(), trio.node(0).status().conf);
+    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let (group, conf) = (cluster.group().parse().unwrap(), cluster.node(0).status().conf);
     let cli = CliService::new(&world.runtime().build().unwrap());
-    let hang = |trio: &mut Trio, at: usize| {
-        trio.stop(at);
-        world.block_on(world.net().listen(&trio.address(at).parse().unwrap())).unwrap()
+    let hang = |cluster: &mut TestCluster, at: usize| {
+        cluster.stop(at);
+        world.block_on(world.net().listen(&cluster.address(at).parse().unwrap())).unwrap()
     };
     let limit = Duration::from_millis(2010);
     let responding = || {
@@ -277,8 +281,8 @@ fn members_that_hang_delay_an_admin_client_by_two_seconds_at_most() {
         answers.iter().filter(|answer| answer.status.is_some()).count()
     };
 
-    let _first = hang(&mut trio, 0);
-    let leader = trio.node(trio.await_leader()).id().clone();
+    let _first = hang(&mut cluster, 0);
+    let leader = cluster.node(cluster.await_leader()).id().clone();
     assert_eq!(world.timeout(limit, cli.get_leader(&group, &conf)), Some(Ok(leader.clone())));
     let peers = world.timeout(limit, cli.get_peers(&group, &conf));
     assert_eq!(peers, Some(Ok(conf.peers().to_vec())));
@@ -286,44 +290,44 @@ fn members_that_hang_delay_an_admin_client_by_two_seconds_at_most() {
     assert_eq!(world.timeout(limit, transfer), Some(Ok(())));
     assert_eq!(responding(), 2);
 
-    let _second = hang(&mut trio, 1);
-    world.until("no leader", || trio.leader().is_none());
+    let _second = hang(&mut cluster, 1);
+    world.until("no leader", || cluster.leader().is_none());
     assert_eq!(responding(), 1);
     world.timeout(limit, cli.get_leader(&group, &conf)).unwrap().unwrap_err();
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 #[test]
 fn t_node_47_leadership_moves_to_whom_it_is_asked_for() {
     let world = World::with_virtual_time();
-    let trio = Trio::start_in(&world, "unit", &quick());
-    let group = trio.group().parse().unwrap();
+    let cluster = TestCluster::start_in(&world, "unit", &quick());
+    let group = cluster.group().parse().unwrap();
     let cli = CliService::new(&world.runtime().build().unwrap());
     for _ in 0..3 {
-        let old = trio.await_leader();
-        let (conf, to) = (trio.node(old).status().conf, (old + 1) % 3);
-        let peer = trio.node(to).id().clone();
+        let old = cluster.await_leader();
+        let (conf, to) = (cluster.node(old).status().conf, (old + 1) % 3);
+        let peer = cluster.node(to).id().clone();
         world.block_on(cli.transfer_leader(&group, &conf, Some(&peer))).unwrap();
-        assert!(trio.node(to).is_leader());
-        let back = trio.node(old).id().clone();
-        let asked = trio.node(to).transfer_leadership(Some(back.clone()), LONGEST);
+        assert!(cluster.node(to).is_leader());
+        let back = cluster.node(old).id().clone();
+        let asked = cluster.node(to).transfer_leadership(Some(back.clone()), LONGEST);
         assert_eq!(world.block_on(asked).unwrap(), back);
     }
     let stranger = "127.0.0.1:1".parse().unwrap();
-    let leader = trio.node(trio.await_leader());
+    let leader = cluster.node(cluster.await_leader());
     let refused = world.block_on(leader.transfer_leadership(Some(stranger), LONGEST)).unwrap_err();
-    assert!(matches!(refused, Refusal::Invalid(_)), "{refused}");
-    trio.shutdown();
+    assert!(matches!(refused, Rejection::Invalid(_)), "{refused}");
+    cluster.shutdown();
 }
 
 /// Whoever looks for the reason later finds a file, though the process may have ended since.
 #[test]
 fn a_leader_that_falls_keeps_what_it_remembers() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::start_in(&world, "unit", &quick());
-    let leader = trio.await_leader();
-    (0..3).filter(|at| *at != leader).for_each(|at| trio.stop(at));
-    let folder = trio.data(leader).join("recorder");
+    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let leader = cluster.await_leader();
+    (0..3).filter(|at| *at != leader).for_each(|at| cluster.stop(at));
+    let folder = cluster.data(leader).join("recorder");
     let records: Vec<Record> = world.until_some("a file", || {
         let file = std::fs::read_dir(&folder).ok()?.next()?.unwrap().path();
         assert!(file.to_str().unwrap().ends_with("-majority_gone.jsonl"), "{}", file.display());
@@ -334,5 +338,5 @@ fn a_leader_that_falls_keeps_what_it_remembers() {
     assert!(records[0].text.starts_with("jraft "), "{}", records[0]);
     let last = explain(&records).pop().unwrap();
     assert_eq!(last.code, Cause::MajorityGone, "{}", last.text);
-    trio.shutdown();
+    cluster.shutdown();
 }

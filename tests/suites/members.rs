@@ -8,8 +8,10 @@ use std::time::Duration;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::{Node, NodeOptions, PeerId, ProposeError, RaftGroupService, Refusal, StartError};
-use jraft_tests::cluster::{self, History, Trio};
+use jraft_core::{
+    Node, NodeOptions, PeerId, ProposeError, RaftGroupService, Rejection, StartError,
+};
+use jraft_tests::cluster::{self, History, TestCluster};
 use jraft_tests::world::World;
 
 /// Places for nodes, some of which run.
@@ -90,7 +92,7 @@ impl<const N: usize> Crowd<N> {
         self.world.until("the change is made", || {
             match self.world.block_on(self.leader().change_members(change.clone())) {
                 Ok(_) => true,
-                Err(ProposeError::Refused(Refusal::Invalid(status))) => panic!("{status}"),
+                Err(ProposeError::Refused(Rejection::Invalid(status))) => panic!("{status}"),
                 Err(_) => false,
             }
         });
@@ -313,20 +315,24 @@ fn a_node_outside_of_its_own_group_does_not_start() {
 #[test]
 fn three_members_lose_their_disks_one_after_the_other_and_nothing_is_lost() {
     let world = World::with_virtual_time();
-    let mut trio = Trio::start_in(&world, "unit", &cluster::options(1000));
+    let mut cluster = TestCluster::start_in(&world, "unit", &cluster::options(1000));
     for at in [0, 1, 2, 0] {
-        (0..20).for_each(|number| trio.add(number));
-        trio.stop(at);
-        trio.wipe(at);
-        trio.add(20);
-        trio.start_one(at, &cluster::options(1000));
+        (0..20).for_each(|number| cluster.add(number));
+        cluster.stop(at);
+        cluster.wipe(at);
+        cluster.add(20);
+        cluster.start_one(at, &cluster::options(1000));
         let restores = |wanted: bool| {
             let leads = |one: &&NodeStatus| one.role == Role::Leader;
-            trio.status().iter().find(leads).is_some_and(|one| one.restoring.is_empty() != wanted)
+            cluster
+                .status()
+                .iter()
+                .find(leads)
+                .is_some_and(|one| one.restoring.is_empty() != wanted)
         };
         world.until("the leader restores it", || restores(true));
         world.until("it counts again", || restores(false));
     }
-    trio.agree();
-    trio.shutdown();
+    cluster.agree();
+    cluster.shutdown();
 }

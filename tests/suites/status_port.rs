@@ -10,7 +10,7 @@ use std::time::Duration;
 use jraft_core::memory::Network;
 use jraft_core::status::StatusPort;
 use jraft_core::{App, RaftGroupService, Runtime, block_on};
-use jraft_tests::cluster::{self, Trio};
+use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::free_addresses;
 use jraft_tests::world::World;
 use jraft_tests::{record, until, until_some};
@@ -176,10 +176,10 @@ fn a_browser_sees_the_next_leader_without_loading_the_page_again() {
     if Command::new("chromium").arg("--version").stdout(Stdio::null()).status().is_err() {
         return record("NOT TESTED: the scripts of the status page, since there is no `chromium`");
     }
-    let mut trio = Trio::start("unit", &cluster::options(300));
-    let runtime = trio.world().runtime().build().unwrap();
+    let mut cluster = TestCluster::start("unit", &cluster::options(300));
+    let runtime = cluster.world().runtime().build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
-    let members = [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",");
+    let members = [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",");
     let port = port.watch("unit".parse().unwrap(), members.parse().unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
@@ -189,12 +189,12 @@ fn a_browser_sees_the_next_leader_without_loading_the_page_again() {
     thread::spawn(move || relay(&listener, &address, &loaded, &may_go));
     let browser = thread::spawn(move || browse(&url));
     has_loaded.recv_timeout(LONGEST).unwrap();
-    trio.stop(trio.await_leader());
-    let next = trio.address(trio.await_leader()).to_owned();
+    cluster.stop(cluster.await_leader());
+    let next = cluster.address(cluster.await_leader()).to_owned();
     let knows = || get(&port, "/").1.contains(&format!("{next} has led"));
     until("the port knows the next leader", LONGEST, knows);
     drop(go);
     let page = browser.join().unwrap().unwrap();
     assert!(page.contains(&format!("{next} has led")), "{next} leads: {page}");
-    trio.shutdown();
+    cluster.shutdown();
 }

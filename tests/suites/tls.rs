@@ -21,7 +21,7 @@ use jraft_core::{Runtime, TlsFiles, block_on};
 use jraft_rpc::io::tls::TlsNet;
 use jraft_rpc::io::{Net, TcpNet};
 use jraft_tests::certificates::{Authority, request, write};
-use jraft_tests::cluster::{self, Trio};
+use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::{admin, free_addresses, program, root};
 use jraft_tests::until;
 use jraft_tests::wire::request_frame;
@@ -68,8 +68,8 @@ fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
 }
 
 /// Three members with TLS on production threads and the real clock, and their runtimes.
-fn group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (Trio, [Runtime; 3]) {
-    start_all(Trio::empty(name), |at| runtime(files(at)))
+fn group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (TestCluster, [Runtime; 3]) {
+    start_all(TestCluster::empty(name), |at| runtime(files(at)))
 }
 
 /// The same in a world, where the load of the machine causes no elections.
@@ -77,18 +77,21 @@ fn group_in(
     world: &World,
     name: &'static str,
     files: impl Fn(usize) -> TlsFiles,
-) -> (Trio, [Runtime; 3]) {
-    start_all(Trio::empty_in(world, name), |at| runtime_in(world, files(at)))
+) -> (TestCluster, [Runtime; 3]) {
+    start_all(TestCluster::empty_in(world, name), |at| runtime_in(world, files(at)))
 }
 
-fn start_all(mut trio: Trio, runtime: impl Fn(usize) -> Runtime) -> (Trio, [Runtime; 3]) {
+fn start_all(
+    mut cluster: TestCluster,
+    runtime: impl Fn(usize) -> Runtime,
+) -> (TestCluster, [Runtime; 3]) {
     let runtimes = [0, 1, 2].map(|at| {
         let runtime = runtime(at);
-        trio.start_one_on(&runtime, at, &cluster::options(1000));
+        cluster.start_one_on(&runtime, at, &cluster::options(1000));
         runtime
     });
-    trio.await_leader();
-    (trio, runtimes)
+    cluster.await_leader();
+    (cluster, runtimes)
 }
 
 /// New certificates, and a new authority in three steps. All connections end on the way, and no caller notices.
@@ -97,14 +100,14 @@ fn start_all(mut trio: Trio, runtime: impl Fn(usize) -> Runtime) -> (Trio, [Runt
 fn certificates_and_authorities_change_under_load() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let name = |at: usize| format!("m{at}");
-    let (mut trio, runtimes) = group_in(&world, "reload", |at| certificates.files(&name(at)));
-    trio.add(1);
-    let leader = trio.await_leader();
-    let term = trio.node(leader).status().term;
+    let (mut cluster, runtimes) = group_in(&world, "reload", |at| certificates.files(&name(at)));
+    cluster.add(1);
+    let leader = cluster.await_leader();
+    let term = cluster.node(leader).status().term;
     let mut count = 1;
     let mut propose = || {
         count += 1;
-        let proposal = trio.node(leader).propose::<usize>(vec![0; 8]);
+        let proposal = cluster.node(leader).propose::<usize>(vec![0; 8]);
         let reply = world.timeout(Duration::from_secs(1), proposal);
         assert_eq!(reply.expect("a proposal takes less than a second").unwrap(), count);
     };
@@ -131,18 +134,18 @@ fn certificates_and_authorities_change_under_load() {
     // Long enough for an election if heartbeats had stopped.
     world.wait(Duration::from_secs(3));
     propose();
-    let status = trio.node(leader).status();
-    assert_eq!((trio.leader(), status.term), (Some(leader), term), "the leader has changed");
-    trio.reach(1);
-    trio.shutdown();
+    let status = cluster.node(leader).status();
+    assert_eq!((cluster.leader(), status.term), (Some(leader), term), "the leader has changed");
+    cluster.reach(1);
+    cluster.shutdown();
 }
 
 #[test]
 #[ignore = "takes some seconds"]
 fn a_group_moves_from_plain_to_tls_while_it_works() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
-    let mut trio = Trio::start_in(&world, "moves", &cluster::options(1000));
-    trio.add(1);
+    let mut cluster = TestCluster::start_in(&world, "moves", &cluster::options(1000));
+    cluster.add(1);
     let steps: [fn(TlsFiles) -> TlsFiles; 3] = [
         |files| files.plain(PlainRule::Accept).connect_plain(true),
         |files| files.plain(PlainRule::Accept),
@@ -151,37 +154,37 @@ fn a_group_moves_from_plain_to_tls_while_it_works() {
     let mut number = 1;
     for step in steps {
         for at in 0..3 {
-            trio.stop(at);
-            trio.add(number + 1);
+            cluster.stop(at);
+            cluster.add(number + 1);
             let files = step(certificates.files(&at.to_string()));
-            trio.start_one_on(&runtime_in(&world, files), at, &cluster::options(1000));
+            cluster.start_one_on(&runtime_in(&world, files), at, &cluster::options(1000));
             number += 2;
-            trio.add(number);
+            cluster.add(number);
             // The next one may stop when this one follows again.
-            let last = trio.node(trio.await_leader()).status().last_log.index;
-            world.until("it has caught up", || trio.node(at).status().applied >= last);
+            let last = cluster.node(cluster.await_leader()).status().last_log.index;
+            world.until("it has caught up", || cluster.node(at).status().applied >= last);
         }
     }
     let mut answer = Vec::new();
     world.block_on(async {
-        let mut plain = world.net().connect(&trio.address(0).parse().unwrap()).await.unwrap();
+        let mut plain = world.net().connect(&cluster.address(0).parse().unwrap()).await.unwrap();
         plain.write_all(&request_frame(&RaftRequest::Ping, 1)).await.unwrap();
         plain.read_to_end(&mut answer).await.unwrap();
     });
     assert_eq!(answer[..2], [0x15, 3], "it says no in the words of TLS");
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 #[test]
 fn only_admins_change_a_group() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
-    let (mut trio, runtimes) = group_in(&world, "rights", |at| {
+    let (mut cluster, runtimes) = group_in(&world, "rights", |at| {
         certificates.files(&format!("m{at}")).members(["m0", "m1", "m2"]).admins(["boss"])
     });
-    trio.add(1);
-    let peers = [0, 1, 2].map(|at| trio.address(at).to_owned()).join(",");
+    cluster.add(1);
+    let peers = [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",");
     let peers: Configuration = peers.parse().unwrap();
-    let group = trio.group().parse().unwrap();
+    let group = cluster.group().parse().unwrap();
     let [boss, nobody] = ["boss", "x"].map(|name| runtime_in(&world, certificates.files(name)));
     world.block_on(async {
         for (who, is_admin, is_member) in
@@ -198,9 +201,9 @@ fn only_admins_change_a_group() {
             assert_eq!(status.is_ok(), is_admin || is_member, "{status:?}");
         }
     });
-    trio.add(2);
-    trio.agree();
-    trio.shutdown();
+    cluster.add(2);
+    cluster.agree();
+    cluster.shutdown();
 }
 
 /// Followers campaign if they get no heartbeat for a second.
@@ -210,21 +213,21 @@ fn only_admins_change_a_group() {
 #[ignore = "takes some seconds"]
 fn a_flood_of_handshakes_deposes_nobody() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
-    let (mut trio, _runtimes) =
+    let (mut cluster, _runtimes) =
         group_in(&world, "flood", |at| certificates.files(&format!("m{at}")));
-    trio.add(1);
-    let leader = trio.await_leader();
-    let term = trio.node(leader).status().term;
-    let handshakes = flood(&trio, &certificates, world.env(), Duration::from_secs(1));
+    cluster.add(1);
+    let leader = cluster.await_leader();
+    let term = cluster.node(leader).status().term;
+    let handshakes = flood(&cluster, &certificates, world.env(), Duration::from_secs(1));
     for number in 2..52 {
         world.wait(Duration::from_millis(100));
         let proposed = world.now();
-        trio.add(number);
+        cluster.add(number);
         assert!(world.now().since(proposed) < Duration::from_secs(1), "{number}");
     }
     assert!(handshakes.load(Ordering::Relaxed) >= 200, "{handshakes:?}");
-    assert_eq!((trio.leader(), trio.node(leader).status().term), (Some(leader), term));
-    trio.shutdown();
+    assert_eq!((cluster.leader(), cluster.node(leader).status().term), (Some(leader), term));
+    cluster.shutdown();
 }
 
 /// On production threads, where handshakes compete with the nodes for the CPU.
@@ -232,27 +235,32 @@ fn a_flood_of_handshakes_deposes_nobody() {
 #[ignore = "takes some seconds"]
 fn a_group_commits_during_a_flood_of_handshakes() {
     let certificates = Certificates::new();
-    let (mut trio, _runtimes) = group("flood", |at| certificates.files(&format!("m{at}")));
+    let (mut cluster, _runtimes) = group("flood", |at| certificates.files(&format!("m{at}")));
     let attacker = cluster::silent_runtime().build().unwrap();
-    let handshakes = flood(&trio, &certificates, &attacker.env(), Duration::ZERO);
+    let handshakes = flood(&cluster, &certificates, &attacker.env(), Duration::ZERO);
     until("the flood goes on for 200 handshakes", LONGEST, || {
-        trio.add(1);
+        cluster.add(1);
         handshakes.load(Ordering::Relaxed) >= 200
     });
-    trio.agree();
-    trio.shutdown();
+    cluster.agree();
+    cluster.shutdown();
 }
 
 /// Attacks each member from `env`: 300 clients stall in their handshake, and 20 repeat one with a
 /// certificate of a foreign authority after each `pause`. Returns the count of those attempts.
-fn flood(trio: &Trio, certificates: &Certificates, env: &Env, pause: Duration) -> Arc<AtomicU64> {
+fn flood(
+    cluster: &TestCluster,
+    certificates: &Certificates,
+    env: &Env,
+    pause: Duration,
+) -> Arc<AtomicU64> {
     let stranger = Authority::new("stranger");
     let both = stranger.pem() + &certificates.authority.pem();
     let files = write(&certificates.path("stranger"), &stranger.sign(&request(&["x"])), &both);
-    let net = TlsNet::new(env, trio.world().net(), files).unwrap();
+    let net = TlsNet::new(env, cluster.world().net(), files).unwrap();
     let handshakes = Arc::new(AtomicU64::new(0));
     for (at, client) in (0..3).flat_map(|at| (0..320).map(move |client| (at, client))) {
-        let to: Endpoint = trio.address(at).parse().unwrap();
+        let to: Endpoint = cluster.address(at).parse().unwrap();
         let (net, clock, handshakes) = (net.clone(), env.clone(), Arc::clone(&handshakes));
         env.on_loop("flood", async move {
             loop {
@@ -278,18 +286,18 @@ fn flood(trio: &Trio, certificates: &Certificates, env: &Env, pause: Duration) -
 #[ignore = "builds the tool"]
 fn the_tool_speaks_tls() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
-    let (mut trio, _runtimes) =
+    let (mut cluster, _runtimes) =
         group_in(&world, "tool", |at| certificates.files(&format!("m{at}")));
-    trio.add(1);
+    cluster.add(1);
     let run = |arguments: &[&str]| {
         let mut command = Command::new(admin());
-        command.args(["tool", trio.address(0), "leader"]).args(arguments).output().unwrap()
+        command.args(["tool", cluster.address(0), "leader"]).args(arguments).output().unwrap()
     };
     let path = certificates.path("m0");
     let file = |name| path.join(name).display().to_string();
     let [cert, key, ca] = ["own.pem", "own.key", "ca.pem"].map(file);
     let told = run(&["--cert", &cert, "--key", &key, "--ca", &ca]);
-    let leader = trio.address(trio.await_leader());
+    let leader = cluster.address(cluster.await_leader());
     assert_eq!(String::from_utf8_lossy(&told.stdout).trim(), leader);
     let told = run(&[]);
     let complaint = String::from_utf8_lossy(&told.stderr);
@@ -298,7 +306,7 @@ fn the_tool_speaks_tls() {
         "{complaint}"
     );
     assert_eq!(run(&["--cert", &cert]).status.code(), Some(2), "the key is missing");
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 #[test]
@@ -306,24 +314,24 @@ fn the_tool_speaks_tls() {
 fn the_tool_fails_if_it_is_denied_or_the_server_is_not_listed() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let files = |at| certificates.files(&format!("m{at}")).members(["m0", "m1", "m2"]);
-    let (mut trio, _runtimes) = group_in(&world, "denied", files);
-    trio.add(1);
+    let (mut cluster, _runtimes) = group_in(&world, "denied", files);
+    cluster.add(1);
     drop(certificates.files("client"));
-    let voters = [0, 1, 2].map(|at| trio.address(at)).join(",");
+    let voters = [0, 1, 2].map(|at| cluster.address(at)).join(",");
     for (name, arguments, expected) in [
         ("client", &["status"][..], "status denied: this is for members and admins only"),
         ("client", &["reset-peers", &voters], "this is for members and admins only"),
         ("m0", &["leader", "--member", "other"], "is not listed in `members`"),
     ] {
         let mut command = Command::new(admin());
-        command.current_dir(certificates.path(name)).args(["denied", trio.address(0)]);
+        command.current_dir(certificates.path(name)).args(["denied", cluster.address(0)]);
         command.args(arguments).args(["--cert", "own.pem", "--key", "own.key", "--ca", "ca.pem"]);
         let output = command.output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(text.contains(expected), "{arguments:?}: {text}");
         assert_eq!(output.status.code(), Some(1), "{arguments:?}: {text}");
     }
-    trio.shutdown();
+    cluster.shutdown();
 }
 
 /// What a port answers over TLS to the owner of these files.

@@ -17,7 +17,7 @@ use jraft_core::message::{
 use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
 use jraft_core::{RaftError, RaftGroupService};
 use jraft_rpc::bolt::{Class, Frame, ResponseStatus};
-use jraft_tests::cluster::{self, Trio};
+use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::wire::{Answer, Raw, class, frame, recorded, request_frame};
 use jraft_tests::world::World;
 
@@ -42,27 +42,28 @@ enum Expect {
 }
 
 struct Check {
-    trio: Trio,
+    cluster: TestCluster,
     memory: u64,
     terms: Vec<Term>,
 }
 
 impl Check {
     fn new(group: &'static str) -> Self {
-        let mut trio = Trio::start_in(&World::with_virtual_time(), group, &cluster::options(2000));
-        trio.add(1);
-        trio.agree();
-        let terms = trio.status().iter().map(|status| status.term).collect();
-        Self { trio, memory: memory_kib(), terms }
+        let mut cluster =
+            TestCluster::start_in(&World::with_virtual_time(), group, &cluster::options(2000));
+        cluster.add(1);
+        cluster.agree();
+        let terms = cluster.status().iter().map(|status| status.term).collect();
+        Self { cluster, memory: memory_kib(), terms }
     }
 
     fn connect(&self, at: usize) -> Raw {
-        Raw::connect(self.trio.world(), self.trio.address(at))
+        Raw::connect(self.cluster.world(), self.cluster.address(at))
     }
 
     /// Sends `bytes` to a follower and to the leader.
     fn send(&mut self, what: &str, bytes: &[u8], expect: &Expect) {
-        let leader = self.trio.leader().unwrap();
+        let leader = self.cluster.leader().unwrap();
         for at in [leader, (leader + 1) % 3] {
             let mut raw = self.connect(at);
             raw.send(bytes);
@@ -73,9 +74,9 @@ impl Check {
 
     /// The group works, in time, and has not grown.
     fn healthy(&mut self, what: &str) {
-        let began = self.trio.world().now();
-        self.trio.add(3);
-        let took = self.trio.world().now().since(began);
+        let began = self.cluster.world().now();
+        self.cluster.add(3);
+        let took = self.cluster.world().now().since(began);
         assert!(took < HEALTHY, "{what}: a proposal took {took:?}");
         let grown = memory_kib().saturating_sub(self.memory);
         assert!(grown < MEMORY, "{what}: {grown} KiB more");
@@ -83,10 +84,10 @@ impl Check {
 
     /// Nobody lost the leadership, and all nodes are equal.
     fn end(self) {
-        self.trio.agree();
-        let terms: Vec<Term> = self.trio.status().iter().map(|status| status.term).collect();
+        self.cluster.agree();
+        let terms: Vec<Term> = self.cluster.status().iter().map(|status| status.term).collect();
         assert_eq!(terms, self.terms, "there was an election");
-        self.trio.shutdown();
+        self.cluster.shutdown();
     }
 }
 
@@ -151,7 +152,7 @@ fn append(group: &str, from: &str, to: &str, payloads: &[&'static [u8]]) -> Raft
         LogEntry::data(id, Bytes::from_static(data)).with_checksum()
     };
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: group.parse().unwrap(),
         server: from.parse().unwrap(),
         peer: to.parse().unwrap(),
@@ -167,7 +168,7 @@ fn append(group: &str, from: &str, to: &str, payloads: &[&'static [u8]]) -> Raft
 
 fn vote(group: &str, from: &str, to: &str) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: group.parse().unwrap(),
         server: from.parse().unwrap(),
         peer: to.parse().unwrap(),
@@ -209,9 +210,9 @@ fn bytes_that_are_no_frames_close_their_connection_only() {
 #[test]
 fn t_rpc_15_frames_that_make_no_sense_are_answered_and_change_nothing() {
     let mut check = Check::new("sense");
-    let group = check.trio.group();
-    let me = check.trio.address(0).to_owned();
-    let other = check.trio.address(1).to_owned();
+    let group = check.cluster.group();
+    let me = check.cluster.address(0).to_owned();
+    let other = check.cluster.address(1).to_owned();
     let parse = Expect::Bare(ResponseStatus::SERVER_DESERIAL_EXCEPTION);
     let nobody = Expect::Bare(ResponseStatus::SERVER_EXCEPTION);
     check.send("an unknown class", &frame(b"org.example.Gadget", b"", b"x"), &nobody);
@@ -283,7 +284,7 @@ fn t_rpc_15_frames_that_make_no_sense_are_answered_and_change_nothing() {
 #[test]
 fn strangers_are_told_that_they_have_the_wrong_door() {
     let mut check = Check::new("doors");
-    let (group, me) = (check.trio.group(), check.trio.address(0).to_owned());
+    let (group, me) = (check.cluster.group(), check.cluster.address(0).to_owned());
     let stranger = "192.0.2.1:1";
     let missing = || Expect::Error(RaftError::ENOENT, "Peer id not found");
     check.send(
@@ -307,7 +308,7 @@ fn strangers_are_told_that_they_have_the_wrong_door() {
         &missing(),
     );
     let now = RaftRequest::TimeoutNow(TimeoutNowRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         cause: Default::default(),
         group: "other".parse().unwrap(),
         server: stranger.parse().unwrap(),
@@ -347,7 +348,7 @@ fn half_frames_and_crowds_of_connections_disturb_nobody() {
     let mut raw = check.connect(0);
     for byte in &ping {
         raw.send(&[*byte]);
-        check.trio.world().wait(Duration::from_millis(1));
+        check.cluster.world().wait(Duration::from_millis(1));
     }
     assert_eq!(raw.response().id, 9, "a frame in pieces is a frame");
     check.end();
@@ -408,7 +409,7 @@ fn first_entry() -> RaftRequest {
     let conf = jraft_core::members::ConfigurationEntry::new(LogId::NONE, conf, Default::default())
         .to_peers();
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: "vec".parse().unwrap(),
         server: "127.0.0.1:18181".parse().unwrap(),
         peer: "127.0.0.1:18182".parse().unwrap(),

@@ -22,8 +22,8 @@ const VALUES: &[&str] = &[
     "jraft_spi::env::MonoTime",
     // Of the ports, what they carry.
     "jraft_spi::rpc::RpcError",
-    "jraft_spi::storage::Contradiction",
-    "jraft_spi::storage::MembersReset",
+    "jraft_spi::storage::LogDivergence",
+    "jraft_spi::storage::ForcedConfiguration",
     "jraft_spi::storage::RaftMeta",
     "jraft_spi::storage::ReadLimit",
     "jraft_spi::storage::Recovered",
@@ -160,8 +160,20 @@ fn errors_name_the_file(files: &[Source]) -> Vec<String> {
 
 /// The folders of the core. Each may bring in those behind it, and none before it.
 const FOLDERS: [&str; 14] = [
-    "app", "routed", "monitor", "cli", "assemble", "node", "lanes", "raft", "fsm", "closure",
-    "explain", "memory", "timer", "sync",
+    "app",
+    "forwarding",
+    "monitor",
+    "cli",
+    "service",
+    "node",
+    "worker",
+    "raft",
+    "fsm",
+    "closure",
+    "explain",
+    "memory",
+    "timer",
+    "sync",
 ];
 
 fn no_import_runs_upwards(files: &[Source]) -> Vec<String> {
@@ -253,7 +265,7 @@ fn decisions_know_values_only() {
         (2, "use parking_lot::Once;"),
         (2, "use tokio::sync::oneshot;"),
         (1, "use crate::node::shared::Disks;"),
-        (1, "use crate::lanes::log::LogLane;"),
+        (1, "use crate::worker::log::LogThread;"),
         (1, "fn f() { std::thread::yield_now() }"),
         (
             0,
@@ -304,7 +316,7 @@ fn the_folders_of_the_core_have_an_order() {
         (
             1,
             "jraft-core/src/raft/handler/election/vote.rs",
-            "use crate::lanes::{reader::ReadLane};",
+            "use crate::worker::{reader::ReadThread};",
         ),
         (1, "jraft-core/src/worker/log/mod.rs", "use crate::node::Node;"),
         (0, "jraft-core/src/node/driver.rs", "use crate::raft::state::effect::Effect;"),

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use jraft_core::storage::{LogId, LogIndex, Term};
-use jraft_core::{App, GroupTime, Moment};
+use jraft_core::{App, ApplyContext, GroupTime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +40,7 @@ struct Step {
 /// applies old commands again.
 ///
 /// The first run draws commands, applies them, and writes them to `file` with their answers and some states. Add that file to your repository. From
-/// then on, each run applies the commands of the file, with the old [`Moment::version`], and `cmd` draws nothing. The test fails if
+/// then on, each run applies the commands of the file, with the old [`ApplyContext::version`], and `cmd` draws nothing. The test fails if
 ///
 /// - a command, an answer or a state of the old program cannot be read,
 /// - an answer is another one; fields that are new do not count,
@@ -113,8 +113,8 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 }
 
 /// The moment of a step.
-fn moment(at: usize, time: GroupTime, version: u32) -> Moment {
-    Moment::new(LogId { index: LogIndex(at as u64 + 1), term: Term(1) }, time, version)
+fn moment(at: usize, time: GroupTime, version: u32) -> ApplyContext {
+    ApplyContext::new(LogId { index: LogIndex(at as u64 + 1), term: Term(1) }, time, version)
 }
 
 /// Applies commands that are drawn.
@@ -267,7 +267,7 @@ mod tests {
         type Out = Answer;
         const VERSION: u32 = 2;
 
-        fn on_moment(&mut self, now: &Moment) {
+        fn on_moment(&mut self, now: &ApplyContext) {
             self.version = now.version;
         }
 

@@ -128,7 +128,7 @@ impl<A: App> Sim<A> {
 }
 
 impl<M: StateMachine> Sim<M> {
-    /// Simulates groups of a [`StateMachine`], as [`start_routed`](jraft_core::RaftGroupBuilder::start_routed) starts them.
+    /// Simulates groups of a [`StateMachine`], as [`start_forwarding`](jraft_core::RaftGroupBuilder::start_forwarding) starts them.
     ///
     /// Its state is compared by the files of its snapshots, and a snapshot is taken after each command. So the same state must have the same files.
     pub fn machine(

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::panic::catch_unwind;
 use std::time::{Duration, SystemTime};
 
-use jraft_core::{App, GroupTime, Moment};
+use jraft_core::{App, ApplyContext, GroupTime};
 use jraft_sim::{Dice, Sim};
 use serde::{Deserialize, Serialize};
 
@@ -147,7 +147,7 @@ impl App for Seats {
         is_free
     }
 
-    fn on_moment(&mut self, now: &Moment) {
+    fn on_moment(&mut self, now: &ApplyContext) {
         self.now = now.time;
         if !self.forgets {
             self.held.retain(|_, until| *until > now.time);

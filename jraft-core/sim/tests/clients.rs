@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 use std::time::Duration;
 
-use jraft_core::{App, AppHandle, ProposeError, Refusal};
+use jraft_core::{App, AppHandle, ProposeError, Rejection};
 use jraft_sim::Sim;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -106,7 +106,7 @@ fn who_takes_a_new_id_after_a_refusal_is_found() {
 }
 
 /// Pays, then looks at the account.
-fn readers<F: Future<Output = Result<u64, Refusal>> + Send + 'static>(
+fn readers<F: Future<Output = Result<u64, Rejection>> + Send + 'static>(
     read: impl Fn(AppHandle<Bank>, u64) -> F + Copy + Send + Sync + 'static,
 ) -> Sim<Bank> {
     Sim::client(Bank::default, move |bank, mut dice| async move {

@@ -91,7 +91,7 @@ pub enum Place {
     /// The loop of this environment: must not block.
     Loop,
     /// A lane: a plain thread of this name with a parking loop, for work that may block.
-    Lane(String),
+    Thread(String),
 }
 
 /// Makes tasks.
@@ -137,7 +137,7 @@ impl Env {
         lane: impl Into<String>,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.spawn.spawn(name, &Place::Lane(lane.into()), Box::pin(task));
+        self.spawn.spawn(name, &Place::Thread(lane.into()), Box::pin(task));
     }
 
     /// The wall clock in milliseconds since 1970; 0 if it shows an earlier time.

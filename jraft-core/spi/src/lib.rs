@@ -25,7 +25,7 @@ pub mod storage;
 
 pub use cause::Cause;
 pub use conf::{
-    Configuration, ConfigurationChange, ConfigurationEntry, ConfigurationManager, Lineage,
+    ClusterId, Configuration, ConfigurationChange, ConfigurationEntry, ConfigurationManager,
 };
 pub use entity::{
     Ballot, Endpoint, EntryPeers, EntryType, GroupId, LogEntry, LogId, LogIndex, NodeId,
@@ -33,6 +33,6 @@ pub use entity::{
 };
 pub use error::{RaftError, Status};
 pub use option::{
-    ApplyPlace, ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions,
+    ApplyMode, ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions,
     ReadOnlyOption, RpcOptions,
 };

@@ -68,12 +68,12 @@ impl Histogram {
     }
 
     /// A copy of what was counted so far.
-    pub fn distribution(&self) -> Distribution {
+    pub fn distribution(&self) -> HistogramSnapshot {
         let mut counts: Vec<u64> =
             self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
         let used = counts.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
         counts.truncate(used);
-        Distribution { counts, sum_ns: self.sum.load(Ordering::Relaxed) }
+        HistogramSnapshot { counts, sum_ns: self.sum.load(Ordering::Relaxed) }
     }
 }
 
@@ -106,13 +106,13 @@ const fn edge(bucket: usize) -> u64 {
 /// What a [`Histogram`] had counted when it was asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Distribution {
+pub struct HistogramSnapshot {
     /// For each bucket, up to the last one that is not empty.
     counts: Vec<u64>,
     sum_ns: u64,
 }
 
-impl Distribution {
+impl HistogramSnapshot {
     /// How many durations were counted.
     pub fn count(&self) -> u64 {
         self.counts.iter().fold(0, |sum, count| sum.saturating_add(*count))

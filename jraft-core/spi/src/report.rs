@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::metrics::Distribution;
+use crate::metrics::HistogramSnapshot;
 
 /// Whole milliseconds of a time, as reports hold them.
 pub fn in_millis(time: Duration) -> u64 {
@@ -123,9 +123,9 @@ pub struct LogReport {
     /// Their payloads.
     pub written_bytes: u64,
     /// How long syncs took.
-    pub sync: Distribution,
+    pub sync: HistogramSnapshot,
     /// How long it took to save term and vote.
-    pub vote_save: Distribution,
+    pub vote_save: HistogramSnapshot,
     /// The age of the oldest write that has not ended: a disk that hangs ends none.
     pub waits_ms: u64,
     /// Whether there is no room on the disk.
@@ -146,15 +146,15 @@ pub struct ProposalReport {
     /// Commands that wait to be taken in.
     pub waiting: u64,
     /// From the call until a decision took the command in.
-    pub queue: Distribution,
+    pub queue: HistogramSnapshot,
     /// From there until it was committed.
-    pub commit: Distribution,
+    pub commit: HistogramSnapshot,
     /// From the commit until the state machine got the batch.
-    pub apply_wait: Distribution,
+    pub apply_wait: HistogramSnapshot,
     /// One call of `on_apply`, which gets a batch.
-    pub apply: Distribution,
+    pub apply: HistogramSnapshot,
     /// All of it.
-    pub total: Distribution,
+    pub total: HistogramSnapshot,
 }
 
 /// Reads that went through this node.

@@ -12,7 +12,7 @@ use crate::env::{BoxFuture, MonoTime, ready};
 use crate::error::{RaftError, Status};
 use crate::identity::{Access, Identity};
 use crate::message::{RaftRequest, RaftResponse};
-use crate::stats::{PeerTraffic, PortTraffic};
+use crate::stats::{PeerStats, PortStats};
 
 /// Why a call brought no answer of the expected kind.
 #[non_exhaustive]
@@ -101,8 +101,8 @@ pub trait Listening: Send + Sync {
     fn close(&self) -> BoxFuture<'static, ()>;
 
     /// What it has counted so far.
-    fn traffic(&self) -> PortTraffic {
-        PortTraffic::default()
+    fn traffic(&self) -> PortStats {
+        PortStats::default()
     }
 }
 
@@ -134,7 +134,7 @@ pub trait RaftClientService: Send + Sync + 'static {
     }
 
     /// What it has counted so far, for each endpoint that it knows.
-    fn traffic(&self) -> Vec<PeerTraffic> {
+    fn traffic(&self) -> Vec<PeerStats> {
         Vec::new()
     }
 }

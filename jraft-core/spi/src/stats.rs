@@ -8,7 +8,7 @@ use crate::entity::Endpoint;
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PortTraffic {
+pub struct PortStats {
     /// Connections that are open now.
     pub connections: Connections,
     /// Bytes that were read from its connections. With TLS, what was in them.
@@ -18,7 +18,7 @@ pub struct PortTraffic {
     /// Requests that were refused before a node or the application saw them, and bytes that are no requests.
     pub bad_requests: BadRequests,
     /// None without TLS.
-    pub tls: Option<TlsTraffic>,
+    pub tls: Option<TlsStats>,
 }
 
 /// Open connections, by what their clients have shown so far.
@@ -57,7 +57,7 @@ pub struct BadRequests {
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TlsTraffic {
+pub struct TlsStats {
     /// Connections that were let in.
     pub handshakes: u64,
     /// Connections that were refused, or gave up.
@@ -77,7 +77,7 @@ pub struct TlsTraffic {
 /// What a client has counted for one endpoint since it first called it.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PeerTraffic {
+pub struct PeerStats {
     /// Whom it calls.
     pub to: Endpoint,
     /// Bytes that were read from its connections.
@@ -92,7 +92,7 @@ pub struct PeerTraffic {
     pub lost: u64,
 }
 
-impl PeerTraffic {
+impl PeerStats {
     /// Nothing yet.
     pub const fn new(to: Endpoint) -> Self {
         Self { to, received_bytes: 0, sent_bytes: 0, refused: 0, timed_out: 0, lost: 0 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::conf::{Configuration, Lineage};
+use crate::conf::{ClusterId, Configuration};
 use crate::entity::{GroupId, LogId, LogIndex, PeerId, Term};
 use crate::error::Status;
 
@@ -73,7 +73,7 @@ pub struct NodeStatus {
     /// The configuration in force.
     pub conf: Configuration,
     /// Which group this is, as its log says: others may have the same name.
-    pub lineage: Lineage,
+    pub cluster_id: ClusterId,
     /// Members of this priority or a higher one stand for election at the moment; -1 if the configuration has no priorities.
     pub target_priority: i32,
     /// The last entry of its log, durable or not.
@@ -109,7 +109,7 @@ impl NodeStatus {
             term: Term::ZERO,
             leader: None,
             conf: Configuration::default(),
-            lineage: Lineage::UNKNOWN,
+            cluster_id: ClusterId::UNKNOWN,
             target_priority: PeerId::PRIORITY_DISABLED,
             last_log: LogId::NONE,
             committed: LogIndex::ZERO,

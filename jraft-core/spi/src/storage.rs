@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::conf::{Configuration, ConfigurationEntry, Lineage};
+use crate::conf::{ClusterId, Configuration, ConfigurationEntry};
 use crate::entity::{
     DecodeEntryError, EntryType, GroupId, LogEntry, LogId, LogIndex, PeerId, Term,
 };
@@ -356,18 +356,18 @@ pub struct RaftMeta {
     /// The longest lease that this node has ever granted to a leader, in milliseconds. After a start it may still be bound by one.
     pub longest_lease_ms: u64,
     /// Which group this node belongs to, as far as that is committed.
-    pub lineage: Lineage,
+    pub cluster_id: ClusterId,
     /// Members that an operator has named by hand, and that are not in the log yet.
-    pub reset: Option<MembersReset>,
+    pub reset: Option<ForcedConfiguration>,
     /// The incarnation of this node, if it is not the number of its data directory, which was an old copy; otherwise 0.
     pub incarnation: u64,
     /// This group has two histories. Then the node takes no part, so that the log of the other side does not replace its own.
-    pub contradiction: Option<Contradiction>,
+    pub divergence: Option<LogDivergence>,
 }
 
 /// A leader had another entry where this node had a committed one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contradiction {
+pub struct LogDivergence {
     /// The leader.
     pub leader: PeerId,
     /// The index of the entry.
@@ -376,7 +376,7 @@ pub struct Contradiction {
 
 /// An operator has said who the members are, since most of the old ones are lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MembersReset {
+pub struct ForcedConfiguration {
     /// The new members.
     pub members: Configuration,
     /// They take the place of all configurations up to this term. A leader of a later one writes its own. An index would not do: what a

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jraft_spi::{
-    ApplyPlace, ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions,
+    ApplyMode, ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions,
     ReadOnlyOption, RpcOptions,
 };
 
@@ -20,11 +20,11 @@ const DIFFERENT: [(&str, &str); 4] = [
 
 /// Options that Java does not have.
 const OURS: [&str; 16] = [
-    "apply_place",
-    "compare_interval_secs",
-    "log_kept_bytes",
-    "log_kept_for_peer_bytes",
-    "log_kept_secs",
+    "apply_mode",
+    "hash_check_interval_secs",
+    "log_retention_bytes",
+    "log_retention_for_peer_bytes",
+    "log_retention_secs",
     "max_connections",
     "max_frame_bytes",
     "max_open_requests_per_connection",
@@ -34,7 +34,7 @@ const OURS: [&str; 16] = [
     "snapshot_at_shutdown",
     "snapshot_bytes_per_sec",
     "snapshot_log_bytes",
-    "snapshots_kept",
+    "max_snapshots",
     "wal_segment_bytes",
 ];
 
@@ -123,7 +123,7 @@ fn all_changed() -> NodeOptions {
             "sync_meta" => continue,
             "read_only_options" => "lease_based".to_owned(),
             "apply_task_mode" => "blocking".to_owned(),
-            "apply_place" => "inline".to_owned(),
+            "apply_mode" => "inline".to_owned(),
             _ => match row.value.as_str() {
                 "true" => "false".to_owned(),
                 "false" => "true".to_owned(),
@@ -185,7 +185,7 @@ fn the_defaults_pass_without_a_warning() {
     let options = NodeOptions::default();
     options.validate().unwrap();
     assert_eq!(options.warnings(), []);
-    assert_eq!(options.apply_place, ApplyPlace::Lane);
+    assert_eq!(options.apply_mode, ApplyMode::Thread);
     assert_eq!(options.raft.wal_segment_bytes, 64 * 1024 * 1024);
     assert_eq!(options.rpc.max_frame_bytes, 64 * 1024 * 1024);
     assert_eq!(options.rpc.max_connections, 1024);
@@ -238,9 +238,9 @@ fn choices_are_read_as_java_writes_them() {
         assert_eq!(options.raft.read_only_options, expected);
     }
     options.set("applyTaskMode", "Blocking").unwrap();
-    options.set("apply_place", "inline").unwrap();
+    options.set("apply_mode", "inline").unwrap();
     assert_eq!(options.apply_task_mode, ApplyTaskMode::Blocking);
-    assert_eq!(options.apply_place, ApplyPlace::Inline);
+    assert_eq!(options.apply_mode, ApplyMode::Inline);
     let error = options.set("apply_task_mode", "sometimes").unwrap_err().to_string();
     assert_eq!(
         error,
@@ -526,9 +526,9 @@ fn s0_20_warnings_name_what_has_no_effect_or_is_risky() {
     options.leader_lease_time_ratio = 100;
     assert_eq!(names(&options.warnings()), ["leader_lease_time_ratio"]);
     let mut options = NodeOptions::default();
-    options.apply_place = ApplyPlace::Inline;
+    options.apply_mode = ApplyMode::Inline;
     options.apply_task_mode = ApplyTaskMode::Blocking;
-    assert_eq!(names(&options.warnings()), ["apply_place"]);
+    assert_eq!(names(&options.warnings()), ["apply_mode"]);
     let all = all_changed().warnings();
     assert!(NOT_YET.iter().all(|name| names(&all).contains(name)), "{all:?}");
 }

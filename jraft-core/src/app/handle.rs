@@ -11,8 +11,8 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use super::App;
 use super::codec::{read_reply, write_command};
 use super::state::State;
-use crate::closure::Refusal;
-use crate::forwarding::{Answer, Delivery, MachineHandle, RequestId, begin};
+use crate::closure::Rejection;
+use crate::forwarding::{Answer, Delivery, RawHandle, RequestId, begin};
 use crate::node::{Node, ProposeError};
 
 /// A typed handle. Cheap to clone; dropping it stops nothing.
@@ -26,7 +26,7 @@ use crate::node::{Node, ProposeError};
 /// # }).unwrap();
 /// ```
 pub struct AppHandle<A: App> {
-    pub(super) machine: MachineHandle,
+    pub(super) machine: RawHandle,
     pub(super) state: State<A>,
 }
 
@@ -43,7 +43,7 @@ impl<A: App> fmt::Debug for AppHandle<A> {
 }
 
 impl<A: App> AppHandle<A> {
-    pub(super) const fn new(machine: MachineHandle, state: State<A>) -> Self {
+    pub(super) const fn new(machine: RawHandle, state: State<A>) -> Self {
         Self { machine, state }
     }
 
@@ -57,7 +57,7 @@ impl<A: App> AppHandle<A> {
     ///
     /// A *refused* command is sent again until `rpc_default_timeout` is over, unless it is the command that is wrong
     /// (EINVAL: too large, unreadable, or newer than the program of a member), this node is shut down (ENODESHUTDOWN), or it is no member of the
-    /// group ([`Refusal::NotMember`]). If the leader dies with a command, this member finds out whether anybody will apply it, and sends it again if
+    /// group ([`Rejection::NotMember`]). If the leader dies with a command, this member finds out whether anybody will apply it, and sends it again if
     /// not. The outcome is *unknown* only if this node ends, its state has [halted](crate::status::NodeStatus::halted), it has loaded a snapshot that may hold
     /// the command, or for so long it hears of no majority, or is not heard.
     ///
@@ -115,11 +115,12 @@ impl<A: App> AppHandle<A> {
         self.machine.common_version()
     }
 
-    fn encode(&self, id: Option<RequestId>, cmd: &A::Cmd) -> Result<Vec<u8>, Refusal> {
-        self.state.check_caller().map_err(Refusal::Invalid)?;
+    fn encode(&self, id: Option<RequestId>, cmd: &A::Cmd) -> Result<Vec<u8>, Rejection> {
+        self.state.check_caller().map_err(Rejection::Invalid)?;
         let mut command = begin(id);
-        write_command(&mut command, cmd)
-            .map_err(|error| Refusal::Invalid(Status::new(RaftError::EINVAL, error.to_string())))?;
+        write_command(&mut command, cmd).map_err(|error| {
+            Rejection::Invalid(Status::new(RaftError::EINVAL, error.to_string()))
+        })?;
         Ok(command)
     }
 }

@@ -6,7 +6,7 @@ use super::App;
 use super::codec::{decode_state, encode_state, read, write_reply};
 use super::state::State;
 use crate::fsm::{
-    ApplyError, Entries, GroupTime, Moment, SaveSnapshot, SnapshotReader, StateMachine,
+    ApplyContext, ApplyError, Entries, GroupTime, SaveSnapshot, SnapshotReader, StateMachine,
 };
 use crate::sync::atomic::{AtomicBool, Ordering};
 
@@ -38,7 +38,7 @@ impl<A: App> StateMachine for AppMachine<A> {
         Ok(())
     }
 
-    fn on_time(&mut self, now: &Moment) {
+    fn on_time(&mut self, now: &ApplyContext) {
         self.state.hold().change(|app| app.on_moment(now));
     }
 

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 pub use self::handle::{AppHandle, AppProposal};
 #[cfg(feature = "sim")]
 pub use self::standalone::{AppAlone, command_of};
-use crate::fsm::{GroupTime, Moment};
+use crate::fsm::{ApplyContext, GroupTime};
 
 /// A replicated application in one method.
 ///
@@ -104,7 +104,7 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     ///     }
     /// }
     /// ```
-    fn on_moment(&mut self, _now: &Moment) {}
+    fn on_moment(&mut self, _now: &ApplyContext) {}
 
     /// When the state changes by itself next: something in it ends. Asked after each batch of commands. The leader sees to it that
     /// [`Self::on_moment`] is called then, some 100 ms later at most, also if nobody sends a command.

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::state::Unread;
 use super::{App, AppHandle};
-use crate::closure::Refusal;
+use crate::closure::Rejection;
 use crate::forwarding::{FIRST_PAUSE, LONGEST_PAUSE};
 use crate::node::Node;
 
@@ -33,7 +33,7 @@ impl<A: App> AppHandle<A> {
     pub async fn read<T: Send + 'static>(
         &self,
         f: impl FnOnce(&A) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Rejection> {
         self.state.check_caller().map_err(|why| self.refused(why))?;
         #[cfg(feature = "sim")]
         let f = {
@@ -70,7 +70,7 @@ impl<A: App> AppHandle<A> {
         &self,
         seen: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Rejection> {
         if self.node().applied() >= seen {
             return self.read_local(f).await;
         }
@@ -84,7 +84,7 @@ impl<A: App> AppHandle<A> {
             () = late => {
                 let applied = self.node().applied();
                 let text = format!("{} has applied entry {applied}, and not {seen} yet", self.node().id());
-                Err(Refusal::Timeout(Status::new(RaftError::ETIMEDOUT, text)))
+                Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, text)))
             }
         }
     }
@@ -106,7 +106,7 @@ impl<A: App> AppHandle<A> {
     pub async fn read_local<T: Send + 'static>(
         &self,
         f: impl FnOnce(&A) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Rejection> {
         self.read_applied(LogIndex::ZERO, f).await
     }
 
@@ -115,7 +115,7 @@ impl<A: App> AppHandle<A> {
         &self,
         at: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Rejection> {
         if let Some(why) = self.node().inner().view.why_halted() {
             return Err(self.refused(why));
         }
@@ -127,7 +127,7 @@ impl<A: App> AppHandle<A> {
         read.map_err(|why| self.refused(why))
     }
 
-    pub(super) fn refused(&self, why: Status) -> Refusal {
+    pub(super) fn refused(&self, why: Status) -> Rejection {
         self.node().inner().refusal(why)
     }
 
@@ -149,7 +149,7 @@ impl<A: App> AppHandle<A> {
 }
 
 /// Asks until `rpc_default_timeout` is over: perhaps a new leader is being elected.
-async fn insist(node: &Node) -> Result<LogIndex, Refusal> {
+async fn insist(node: &Node) -> Result<LogIndex, Rejection> {
     let shared = node.inner();
     let patience = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
     let deadline = shared.env.clock.now() + patience;
@@ -166,15 +166,15 @@ async fn insist(node: &Node) -> Result<LogIndex, Refusal> {
 }
 
 /// Asks once. Goes on if it may be worth to ask again: not if this node is down, has failed or halted, or is no member.
-async fn ask(node: &Node) -> ControlFlow<Result<LogIndex, Refusal>, Refusal> {
+async fn ask(node: &Node) -> ControlFlow<Result<LogIndex, Rejection>, Rejection> {
     match node.read_index().await {
-        Err(why @ (Refusal::ShuttingDown(_) | Refusal::NotMember { .. })) => {
+        Err(why @ (Rejection::ShuttingDown(_) | Rejection::NotMember { .. })) => {
             ControlFlow::Break(Err(why))
         }
         Err(why) => {
             let NodeStatus { error, halted, .. } = node.status();
             match error.or_else(|| halted.map(|halted| halted.why)) {
-                Some(error) => ControlFlow::Break(Err(Refusal::Failed(error))),
+                Some(error) => ControlFlow::Break(Err(Rejection::Failed(error))),
                 None => ControlFlow::Continue(why),
             }
         }

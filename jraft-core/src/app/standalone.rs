@@ -6,7 +6,7 @@ use super::codec::write_command;
 use super::machine::AppMachine;
 use super::state::State;
 use super::{App, AppHandle};
-use crate::forwarding::MachineHandle;
+use crate::forwarding::RawHandle;
 use crate::fsm::{GroupTime, StateMachine};
 
 /// An app without a node.
@@ -28,7 +28,7 @@ impl<A: App> AppAlone<A> {
     }
 
     /// Makes handles for a node that runs this state machine.
-    pub fn handles(&self) -> impl Fn(MachineHandle) -> AppHandle<A> + Send + Sync + use<A> {
+    pub fn handles(&self) -> impl Fn(RawHandle) -> AppHandle<A> + Send + Sync + use<A> {
         let state = self.state.clone();
         move |machine| AppHandle::new(machine, state.clone())
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jraft_spi::{RaftError, Status};
 
 use super::App;
-use crate::fsm::Moment;
+use crate::fsm::ApplyContext;
 use crate::sync::thread::{ThreadId, current};
 use crate::sync::{Mutex, MutexGuard};
 
@@ -81,7 +81,7 @@ impl<'a, A: App> Held<'a, A> {
         Self { value, holder }
     }
 
-    pub(super) fn apply(&mut self, now: &Moment, cmd: A::Cmd) -> A::Out {
+    pub(super) fn apply(&mut self, now: &ApplyContext, cmd: A::Cmd) -> A::Out {
         self.change(|app| {
             app.on_moment(now);
             app.apply(cmd)

@@ -6,7 +6,7 @@ use jraft_spi::status::{NodeStatus, Role};
 use jraft_spi::{RaftError, Status, Term};
 
 use super::{App, AppHandle};
-use crate::closure::Refusal;
+use crate::closure::Rejection;
 
 impl<A: App> AppHandle<A> {
     /// Resolves as soon as `f` finds something in the state of this node. It looks now, and again after each batch of commands: for long polls and
@@ -29,7 +29,7 @@ impl<A: App> AppHandle<A> {
     pub async fn when<T: Send + 'static>(
         &self,
         mut f: impl FnMut(&A) -> Option<T> + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, Rejection> {
         // A follower may hear the leader's reply before it applies the command.
         let mut next = self.machine.answered();
         self.state.check_caller().map_err(|why| self.refused(why))?;

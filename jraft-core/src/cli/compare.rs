@@ -114,7 +114,7 @@ impl CliService {
     /// unless the `App` has a `fork`. Nothing is repaired: a majority may be the wrong side.
     ///
     /// # Errors
-    /// ENOENT: the group was not started with `start_app` or `start_routed`. Otherwise see [`CliService`].
+    /// ENOENT: the group was not started with `start_app` or `start_forwarding`. Otherwise see [`CliService`].
     pub async fn compare(
         &self,
         group: &GroupId,
@@ -195,7 +195,7 @@ impl Comparer<'_> {
         match answer.map_err(status_of) {
             Err(why) if why.is(RaftError::ENOENT) => {
                 let text = format!(
-                    "{peer} cannot compare: was it started with `start_app` or `start_routed`?"
+                    "{peer} cannot compare: was it started with `start_app` or `start_forwarding`?"
                 );
                 Err(Status::new(RaftError::ENOENT, text))
             }

@@ -73,7 +73,7 @@ impl MemberAnswer {
     pub(super) fn is_apart_from(&self, leader: &Self) -> bool {
         let known = self.status.as_ref().zip(leader.status.as_ref());
         self.leader != leader.leader
-            && known.is_some_and(|(ours, theirs)| ours.lineage.is_apart_from(theirs.lineage))
+            && known.is_some_and(|(ours, theirs)| ours.cluster_id.is_apart_from(theirs.cluster_id))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jraft_spi::GroupId;
-use jraft_spi::metrics::Distribution;
+use jraft_spi::metrics::HistogramSnapshot;
 use jraft_spi::report::{NodeReport, PeerReport};
 use serde::Serialize;
 
@@ -166,7 +166,7 @@ fn row(answer: &MemberAnswer, leader: Option<&NodeReport>) -> MemberRow {
     let told = report.map(|report| report.troubles.clone()).unwrap_or_default();
     let denied = answer.denied.as_ref().map(|why| format!("status denied: {}", why.message()));
     let troubles: Vec<String> = trouble.into_iter().chain(denied).chain(told).collect();
-    let p99 = |times: &Distribution| times.quantile(0.99).map(micros);
+    let p99 = |times: &HistogramSnapshot| times.quantile(0.99).map(micros);
     MemberRow {
         has_trouble: answer.leader.is_err() || !troubles.is_empty(),
         role: role.to_owned(),
@@ -190,7 +190,9 @@ pub(crate) fn work(now: &NodeReport, earlier: Option<&NodeReport>) -> Work {
     let then = earlier.unwrap_or(&since_start);
     let seconds = (now.up_ms - then.up_ms) as f64 / 1000.0;
     let commits = now.log.committed.saturating_sub(then.log.committed) as f64;
-    let p99 = |now: &Distribution, then: &Distribution| now.since(then).quantile(0.99).map(micros);
+    let p99 = |now: &HistogramSnapshot, then: &HistogramSnapshot| {
+        now.since(then).quantile(0.99).map(micros)
+    };
     Work {
         // The log may be older than the node.
         commits_per_s: earlier.map(|_| commits / seconds),
@@ -221,13 +223,13 @@ pub(crate) fn in_words(time: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use jraft_spi::status::NodeStatus;
-    use jraft_spi::{Lineage, RaftError, Status};
+    use jraft_spi::{ClusterId, RaftError, Status};
 
     use super::*;
 
     fn answer(peer: &str, leader: &str, own: u64) -> MemberAnswer {
         let mut status = NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap());
-        status.lineage = Lineage { own, parent: 0 };
+        status.cluster_id = ClusterId { own, parent: 0 };
         MemberAnswer {
             peer: peer.parse().unwrap(),
             leader: Ok(leader.parse().unwrap()),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use jraft_spi::{LogId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::rejection::Refusal;
+use super::rejection::Rejection;
 
 /// How a task ended. Closed on purpose: a fourth ending would be a new contract.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub enum Outcome {
     /// Committed, and applied by this node's state machine.
     Committed(Committed),
     /// Certainly not written: safe to try again.
-    Refused(Refusal),
+    Refused(Rejection),
     /// In the log of this node, and perhaps committed, now or later: do not repeat blindly.
     Unknown(Status),
 }

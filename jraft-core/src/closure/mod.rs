@@ -11,6 +11,6 @@ pub use done::{Committed, Done, Outcome, Reply};
 pub(crate) use done::{DoneQueue, Ending};
 pub(crate) use reader::{ReadAnswer, Reader};
 pub(crate) use rejection::ENDED;
-pub use rejection::Refusal;
+pub use rejection::Rejection;
 pub(crate) use task::{AcceptedTask, Context};
-pub use task::{Rejected, Task};
+pub use task::{RejectedTask, Task};

@@ -1,4 +1,4 @@
-//! `Refusal`: why a node did not do what it was asked for.
+//! `Rejection`: why a node did not do what it was asked for.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use jraft_spi::{Configuration, PeerId, RaftError, Status};
 /// `Debug` writes the same sentence: a `main` that returns a refusal prints it so.
 #[non_exhaustive]
 #[derive(Clone, PartialEq)]
-pub enum Refusal {
+pub enum Rejection {
     /// This node does not lead: ask the leader.
     NotLeader {
         /// The leader that this node knows.
@@ -46,7 +46,7 @@ pub enum Refusal {
 /// What callers hear after the end of their node. A handle does not keep it alive, so `start(..).await?.handle().clone()` ends it at once.
 pub(crate) const ENDED: &str = "the node has shut down. Was its `RaftGroupService` dropped?";
 
-impl Refusal {
+impl Rejection {
     /// As a status says it, and the node that refuses.
     pub(crate) fn new(status: Status, node: &NodeStatus) -> Self {
         match status.error() {
@@ -122,13 +122,13 @@ impl Refusal {
     }
 }
 
-impl fmt::Debug for Refusal {
+impl fmt::Debug for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotLeader { text, status, .. } => write!(f, "{text} ({})", status.error()),
@@ -137,10 +137,10 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for Rejection {}
 
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Self {
+impl From<Rejection> for Status {
+    fn from(refusal: Rejection) -> Self {
         refusal.status().clone()
     }
 }
@@ -154,7 +154,7 @@ mod tests {
         let mut node = NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap());
         node.role = jraft_spi::status::Role::Follower;
         let say = |node: &NodeStatus| {
-            Refusal::new(Status::new(RaftError::EPERM, "Is not leader."), node).to_string()
+            Rejection::new(Status::new(RaftError::EPERM, "Is not leader."), node).to_string()
         };
         let waits = "a:1 is no member of a group yet: it waits until the leader of one adds it";
         assert_eq!(say(&node), format!("{waits} (EPERM)"));
@@ -175,7 +175,7 @@ mod tests {
     fn http_clients_repeat_only_what_may_succeed() {
         let status = |error| {
             let node = NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap());
-            Refusal::new(Status::new(error, ""), &node).http_status()
+            Rejection::new(Status::new(error, ""), &node).http_status()
         };
         assert_eq!(
             [RaftError::EINVAL, RaftError::EBUSY, RaftError::EPERM].map(status),

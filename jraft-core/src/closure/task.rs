@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jraft_spi::{LogId, Term};
 
 use super::done::{Done, Outcome};
-use super::rejection::Refusal;
+use super::rejection::Rejection;
 
 /// See [`Task::context`].
 pub(crate) type Context = Box<dyn Any + Send>;
@@ -80,14 +80,14 @@ impl fmt::Debug for AcceptedTask {
 
 /// A task that was not taken in, and why. Nothing happened, the task can be tried again.
 #[must_use = "a rejected task is lost unless it is tried again or refused"]
-pub struct Rejected {
+pub struct RejectedTask {
     /// The task, as it was.
     pub task: Box<Task>,
     /// Why.
-    pub why: Refusal,
+    pub why: Rejection,
 }
 
-impl Rejected {
+impl RejectedTask {
     /// Runs the closure with [`Outcome::Refused`], here and now: the reference's behaviour.
     pub fn refuse(self) {
         if let Some(done) = self.task.done {
@@ -96,16 +96,16 @@ impl Rejected {
     }
 }
 
-impl fmt::Debug for Rejected {
+impl fmt::Debug for RejectedTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Rejected({})", self.why)
+        write!(f, "RejectedTask({})", self.why)
     }
 }
 
-impl fmt::Display for Rejected {
+impl fmt::Display for RejectedTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the task was not taken in: {}", self.why)
     }
 }
 
-impl std::error::Error for Rejected {}
+impl std::error::Error for RejectedTask {}

@@ -189,7 +189,7 @@ impl<'a> Case<'a> {
                     // While nobody leads, that is a story of its own.
                     Fact::NoLeader { .. } => self.next.is_some(),
                     // The last one tells under which load it fell.
-                    Fact::Pulse => record.by == self.old.leader && record.at <= end,
+                    Fact::LoadSampler => record.by == self.old.leader && record.at <= end,
                     // Others only follow those that have noticed it.
                     Fact::Leaves { cause, .. } => matches!(cause, Cause::Silent | Cause::Killed),
                     Fact::Follows { term, .. }

@@ -21,7 +21,7 @@ use text::{Clock, Span};
 /// Why a leader leads no longer, or why nobody leads.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Story {
+pub struct Diagnosis {
     /// When it ended, in milliseconds since 1970.
     pub at: u64,
     /// Why, in one word. `docs/operations.md` has a paragraph for each, and says what to do.
@@ -35,7 +35,7 @@ pub struct Story {
 /// Tells for each leader that `records` know why it leads no longer; the oldest one first. The more members have told what they remember, the more
 /// is known. Take their records from [`Node::recorder`](crate::Node::recorder), or let
 /// [`CliService::ask_records`](crate::admin::CliService::ask_records) collect them.
-pub fn explain(records: &[Record]) -> Vec<Story> {
+pub fn explain(records: &[Record]) -> Vec<Diagnosis> {
     let records = order::in_order(records);
     let reigns = reigns(&records);
     let cases = reigns.iter().enumerate().map(|(place, old)| Case {
@@ -52,7 +52,7 @@ pub fn timeline(records: &[Record]) -> Vec<Record> {
 }
 
 /// Nothing if the leader still leads, as far as is known.
-fn story(case: &Case<'_>) -> Option<Story> {
+fn story(case: &Case<'_>) -> Option<Diagnosis> {
     if !case.has_ended() {
         return None;
     }
@@ -69,7 +69,7 @@ fn story(case: &Case<'_>) -> Option<Story> {
         }
         None => " Nobody has led since.".to_owned(),
     };
-    Some(Story { at, code, text, facts: case.facts(case.until()) })
+    Some(Diagnosis { at, code, text, facts: case.facts(case.until()) })
 }
 
 #[cfg(test)]

@@ -7,11 +7,11 @@ use jraft_spi::Cause;
 use super::leader_terms::{Case, reigns};
 use super::record::{Fact, Record};
 use super::text::Date;
-use super::{Story, order};
+use super::{Diagnosis, order};
 
 /// Tells why nobody leads the group now. Nothing if somebody does, or if the members have looked for a leader for less than three election
 /// timeouts. Take the records as for [`explain`](super::explain), from as many members as possible.
-pub fn explain_no_leader(records: &[Record]) -> Option<Story> {
+pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     let records = order::in_order(records);
     let reigns = reigns(&records);
     let last = reigns.last().map(|old| Case { records: &records, old, next: None });
@@ -42,7 +42,7 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Story> {
     let since = end.map_or_else(String::new, |end| format!(" since {}", Date(end)));
     let text = format!("Nobody leads{since}: {}.", sentence(code, record));
     let facts = told.values().map(|(.., record)| (*record).clone()).collect();
-    Some(Story { at: end.unwrap_or(record.at), code, text, facts })
+    Some(Diagnosis { at: end.unwrap_or(record.at), code, text, facts })
 }
 
 /// Members see different things. What one says of itself comes first, then what a person can do most about.

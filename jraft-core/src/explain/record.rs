@@ -70,7 +70,7 @@ pub(crate) enum Fact {
     /// Its timers ran so many milliseconds too late. Perhaps because its machine was suspended.
     Late { by: u64, suspended: bool },
     /// How much it did, and how long that took.
-    Pulse,
+    LoadSampler,
     /// Nothing that explains a change of leaders.
     #[default]
     #[serde(other)]

@@ -11,9 +11,9 @@ const END: u64 = 100 * SECOND;
 
 /// Member a led term 7 of a group of three. Then b leads term 8.
 #[derive(Clone)]
-struct Story(Vec<Record>);
+struct Diagnosis(Vec<Record>);
 
-impl Story {
+impl Diagnosis {
     fn new() -> Self {
         let mut story = Self(Vec::new());
         for name in ["a:1", "b:1", "c:1"] {
@@ -65,7 +65,7 @@ impl Story {
         self.ends().code
     }
 
-    fn ends(mut self) -> super::Story {
+    fn ends(mut self) -> super::Diagnosis {
         self.add("b:1", END + 600, Fact::Stands { term: 8 });
         self.add("b:1", END + 610, Fact::Leads { term: 8 });
         let mut stories = explain(&self.0);
@@ -91,13 +91,13 @@ fn a_leader_that_says_why_is_believed() {
         Cause::TwoLeaders,
         Cause::HigherTerm,
     ] {
-        assert_eq!(Story::new().falls(cause, 100).lost(Cause::Silent, 50).cause(), cause);
+        assert_eq!(Diagnosis::new().falls(cause, 100).lost(Cause::Silent, 50).cause(), cause);
     }
 }
 
 #[test]
 fn what_a_member_says_of_itself_comes_before_what_others_see() {
-    let story = Story::new().falls(Cause::DiskHung, 5000).lost(Cause::Silent, 5000);
+    let story = Diagnosis::new().falls(Cause::DiskHung, 5000).lost(Cause::Silent, 5000);
     let late = Fact::Late { by: 5000, suspended: false };
     assert_eq!(story.with("a:1", END, late).cause(), Cause::DiskHung);
 }
@@ -105,22 +105,22 @@ fn what_a_member_says_of_itself_comes_before_what_others_see() {
 /// Its process may have ended later.
 #[test]
 fn what_a_leader_says_comes_before_the_refusal_of_its_machine() {
-    let story = Story::new().falls(Cause::MajorityGone, 950).lost(Cause::Killed, 900);
+    let story = Diagnosis::new().falls(Cause::MajorityGone, 950).lost(Cause::Killed, 900);
     assert_eq!(story.cause(), Cause::CutOff);
 }
 
 #[test]
 fn a_successor_knows_why_the_leader_handed_over() {
     for cause in [Cause::Asked, Cause::Priority, Cause::ShutDown, Cause::Removed, Cause::DiskHung] {
-        let told = |story: Story| {
+        let told = |story: Diagnosis| {
             let leader = "a:1".parse().unwrap();
             story.with("b:1", END + 590, Fact::AskedToLead { leader, cause })
         };
         // Its process has ended since.
-        let gone = told(Story::new().lost(Cause::Killed, 50).without_old());
+        let gone = told(Diagnosis::new().lost(Cause::Killed, 50).without_old());
         assert_eq!(gone.cause(), cause);
         let hands_over = Fact::HandsOver { term: 7, cause };
-        let lives = Story::new().with("a:1", END - 10, hands_over).falls(Cause::HigherTerm, 50);
+        let lives = Diagnosis::new().with("a:1", END - 10, hands_over).falls(Cause::HigherTerm, 50);
         assert_eq!(lives.cause(), cause);
     }
 }
@@ -128,37 +128,39 @@ fn a_successor_knows_why_the_leader_handed_over() {
 #[test]
 fn a_transfer_that_failed_before_explains_nothing() {
     let hands_over = Fact::HandsOver { term: 7, cause: Cause::Asked };
-    let story = Story::new().with("a:1", END - 5000, hands_over);
+    let story = Diagnosis::new().with("a:1", END - 5000, hands_over);
     let story = story.with("a:1", END - 4000, Fact::Leads { term: 7 });
     assert_eq!(story.falls(Cause::DiskHung, 50).cause(), Cause::DiskHung);
 }
 
 #[test]
 fn who_has_asked_for_the_end_is_named() {
-    let asked = |story: Story, at: u64, ends: Cause| {
+    let asked = |story: Diagnosis, at: u64, ends: Cause| {
         let by = "10.0.0.7 (alice)".to_owned();
         story.with("a:1", at, Fact::Asked { by, ends: Some(ends) })
     };
-    let hands_over = |story: Story, cause: Cause| {
+    let hands_over = |story: Diagnosis, cause: Cause| {
         story.with("a:1", END - 10, Fact::HandsOver { term: 7, cause }).falls(Cause::HigherTerm, 50)
     };
     let transfer = "10.0.0.7 (alice) asked it to hand over to b:1";
     let removal = "it was removed from the group by 10.0.0.7 (alice), and handed over to b:1";
     let reset = "10.0.0.7 (alice) named the members by hand";
-    let text = hands_over(asked(Story::new(), END - 20, Cause::Asked), Cause::Asked).ends().text;
+    let text =
+        hands_over(asked(Diagnosis::new(), END - 20, Cause::Asked), Cause::Asked).ends().text;
     assert!(text.contains(transfer), "{text}");
     // New members had to catch up first.
-    let story = asked(Story::new(), 2 * SECOND, Cause::Removed);
+    let story = asked(Diagnosis::new(), 2 * SECOND, Cause::Removed);
     let text = hands_over(story, Cause::Removed).ends().text;
     assert!(text.contains(removal), "{text}");
-    let text = asked(Story::new(), END - 20, Cause::ResetPeers).falls(Cause::ResetPeers, 50).ends();
+    let text =
+        asked(Diagnosis::new(), END - 20, Cause::ResetPeers).falls(Cause::ResetPeers, 50).ends();
     assert!(text.text.contains(reset), "{}", text.text);
 
     // Somebody else, who called a method of this library.
-    let failed = asked(Story::new(), END - 5000, Cause::Asked);
+    let failed = asked(Diagnosis::new(), END - 5000, Cause::Asked);
     let failed = failed.with("a:1", END - 4000, Fact::Leads { term: 7 });
-    let old = asked(Story::new(), END - 20 * SECOND, Cause::Asked);
-    let other = asked(Story::new(), END - 20, Cause::Removed);
+    let old = asked(Diagnosis::new(), END - 20 * SECOND, Cause::Asked);
+    let other = asked(Diagnosis::new(), END - 20, Cause::Removed);
     for story in [failed, old, other] {
         let text = hands_over(story, Cause::Asked).ends().text;
         assert!(text.contains("it was asked to hand over to b:1"), "{text}");
@@ -169,23 +171,23 @@ fn who_has_asked_for_the_end_is_named() {
 fn the_last_word_of_a_leader_tells_a_pause_from_a_clock_that_jumped() {
     let late = |suspended| Fact::Late { by: 5000, suspended };
     let story = |before| {
-        let story = Story::new().falls(Cause::MajorityGone, 5050).lost(Cause::Silent, before);
+        let story = Diagnosis::new().falls(Cause::MajorityGone, 5050).lost(Cause::Silent, before);
         story.with("a:1", END, late(false))
     };
     assert_eq!(story(5000).cause(), Cause::Paused);
     assert_eq!(story(50).cause(), Cause::ClockJumped);
-    let story = Story::new().falls(Cause::MajorityGone, 5050).lost(Cause::Silent, 5000);
+    let story = Diagnosis::new().falls(Cause::MajorityGone, 5050).lost(Cause::Silent, 5000);
     assert_eq!(story.with("a:1", END, late(true)).cause(), Cause::Suspended);
     // It had nothing to do with this one.
-    let story = Story::new().falls(Cause::MajorityGone, 950).lost(Cause::Silent, 900);
+    let story = Diagnosis::new().falls(Cause::MajorityGone, 950).lost(Cause::Silent, 900);
     assert_eq!(story.with("a:1", END - 20_000, late(false)).cause(), Cause::CutOff);
 }
 
 #[test]
 fn who_heard_whom_tells_which_way_was_broken() {
-    let deaf = Story::new().falls(Cause::MajorityGone, 950).lost(Cause::Silent, 50);
+    let deaf = Diagnosis::new().falls(Cause::MajorityGone, 950).lost(Cause::Silent, 50);
     assert_eq!(deaf.cause(), Cause::OneWay);
-    let cut = || Story::new().falls(Cause::MajorityGone, 950).lost(Cause::Silent, 900);
+    let cut = || Diagnosis::new().falls(Cause::MajorityGone, 950).lost(Cause::Silent, 900);
     assert_eq!(cut().cause(), Cause::CutOff);
     // It heard that b wants to lead, and b heard nothing.
     let candidate = || "b:1".parse().unwrap();
@@ -201,7 +203,7 @@ fn who_heard_whom_tells_which_way_was_broken() {
 
 #[test]
 fn members_that_were_down_are_no_broken_network() {
-    let mut story = Story::new().falls(Cause::MajorityGone, 950);
+    let mut story = Diagnosis::new().falls(Cause::MajorityGone, 950);
     story.0.retain(|record| record.by.to_string() == "a:1");
     let story = story.with("b:1", END + 100, Fact::Begins).with("c:1", END + 200, Fact::Begins);
     assert_eq!(story.cause(), Cause::MajorityGone);
@@ -209,16 +211,16 @@ fn members_that_were_down_are_no_broken_network() {
 
 #[test]
 fn a_leader_that_is_gone_leaves_witnesses() {
-    let killed = Story::new().lost(Cause::Killed, 50).without_old();
+    let killed = Diagnosis::new().lost(Cause::Killed, 50).without_old();
     assert_eq!(killed.cause(), Cause::Killed);
-    let silent = Story::new().lost(Cause::Silent, 900).without_old();
+    let silent = Diagnosis::new().lost(Cause::Silent, 900).without_old();
     assert_eq!(silent.cause(), Cause::Silent);
-    assert_eq!(Story::new().without_old().cause(), Cause::Unknown);
+    assert_eq!(Diagnosis::new().without_old().cause(), Cause::Unknown);
 }
 
 #[test]
 fn certificates_are_named() {
-    let mut story = Story::new().falls(Cause::MajorityGone, 950).lost(Cause::Silent, 900);
+    let mut story = Diagnosis::new().falls(Cause::MajorityGone, 950).lost(Cause::Silent, 900);
     for record in &mut story.0 {
         if let Fact::Falls(fall) = &mut record.fact {
             fall.silent[0].2 = Some("not connected to b:1: certificate expired".to_owned());
@@ -229,23 +231,23 @@ fn certificates_are_named() {
 
 #[test]
 fn nothing_is_told_while_a_leader_leads() {
-    assert_eq!(explain(&Story::new().0), []);
-    assert_eq!(explain(&Story::new().without_old().0), []);
+    assert_eq!(explain(&Diagnosis::new().0), []);
+    assert_eq!(explain(&Diagnosis::new().without_old().0), []);
     assert_eq!(explain(&[]), []);
-    let stories = explain(&Story::new().lost(Cause::Killed, 50).without_old().0);
+    let stories = explain(&Diagnosis::new().lost(Cause::Killed, 50).without_old().0);
     assert!(stories[0].text.ends_with("Nobody has led since."), "{}", stories[0].text);
 }
 
 #[test]
 fn what_members_say_of_the_time_without_a_leader_counts_as_long_as_it_lasts() {
-    let says = |story: Story, by: &str, at: u64, code: Cause| {
+    let says = |story: Diagnosis, by: &str, at: u64, code: Cause| {
         story.with(by, END + at, Fact::NoLeader { code })
     };
-    let killed = || Story::new().lost(Cause::Killed, 50).without_old();
-    let code = |story: &Story| explain_no_leader(&story.0).map(|vacancy| vacancy.code);
-    assert_eq!(code(&Story::new()), None, "a leads");
+    let killed = || Diagnosis::new().lost(Cause::Killed, 50).without_old();
+    let code = |story: &Diagnosis| explain_no_leader(&story.0).map(|vacancy| vacancy.code);
+    assert_eq!(code(&Diagnosis::new()), None, "a leads");
     assert_eq!(code(&killed()), None, "nobody has looked for long");
-    let cut_off = says(Story::new(), "c:1", 0, Cause::NoMajority);
+    let cut_off = says(Diagnosis::new(), "c:1", 0, Cause::NoMajority);
     assert_eq!(code(&cut_off), None, "a leads, and c does not hear it");
     let before = says(killed(), "c:1", 0, Cause::NoMajority);
     let before = says(before, "b:1", 3000, Cause::SplitVote);
@@ -267,7 +269,7 @@ fn what_members_say_of_the_time_without_a_leader_counts_as_long_as_it_lasts() {
     let led = restarted.with("b:1", END + 9000, Fact::Leads { term: 8 });
     assert_eq!(code(&led), None);
     // All members were started anew.
-    let founding = says(Story(Vec::new()), "b:1", 0, Cause::NoMajority);
+    let founding = says(Diagnosis(Vec::new()), "b:1", 0, Cause::NoMajority);
     let vacancy = explain_no_leader(&founding.0).unwrap();
     assert_eq!(vacancy.text, "Nobody leads: too few voters answer b:1.");
 }
@@ -286,7 +288,7 @@ fn records_of_later_versions_are_read() {
 
 #[test]
 fn a_leader_that_stood_still_led_until_its_last_word() {
-    let mut story = Story::new();
+    let mut story = Diagnosis::new();
     for name in ["b:1", "c:1"] {
         let leader = "a:1".parse().unwrap();
         let lost = Fact::Leaves { leader, term: 7, silent: 1000, cause: Cause::Silent };

@@ -100,7 +100,7 @@ impl Ending {
     /// What the caller gets. A refusal becomes one of this node with `refused`.
     pub(super) fn into_result(
         self,
-        refused: impl FnOnce(Status) -> crate::closure::Refusal,
+        refused: impl FnOnce(Status) -> crate::closure::Rejection,
     ) -> Result<Answer, ProposeError> {
         match self {
             Self::Committed(at, reply) => Ok(Answer { at, reply }),

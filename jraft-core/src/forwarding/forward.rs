@@ -18,7 +18,7 @@ use super::fences::Fences;
 use super::member::Member;
 use super::tracker::{FENCE_PAUSE, Fate, Sent};
 use super::versions::Needs;
-use crate::closure::{Done, Refusal, Task};
+use crate::closure::{Done, Rejection, Task};
 use crate::node::{Node, ProposeError};
 use crate::sync::atomic::{AtomicBool, Ordering};
 
@@ -164,9 +164,10 @@ pub(super) async fn route(
     loop {
         let seen = member.node.status();
         if matches!(seen.role, Role::Shutting | Role::Shutdown) {
-            return Err(ProposeError::Refused(Refusal::shutting_down()));
+            return Err(ProposeError::Refused(Rejection::shutting_down()));
         }
-        if let Some(why) = Refusal::outsider(&seen).or_else(|| seen.error.map(Refusal::Failed)) {
+        if let Some(why) = Rejection::outsider(&seen).or_else(|| seen.error.map(Rejection::Failed))
+        {
             return Err(ProposeError::Refused(why));
         }
         let refused = match seen.leader {

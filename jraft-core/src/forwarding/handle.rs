@@ -1,4 +1,4 @@
-//! `MachineHandle`: commands for a routed `StateMachine`, on any member.
+//! `RawHandle`: commands for a routed `StateMachine`, on any member.
 
 use std::fmt;
 #[cfg(feature = "sim")]
@@ -9,30 +9,30 @@ use jraft_spi::LogIndex;
 
 use super::envelope;
 #[cfg(feature = "sim")]
-use super::interceptor::Escort;
+use super::interceptor::ClientInterceptor;
 use super::member::Member;
-use super::proposal::{Delivery, MachineProposal};
+use super::proposal::{Delivery, RawProposal};
 use super::request_id::RequestId;
 use super::versions::Needs;
 #[cfg(feature = "app")]
-use crate::closure::Refusal;
+use crate::closure::Rejection;
 use crate::node::Node;
 
 /// Proposes to a [`StateMachine`](crate::StateMachine) on any member. Cheap to clone; dropping it stops nothing.
 #[derive(Clone)]
-pub struct MachineHandle {
+pub struct RawHandle {
     member: Member,
     #[cfg(feature = "sim")]
-    escort: Option<Arc<dyn Escort>>,
+    escort: Option<Arc<dyn ClientInterceptor>>,
 }
 
-impl fmt::Debug for MachineHandle {
+impl fmt::Debug for RawHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "MachineHandle({:?})", self.member.node)
+        write!(f, "RawHandle({:?})", self.member.node)
     }
 }
 
-impl MachineHandle {
+impl RawHandle {
     pub(super) const fn new(member: Member) -> Self {
         Self {
             member,
@@ -51,10 +51,10 @@ impl MachineHandle {
     ///
     /// A *refused* command is sent again until `rpc_default_timeout` is over, unless it is the command that is wrong
     /// (EINVAL: too large, or unreadable), this node is shut down (ENODESHUTDOWN), or it is no member of the group
-    /// ([`Refusal::NotMember`](crate::Refusal::NotMember)). If the leader dies with a command, this member finds out whether anybody will apply it, and sends it again if not.
+    /// ([`Rejection::NotMember`](crate::Refusal::NotMember)). If the leader dies with a command, this member finds out whether anybody will apply it, and sends it again if not.
     /// The outcome is *unknown* only if this node ends, its state machine has [halted](crate::status::NodeStatus::halted), it has loaded a snapshot that may
     /// hold the command, or for so long it hears of no majority, or is not heard.
-    pub fn propose(&self, command: impl AsRef<[u8]>) -> MachineProposal {
+    pub fn propose(&self, command: impl AsRef<[u8]>) -> RawProposal {
         self.send(None, command.as_ref(), 1)
     }
 
@@ -65,14 +65,14 @@ impl MachineHandle {
     /// [`ReplyGone`](crate::ProposeError::ReplyGone), one that is older than all remembered ids with `Unknown` (ESTALE).
     ///
     /// The id alone decides: if two different commands have the same one, the second is not applied.
-    pub fn propose_once(&self, id: RequestId, command: impl AsRef<[u8]>) -> MachineProposal {
+    pub fn propose_once(&self, id: RequestId, command: impl AsRef<[u8]>) -> RawProposal {
         self.send(Some(id), command.as_ref(), 1)
     }
 
-    fn send(&self, id: Option<RequestId>, command: &[u8], version: u32) -> MachineProposal {
+    fn send(&self, id: Option<RequestId>, command: &[u8], version: u32) -> RawProposal {
         let mut bytes = envelope::begin(id);
         bytes.extend_from_slice(command);
-        MachineProposal::new(self.deliver(id, bytes, version))
+        RawProposal::new(self.deliver(id, bytes, version))
     }
 
     /// An id for a request, from the clock of this member.
@@ -108,7 +108,7 @@ impl MachineHandle {
     }
 
     #[cfg(feature = "app")]
-    pub(crate) fn refuse(&self, why: Refusal) -> Delivery {
+    pub(crate) fn refuse(&self, why: Rejection) -> Delivery {
         #[cfg(feature = "sim")]
         self.escort.iter().for_each(|escort| escort.refused(&why));
         Delivery::refused(self.member.clone(), why)
@@ -117,10 +117,10 @@ impl MachineHandle {
 
 /// What a simulator needs.
 #[cfg(feature = "sim")]
-impl MachineHandle {
+impl RawHandle {
     /// The same handle for a client with an escort.
     #[must_use]
-    pub fn with_escort(&self, escort: Arc<dyn Escort>) -> Self {
+    pub fn with_escort(&self, escort: Arc<dyn ClientInterceptor>) -> Self {
         Self { member: self.member.clone(), escort: Some(escort) }
     }
 
@@ -131,7 +131,7 @@ impl MachineHandle {
         id: Option<RequestId>,
         command: &[u8],
         version: u32,
-    ) -> MachineProposal {
+    ) -> RawProposal {
         self.send(id, command, version)
     }
 

@@ -15,7 +15,7 @@ use super::versions::raise_version;
 use crate::cli::StateDigest;
 use crate::closure::Reply;
 use crate::fsm::{
-    ApplyError, Commands, Entries, GroupTime, Moment, SaveSnapshot, Slot, SnapshotReader,
+    ApplyContext, ApplyError, Commands, Entries, GroupTime, SaveSnapshot, Slot, SnapshotReader,
     StateMachine,
 };
 
@@ -189,7 +189,7 @@ impl RoutedMachine {
         self.routing.clock.prove_level();
         if time > self.time {
             self.time = time;
-            self.inner.on_time(&Moment::new(id, time, self.version));
+            self.inner.on_time(&ApplyContext::new(id, time, self.version));
         }
     }
 

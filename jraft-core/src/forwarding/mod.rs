@@ -33,14 +33,14 @@ pub(crate) use self::command_result::Answer;
 pub(crate) use self::envelope::begin;
 #[cfg(feature = "app")]
 pub(crate) use self::forward::{FIRST_PAUSE, LONGEST_PAUSE};
-pub use self::handle::MachineHandle;
+pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
-pub use self::interceptor::{Escort, Tell};
+pub use self::interceptor::{ClientInterceptor, Tell};
 #[cfg(feature = "app")]
 pub(crate) use self::member::Program;
 #[cfg(feature = "app")]
 pub(crate) use self::proposal::Delivery;
-pub use self::proposal::MachineProposal;
+pub use self::proposal::RawProposal;
 pub use self::request_id::{ParseRequestIdError, RequestId};
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_alone, state_alone};

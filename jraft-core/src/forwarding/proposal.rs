@@ -16,16 +16,16 @@ use super::forward::route;
 use super::interceptor::Tell;
 use super::member::Member;
 use super::versions::Needs;
-use crate::closure::{Outcome, Refusal};
+use crate::closure::{Outcome, Rejection};
 use crate::node::{ProposeError, Submitted};
 use crate::sync::atomic::{AtomicBool, Ordering};
 
-/// A command under way. See [`MachineHandle::propose`](super::MachineHandle::propose).
+/// A command under way. See [`RawHandle::propose`](super::RawHandle::propose).
 #[must_use = "dropping it loses the result of the command"]
 #[derive(Debug)]
-pub struct MachineProposal(Delivery);
+pub struct RawProposal(Delivery);
 
-impl MachineProposal {
+impl RawProposal {
     pub(super) const fn new(delivery: Delivery) -> Self {
         Self(delivery)
     }
@@ -39,7 +39,7 @@ impl MachineProposal {
     }
 }
 
-impl Future for MachineProposal {
+impl Future for RawProposal {
     type Output = Result<Bytes, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -58,7 +58,7 @@ enum State {
     /// Proposed here. Refused, it goes to the leader.
     Here(Submitted, Bytes),
     There(Routed),
-    Refused(Refusal),
+    Refused(Rejection),
 }
 
 /// On its way to the leader.
@@ -89,7 +89,7 @@ impl Delivery {
     }
 
     #[cfg(feature = "app")]
-    pub(super) const fn refused(member: Member, why: Refusal) -> Self {
+    pub(super) const fn refused(member: Member, why: Rejection) -> Self {
         Self { state: State::Refused(why), needs: Needs::new(1, None), member }
     }
 
@@ -172,6 +172,6 @@ impl Delivery {
 }
 
 /// Refused for a reason that another member would name, too.
-const fn is_final(why: &Refusal) -> bool {
-    matches!(why, Refusal::TooLarge(_) | Refusal::Invalid(_) | Refusal::ShuttingDown(_))
+const fn is_final(why: &Rejection) -> bool {
+    matches!(why, Rejection::TooLarge(_) | Rejection::Invalid(_) | Rejection::ShuttingDown(_))
 }

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use jraft_spi::LogEntry;
 
 use super::command_result::bytes_of;
-use super::handle::MachineHandle;
+use super::handle::RawHandle;
 use super::hash_check::digests::digest;
 use super::member::Program;
 use crate::cli::StateDigest;
 use crate::closure::Reply;
-use crate::fsm::{ApplyError, Commands, Entries, Moment, Slot, StateMachine};
+use crate::fsm::{ApplyContext, ApplyError, Commands, Entries, Slot, StateMachine};
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 /// Applies one command, and returns the reply.
@@ -18,7 +18,7 @@ use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 /// The state machine fails, or replies with something else than [`Bytes`].
 pub fn apply_alone(
     machine: &mut dyn StateMachine,
-    now: Moment,
+    now: ApplyContext,
     command: Bytes,
 ) -> Result<Bytes, ApplyError> {
     let entry = [LogEntry::data(now.id, command)];
@@ -36,7 +36,7 @@ pub fn state_alone(machine: &mut dyn StateMachine) -> Option<StateDigest> {
 }
 
 impl RaftGroupBuilder {
-    /// As [`start_routed`](Self::start_routed), for this version of the application ([`App::VERSION`](crate::App::VERSION)).
+    /// As [`start_forwarding`](Self::start_forwarding), for this version of the application ([`App::VERSION`](crate::App::VERSION)).
     ///
     /// # Errors
     /// See [`StartError`].
@@ -44,7 +44,7 @@ impl RaftGroupBuilder {
         self,
         machine: impl StateMachine,
         version: u32,
-    ) -> Result<RaftGroupService<MachineHandle>, StartError> {
+    ) -> Result<RaftGroupService<RawHandle>, StartError> {
         let program = Program { check: |_| Ok(1), version, is_compared: true };
         self.start_around(Box::new(machine), program).await
     }

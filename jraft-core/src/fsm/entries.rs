@@ -8,7 +8,7 @@ use std::mem;
 use bytes::Bytes;
 use jraft_spi::{LogEntry, LogId, LogIndex};
 
-use super::time::{GroupTime, Moment};
+use super::time::{ApplyContext, GroupTime};
 use crate::closure::AcceptedTask;
 
 /// What belongs to one entry while it is applied.
@@ -102,13 +102,13 @@ impl<'a> Iterator for Entries<'a> {
         self.slots = slots;
         self.handed_out = Some(entry.id);
         let Some(commands) = &mut self.commands else {
-            let now = Moment::new(entry.id, GroupTime(0), 1);
+            let now = ApplyContext::new(entry.id, GroupTime(0), 1);
             return Some(Entry { entry, slot, command: None, now, is_wanted: false });
         };
         let ((start, is_wanted), starts) = commands.starts.split_first()?;
         commands.starts = starts;
         let command = Some(entry.data.slice(*start..));
-        let now = Moment::new(entry.id, commands.time, commands.version);
+        let now = ApplyContext::new(entry.id, commands.time, commands.version);
         Some(Entry { entry, slot, command, now, is_wanted: *is_wanted })
     }
 
@@ -125,7 +125,7 @@ pub struct Entry<'a> {
     slot: &'a mut Slot,
     /// The part of the payload that is for the state machine, if it is not all of it.
     command: Option<Bytes>,
-    now: Moment,
+    now: ApplyContext,
     is_wanted: bool,
 }
 
@@ -141,13 +141,13 @@ impl Entry<'_> {
     }
 
     /// The time of the group at this entry, the same on every member. Zero unless the group was started with
-    /// [`start_routed`](crate::RaftGroupBuilder::start_routed).
+    /// [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding).
     pub const fn time(&self) -> GroupTime {
         self.now.time
     }
 
     /// Its place in the log, and [`Self::time`].
-    pub const fn moment(&self) -> Moment {
+    pub const fn moment(&self) -> ApplyContext {
         self.now
     }
 

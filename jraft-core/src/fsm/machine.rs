@@ -6,7 +6,7 @@ use jraft_spi::{Configuration, LogId, Status, Term};
 use super::entries::Entries;
 use super::error::ApplyError;
 use super::snapshot::{SaveSnapshot, SnapshotReader};
-use super::time::{GroupTime, Moment};
+use super::time::{ApplyContext, GroupTime};
 
 /// A deterministic machine: replicas that apply the same entries are in the same state.
 ///
@@ -59,8 +59,8 @@ pub trait StateMachine: Send + 'static {
     /// The time of [`Self::wake_at`] has come, and no command told it. Every member calls it at the same entry. Commands tell the time with
     /// [`Entry::time`](crate::Entry::time).
     ///
-    /// Only in groups that were started with [`start_routed`](crate::RaftGroupBuilder::start_routed), as the next one.
-    fn on_time(&mut self, _now: &Moment) {}
+    /// Only in groups that were started with [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding), as the next one.
+    fn on_time(&mut self, _now: &ApplyContext) {}
 
     /// When the state changes by itself next: something in it ends. Asked after each batch.
     fn wake_at(&self) -> Option<GroupTime> {
@@ -109,7 +109,7 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
         (**self).on_snapshot_load(snapshot)
     }
 
-    fn on_time(&mut self, now: &Moment) {
+    fn on_time(&mut self, now: &ApplyContext) {
         (**self).on_time(now);
     }
 

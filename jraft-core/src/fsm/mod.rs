@@ -11,4 +11,4 @@ pub use entries::{Entries, Entry};
 pub use error::ApplyError;
 pub use machine::StateMachine;
 pub use snapshot::{FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter};
-pub use time::{GroupTime, Moment};
+pub use time::{ApplyContext, GroupTime};

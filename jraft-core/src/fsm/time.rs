@@ -54,7 +54,7 @@ impl fmt::Display for GroupTime {
 /// When a command is applied: the same on every member.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment {
+pub struct ApplyContext {
     /// The entry of the command. Its index grows with each command, so it can be a fencing token.
     pub id: LogId,
     /// The time of the group.
@@ -64,7 +64,7 @@ pub struct Moment {
     pub version: u32,
 }
 
-impl Moment {
+impl ApplyContext {
     /// For tests of an application.
     pub const fn new(id: LogId, time: GroupTime, version: u32) -> Self {
         Self { id, time, version }

@@ -1,6 +1,6 @@
 //! The list of all metrics: name, meaning, and where the value stands in a report.
 
-use jraft_spi::metrics::Distribution;
+use jraft_spi::metrics::HistogramSnapshot;
 use jraft_spi::report::{NodeReport, PeerReport};
 
 /// A metric of nodes.
@@ -19,7 +19,7 @@ pub(super) enum Read {
     Counter(fn(&NodeReport) -> f64),
     /// One counter for each value of a label.
     Counters(&'static str, fn(&NodeReport) -> Vec<(&str, u64)>),
-    Histogram(fn(&NodeReport) -> &Distribution),
+    Histogram(fn(&NodeReport) -> &HistogramSnapshot),
     /// One gauge for each peer, told by leaders.
     Peers(fn(&PeerReport) -> f64),
 }

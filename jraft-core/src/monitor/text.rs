@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use jraft_spi::metrics::Distribution;
+use jraft_spi::metrics::HistogramSnapshot;
 
 pub(super) fn head(text: &mut String, name: &str, help: &str, kind: &str) {
     let _ = writeln!(text, "# HELP jraft_{name} {help}\n# TYPE jraft_{name} {kind}");
@@ -15,7 +15,7 @@ pub(super) fn line(text: &mut String, name: &str, labels: &str, value: f64) {
     }
 }
 
-pub(super) fn histogram(text: &mut String, name: &str, labels: &str, seen: &Distribution) {
+pub(super) fn histogram(text: &mut String, name: &str, labels: &str, seen: &HistogramSnapshot) {
     for (edge, count) in seen.cumulated() {
         let edge = edge.as_secs_f64();
         let _ = writeln!(text, "jraft_{name}_bucket{{{labels},le=\"{edge}\"}} {count}");

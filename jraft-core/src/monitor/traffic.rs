@@ -1,13 +1,13 @@
 //! The metrics of ports, and of calls to other members.
 
 use jraft_spi::Endpoint;
-use jraft_spi::stats::{PortTraffic, TlsTraffic};
+use jraft_spi::stats::{PortStats, TlsStats};
 
 use super::text::{escaped, head, line};
 use crate::node::Node;
 
 /// For each port some numbers, each with a label and its value; the label is empty if there is one number alone.
-type Numbers = fn(&PortTraffic) -> Vec<(&'static str, u64)>;
+type Numbers = fn(&PortStats) -> Vec<(&'static str, u64)>;
 
 /// Name, kind, label, meaning.
 const PORTS: &[(&str, &str, &str, &str, Numbers)] = &[
@@ -42,13 +42,13 @@ const PORTS: &[(&str, &str, &str, &str, Numbers)] = &[
 ];
 
 fn tls(
-    port: &PortTraffic,
-    numbers: fn(&TlsTraffic) -> Vec<(&'static str, u64)>,
+    port: &PortStats,
+    numbers: fn(&TlsStats) -> Vec<(&'static str, u64)>,
 ) -> Vec<(&'static str, u64)> {
     port.tls.as_ref().map(numbers).unwrap_or_default()
 }
 
-pub(super) fn ports(text: &mut String, ports: &[(Endpoint, PortTraffic)]) {
+pub(super) fn ports(text: &mut String, ports: &[(Endpoint, PortStats)]) {
     for (name, kind, label, help, numbers) in PORTS {
         head(text, name, help, kind);
         for (at, port) in ports {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jraft_spi::status::Role;
 
 use super::metrics::leader_change::Succession;
-use super::metrics::load_sampler::Pulse;
+use super::metrics::load_sampler::LoadSampler;
 use super::node_impl::NodeImpl;
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL;
@@ -25,7 +25,7 @@ impl NodeImpl {
         let watch = async move {
             let mut was_long = false;
             let mut succession = Succession::default();
-            let mut pulse = Pulse::default();
+            let mut pulse = LoadSampler::default();
             loop {
                 env.sleep(LOOK).await;
                 match Weak::upgrade(&node) {

@@ -19,16 +19,16 @@ use super::node_impl::NodeImpl;
 use crate::closure::{AcceptedTask, Context, Done, Outcome, Task};
 use crate::raft::state::effect::{Effect, Step};
 use crate::raft::state::event::Event;
-use crate::raft::state::log_event::{Level, Note};
+use crate::raft::state::log_event::{Level, LogEvent};
 use crate::raft::state::node_state::NodeState;
 use crate::sync::panic_text;
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand};
 use crate::worker::log::Writes;
 use crate::worker::log::reader::{Job, ReadJob};
-use crate::worker::snapshot::{SnapshotCommand, SnapshotLane};
+use crate::worker::snapshot::{SnapshotCommand, SnapshotThread};
 
 /// The loop's side of a node.
-pub(crate) struct Turn {
+pub(crate) struct NodeDriver {
     pub(super) node: Arc<NodeImpl>,
     events: Vec<Event>,
     effects: Vec<Effect>,
@@ -50,7 +50,7 @@ pub(crate) struct Turn {
 /// How long a full disk is left alone before it is asked again.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 
-impl Turn {
+impl NodeDriver {
     pub(crate) fn new(node: Arc<NodeImpl>) -> Self {
         Self {
             node,
@@ -177,8 +177,8 @@ impl Turn {
                 let task = async move { node.offer(Event::Answer(sent, answer.await)) };
                 self.node.env.on_loop("rpc answer", task);
             }
-            Effect::SendSnapshot { to, timeout, sent, lineage } => {
-                self.send_snapshot(&to, timeout, sent, lineage);
+            Effect::SendSnapshot { to, timeout, sent, cluster_id } => {
+                self.send_snapshot(&to, timeout, sent, cluster_id);
             }
             Effect::SaveState(number) => self.tell(FsmCommand::SaveSnapshot(number)),
             Effect::LoadState(number) => self.tell(FsmCommand::LoadSnapshot(number)),
@@ -225,14 +225,14 @@ impl Turn {
             Effect::StandEarly { turns } => self.node.stand_early(turns),
             Effect::TryDiskAgain => self.try_disk_again(),
             Effect::Timer(kind, action) => self.node.timers.apply(kind, action),
-            Effect::Note(at, note) => {
+            Effect::LogEvent(at, note) => {
                 self.write_note(&note);
                 self.node.remember(at, note);
             }
         }
     }
 
-    fn snapshots(&self) -> &SnapshotLane {
+    fn snapshots(&self) -> &SnapshotThread {
         let lane = self.node.disks.snapshots.as_ref();
         lane.expect("a node without a place for snapshots decides nothing about them")
     }
@@ -298,12 +298,14 @@ impl Turn {
         self.node.fsm.push(command);
     }
 
-    fn write_note(&self, note: &Note) {
+    fn write_note(&self, note: &LogEvent) {
         self.node.meters.turn.note(note);
         let log = &self.node.env.log;
         match (note.level(), note) {
             (Level::Recorder, _) => {}
-            (Level::Info, Note::Role { why, .. }) => slog::info!(log, "{}", note; "why" => %why),
+            (Level::Info, LogEvent::Role { why, .. }) => {
+                slog::info!(log, "{}", note; "why" => %why)
+            }
             (Level::Info, _) => slog::info!(log, "{}", note),
             (Level::Warning, _) => slog::warn!(log, "{}", note),
             (Level::Error, _) => slog::error!(log, "{}", note),
@@ -326,7 +328,7 @@ fn decide(
     }
 }
 
-impl Drop for Turn {
+impl Drop for NodeDriver {
     /// The loop was dropped with this task in it. The outcome of pending tasks stays unknown.
     fn drop(&mut self) {
         drop(self.node.inbox.abandon());

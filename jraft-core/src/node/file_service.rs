@@ -10,7 +10,7 @@ use jraft_spi::{RaftError, Status};
 
 use crate::raft::state::effect::ReplyTo;
 use crate::sync::Mutex;
-use crate::worker::log::reader::{FileJob, Job, ReadLane};
+use crate::worker::log::reader::{FileJob, Job, ReadThread};
 
 /// The open snapshots of the nodes of a runtime.
 #[derive(Default)]
@@ -26,7 +26,7 @@ struct Readers {
 #[derive(Clone)]
 struct Reader {
     files: Arc<dyn SnapshotFiles>,
-    lane: Arc<ReadLane>,
+    lane: Arc<ReadThread>,
     clock: Arc<dyn Clock>,
     last_read: MonoTime,
 }
@@ -42,7 +42,7 @@ impl FileService {
     pub(crate) fn open(
         self: &Arc<Self>,
         files: Arc<dyn SnapshotFiles>,
-        lane: Arc<ReadLane>,
+        lane: Arc<ReadThread>,
         env: &Env,
     ) -> OpenReader {
         let mut readers = self.0.lock();

@@ -1,11 +1,11 @@
 //! What a node knows of its whole group, for other threads: what all members can read, and what time it is.
 
 use super::node_impl::NodeImpl;
-use crate::raft::state::membership::cluster_version::Common;
+use crate::raft::state::membership::cluster_version::ClusterVersion;
 
 impl NodeImpl {
     /// What every member can read. It may fall: when an older member joins, or when a member goes back to an older version.
-    pub(crate) fn common(&self) -> Common {
+    pub(crate) fn common(&self) -> ClusterVersion {
         self.view.facts().common.clone()
     }
 

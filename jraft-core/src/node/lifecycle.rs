@@ -9,20 +9,20 @@ use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::status::{NodeStatus, Role};
 use jraft_spi::storage::{LogReader, RaftMetaStorage, StorageError};
 use jraft_spi::{
-    ApplyPlace, Configuration, LogIndex, NodeId, NodeOptions, RaftError, Status, sim_point,
+    ApplyMode, Configuration, LogIndex, NodeId, NodeOptions, RaftError, Status, sim_point,
 };
 use tokio::sync::oneshot;
 
-use super::driver::Turn;
+use super::driver::NodeDriver;
 use super::file_service::FileService;
 use super::node_impl::{CommandOf, Disks, NodeImpl};
 use super::recovery::checked_meta;
 use super::view::StatusWatch;
-use crate::closure::Refusal;
+use crate::closure::Rejection;
 use crate::fsm::StateMachine;
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobNumber;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::{NodeState, Opened};
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
@@ -31,9 +31,9 @@ use crate::sync::thread;
 use crate::timer::Timer;
 use crate::worker::fsm::queue::FsmCommand;
 use crate::worker::fsm::{FsmHost, FsmWorker};
-use crate::worker::log::reader::ReadLane;
-use crate::worker::log::{LogLane, OpenGroup};
-use crate::worker::snapshot::{Fetcher, SnapshotCommand, SnapshotLane};
+use crate::worker::log::reader::ReadThread;
+use crate::worker::log::{LogThread, OpenGroup};
+use crate::worker::snapshot::{Fetcher, SnapshotCommand, SnapshotThread};
 
 /// What a node is made of.
 pub(crate) struct NodeParts {
@@ -47,8 +47,8 @@ pub(crate) struct NodeParts {
     pub(crate) env: Env,
     pub(crate) timer: Timer,
     pub(crate) client: Arc<dyn RaftClientService>,
-    pub(crate) lane: Arc<LogLane>,
-    pub(crate) reader: Arc<ReadLane>,
+    pub(crate) lane: Arc<LogThread>,
+    pub(crate) reader: Arc<ReadThread>,
     pub(crate) meta: Box<dyn RaftMetaStorage>,
     /// Without a place for snapshots the log grows for ever.
     pub(crate) snapshots: Option<Box<dyn SnapshotStorage>>,
@@ -63,7 +63,7 @@ impl NodeImpl {
         let open = OpenGroup { group: id.group.clone(), meta: parts.meta, sync: options.raft.sync };
         let opened = lane.open(open).await?;
         // Behind the log, which locks the directory.
-        let start = |storage| SnapshotLane::start(&env, id.group.as_str(), storage);
+        let start = |storage| SnapshotThread::start(&env, id.group.as_str(), storage);
         let snapshots = parts.snapshots.map(start);
         let found = match &snapshots {
             Some(snapshots) => snapshots.open().await.map(OpenedSnapshot::from),
@@ -147,9 +147,9 @@ impl NodeImpl {
         let lane = Arc::clone(&self.fsm);
         let worker = FsmWorker::new(machine, host, node, lane, reader, snapshots);
         let work = self.fsm.lane.run(worker);
-        let place = match self.options.apply_place {
-            ApplyPlace::Inline => Place::Loop,
-            _ => Place::Lane(format!("fsm {}", self.id.group)),
+        let place = match self.options.apply_mode {
+            ApplyMode::Inline => Place::Loop,
+            _ => Place::Thread(format!("fsm {}", self.id.group)),
         };
         let threads = Arc::clone(&self.life.own_threads);
         let run = async move {
@@ -166,7 +166,7 @@ impl NodeImpl {
             return;
         }
         self.inbox.offer(Event::Start);
-        let turn = Turn::new(Arc::clone(self));
+        let turn = NodeDriver::new(Arc::clone(self));
         let threads = Arc::clone(&self.life.own_threads);
         self.env.on_loop("node", async move {
             threads.lock().push(thread::current().id());
@@ -203,7 +203,7 @@ impl NodeImpl {
         self.inbox.close();
         if !self.life.has_turn.swap(true, Ordering::SeqCst) {
             // The node never started. Its only turn tells those whose tasks were taken in nevertheless.
-            Turn::new(Arc::clone(self)).run().await;
+            NodeDriver::new(Arc::clone(self)).run().await;
         }
     }
 
@@ -260,7 +260,7 @@ impl FsmHost for NodeImpl {
         self.view.role() >= Role::Shutting
     }
 
-    fn refusal(&self, status: Status) -> Refusal {
+    fn refusal(&self, status: Status) -> Rejection {
         self.refusal(status)
     }
 
@@ -285,7 +285,7 @@ impl FsmHost for NodeImpl {
         self.meters.machine.enter(method, before, now);
         let slow = Duration::from_millis(self.options.election_timeout_ms / 10);
         if let Some((method, since)) = before.filter(|(_, since)| now.since(*since) > slow) {
-            self.recorder.add(now, Note::SlowCall(method, now.since(since)));
+            self.recorder.add(now, LogEvent::SlowCall(method, now.since(since)));
         }
     }
 }

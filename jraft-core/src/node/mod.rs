@@ -35,4 +35,4 @@ pub(crate) use self::lifecycle::NodeParts;
 pub(crate) use self::node_impl::{CommandOf, NodeImpl};
 pub use self::view::StatusWatch;
 #[cfg(feature = "sim")]
-pub use crate::raft::handler::inspect::{Inside, PeerProgress};
+pub use crate::raft::handler::inspect::{Inspector, PeerProgress};

@@ -14,24 +14,24 @@ use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, Status};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::file_service::FileService;
-use super::metrics::node_metrics::NodeMeters;
+use super::metrics::node_metrics::NodeMetrics;
 use super::metrics::recorder::Recorder;
 use super::phase::Life;
 use super::proposal_queue::{ProposalQueue, WhenFull};
 use super::readers::Readers;
 use super::timers::NodeTimers;
 use super::view::ViewCell;
-use crate::closure::{DoneQueue, ENDED, Refusal, Rejected, Task};
+use crate::closure::{DoneQueue, ENDED, RejectedTask, Rejection, Task};
 use crate::raft::state::effect::Caller;
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::sync::RwLock;
 use crate::timer::Timer;
 use crate::worker::Inbox;
-use crate::worker::fsm::queue::FsmLane;
-use crate::worker::log::LogLane;
-use crate::worker::log::reader::ReadLane;
-use crate::worker::snapshot::SnapshotLane;
+use crate::worker::fsm::queue::FsmThread;
+use crate::worker::log::LogThread;
+use crate::worker::log::reader::ReadThread;
+use crate::worker::snapshot::SnapshotThread;
 
 /// Extracts the application's command from the payload of a data entry. Returns `None` for an
 /// internal entry, and an error message for a payload that cannot be decoded.
@@ -42,12 +42,12 @@ const MAX_ENTRY_READS: usize = 4;
 
 /// Where the log of a node lives, and who writes and reads it.
 pub(crate) struct Disks {
-    pub(crate) lane: Arc<LogLane>,
+    pub(crate) lane: Arc<LogThread>,
     pub(crate) slot: u64,
     pub(crate) reader: Arc<dyn LogReader>,
-    pub(crate) read_lane: Arc<ReadLane>,
+    pub(crate) read_lane: Arc<ReadThread>,
     /// Nothing if there is no place for snapshots.
-    pub(crate) snapshots: Option<Arc<SnapshotLane>>,
+    pub(crate) snapshots: Option<Arc<SnapshotThread>>,
     /// Where peers read them.
     pub(crate) files: Arc<FileService>,
 }
@@ -56,17 +56,17 @@ pub(crate) struct Disks {
 pub(crate) struct NodeImpl {
     pub(crate) id: NodeId,
     pub(crate) options: Arc<NodeOptions>,
-    /// Removes the envelope of a command. Only `App` and `start_routed` groups have envelopes.
+    /// Removes the envelope of a command. Only `App` and `start_forwarding` groups have envelopes.
     pub(crate) envelope: Option<CommandOf>,
     pub(crate) env: Env,
     pub(crate) client: Arc<dyn RaftClientService>,
     pub(crate) disks: Disks,
-    pub(crate) fsm: Arc<FsmLane>,
+    pub(crate) fsm: Arc<FsmThread>,
     pub(crate) proposals: ProposalQueue,
     pub(crate) view: Arc<ViewCell>,
     /// The one way in.
     pub(crate) inbox: Arc<Inbox>,
-    pub(super) meters: NodeMeters,
+    pub(super) meters: NodeMetrics,
     pub(super) readers: Readers,
     /// One permit for each disk read of the application. Further callers wait.
     pub(super) entry_reads: Arc<Semaphore>,
@@ -92,7 +92,7 @@ impl NodeImpl {
     ) -> Arc<Self> {
         let id = state.id().clone();
         let queue = options.raft.disruptor_buffer_size as usize;
-        let fsm = Arc::new(FsmLane::new(queue));
+        let fsm = Arc::new(FsmThread::new(queue));
         let home = Arc::clone(&fsm) as Arc<dyn DoneQueue>;
         let status = NodeStatus::new(id.group.clone(), id.peer.clone());
         let written = disks.snapshots.as_ref().map(|lane| Arc::clone(&lane.written));
@@ -100,7 +100,7 @@ impl NodeImpl {
         Arc::new(Self {
             timers: NodeTimers::new(&inbox, &id, &options, &env, timer),
             proposals: ProposalQueue::new(queue, home, Arc::clone(&env.clock)),
-            meters: NodeMeters::new(env.clock.now()),
+            meters: NodeMetrics::new(env.clock.now()),
             id,
             options,
             envelope,
@@ -121,9 +121,13 @@ impl NodeImpl {
     }
 
     /// Puts a task into the queue of proposals.
-    pub(super) fn push(&self, mut task: Task, when_full: &WhenFull<'_>) -> Result<(), Rejected> {
+    pub(super) fn push(
+        &self,
+        mut task: Task,
+        when_full: &WhenFull<'_>,
+    ) -> Result<(), RejectedTask> {
         if let Err(why) = self.check_size(&task.data) {
-            return Err(Rejected { task: Box::new(task), why });
+            return Err(RejectedTask { task: Box::new(task), why });
         }
         if self.options.raft.enable_log_entry_checksum && task.data_checksum.is_none() {
             task.data_checksum = Some(LogEntry::data_checksum(&task.data));
@@ -141,17 +145,17 @@ impl NodeImpl {
 
     /// Rejects payloads without an envelope in groups that need one. Such an entry would commit and
     /// halt the state machine of every member.
-    pub(super) fn check_raw_allowed(&self) -> Result<(), Refusal> {
+    pub(super) fn check_raw_allowed(&self) -> Result<(), Rejection> {
         if self.envelope.is_none() {
             return Ok(());
         }
-        let text = "a group started with `start_app` or `start_routed` does not accept raw \
+        let text = "a group started with `start_app` or `start_forwarding` does not accept raw \
                     proposals: use `service.handle().propose(..)`";
-        Err(Refusal::Invalid(Status::new(RaftError::EINVAL, text)))
+        Err(Rejection::Invalid(Status::new(RaftError::EINVAL, text)))
     }
 
     /// No payload may be too long for the frames that take it to the peers.
-    pub(crate) fn check_size(&self, payload: &[u8]) -> Result<(), Refusal> {
+    pub(crate) fn check_size(&self, payload: &[u8]) -> Result<(), Rejection> {
         let limit = self.options.rpc.max_frame_bytes as usize / 2;
         if payload.len() <= limit {
             return Ok(());
@@ -160,16 +164,16 @@ impl NodeImpl {
             "a command of {} bytes is too large: {limit} are allowed, half of the option `max_frame_bytes`",
             payload.len()
         );
-        Err(Refusal::TooLarge(Status::new(RaftError::EINVAL, text)))
+        Err(Rejection::TooLarge(Status::new(RaftError::EINVAL, text)))
     }
 
     /// Why this node does not do what it was asked for, with what helps the caller: who leads, or who the members are.
-    pub(crate) fn refusal(&self, status: Status) -> Refusal {
-        Refusal::new(status, &self.view.status())
+    pub(crate) fn refusal(&self, status: Status) -> Rejection {
+        Rejection::new(status, &self.view.status())
     }
 
     /// Asks the node for something, and resolves when that is done or refused.
-    pub(super) async fn ask(&self, event: impl FnOnce(Caller) -> Event) -> Result<(), Refusal> {
+    pub(super) async fn ask(&self, event: impl FnOnce(Caller) -> Event) -> Result<(), Rejection> {
         let (sender, answer) = oneshot::channel();
         self.inbox.offer(event(Caller(sender)));
         let gone = |_| Err(Status::new(RaftError::ENODESHUTDOWN, ENDED));

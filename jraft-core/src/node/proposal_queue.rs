@@ -9,7 +9,7 @@ use std::task::Waker;
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::{RaftError, Status};
 
-use crate::closure::{DoneQueue, Ending, Outcome, Refusal, Rejected, Task};
+use crate::closure::{DoneQueue, Ending, Outcome, RejectedTask, Rejection, Task};
 use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::sync::{Condvar, Mutex};
 
@@ -61,7 +61,7 @@ impl ProposalQueue {
     }
 
     /// Takes a task in. From here on its closure runs, exactly once. True if it is the first one that waits: then the turn must hear of it.
-    pub(crate) fn push(&self, task: Task, when_full: &WhenFull<'_>) -> Result<bool, Rejected> {
+    pub(crate) fn push(&self, task: Task, when_full: &WhenFull<'_>) -> Result<bool, RejectedTask> {
         let mut queue = self.state.lock();
         while !queue.closed && queue.tasks.len() >= self.capacity {
             match when_full {
@@ -81,7 +81,7 @@ impl ProposalQueue {
             }
         }
         if queue.closed {
-            return Err(Rejected { task: Box::new(task), why: Refusal::shutting_down() });
+            return Err(RejectedTask { task: Box::new(task), why: Rejection::shutting_down() });
         }
         queue.tasks.push(task);
         self.len.store(queue.tasks.len(), Ordering::Release);
@@ -160,10 +160,10 @@ impl DoneQueue for BatchHome {
     }
 }
 
-fn full(task: Task) -> Rejected {
+fn full(task: Task) -> RejectedTask {
     let status = Status::new(
         RaftError::EBUSY,
         "Node is busy, has too many tasks (option `disruptor_buffer_size`).",
     );
-    Rejected { task: Box::new(task), why: Refusal::Busy(status) }
+    RejectedTask { task: Box::new(task), why: Rejection::Busy(status) }
 }

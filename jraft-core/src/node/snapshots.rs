@@ -7,10 +7,10 @@ use jraft_spi::env::Env;
 use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::snapshot::SnapshotUri;
-use jraft_spi::{Endpoint, Lineage, LogId, PeerId, RaftError, Status};
+use jraft_spi::{ClusterId, Endpoint, LogId, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::driver::Turn;
+use super::driver::NodeDriver;
 use super::file_service::OpenReader;
 use super::node_impl::NodeImpl;
 use crate::closure::ENDED;
@@ -41,14 +41,14 @@ impl NodeImpl {
     }
 }
 
-impl Turn {
+impl NodeDriver {
     /// Asks a peer to install the newest snapshot. The peer may read it until it has answered, or stops reading.
     pub(super) fn send_snapshot(
         &self,
         to: &PeerId,
         timeout: Duration,
         mut sent: Sent,
-        lineage: Lineage,
+        cluster_id: ClusterId,
     ) {
         let node = Arc::clone(&self.node);
         let Some(lane) = node.disks.snapshots.clone() else { return };
@@ -67,7 +67,7 @@ impl Turn {
             server: node.id.peer.clone(),
             peer: to.clone(),
             term: sent.term,
-            lineage,
+            cluster_id,
             last: last.into(),
             uri,
         };

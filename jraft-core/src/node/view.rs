@@ -120,7 +120,7 @@ impl ViewCell {
         if !Arc::ptr_eq(&cell.conf, state.conf()) {
             cell.conf = Arc::clone(state.conf());
             cell.status.conf = cell.conf.conf.clone();
-            cell.status.lineage = cell.conf.lineage;
+            cell.status.cluster_id = cell.conf.cluster_id;
             changed = true;
         }
         if !Arc::ptr_eq(&cell.facts, state.facts()) {

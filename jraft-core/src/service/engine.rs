@@ -7,8 +7,8 @@ use jraft_spi::env::Env;
 use jraft_spi::storage::{Durable, LogEngine, OpenedLog, StorageError};
 
 use crate::sync::Mutex;
-use crate::worker::log::LogLane;
-use crate::worker::log::reader::{self, ReadLane};
+use crate::worker::log::LogThread;
+use crate::worker::log::reader::{self, ReadThread};
 
 /// An engine that several groups may use. Its lane ends when the last clone is gone and the last group closed.
 ///
@@ -24,8 +24,8 @@ struct Inner {
 
 #[derive(Clone)]
 pub(crate) struct Lanes {
-    pub(crate) log: Arc<LogLane>,
-    pub(crate) read: Arc<ReadLane>,
+    pub(crate) log: Arc<LogThread>,
+    pub(crate) read: Arc<ReadThread>,
 }
 
 impl SharedLogEngine {
@@ -47,7 +47,7 @@ impl SharedLogEngine {
             if !blocks {
                 engine = Box::new(OnLoop { engine, _runtime: runtime.clone() });
             }
-            let log = LogLane::start(env, name, engine);
+            let log = LogThread::start(env, name, engine);
             let read = reader::start(env, name, blocks.then(|| Arc::clone(&log)));
             Lanes { log, read }
         });

@@ -64,9 +64,9 @@ impl Storages {
         if options.snapshot_log_bytes > 0 {
             // The leader lets its log grow by twice as much as the first member.
             let grown = options.snapshot_log_bytes.saturating_mul(2);
-            wal.usual_bytes = grown.saturating_add(options.log_kept_bytes);
+            wal.target_bytes = grown.saturating_add(options.log_retention_bytes);
         }
-        let kept = options.snapshots_kept as usize;
+        let kept = options.max_snapshots as usize;
         let Self { engine, meta, snapshots } = self;
         Self {
             engine: engine.or_else(|| Some(runtime.directory(path, wal, log))),
@@ -83,7 +83,7 @@ mod tests {
     use std::sync::Arc;
 
     use jraft_spi::snapshot::{SnapshotStorage, SnapshotTable, TABLE_NAME};
-    use jraft_spi::storage::{MembersReset, RaftMetaStorage};
+    use jraft_spi::storage::{ForcedConfiguration, RaftMetaStorage};
     use jraft_spi::{Configuration, ConfigurationEntry, GroupId, LogId, LogIndex, Term};
     use jraft_storage::{DataDir, RealDisk};
 
@@ -110,7 +110,7 @@ mod tests {
         let meta = DataDir::meta(disk, &new, &group).load().unwrap().expect("it was saved");
         assert_eq!(
             meta.reset,
-            Some(MembersReset { members: members.clone(), instead_of: Term(2) })
+            Some(ForcedConfiguration { members: members.clone(), instead_of: Term(2) })
         );
 
         // An operator has copied a newer snapshot into the folder of the old one.

@@ -28,7 +28,7 @@ pub(crate) use strict::{Condvar, Mutex, RwLock, thread};
 #[cfg(not(feature = "shuttle"))]
 pub(crate) use tokio::sync::Notify;
 
-pub(crate) use work_queue::LaneQueue;
+pub(crate) use work_queue::WorkQueue;
 
 /// What a panic said.
 pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {

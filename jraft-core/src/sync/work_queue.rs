@@ -1,4 +1,4 @@
-//! `LaneQueue`: work for a lane, from anywhere, in order.
+//! `WorkQueue`: work for a lane, from anywhere, in order.
 
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
@@ -9,24 +9,24 @@ use super::Mutex;
 ///
 /// Bounded by admission at the entrances of the node, not here: what is refused here could not be undone any more.
 #[derive(Debug)]
-pub(crate) struct LaneQueue<T> {
-    state: Mutex<LaneState<T>>,
+pub(crate) struct WorkQueue<T> {
+    state: Mutex<QueueState<T>>,
 }
 
 #[derive(Debug)]
-struct LaneState<T> {
+struct QueueState<T> {
     work: Vec<T>,
     waiting: Option<Waker>,
     closed: bool,
 }
 
-impl<T> Default for LaneQueue<T> {
+impl<T> Default for WorkQueue<T> {
     fn default() -> Self {
-        Self { state: Mutex::new(LaneState { work: Vec::new(), waiting: None, closed: false }) }
+        Self { state: Mutex::new(QueueState { work: Vec::new(), waiting: None, closed: false }) }
     }
 }
 
-impl<T> LaneQueue<T> {
+impl<T> WorkQueue<T> {
     /// Adds one piece of work; gives it back when the lane has ended.
     pub(crate) fn push(&self, work: T) -> Result<(), T> {
         self.push_or_join(work, |_, work| Some(work))
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_lane_takes_everything_in_order_and_ends_when_closed() {
-        let queue = LaneQueue::default();
+        let queue = WorkQueue::default();
         let mut context = Context::from_waker(Waker::noop());
         let mut out = Vec::new();
         assert!(pin!(queue.take(&mut out)).poll(&mut context).is_pending());
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn an_abandoned_lane_gives_everything_back() {
-        let queue = LaneQueue::default();
+        let queue = WorkQueue::default();
         queue.push(1).unwrap();
         assert_eq!(queue.abandon(), [1]);
         assert_eq!(queue.push(2), Err(2));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::{Clock, Env, MonoTime};
-use jraft_spi::metrics::Distribution;
+use jraft_spi::metrics::HistogramSnapshot;
 
 use super::late::{LateRun, LateRuns};
 use super::wheel::{Key, Wheel};
@@ -67,7 +67,7 @@ impl Timer {
     }
 
     /// How late the loop was when it should have woken: busy, without CPU, or stopped.
-    pub fn late(&self) -> Distribution {
+    pub fn late(&self) -> HistogramSnapshot {
         self.owner.0.state.lock().late.all()
     }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jraft_spi::env::{Clock, MonoTime};
-use jraft_spi::metrics::{Distribution, Histogram};
+use jraft_spi::metrics::{Histogram, HistogramSnapshot};
 
 /// What is late by less is not worth a record.
 const LATE: Duration = Duration::from_millis(50);
@@ -63,7 +63,7 @@ impl LateRuns {
     }
 
     /// How late the loop was when it should have woken.
-    pub(super) fn all(&self) -> Distribution {
+    pub(super) fn all(&self) -> HistogramSnapshot {
         self.all.distribution()
     }
 

@@ -1,4 +1,4 @@
-//! `Lane`: a thread that may block, with a queue in front of it.
+//! `WorkerThread`: a thread that may block, with a queue in front of it.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jraft_spi::env::{Env, Place};
 use tokio::sync::watch;
 
-use crate::sync::LaneQueue;
+use crate::sync::WorkQueue;
 
 /// One thing for a lane to do.
 pub(crate) trait Work: Sized + Send + 'static {
@@ -31,19 +31,19 @@ pub(crate) trait Worker: Send + 'static {
 }
 
 /// The queue of a lane. Any thread may push work. The lane takes all work that waits, and does it in order.
-pub(crate) struct Lane<W> {
-    pub(super) queue: Arc<LaneQueue<W>>,
+pub(crate) struct WorkerThread<W> {
+    pub(super) queue: Arc<WorkQueue<W>>,
     /// Closed while no worker is there.
     workers: watch::Sender<()>,
 }
 
-impl<W> Default for Lane<W> {
+impl<W> Default for WorkerThread<W> {
     fn default() -> Self {
         Self { queue: Arc::default(), workers: watch::Sender::new(()) }
     }
 }
 
-impl<W: Work> Lane<W> {
+impl<W: Work> WorkerThread<W> {
     /// Starts the thread. At [`Place::Loop`] it is a task, for work that does not block.
     pub(crate) fn start(
         &self,
@@ -88,7 +88,7 @@ impl<W: Work> Lane<W> {
 }
 
 struct Running<T: Worker> {
-    queue: Arc<LaneQueue<T::Work>>,
+    queue: Arc<WorkQueue<T::Work>>,
     /// Taken from the queue, the next one last.
     batch: Vec<T::Work>,
     worker: T,
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn what_a_lane_leaves_undone_is_given_up_in_order() {
-        let lane = Lane::default();
+        let lane = WorkerThread::default();
         let left = Arc::<Mutex<Vec<u32>>>::default();
         let push = |number| lane.push(Item(number, Arc::clone(&left)));
         (1..=4).for_each(push);

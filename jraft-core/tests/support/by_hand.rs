@@ -150,7 +150,7 @@ impl Offer {
     /// The request of `leader` to install it.
     pub(crate) fn request(&self, leader: &str, term: u64) -> RaftRequest {
         RaftRequest::InstallSnapshot(InstallSnapshotRequest {
-            lineage: Default::default(),
+            cluster_id: Default::default(),
             group: "by-hand".parse().unwrap(),
             server: leader.parse().unwrap(),
             peer: PEERS[1].parse().unwrap(),

@@ -175,7 +175,7 @@ impl Cluster {
     /// Starts group `g`, in which a snapshot compacts the whole log, and makes node 0 its leader.
     pub(crate) async fn start(change: impl FnOnce(&mut NodeOptions)) -> Self {
         let mut options = quick();
-        (options.raft.log_kept_bytes, options.raft.log_kept_for_peer_bytes) = (0, 0);
+        (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) = (0, 0);
         change(&mut options);
         let (runtime, network) = (blocking_runtime(), Network::new());
         let (disks, machines, services) = Default::default();

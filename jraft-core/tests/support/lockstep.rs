@@ -20,7 +20,7 @@ impl Spawner for Lockstep {
     fn spawn(&self, name: &'static str, place: &Place, task: BoxFuture<'static, ()>) {
         let task = match place {
             Place::Loop => task,
-            Place::Lane(_) => Box::pin(proxy(task)),
+            Place::Thread(_) => Box::pin(proxy(task)),
         };
         self.0.spawn(name, place, task);
     }

@@ -130,13 +130,13 @@ pub(crate) async fn single_voter(runtime: &Runtime, options: NodeOptions) -> Raf
     service
 }
 
-pub(crate) struct Trio {
+pub(crate) struct TestCluster {
     pub(crate) runtime: Runtime,
     pub(crate) services: Vec<RaftGroupService>,
     pub(crate) heard: Vec<Arc<Mutex<Vec<String>>>>,
 }
 
-impl Trio {
+impl TestCluster {
     pub(crate) async fn start(options: NodeOptions) -> Self {
         let (runtime, network) = (runtime(), Network::new());
         let (mut services, mut heard) = (Vec::new(), Vec::new());

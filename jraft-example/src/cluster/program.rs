@@ -49,7 +49,7 @@ pub async fn run<A: Parser + AsRef<ClusterArgs>>(
 fn options() -> NodeOptions {
     let mut options = NodeOptions::default();
     options.snapshot_interval_secs = 2;
-    options.raft.log_kept_bytes = 0;
+    options.raft.log_retention_bytes = 0;
     options
 }
 

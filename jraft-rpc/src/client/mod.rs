@@ -15,7 +15,7 @@ use std::time::Duration;
 use jraft_spi::env::{BoxFuture, Env, MonoTime};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
-use jraft_spi::stats::PeerTraffic;
+use jraft_spi::stats::PeerStats;
 use jraft_spi::{Endpoint, RpcOptions};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -89,7 +89,7 @@ impl RaftClientService for BoltClient {
         Box::pin(probe::refusal(Arc::clone(&self.shared), to.clone()))
     }
 
-    fn traffic(&self) -> Vec<PeerTraffic> {
+    fn traffic(&self) -> Vec<PeerStats> {
         self.peers.lock().values().map(|peer| peer.traffic()).collect()
     }
 }

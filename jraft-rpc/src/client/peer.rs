@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jraft_spi::Endpoint;
 use jraft_spi::message::{AppendKind, RaftRequest};
-use jraft_spi::stats::PeerTraffic;
+use jraft_spi::stats::PeerStats;
 
 use super::connection::{Connection, Shared, Signals};
 use super::table::Waiter;
@@ -86,8 +86,8 @@ impl Peer {
     }
 
     /// What both have counted.
-    pub(super) fn traffic(&self) -> PeerTraffic {
-        let mut traffic = PeerTraffic::new(self.bulk.to.clone());
+    pub(super) fn traffic(&self) -> PeerStats {
+        let mut traffic = PeerStats::new(self.bulk.to.clone());
         for connection in self.both() {
             traffic.received_bytes += connection.received.get();
             traffic.sent_bytes += connection.written();

@@ -4,11 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use jraft_spi::message::{
-    AppendEntriesRequest, AppendKind, EncodedBatch, EntryBatch, LeaseRequest, Readable,
+    AppendEntriesRequest, AppendKind, EncodedBatch, EntryBatch, LeaseRequest, SupportedVersions,
 };
-use jraft_spi::{EntryPeers, EntryType, Lineage, LogEntry, LogId, LogIndex, PeerId, Term};
+use jraft_spi::{ClusterId, EntryPeers, EntryType, LogEntry, LogId, LogIndex, PeerId, Term};
 
-use super::Refusal;
+use super::Rejection;
 use super::encoded::EncodedRequest;
 use super::fields::{group, index, negative, peer, required, term};
 use super::wire::{Reader, number_of, put_number, put_text, put_varint, varint_len};
@@ -36,7 +36,7 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
         put_own(&mut first, LEASE_NUMBER_KEY, lease.number);
         put_own(&mut first, LEASE_MS_KEY, lease.ms);
     }
-    request.lineage.numbers().for_each(|number| put_own(&mut first, LINEAGE_KEY, number));
+    request.cluster_id.numbers().for_each(|number| put_own(&mut first, CLUSTER_ID_KEY, number));
     let (metas, data) = match request.kind {
         AppendKind::Heartbeat => {
             put_readable(&mut first, request.readable);
@@ -117,7 +117,7 @@ fn put_meta_fields(out: &mut Vec<u8>, entry: &LogEntry) {
 }
 
 /// What is left out counts as 1.
-fn put_readable(out: &mut Vec<u8>, Readable { level, app_version }: Readable) {
+fn put_readable(out: &mut Vec<u8>, SupportedVersions { level, app_version }: SupportedVersions) {
     for (key, number) in [(LEVEL_KEY, level), (APP_VERSION_KEY, app_version)] {
         if number > 1 {
             put_own(out, key, number.into());
@@ -132,7 +132,7 @@ fn put_own(out: &mut Vec<u8>, key: [u8; 2], number: u64) {
 }
 
 /// Decodes a request and compares it with its bolt header. Payloads are slices of `content`.
-pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequest, Refusal> {
+pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequest, Rejection> {
     let body = Body::read(content)?;
     let [group_id, server_id, peer_id] = body.ids;
     let group = group(group_id)?;
@@ -161,8 +161,8 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         kind,
         entries: EntryBatch::new(entries),
         lease: body.lease,
-        lineage: body.lineage,
-        readable: Readable::from_numbers(body.level, body.app_version),
+        cluster_id: body.cluster_id,
+        readable: SupportedVersions::from_numbers(body.level, body.app_version),
     })
 }
 
@@ -172,9 +172,9 @@ fn place(
     lens: &[usize],
     prev: LogId,
     data: &Bytes,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     if prev.index.0 + entries.len() as u64 > i64::MAX as u64 {
-        return Err(Refusal::invalid("prev_log_index and the entries pass the last index"));
+        return Err(Rejection::invalid("prev_log_index and the entries pass the last index"));
     }
     let mut at = 0_usize;
     let mut next = prev.index;
@@ -184,13 +184,13 @@ fn place(
         if *len > 0 {
             let end = at.checked_add(*len).filter(|end| *end <= data.len());
             let end =
-                end.ok_or_else(|| Refusal::invalid("data is shorter than the sum of data_len"))?;
+                end.ok_or_else(|| Rejection::invalid("data is shorter than the sum of data_len"))?;
             entry.data = data.slice(at..end);
             at = end;
         }
     }
     if at != data.len() {
-        return Err(Refusal::invalid("data is longer than the sum of data_len"));
+        return Err(Rejection::invalid("data is longer than the sum of data_len"));
     }
     Ok(())
 }
@@ -209,18 +209,18 @@ struct Body<'a> {
     lens: Vec<usize>,
     data: Option<Range<usize>>,
     lease: Option<LeaseRequest>,
-    lineage: Lineage,
+    cluster_id: ClusterId,
     /// 0 if it is missing, like the next one.
     level: u32,
     app_version: u32,
 }
 
 impl<'a> Body<'a> {
-    fn read(content: &'a [u8]) -> Result<Self, Refusal> {
+    fn read(content: &'a [u8]) -> Result<Self, Rejection> {
         let mut body = Self::default();
         let mut lease_number = None;
         let mut lease_ms = None;
-        let mut lineage = Vec::new();
+        let mut cluster_id = Vec::new();
         let mut reader = Reader::new(content);
         while let Some(key) = reader.key()? {
             match key.field {
@@ -240,18 +240,20 @@ impl<'a> Body<'a> {
                 LEASE_MS => lease_ms = Some(reader.int64(key)?.cast_unsigned()),
                 LEVEL => body.level = reader.int64(key)? as u32,
                 APP_VERSION => body.app_version = reader.int64(key)? as u32,
-                LINEAGE if lineage.len() < 2 => lineage.push(reader.int64(key)?.cast_unsigned()),
+                CLUSTER_ID if cluster_id.len() < 2 => {
+                    cluster_id.push(reader.int64(key)?.cast_unsigned())
+                }
                 _ => reader.skip(key)?,
             }
         }
-        body.lineage = Lineage::of_numbers(&lineage);
+        body.cluster_id = ClusterId::of_numbers(&cluster_id);
         body.lease = lease_number.zip(lease_ms).map(|(number, ms)| LeaseRequest { number, ms });
         Ok(body)
     }
 
-    fn add_meta(&mut self, meta: Reader<'_>, left: usize) -> Result<(), Refusal> {
+    fn add_meta(&mut self, meta: Reader<'_>, left: usize) -> Result<(), Rejection> {
         if self.entries.len() == MAX_ENTRIES {
-            return Err(Refusal::invalid(format!("more than {MAX_ENTRIES} entries")));
+            return Err(Rejection::invalid(format!("more than {MAX_ENTRIES} entries")));
         }
         if self.entries.is_empty() {
             // All of about the length of the first. A guess must not cost more than what was received.
@@ -269,7 +271,7 @@ impl<'a> Body<'a> {
     }
 
     /// The header must name what the body names.
-    fn compare_header(&self, header: &[u8]) -> Result<(), Refusal> {
+    fn compare_header(&self, header: &[u8]) -> Result<(), Rejection> {
         let mut ids = [None; 3];
         let mut reader = Reader::new(header);
         while let Some(key) = reader.key()? {
@@ -281,7 +283,7 @@ impl<'a> Body<'a> {
         if ids == self.ids {
             return Ok(());
         }
-        Err(Refusal::invalid(
+        Err(Rejection::invalid(
             "the bolt header names another group, sender or peer than the request",
         ))
     }
@@ -298,8 +300,8 @@ const LEVEL: u64 = 103;
 const LEVEL_KEY: [u8; 2] = [0xb8, 0x06];
 const APP_VERSION: u64 = 104;
 const APP_VERSION_KEY: [u8; 2] = [0xc0, 0x06];
-const LINEAGE: u64 = 105;
-const LINEAGE_KEY: [u8; 2] = [0xc8, 0x06];
+const CLUSTER_ID: u64 = 105;
+const CLUSTER_ID_KEY: [u8; 2] = [0xc8, 0x06];
 
 /// Reads the meta of a command if its fields are those that leaders write, in their order. Nearly every meta is one, and this takes half as
 /// long as to read it field by field.
@@ -322,7 +324,7 @@ fn read_command(meta: &[u8]) -> Option<(LogEntry, usize)> {
     Some((entry, data_len))
 }
 
-fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), Refusal> {
+fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), Rejection> {
     let mut entry_term = None;
     let mut kind = None;
     let mut data_len = 0;
@@ -339,7 +341,7 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), Refusal> {
             field @ (3 | 5 | 7 | 8) => {
                 peers += 1;
                 if peers > MAX_PEERS {
-                    return Err(Refusal::invalid(format!(
+                    return Err(Rejection::invalid(format!(
                         "more than {MAX_PEERS} peers in an entry"
                     )));
                 }
@@ -349,7 +351,7 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), Refusal> {
                 let incarnation = reader.int64(key)?.cast_unsigned();
                 let incarnations = &mut conf.get_or_insert_default().incarnations;
                 if incarnations.len() == MAX_PEERS {
-                    return Err(Refusal::invalid(format!("more than {MAX_PEERS} incarnations")));
+                    return Err(Rejection::invalid(format!("more than {MAX_PEERS} incarnations")));
                 }
                 incarnations.push(incarnation);
             }
@@ -364,7 +366,7 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), Refusal> {
     Ok((entry, data_len))
 }
 
-fn entry_of(kind: EntryType, id: LogId, conf: Option<EntryPeers>) -> Result<LogEntry, Refusal> {
+fn entry_of(kind: EntryType, id: LogId, conf: Option<EntryPeers>) -> Result<LogEntry, Rejection> {
     match (kind, conf) {
         (EntryType::Data, None) => Ok(LogEntry::data(id, Bytes::new())),
         (EntryType::NoOp, None) => Ok(LogEntry::no_op(id)),
@@ -372,12 +374,12 @@ fn entry_of(kind: EntryType, id: LogId, conf: Option<EntryPeers>) -> Result<LogE
             Ok(LogEntry::configuration(id, conf))
         }
         (EntryType::Configuration, _) => {
-            Err(Refusal::invalid("a configuration entry without peers"))
+            Err(Rejection::invalid("a configuration entry without peers"))
         }
         (EntryType::Data | EntryType::NoOp, Some(_)) => {
-            Err(Refusal::invalid("peers in an entry that is no configuration"))
+            Err(Rejection::invalid("peers in an entry that is no configuration"))
         }
-        (EntryType::Unknown, _) => Err(Refusal::invalid("an entry of type UNKNOWN")),
+        (EntryType::Unknown, _) => Err(Rejection::invalid("an entry of type UNKNOWN")),
     }
 }
 
@@ -385,7 +387,7 @@ fn known_kind(number: i64) -> Option<EntryType> {
     i32::try_from(number).ok().and_then(|number| EntryType::try_from(number).ok())
 }
 
-fn add_peer(conf: &mut EntryPeers, field: u64, text: &str) -> Result<(), Refusal> {
+fn add_peer(conf: &mut EntryPeers, field: u64, text: &str) -> Result<(), Rejection> {
     let list = match field {
         3 => &mut conf.peers,
         5 => &mut conf.old_peers,

@@ -6,7 +6,7 @@ use jraft_spi::snapshot::MAX_META;
 use jraft_spi::{Configuration, PeerId, pb};
 use prost::Message;
 
-use super::Refusal;
+use super::Rejection;
 use super::append::MAX_PEERS;
 use super::encoded::EncodedRequest;
 use super::fields::{any_peer, group, parse, peer};
@@ -66,7 +66,7 @@ pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
     }
 }
 
-pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Refusal> {
+pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Rejection> {
     check_size(content)?;
     let (group_id, to, command) = match class {
         Class::GetPeersRequest => {
@@ -120,7 +120,7 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Refusa
             let save: pb::SnapshotRequest = parse(content)?;
             (save.group_id, any_peer("peer_id", save.peer_id.as_deref())?, CliCommand::Snapshot)
         }
-        _ => return Err(Refusal::invalid("no request of a tool")),
+        _ => return Err(Rejection::invalid("no request of a tool")),
     };
     Ok(CliRequest { group: group(group_id.as_deref())?, peer: to, command, by: String::new() })
 }
@@ -141,14 +141,14 @@ pub(super) const fn answer_class(command: &CliCommand) -> Class {
     }
 }
 
-fn leader(text: Option<String>) -> Result<Option<PeerId>, Refusal> {
+fn leader(text: Option<String>) -> Result<Option<PeerId>, Rejection> {
     peer("leader_id", text.as_deref()).map(Some)
 }
 
 /// An empty text is two bytes here, and 24 in memory.
-fn check_size(content: &Bytes) -> Result<(), Refusal> {
+fn check_size(content: &Bytes) -> Result<(), Rejection> {
     if content.len() > MAX_META {
-        return Err(Refusal::invalid(format!(
+        return Err(Rejection::invalid(format!(
             "a message to or from a tool of {} bytes",
             content.len()
         )));
@@ -156,10 +156,10 @@ fn check_size(content: &Bytes) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn peers(field: &str, texts: &[String]) -> Result<Vec<PeerId>, Refusal> {
+fn peers(field: &str, texts: &[String]) -> Result<Vec<PeerId>, Rejection> {
     if texts.len() > MAX_PEERS {
         let text = format!("{field} has {} peers; {MAX_PEERS} are allowed", texts.len());
-        return Err(Refusal::invalid(text));
+        return Err(Rejection::invalid(text));
     }
     texts.iter().map(|text| peer(field, Some(text))).collect()
 }
@@ -188,7 +188,7 @@ pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
 pub(super) fn decode_response(
     class: Class,
     content: &Bytes,
-) -> Result<(CliResponse, Option<pb::ErrorResponse>), Refusal> {
+) -> Result<(CliResponse, Option<pb::ErrorResponse>), Rejection> {
     if class == Class::ErrorResponse {
         return Ok((CliResponse::Done, None));
     }

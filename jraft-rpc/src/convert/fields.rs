@@ -4,49 +4,51 @@ use bytes::Bytes;
 use jraft_spi::{GroupId, LogIndex, PeerId, Term};
 use prost::Message;
 
-use super::Refusal;
+use super::Rejection;
 
-pub(super) fn parse<M: Message + Default>(content: &Bytes) -> Result<M, Refusal> {
-    M::decode(content.clone()).map_err(|error| Refusal::Unparsable(error.to_string()))
+pub(super) fn parse<M: Message + Default>(content: &Bytes) -> Result<M, Rejection> {
+    M::decode(content.clone()).map_err(|error| Rejection::Unparsable(error.to_string()))
 }
 
 /// A field without which Java refuses a message.
-pub(super) fn required<T>(field: &str, value: Option<T>) -> Result<T, Refusal> {
-    value.ok_or_else(|| Refusal::Unparsable(format!("the required field {field} is missing")))
+pub(super) fn required<T>(field: &str, value: Option<T>) -> Result<T, Rejection> {
+    value.ok_or_else(|| Rejection::Unparsable(format!("the required field {field} is missing")))
 }
 
-pub(super) fn group(text: Option<&str>) -> Result<GroupId, Refusal> {
+pub(super) fn group(text: Option<&str>) -> Result<GroupId, Rejection> {
     required("group_id", text)?
         .parse()
-        .map_err(|error| Refusal::invalid(format!("group_id: {error}")))
+        .map_err(|error| Rejection::invalid(format!("group_id: {error}")))
 }
 
-pub(super) fn peer(field: &str, text: Option<&str>) -> Result<PeerId, Refusal> {
-    required(field, text)?.parse().map_err(|error| Refusal::invalid(format!("{field}: {error}")))
+pub(super) fn peer(field: &str, text: Option<&str>) -> Result<PeerId, Rejection> {
+    required(field, text)?.parse().map_err(|error| Rejection::invalid(format!("{field}: {error}")))
 }
 
 /// A peer that may be left out. An empty text is one that was never set.
-pub(super) fn any_peer(field: &str, text: Option<&str>) -> Result<Option<PeerId>, Refusal> {
+pub(super) fn any_peer(field: &str, text: Option<&str>) -> Result<Option<PeerId>, Rejection> {
     let text = text.filter(|text| !text.is_empty());
     text.map(|text| peer(field, Some(text))).transpose()
 }
 
 /// A term of a peer. Once adopted it is kept for ever, so one that no election can have made is refused here.
-pub(super) fn term(field: &str, value: Option<i64>) -> Result<Term, Refusal> {
+pub(super) fn term(field: &str, value: Option<i64>) -> Result<Term, Rejection> {
     let value = required(field, value)?;
     let term = u64::try_from(value).map(Term).map_err(|_| negative(field, value))?;
     if term > Term::LAST {
         let last = Term::LAST;
-        return Err(Refusal::invalid(format!("{field} is beyond the last term, {last}: {value}")));
+        return Err(Rejection::invalid(format!(
+            "{field} is beyond the last term, {last}: {value}"
+        )));
     }
     Ok(term)
 }
 
-pub(super) fn index(field: &str, value: Option<i64>) -> Result<LogIndex, Refusal> {
+pub(super) fn index(field: &str, value: Option<i64>) -> Result<LogIndex, Rejection> {
     let value = required(field, value)?;
     u64::try_from(value).map(LogIndex).map_err(|_| negative(field, value))
 }
 
-pub(super) fn negative(field: &str, value: i64) -> Refusal {
-    Refusal::invalid(format!("{field} is negative: {value}"))
+pub(super) fn negative(field: &str, value: i64) -> Rejection {
+    Rejection::invalid(format!("{field} is negative: {value}"))
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jraft_spi::message::{ReadIndexRequest, ReadIndexResponse};
 use jraft_spi::{ReadOnlyOption, pb};
 
-use super::Refusal;
+use super::Rejection;
 use super::encoded::EncodedRequest;
 use super::fields::{any_peer, group, parse, peer};
 use crate::bolt::Class;
@@ -27,7 +27,7 @@ pub(super) fn encode(read: &ReadIndexRequest) -> EncodedRequest {
     )
 }
 
-pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, Refusal> {
+pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, Rejection> {
     let read: pb::ReadIndexRequest = parse(content)?;
     // Old versions have no such field, and mean `Safe`.
     let option = match read.read_only_options() {

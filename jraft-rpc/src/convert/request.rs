@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RequestVoteRequest, TimeoutNowRequest};
 use jraft_spi::rpc::UserMessage;
-use jraft_spi::{Cause, Lineage, LogId, PeerId, pb};
+use jraft_spi::{Cause, ClusterId, LogId, PeerId, pb};
 
 use super::encoded::EncodedRequest;
 use super::fields::{any_peer, group, index, parse, peer, required, term};
-use super::{Refusal, append, cli, read_index, snapshot};
+use super::{Rejection, append, cli, read_index, snapshot};
 use crate::bolt::Class;
 
 /// Encodes a request. `wall_ms` is the wall clock in milliseconds, which pings carry and servers ignore.
@@ -28,7 +28,7 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
                 last_log_index: Some(vote.last_log.index.0.cast_signed()),
                 pre_vote: Some(vote.pre_vote),
                 needs_all: vote.needs_all.then_some(true),
-                lineage: vote.lineage.numbers().collect(),
+                cluster_id: vote.cluster_id.numbers().collect(),
             },
         ),
         RaftRequest::AppendEntries(append) => append::encode(append),
@@ -39,7 +39,7 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
                 server_id: Some(now.server.to_string()),
                 peer_id: Some(now.peer.to_string()),
                 term: Some(now.term.0.cast_signed()),
-                lineage: now.lineage.numbers().collect(),
+                cluster_id: now.cluster_id.numbers().collect(),
                 cause: (now.cause != Cause::Unknown).then(|| now.cause.to_string()),
             },
         ),
@@ -67,7 +67,7 @@ pub fn decode_request(
     class: Class,
     header: &[u8],
     content: &Bytes,
-) -> Result<RaftRequest, Refusal> {
+) -> Result<RaftRequest, Rejection> {
     let decoded = match class {
         Class::AppendEntriesRequest => {
             append::decode(header, content).map(RaftRequest::AppendEntries)
@@ -84,17 +84,17 @@ pub fn decode_request(
         _ => cli::decode(class, content).map(RaftRequest::Cli),
     };
     decoded.map_err(|refusal| match refusal {
-        Refusal::Unparsable(why) => Refusal::Unparsable(format!("{}: {why}", class.short())),
+        Rejection::Unparsable(why) => Rejection::Unparsable(format!("{}: {why}", class.short())),
         other => other,
     })
 }
 
-fn decode_ping(content: &Bytes) -> Result<(), Refusal> {
+fn decode_ping(content: &Bytes) -> Result<(), Rejection> {
     let ping: pb::PingRequest = parse(content)?;
     required("send_timestamp", ping.send_timestamp).map(drop)
 }
 
-fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, Refusal> {
+fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, Rejection> {
     let vote: pb::RequestVoteRequest = parse(content)?;
     Ok(RequestVoteRequest {
         peer: peer("peer_id", vote.peer_id.as_deref())?,
@@ -107,23 +107,23 @@ fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, Refusal> {
         ),
         pre_vote: required("pre_vote", vote.pre_vote)?,
         needs_all: vote.needs_all.unwrap_or_default(),
-        lineage: Lineage::of_numbers(&vote.lineage),
+        cluster_id: ClusterId::of_numbers(&vote.cluster_id),
     })
 }
 
-fn decode_timeout_now(content: &Bytes) -> Result<TimeoutNowRequest, Refusal> {
+fn decode_timeout_now(content: &Bytes) -> Result<TimeoutNowRequest, Rejection> {
     let now: pb::TimeoutNowRequest = parse(content)?;
     Ok(TimeoutNowRequest {
         peer: peer("peer_id", now.peer_id.as_deref())?,
         group: group(now.group_id.as_deref())?,
         server: peer("server_id", now.server_id.as_deref())?,
         term: term("term", now.term)?,
-        lineage: Lineage::of_numbers(&now.lineage),
+        cluster_id: ClusterId::of_numbers(&now.cluster_id),
         cause: now.cause.map(Cause::from).unwrap_or_default(),
     })
 }
 
-fn decode_get_leader(content: &Bytes) -> Result<GetLeaderRequest, Refusal> {
+fn decode_get_leader(content: &Bytes) -> Result<GetLeaderRequest, Rejection> {
     let get: pb::GetLeaderRequest = parse(content)?;
     let peer = any_peer("peer_id", get.peer_id.as_deref())?;
     Ok(GetLeaderRequest { peer, group: group(get.group_id.as_deref())? })

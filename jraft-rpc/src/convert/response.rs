@@ -2,16 +2,16 @@
 
 use bytes::{BufMut, Bytes};
 use jraft_spi::message::{
-    AppendEntriesResponse, AppliedSum, GetFileResponse, InstallSnapshotResponse, MemberReport,
-    RaftRequest, RaftResponse, ReadIndexResponse, Readable, RequestVoteResponse,
-    TimeoutNowResponse, VoteRefusal,
+    AppendEntriesResponse, AppliedHash, GetFileResponse, InstallSnapshotResponse, MemberReport,
+    RaftRequest, RaftResponse, ReadIndexResponse, RequestVoteResponse, SupportedVersions,
+    TimeoutNowResponse, VoteRejection,
 };
 use jraft_spi::rpc::UserMessage;
 use jraft_spi::{LogIndex, RaftError, Status, pb};
 use prost::Message;
 
 use super::fields::{index, parse, peer, required, term};
-use super::{Refusal, cli, read_index, snapshot};
+use super::{Rejection, cli, read_index, snapshot};
 use crate::bolt::{Class, Head, ResponseFrame, ResponseStatus};
 
 /// Appends the frame of an answer.
@@ -169,11 +169,11 @@ pub enum ResponseError {
     Unexpected(String),
 }
 
-impl From<Refusal> for ResponseError {
-    fn from(refusal: Refusal) -> Self {
+impl From<Rejection> for ResponseError {
+    fn from(refusal: Rejection) -> Self {
         match refusal {
-            Refusal::Unparsable(why) => Self::Unexpected(why),
-            Refusal::Invalid(status) => Self::Unexpected(status.message().to_owned()),
+            Rejection::Unparsable(why) => Self::Unexpected(why),
+            Rejection::Invalid(status) => Self::Unexpected(status.message().to_owned()),
         }
     }
 }
@@ -202,7 +202,7 @@ pub fn decode_response(
                 term: term("term", vote.term)?,
                 granted: required("granted", vote.granted)?,
                 incarnation: vote.incarnation.unwrap_or_default(),
-                refusal: vote.refusal.and_then(VoteRefusal::from_number),
+                refusal: vote.refusal.and_then(VoteRejection::from_number),
                 report: ReportFields {
                     level: vote.level,
                     app_version: vote.app_version,
@@ -269,14 +269,14 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
     }))
 }
 
-fn write_applied(AppliedSum { after, upto, sum }: AppliedSum) -> Vec<u64> {
+fn write_applied(AppliedHash { after, upto, sum }: AppliedHash) -> Vec<u64> {
     vec![after.0, upto.0, sum]
 }
 
 /// Nothing if a newer version of this library says it in another way.
-fn read_applied(numbers: &[u64]) -> Option<AppliedSum> {
+fn read_applied(numbers: &[u64]) -> Option<AppliedHash> {
     let [after, upto, sum] = *numbers else { return None };
-    Some(AppliedSum { after: LogIndex(after), upto: LogIndex(upto), sum })
+    Some(AppliedHash { after: LogIndex(after), upto: LogIndex(upto), sum })
 }
 
 /// The fields of a [`MemberReport`] that two answers have. One that says nothing is left out.
@@ -301,7 +301,7 @@ impl ReportFields {
         let level = self.level.unwrap_or_default();
         let app_version = self.app_version.unwrap_or_default();
         MemberReport {
-            readable: Readable::from_numbers(level, app_version),
+            readable: SupportedVersions::from_numbers(level, app_version),
             wall_ms: self.wall_ms.unwrap_or_default(),
             halted_at: self.halted_at.map(|index| LogIndex(index.min(LAST_INDEX))),
             applied: None,

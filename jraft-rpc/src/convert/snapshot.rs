@@ -5,9 +5,9 @@ use jraft_spi::message::{
     GetFileRequest, GetFileResponse, InstallSnapshotRequest, InstallSnapshotResponse,
 };
 use jraft_spi::snapshot::{MAX_META, MAX_NAME, read_snapshot_meta, snapshot_meta};
-use jraft_spi::{Lineage, RaftError, Status, pb};
+use jraft_spi::{ClusterId, RaftError, Status, pb};
 
-use super::Refusal;
+use super::Rejection;
 use super::encoded::EncodedRequest;
 use super::fields::{group, parse, peer, required, term};
 use crate::bolt::Class;
@@ -22,15 +22,15 @@ pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest
             term: Some(install.term.0.cast_signed()),
             meta: Some(snapshot_meta(&install.last)),
             uri: Some(install.uri.to_string()),
-            lineage: install.lineage.numbers().collect(),
+            cluster_id: install.cluster_id.numbers().collect(),
         },
     )
 }
 
-pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, Refusal> {
+pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, Rejection> {
     // An empty member is two bytes here, and 24 in memory.
     if content.len() > MAX_META {
-        return Err(Refusal::invalid(format!("a request to install of {} bytes", content.len())));
+        return Err(Rejection::invalid(format!("a request to install of {} bytes", content.len())));
     }
     let install: pb::InstallSnapshotRequest = parse(content)?;
     let meta = required("meta", install.meta)?;
@@ -40,11 +40,11 @@ pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, 
         group: group(install.group_id.as_deref())?,
         server: peer("server_id", install.server_id.as_deref())?,
         term: term("term", install.term)?,
-        lineage: Lineage::of_numbers(&install.lineage),
+        cluster_id: ClusterId::of_numbers(&install.cluster_id),
         last: read_snapshot_meta(&meta)
-            .map_err(|why| Refusal::invalid(format!("the snapshot: {why}")))?
+            .map_err(|why| Rejection::invalid(format!("the snapshot: {why}")))?
             .into(),
-        uri: uri.parse().map_err(|why: String| Refusal::invalid(why))?,
+        uri: uri.parse().map_err(|why: String| Rejection::invalid(why))?,
     })
 }
 
@@ -61,7 +61,7 @@ pub(super) fn encode_get_file(get: &GetFileRequest) -> EncodedRequest {
     )
 }
 
-pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, Refusal> {
+pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, Rejection> {
     let get: pb::GetFileRequest = parse(content)?;
     let offset = required("offset", get.offset)?;
     let count = required("count", get.count)?;
@@ -69,7 +69,7 @@ pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, Refusal
     let name = required("filename", get.filename)?;
     let bad = |what: &str| {
         let text = format!("Invalid request: {what}, offset={offset}, count={count}");
-        Refusal::Invalid(Status::new(RaftError::EREQUEST, text))
+        Rejection::Invalid(Status::new(RaftError::EREQUEST, text))
     };
     if name.len() > MAX_NAME {
         return Err(bad(&format!("a file name of {} bytes", name.len())));

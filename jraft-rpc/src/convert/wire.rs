@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::Refusal;
+use super::Rejection;
 
 /// A key of a field: its number and its wire type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,22 +38,22 @@ impl<'a> Reader<'a> {
     }
 
     /// The next key; `None` at the end.
-    pub(crate) fn key(&mut self) -> Result<Option<Key>, Refusal> {
+    pub(crate) fn key(&mut self) -> Result<Option<Key>, Rejection> {
         if self.at == self.end {
             return Ok(None);
         }
         let key = self.varint()?;
         if key >> 3 == 0 {
-            return Err(Refusal::unparsable("field number 0"));
+            return Err(Rejection::unparsable("field number 0"));
         }
         Ok(Some(Key { field: key >> 3, kind: (key & 7) as u8 }))
     }
 
     #[inline]
-    pub(crate) fn varint(&mut self) -> Result<u64, Refusal> {
+    pub(crate) fn varint(&mut self) -> Result<u64, Rejection> {
         let (value, len) = read_varint(&self.bytes[self.at..self.end]);
         if len == 0 {
-            return Err(Refusal::unparsable("a number without an end"));
+            return Err(Rejection::unparsable("a number without an end"));
         }
         self.at += len;
         Ok(value)
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The place of the bytes of a length-delimited field.
-    pub(crate) fn range(&mut self, key: Key) -> Result<Range<usize>, Refusal> {
+    pub(crate) fn range(&mut self, key: Key) -> Result<Range<usize>, Rejection> {
         if key.kind != LENGTH_DELIMITED {
             return Err(wrong_kind(key));
         }
@@ -77,20 +77,20 @@ impl<'a> Reader<'a> {
                 self.at = end;
                 Ok(start..end)
             }
-            _ => Err(Refusal::unparsable("a length beyond the end")),
+            _ => Err(Rejection::unparsable("a length beyond the end")),
         }
     }
 
     /// The text of a string field.
-    pub(crate) fn text(&mut self, key: Key) -> Result<&'a str, Refusal> {
+    pub(crate) fn text(&mut self, key: Key) -> Result<&'a str, Rejection> {
         let range = self.range(key)?;
         std::str::from_utf8(&self.bytes[range])
-            .map_err(|_| Refusal::unparsable(format!("field {} is not UTF-8", key.field)))
+            .map_err(|_| Rejection::unparsable(format!("field {} is not UTF-8", key.field)))
     }
 
     /// The value of a field of type int64.
     #[inline]
-    pub(crate) fn int64(&mut self, key: Key) -> Result<i64, Refusal> {
+    pub(crate) fn int64(&mut self, key: Key) -> Result<i64, Rejection> {
         if key.kind != VARINT {
             return Err(wrong_kind(key));
         }
@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Passes over a field that is not ours.
-    pub(crate) fn skip(&mut self, key: Key) -> Result<(), Refusal> {
+    pub(crate) fn skip(&mut self, key: Key) -> Result<(), Rejection> {
         let len = match key.kind {
             VARINT => return self.varint().map(drop),
             LENGTH_DELIMITED => return self.range(key).map(drop),
@@ -107,7 +107,7 @@ impl<'a> Reader<'a> {
             _ => return Err(wrong_kind(key)),
         };
         if self.left() < len {
-            return Err(Refusal::unparsable("a number beyond the end"));
+            return Err(Rejection::unparsable("a number beyond the end"));
         }
         self.at += len;
         Ok(())
@@ -142,8 +142,8 @@ pub(crate) fn number_of(key: u8, message: &[u8]) -> Option<(u64, &[u8])> {
     (*first == key && len > 0).then(|| (value, &rest[len..]))
 }
 
-fn wrong_kind(key: Key) -> Refusal {
-    Refusal::unparsable(format!("wire type {} in field {}", key.kind, key.field))
+fn wrong_kind(key: Key) -> Rejection {
+    Rejection::unparsable(format!("wire type {} in field {}", key.kind, key.field))
 }
 
 /// Appends a varint.

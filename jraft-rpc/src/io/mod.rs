@@ -13,7 +13,7 @@ use std::sync::Arc;
 use jraft_spi::Endpoint;
 use jraft_spi::env::{BoxFuture, ready};
 use jraft_spi::identity::Identity;
-use jraft_spi::stats::TlsTraffic;
+use jraft_spi::stats::TlsStats;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use pending::{PendingConnections, PendingSlot};
@@ -94,7 +94,7 @@ pub trait Door: Send + Sync {
     ) -> BoxFuture<'a, io::Result<Guest>>;
 
     /// What it has counted so far.
-    fn traffic(&self) -> TlsTraffic;
+    fn traffic(&self) -> TlsStats;
 }
 
 /// A connection that was let in.

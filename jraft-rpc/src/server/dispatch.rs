@@ -13,7 +13,7 @@ use super::context::Context;
 use super::meters::Fault;
 use super::waiting::Answered;
 use crate::bolt::{Class, RequestFrame, ResponseStatus};
-use crate::convert::{Refusal, decode_request};
+use crate::convert::{Rejection, decode_request};
 use crate::io::host_of;
 
 /// Takes a request from a connection. Requests are handed on in the order of arrival.
@@ -50,12 +50,12 @@ fn raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFra
             Some(why) => forbid(connection, request, &why),
             None => hand_to_node(connection, request, message),
         },
-        Err(Refusal::Unparsable(why)) => {
+        Err(Rejection::Unparsable(why)) => {
             connection.blame(Fault::Frame, "refused a request", &why);
             let status = ResponseStatus::SERVER_DESERIAL_EXCEPTION;
             at_once(connection, request, Content::Bare(status));
         }
-        Err(Refusal::Invalid(status)) => {
+        Err(Rejection::Invalid(status)) => {
             connection.blame(Fault::Frame, "refused a request", status.message());
             at_once(connection, request, Content::Error(status));
         }

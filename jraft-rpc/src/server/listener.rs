@@ -9,7 +9,7 @@ use std::time::Duration;
 use jraft_spi::Endpoint;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::rpc::{Listening, RpcError};
-use jraft_spi::stats::PortTraffic;
+use jraft_spi::stats::PortStats;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
@@ -89,7 +89,7 @@ impl Listening for Listener {
         })
     }
 
-    fn traffic(&self) -> PortTraffic {
+    fn traffic(&self) -> PortStats {
         let Context { meters, door, .. } = &*self.shared.context;
         let mut traffic = {
             let state = self.shared.state.lock();

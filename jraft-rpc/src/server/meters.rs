@@ -3,7 +3,7 @@
 use std::io;
 
 use jraft_spi::metrics::Counter;
-use jraft_spi::stats::{BadRequests, Connections, PortTraffic};
+use jraft_spi::stats::{BadRequests, Connections, PortStats};
 
 use super::places::ConnectionKind;
 use crate::bolt::FrameError;
@@ -45,8 +45,8 @@ impl Meters {
     }
 
     /// A copy, with the connections that are open now.
-    pub(super) fn traffic(&self, open: impl Iterator<Item = ConnectionKind>) -> PortTraffic {
-        let mut traffic = PortTraffic::default();
+    pub(super) fn traffic(&self, open: impl Iterator<Item = ConnectionKind>) -> PortStats {
+        let mut traffic = PortStats::default();
         traffic.connections = by_kind(open);
         traffic.received_bytes = self.received_bytes.get();
         traffic.sent_bytes = self.sent_bytes.get();

@@ -336,7 +336,7 @@ pub const LONG: Duration = Duration::from_secs(5);
 
 pub fn vote(group: &str, term: u64) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: group.parse().unwrap(),
         server: "127.0.0.1:8081".parse().unwrap(),
         peer: "127.0.0.1:8082".parse().unwrap(),
@@ -356,7 +356,7 @@ pub fn append_of(first: u64, payloads: Vec<Bytes>) -> RaftRequest {
     let kind = if payloads.is_empty() { AppendKind::Heartbeat } else { AppendKind::Entries };
     let entry = |(at, data)| LogEntry::data(LogId::new(LogIndex(first + at as u64), Term(1)), data);
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: "counter".parse().unwrap(),
         server: "127.0.0.1:8081".parse().unwrap(),
         peer: "127.0.0.1:8082".parse().unwrap(),

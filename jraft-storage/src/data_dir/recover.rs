@@ -7,7 +7,7 @@ use jraft_spi::conf::{Configuration, ConfigurationEntry};
 use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::snapshot::{SnapshotDraft, SnapshotFiles, SnapshotStorage, SnapshotTable};
 use jraft_spi::storage::{
-    Durable, LogEngine, MembersReset, RaftMeta, RaftMetaStorage, StorageError,
+    Durable, ForcedConfiguration, LogEngine, RaftMeta, RaftMetaStorage, StorageError,
 };
 use slog::Logger;
 
@@ -49,14 +49,14 @@ impl DataDir {
         let last = ConfigurationEntry::new(last, members.clone(), Configuration::default());
         let term = last.id.term;
         // What the copied snapshot lacks is lost. Members of the old group may still have it.
-        let lineage = source.table().last.lineage.child();
+        let cluster_id = source.table().last.cluster_id.child();
         draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
         // All of them must vote for the first leader. So old copies found no group beside a member that has newer data.
-        let reset = Some(MembersReset { members: members.clone(), instead_of: term });
+        let reset = Some(ForcedConfiguration { members: members.clone(), instead_of: term });
         // Before the snapshot: a node with a snapshot and without a term refuses to start.
         save_term(
             Self::meta(Arc::clone(disk), path, group),
-            RaftMeta { term, lineage, reset, ..RaftMeta::default() },
+            RaftMeta { term, cluster_id, reset, ..RaftMeta::default() },
         )?;
         snapshots.publish(draft, true).map(drop)
     }

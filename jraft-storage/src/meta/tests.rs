@@ -245,22 +245,24 @@ fn a_huge_file_or_a_directory_in_its_place_is_refused() {
 
 #[test]
 fn what_is_known_of_the_group_is_remembered() {
-    let reset =
-        MembersReset { members: "a:1::50,b:1/learner".parse().unwrap(), instead_of: Term(7) };
-    let lineage = Lineage { own: u64::MAX, parent: 1 };
+    let reset = ForcedConfiguration {
+        members: "a:1::50,b:1/learner".parse().unwrap(),
+        instead_of: Term(7),
+    };
+    let cluster_id = ClusterId { own: u64::MAX, parent: 1 };
     let leader = "b:1".parse().unwrap();
-    let contradiction = Some(Contradiction { leader, index: 9.into() });
-    for (reset, contradiction) in [(None, contradiction), (Some(reset), None)] {
-        let known = RaftMeta { lineage, reset, incarnation: 7, ..meta(3, "a:1") };
-        let known = RaftMeta { contradiction, ..known };
+    let divergence = Some(LogDivergence { leader, index: 9.into() });
+    for (reset, divergence) in [(None, divergence), (Some(reset), None)] {
+        let known = RaftMeta { cluster_id, reset, incarnation: 7, ..meta(3, "a:1") };
+        let known = RaftMeta { divergence, ..known };
         assert_eq!(decode(&encode(&known).unwrap()), Ok(known));
     }
 }
 
 #[test]
 fn a_flipped_bit_changes_nothing_once_the_group_is_known() {
-    let lineage = Lineage { own: 300, parent: 0 };
-    let known = RaftMeta { lineage, ..meta(300, "a:1") };
+    let cluster_id = ClusterId { own: 300, parent: 0 };
+    let known = RaftMeta { cluster_id, ..meta(300, "a:1") };
     let bytes = encode(&known).unwrap();
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();

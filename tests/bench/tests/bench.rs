@@ -140,7 +140,8 @@ fn a_digest_goes_on_from_a_snapshot() {
     let [me] = free_addresses();
     let further = |seconds| {
         let snapshots = ["--snapshot-secs", "1", "--snapshot-margin", "10", "--state-mib", "3"];
-        let load = ["--sync", "true", "--rate", "200", "--set", "log_kept_bytes=0", "--seconds"];
+        let load =
+            ["--sync", "true", "--rate", "200", "--set", "log_retention_bytes=0", "--seconds"];
         [&snapshots[..], &load, &[seconds]].concat()
     };
     let mut first = Process::start(folder.path(), &me, &me, &further("3"));
@@ -183,7 +184,7 @@ fn digest_of(payloads: u64, length: usize) -> String {
 #[test]
 #[ignore = "takes some seconds"]
 fn synced() {
-    check("true", "lane", "16");
+    check("true", "thread", "16");
 }
 
 #[test]

@@ -48,9 +48,9 @@ mod tests {
         world.durable(1, heir_has);
         world.look(0, &Fake::new(role, 2, &[1, 2]).committed(committed))?;
         let (group, server, term) = ("g".parse().unwrap(), peer(0), Term(2));
-        let (lineage, cause) = (Default::default(), Default::default());
+        let (cluster_id, cause) = (Default::default(), Default::default());
         let peer = peer(1);
-        let request = TimeoutNowRequest { group, server, peer, term, lineage, cause };
+        let request = TimeoutNowRequest { group, server, peer, term, cluster_id, cause };
         world.sends(0, &RaftRequest::TimeoutNow(request))
     }
 

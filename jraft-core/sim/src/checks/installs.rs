@@ -74,7 +74,7 @@ impl Installs {
         self.forget_silent(node, peer, facts);
         let new = Install { term, last, heard: facts.now, done: false };
         let Some(old) = self.0.insert((node, peer), new) else { return Ok(()) };
-        let counts = facts.options.raft.log_kept_for_peer_bytes >= KEPT;
+        let counts = facts.options.raft.log_retention_for_peer_bytes >= KEPT;
         if !old.done || old.term != term || !counts || facts.nodes[peer].forgetful {
             return Ok(());
         }
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn a_limit_excuses_the_leader() {
         let mut world = world();
-        world.facts.options.raft.log_kept_for_peer_bytes = 1000;
+        world.facts.options.raft.log_retention_for_peer_bytes = 1000;
         world.sends(1, &install(1, 3, (9, 2))).unwrap();
     }
 }

@@ -3,7 +3,7 @@
 
 use jraft_core::PeerId;
 use jraft_core::members::ConfigurationEntry;
-use jraft_core::sim::{Inside, PeerProgress};
+use jraft_core::sim::{Inspector, PeerProgress};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogId, LogIndex, Term};
 
@@ -37,53 +37,53 @@ pub trait Look {
     fn each_peer(&self, show: &mut dyn FnMut(PeerProgress<'_>));
 }
 
-impl Look for Inside<'_> {
+impl Look for Inspector<'_> {
     fn role(&self) -> Role {
-        Inside::role(self)
+        Inspector::role(self)
     }
 
     fn term(&self) -> Term {
-        Inside::term(self)
+        Inspector::term(self)
     }
 
     fn voted_for(&self) -> Option<&PeerId> {
-        Inside::voted_for(self)
+        Inspector::voted_for(self)
     }
 
     fn leader(&self) -> Option<&PeerId> {
-        Inside::leader(self)
+        Inspector::leader(self)
     }
 
     fn first_log(&self) -> LogIndex {
-        Inside::first_log(self)
+        Inspector::first_log(self)
     }
 
     fn last_log(&self) -> LogId {
-        Inside::last_log(self)
+        Inspector::last_log(self)
     }
 
     fn term_of(&self, index: LogIndex) -> Option<Term> {
-        Inside::term_of(self, index)
+        Inspector::term_of(self, index)
     }
 
     fn committed(&self) -> LogIndex {
-        Inside::committed(self)
+        Inspector::committed(self)
     }
 
     fn snapshot(&self) -> LogId {
-        Inside::snapshot(self)
+        Inspector::snapshot(self)
     }
 
     fn conf(&self) -> &ConfigurationEntry {
-        Inside::conf(self)
+        Inspector::conf(self)
     }
 
     fn bytes_in_memory(&self) -> usize {
-        Inside::bytes_in_memory(self)
+        Inspector::bytes_in_memory(self)
     }
 
     fn held_promises(&self) -> usize {
-        Inside::held_promises(self)
+        Inspector::held_promises(self)
     }
 
     fn each_peer(&self, show: &mut dyn FnMut(PeerProgress<'_>)) {

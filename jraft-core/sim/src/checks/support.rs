@@ -275,7 +275,7 @@ fn group() -> GroupId {
 /// Entries of these terms behind `prev`; a heartbeat if there are none.
 pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) -> RaftRequest {
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: group(),
         server: peer(leader),
         peer: peer(0),
@@ -305,7 +305,7 @@ pub(super) fn accepted(term: u64) -> RaftResponse {
 pub(super) fn install(leader: usize, term: u64, last: (u64, u64)) -> RaftRequest {
     let at = peer(leader).endpoint().clone();
     RaftRequest::InstallSnapshot(InstallSnapshotRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: group(),
         server: peer(leader),
         peer: peer(0),
@@ -322,7 +322,7 @@ pub(super) fn installed(term: u64) -> RaftResponse {
 
 pub(super) fn vote(candidate: usize, term: u64, last: (u64, u64), pre_vote: bool) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: group(),
         server: peer(candidate),
         peer: peer(0),
@@ -345,7 +345,7 @@ pub(super) fn voted(term: u64, granted: bool) -> RaftResponse {
 
 pub(super) fn timeout_now(leader: usize, term: u64) -> RaftRequest {
     RaftRequest::TimeoutNow(TimeoutNowRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         cause: Default::default(),
         group: group(),
         server: peer(leader),

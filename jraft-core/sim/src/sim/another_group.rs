@@ -52,8 +52,8 @@ fn requests(to: &PeerId) -> Vec<RaftRequest> {
     let (Ok(group), Ok(server)) = (GROUP.parse::<GroupId>(), "z:1".parse::<PeerId>()) else {
         return Vec::new();
     };
-    let (peer, mut lineage) = (to.clone(), ConfigurationEntry::default().lineage);
-    lineage.own = 1;
+    let (peer, mut cluster_id) = (to.clone(), ConfigurationEntry::default().cluster_id);
+    cluster_id.own = 1;
     let last_log = LogId::new(LogIndex(1 << 40), TERM);
     let vote = |pre_vote| {
         let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
@@ -63,7 +63,7 @@ fn requests(to: &PeerId) -> Vec<RaftRequest> {
             server,
             peer,
             term,
-            lineage,
+            cluster_id,
             last_log,
             pre_vote,
             needs_all,
@@ -78,7 +78,7 @@ fn requests(to: &PeerId) -> Vec<RaftRequest> {
             server,
             peer,
             term,
-            lineage,
+            cluster_id,
             prev,
             committed,
             kind,
@@ -90,7 +90,13 @@ fn requests(to: &PeerId) -> Vec<RaftRequest> {
     let entry = LogEntry::no_op(LogId::new(last_log.index.next(), TERM));
     let (votes, heartbeat) = ([vote(true), vote(false)], append(AppendKind::Heartbeat, vec![]));
     let entries = append(AppendKind::Entries, vec![entry]);
-    let stand =
-        TimeoutNowRequest { group, server, peer, term: TERM, lineage, cause: Default::default() };
+    let stand = TimeoutNowRequest {
+        group,
+        server,
+        peer,
+        term: TERM,
+        cluster_id,
+        cause: Default::default(),
+    };
     votes.into_iter().chain([heartbeat, entries, RaftRequest::TimeoutNow(stand)]).collect()
 }

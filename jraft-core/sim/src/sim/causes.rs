@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jraft_core::admin::{Cause, Record, Story, explain, explain_no_leader};
+use jraft_core::admin::{Cause, Diagnosis, Record, explain, explain_no_leader};
 
 use super::client;
 use super::dice::{Dice, Key};
@@ -77,7 +77,7 @@ pub struct Verdict {
     /// What should be told.
     pub expected: Cause,
     /// What is told; nothing if the leader did not change.
-    pub told: Option<Story>,
+    pub told: Option<Diagnosis>,
     /// Why nobody leads, while the fault lasts: what is true, and what is told. Nothing if somebody leads.
     pub no_leader: [Option<Cause>; 2],
 }
@@ -150,7 +150,7 @@ fn plan(seed: u64, fault: Fault, dice: &mut Dice) -> Plan {
 }
 
 /// What is told in the end, and what is true and told of the time without a leader.
-type Told = (Option<Story>, [Option<Cause>; 2]);
+type Told = (Option<Diagnosis>, [Option<Cause>; 2]);
 
 fn depose(world: &Arc<World>, fault: Fault, dice: &mut Dice) -> Result<Told, String> {
     let timeout = world.election_timeout().as_nanos() as u64;

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use jraft_core::sim::{Escort, Tell};
-use jraft_core::task::{MachineHandle, MachineProposal};
-use jraft_core::{ProposeError, RaftError, Refusal, RequestId};
+use jraft_core::sim::{ClientInterceptor, Tell};
+use jraft_core::task::{RawHandle, RawProposal};
+use jraft_core::{ProposeError, RaftError, Rejection, RequestId};
 use parking_lot::Mutex;
 
 use super::command::{Call, Command, Got};
@@ -25,7 +25,7 @@ pub(super) struct Companion {
     pub(super) life: Life,
     /// The number of the client.
     pub(super) client: u32,
-    pub(super) member: MachineHandle,
+    pub(super) member: RawHandle,
     /// When it has asked its member last, as the number of a poll, and how often since then.
     pub(super) asked: Arc<Mutex<(u64, u32)>>,
 }
@@ -46,7 +46,7 @@ impl Companion {
     }
 
     /// Hears what becomes of an operation, and tells the client.
-    async fn hear(self, proposal: MachineProposal, asked: Asked, tell: Tell) {
+    async fn hear(self, proposal: RawProposal, asked: Asked, tell: Tell) {
         let Self { watch, history, life, client, member, .. } = self;
         let Asked { number, attempt, is_named } = asked;
         let result = proposal.with_index().await;
@@ -77,7 +77,7 @@ struct Asked {
     is_named: bool,
 }
 
-impl Escort for Companion {
+impl ClientInterceptor for Companion {
     fn propose(&self, id: Option<RequestId>, command: &[u8], version: u32, tell: Tell) {
         let (hub, Some(requests)) = (&self.watch.hub, &self.watch.requests) else { return };
         self.count();
@@ -95,7 +95,7 @@ impl Escort for Companion {
     }
 
     /// Such a command is a mistake of its client, which may try it again for ever.
-    fn refused(&self, why: &Refusal) {
+    fn refused(&self, why: &Rejection) {
         panic!("a command: {why}");
     }
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use jraft_core::sim::apply_alone;
 use jraft_core::storage::LogIndex;
-use jraft_core::{GroupTime, Moment, StateMachine};
+use jraft_core::{ApplyContext, GroupTime, StateMachine};
 use parking_lot::Mutex;
 
 use super::dice::Dice;
@@ -82,13 +82,13 @@ type Place = (LogIndex, bool);
 #[derive(Clone, Debug)]
 pub enum Step {
     /// The time has come at which it wanted to wake up.
-    Time(Moment),
+    Time(ApplyContext),
     /// A command.
-    Command(Moment, Bytes),
+    Command(ApplyContext, Bytes),
 }
 
 impl Step {
-    const fn moment(&self) -> &Moment {
+    const fn moment(&self) -> &ApplyContext {
         match self {
             Self::Time(now) | Self::Command(now, _) => now,
         }

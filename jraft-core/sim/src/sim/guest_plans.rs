@@ -65,7 +65,7 @@ fn options(dice: &mut Dice) -> Vec<(String, String)> {
         ("election_timeout_ms", 200),
         ("raft.max_election_delay_ms", 100),
         ("raft.snapshot_log_bytes", dice.one(&[1_000, 4_000])),
-        ("raft.log_kept_bytes", 0),
+        ("raft.log_retention_bytes", 0),
         ("snapshot_interval_secs", 1),
         ("raft.apply_batch", dice.one(&[1, 32])),
     ];

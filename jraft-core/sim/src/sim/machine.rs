@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, SnapshotWriter};
 use jraft_core::storage::{LogEntry, LogId, LogIndex};
-use jraft_core::{ApplyError, Entries, GroupTime, Moment, StateMachine};
+use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime, StateMachine};
 
 use super::command::{Call, Command, Got, LENGTH, words};
 use super::dice::Digest;
@@ -319,7 +319,7 @@ impl StateMachine for Machine {
         Ok(())
     }
 
-    fn on_time(&mut self, now: &Moment) {
+    fn on_time(&mut self, now: &ApplyContext) {
         self.hear(now.id, now.time);
         // What is wrong is told already.
         let _ = self.visit(&Step::Time(*now));

@@ -151,7 +151,7 @@ impl Requests {
     /// A member that is well does not know what became of a command.
     ///
     /// # Errors
-    /// It has none of the reasons that `MachineHandle::propose` names. `patience` is how long it must try, in nanoseconds.
+    /// It has none of the reasons that `RawHandle::propose` names. `patience` is how long it must try, in nanoseconds.
     pub fn unknown(&self, attempt: Attempt, why: &Status, now: u64, patience: u64) -> Verdict {
         let (request, book) = (attempt.request, self.0.lock());
         let is_named = book.all.get(&request).is_some_and(|known| known.id.is_some());

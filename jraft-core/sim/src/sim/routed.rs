@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jraft_core::status::Role;
 use jraft_core::storage::LogIndex;
-use jraft_core::task::MachineHandle;
+use jraft_core::task::RawHandle;
 use jraft_core::{ProposeError, RequestId};
 use tokio::sync::oneshot;
 
@@ -157,7 +157,7 @@ pub(super) struct Heard {
     pub(super) attempt: Attempt,
     pub(super) life: Life,
     pub(super) number: u64,
-    pub(super) member: MachineHandle,
+    pub(super) member: RawHandle,
 }
 
 impl Heard {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jraft_core::rpc::{Access, Replier, UserProcessor, UserRequest};
-use jraft_core::task::MachineHandle;
+use jraft_core::task::RawHandle;
 use jraft_core::{RaftGroupBuilder, RaftGroupService, StartError};
 
 use super::history::History;
@@ -17,7 +17,7 @@ use super::watch::Watch;
 pub(super) enum Service {
     Plain(RaftGroupService),
     /// With what clients of the application do, if it has some.
-    Routed(RaftGroupService<MachineHandle>, Option<Session>),
+    Routed(RaftGroupService<RawHandle>, Option<Session>),
 }
 
 impl Service {

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use jraft_core::env::BoxFuture;
-use jraft_core::task::MachineHandle;
+use jraft_core::task::RawHandle;
 use tokio::runtime::{Builder, Runtime};
 
 use super::companion::Companion;
@@ -21,7 +21,7 @@ use super::plan::Plan;
 use super::watch::Watch;
 
 /// Begins a session with a handle of this member.
-pub type Session = Arc<dyn Fn(MachineHandle, Dice) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type Session = Arc<dyn Fn(RawHandle, Dice) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A client in a process.
 struct Client {
@@ -35,7 +35,7 @@ pub(super) fn start(
     watch: &Arc<Watch>,
     history: &Arc<History>,
     life: Life,
-    member: &MachineHandle,
+    member: &RawHandle,
     session: &Session,
     plan: &Plan,
 ) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use jraft_core::PeerId;
 use jraft_core::message::{AppendKind, RaftRequest, RaftResponse};
-use jraft_core::sim::Inside;
+use jraft_core::sim::Inspector;
 use jraft_core::status::Role;
 use jraft_core::storage::{LogId, Term};
 use parking_lot::Mutex;
@@ -64,7 +64,7 @@ impl Timeline {
         }
     }
 
-    pub(super) fn role(&self, at: u64, node: usize, inside: &Inside<'_>) {
+    pub(super) fn role(&self, at: u64, node: usize, inside: &Inspector<'_>) {
         let Some(lines) = &self.0 else { return };
         let mut lines = lines.lock();
         let now = (inside.role(), inside.term());

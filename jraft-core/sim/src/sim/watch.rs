@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use jraft_core::Node;
 use jraft_core::message::{RaftRequest, RaftResponse};
-use jraft_core::task::MachineHandle;
+use jraft_core::task::RawHandle;
 use parking_lot::Mutex;
 
 use super::guest::Guests;
@@ -37,7 +37,7 @@ struct Known {
     life: Life,
     node: Node,
     /// Where clients of a routed group bring their commands, as soon as it has started.
-    door: Option<MachineHandle>,
+    door: Option<RawHandle>,
     /// What its state machine shows.
     table: Arc<Mutex<Table>>,
     /// How many decisions it had taken when it was looked at last.
@@ -71,14 +71,14 @@ impl Watch {
     }
 
     /// The process takes commands of clients.
-    pub fn opens(&self, life: Life, door: MachineHandle) {
+    pub fn opens(&self, life: Life, door: RawHandle) {
         if let Some(known) = self.nodes.lock()[life.node].as_mut().filter(|it| it.life == life) {
             known.door = Some(door);
         }
     }
 
     /// Where clients of a routed group bring their commands to this node, if it is up.
-    pub fn door(&self, node: usize) -> Option<(Life, MachineHandle)> {
+    pub fn door(&self, node: usize) -> Option<(Life, RawHandle)> {
         let nodes = self.nodes.lock();
         let known = nodes[node].as_ref().filter(|known| self.hub.is_alive(known.life))?;
         Some((known.life, known.door.clone()?))

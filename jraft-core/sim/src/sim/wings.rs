@@ -64,16 +64,16 @@ fn snapshots(plan: &mut Plan) {
     plan.snapshots = true;
     let mut set = |name: &str, value: u64| plan.options.push((name.to_owned(), value.to_string()));
     set("raft.snapshot_log_bytes", dice.one(&[1_000, 4_000, 16_000]));
-    set("raft.log_kept_bytes", dice.one(&[0, 0, 1_000, 8_000]));
+    set("raft.log_retention_bytes", dice.one(&[0, 0, 1_000, 8_000]));
     set("snapshot_interval_secs", dice.one(&[1, 1, 3600]));
     if dice.chance(300) {
-        set("raft.log_kept_for_peer_bytes", dice.one(&[0, 2_000, 20_000]));
+        set("raft.log_retention_for_peer_bytes", dice.one(&[0, 2_000, 20_000]));
     }
     if dice.chance(500) {
         set("raft.max_byte_count_per_rpc", dice.one(&[50, 1_000]));
     }
     if dice.chance(300) {
-        set("raft.snapshots_kept", 2);
+        set("raft.max_snapshots", 2);
     }
     // A log that is not synced may end before a snapshot when the power fails.
     let unsynced = plan.options.iter().any(|(name, _)| name == "raft.sync");

@@ -433,7 +433,7 @@ impl World {
             // Its storage takes no time by itself.
             let micros = parts.pace.lock().log.1;
             self.hub.slow_down(life.node, "snapshots", micros);
-            let kept = self.options.raft.snapshots_kept as usize;
+            let kept = self.options.raft.max_snapshots as usize;
             snapshots = Some(SimSnapshots::new(parts.clone(), &group, kept));
         }
         let (shown, armed) = (Arc::clone(&machinery.table), Arc::clone(&machinery.armed));

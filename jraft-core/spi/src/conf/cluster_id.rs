@@ -1,18 +1,18 @@
-//! `Lineage`: which group this is. Two groups can have the same name, and members with the same addresses.
+//! `ClusterId`: which group this is. Two groups can have the same name, and members with the same addresses.
 
 /// The number of the history that a group has, and of the one out of which it grew.
 ///
 /// The first leader of a group draws the number and writes it into the log. A group that goes on with few survivors, or from a copy, begins
 /// a new history: it may lack what the old one has acknowledged. SOFAJRaft knows nothing of this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lineage {
+pub struct ClusterId {
     /// This history; 0 if it is not known.
     pub own: u64,
     /// The history before it; 0 if there is none.
     pub parent: u64,
 }
 
-impl Lineage {
+impl ClusterId {
     /// Nothing is known.
     pub const UNKNOWN: Self = Self { own: 0, parent: 0 };
 
@@ -61,22 +61,22 @@ mod tests {
 
     #[test]
     fn what_is_not_known_is_not_apart() {
-        let of = |own, parent| Lineage { own, parent };
+        let of = |own, parent| ClusterId { own, parent };
         assert!(of(1, 0).is_apart_from(of(2, 1)) && of(2, 1).is_apart_from(of(1, 0)));
-        for other in [of(1, 0), of(0, 1), Lineage::UNKNOWN] {
+        for other in [of(1, 0), of(0, 1), ClusterId::UNKNOWN] {
             assert!(!of(1, 0).is_apart_from(other) && !other.is_apart_from(of(1, 0)));
         }
     }
 
     #[test]
     fn only_the_same_history_and_its_child_are_heard() {
-        let of = |own, parent| Lineage { own, parent };
+        let of = |own, parent| ClusterId { own, parent };
         let (old, reset, new) = (of(1, 0), of(1, 0).child(), of(2, 1));
         assert_eq!((reset, reset.child()), (of(0, 1), of(0, 1)));
         for (ours, theirs, heard) in [
             (old, old, true),
-            (old, Lineage::UNKNOWN, true),
-            (Lineage::UNKNOWN, old, true),
+            (old, ClusterId::UNKNOWN, true),
+            (ClusterId::UNKNOWN, old, true),
             (old, reset, true),
             (reset, old, false),
             (reset, new, true),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Configuration, Lineage};
+use super::{ClusterId, Configuration};
 use crate::entity::{EntryPeers, EntryType, LogEntry, LogId, PeerId};
 
 /// A configuration at a place in the log; during a change of members also the one before it.
@@ -17,7 +17,7 @@ pub struct ConfigurationEntry {
     /// What is known of the incarnations of the voters.
     pub incarnations: BTreeMap<PeerId, u64>,
     /// Which group this is.
-    pub lineage: Lineage,
+    pub cluster_id: ClusterId,
 }
 
 impl ConfigurationEntry {
@@ -81,19 +81,19 @@ impl ConfigurationEntry {
         if self.incarnations.is_empty() {
             self.inherit_incarnations(before);
         }
-        if self.lineage.own == 0 {
-            self.lineage = before.lineage;
+        if self.cluster_id.own == 0 {
+            self.cluster_id = before.cluster_id;
         }
     }
 
     /// What [`EntryPeers::incarnations`] holds.
     fn list_incarnations(&self) -> Vec<u64> {
-        if self.incarnations.is_empty() && self.lineage == Lineage::UNKNOWN {
+        if self.incarnations.is_empty() && self.cluster_id == ClusterId::UNKNOWN {
             return Vec::new();
         }
         let voters = self.list_peers();
         let of = |peer: &PeerId| self.incarnation_of(peer).unwrap_or_default();
-        voters.iter().map(of).chain(self.lineage.numbers()).collect()
+        voters.iter().map(of).chain(self.cluster_id.numbers()).collect()
     }
 
     /// Reads that.
@@ -102,7 +102,7 @@ impl ConfigurationEntry {
         for (peer, incarnation) in voters.iter().zip(listed) {
             self.name_incarnation(peer, *incarnation);
         }
-        self.lineage = Lineage::of_numbers(listed.get(voters.len()..).unwrap_or_default());
+        self.cluster_id = ClusterId::of_numbers(listed.get(voters.len()..).unwrap_or_default());
     }
 
     /// Whether no change of members is under way.
@@ -209,7 +209,7 @@ mod tests {
         joint.name_incarnation(&"l:1".parse().unwrap(), 9);
         assert_eq!([7, 0, 8].map(|said| joint.admits(&known, said)), [true, true, false]);
         assert!(joint.admits(&other, 8));
-        joint.lineage = Lineage { own: 5, parent: 6 };
+        joint.cluster_id = ClusterId { own: 5, parent: 6 };
         assert_eq!(joint.to_peers().incarnations, [0, 0, 7, 5, 6], "of voters and the group");
         let logged = LogEntry::configuration(joint.id, joint.to_peers());
         assert_eq!(ConfigurationEntry::from_entry(&logged).as_ref(), Some(&joint));

@@ -7,7 +7,7 @@ mod entry;
 mod manager;
 
 pub use change::ConfigurationChange;
-pub use cluster_id::Lineage;
+pub use cluster_id::ClusterId;
 pub use configuration::Configuration;
 pub use entry::ConfigurationEntry;
 pub use manager::ConfigurationManager;

@@ -33,7 +33,7 @@ pub struct EntryPeers {
     /// Learners before the change.
     pub old_learners: Vec<PeerId>,
     /// The incarnations of the voters, in the order of [`ConfigurationEntry::list_peers`](crate::ConfigurationEntry::list_peers); 0 where
-    /// it is not known. Behind them the two numbers of the [`Lineage`](crate::Lineage) of the group, if it is known. Empty in entries of
+    /// it is not known. Behind them the two numbers of the [`ClusterId`](crate::Lineage) of the group, if it is known. Empty in entries of
     /// SOFAJRaft.
     pub incarnations: Vec<u64>,
 }

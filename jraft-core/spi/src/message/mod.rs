@@ -10,13 +10,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 
 use crate::cause::Cause;
-use crate::conf::{ConfigurationEntry, Lineage};
+use crate::conf::{ClusterId, ConfigurationEntry};
 use crate::entity::{GroupId, LogEntry, LogId, LogIndex, PeerId, Term};
 use crate::option::ReadOnlyOption;
 use crate::snapshot::SnapshotUri;
 
 pub use cli::{BeforeAndAfter, CliCommand, CliRequest, CliResponse};
-pub use report::{AppliedSum, MemberReport, Readable};
+pub use report::{AppliedHash, MemberReport, SupportedVersions};
 
 /// A request from one node, or one tool, to another.
 #[derive(Clone, Debug, PartialEq)]
@@ -109,7 +109,7 @@ pub struct RequestVoteRequest {
     /// The candidate's term; for a pre-vote its current term plus one.
     pub term: Term,
     /// Which group the sender belongs to. SOFAJRaft does not say.
-    pub lineage: Lineage,
+    pub cluster_id: ClusterId,
     /// The candidate's last log id.
     pub last_log: LogId,
     /// Whether this is a pre-vote.
@@ -128,14 +128,14 @@ pub struct RequestVoteResponse {
     /// The incarnation of the responder; 0 if it does not say.
     pub incarnation: u64,
     /// Why not, for the log of the candidate. SOFAJRaft does not say.
-    pub refusal: Option<VoteRefusal>,
+    pub refusal: Option<VoteRejection>,
     /// What it says of itself.
     pub report: MemberReport,
 }
 
 /// Why a node does not vote for a candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VoteRefusal {
+pub enum VoteRejection {
     /// It hears a leader.
     HasLeader = 1,
     /// Its log has entries that the candidate lacks.
@@ -150,7 +150,7 @@ pub enum VoteRefusal {
     Founds = 6,
 }
 
-impl VoteRefusal {
+impl VoteRejection {
     /// All of them.
     pub const ALL: [Self; 6] =
         [Self::HasLeader, Self::NewerLog, Self::NotMember, Self::Bound, Self::Voted, Self::Founds];
@@ -184,7 +184,7 @@ pub struct AppendEntriesRequest {
     /// The leader's term.
     pub term: Term,
     /// Which group the sender belongs to. SOFAJRaft does not say.
-    pub lineage: Lineage,
+    pub cluster_id: ClusterId,
     /// The log id before the first entry.
     pub prev: LogId,
     /// The leader's commit index.
@@ -196,7 +196,7 @@ pub struct AppendEntriesRequest {
     /// The lease that the leader wants, if it wants any. SOFAJRaft neither sends nor reads this.
     pub lease: Option<LeaseRequest>,
     /// What all members can read, as far as the leader knows. Only heartbeats say it.
-    pub readable: Readable,
+    pub readable: SupportedVersions,
 }
 
 /// A leader asks a voter for a promise: neither to vote nor to stand for election for a while. If a majority promises that, the leader can
@@ -238,7 +238,7 @@ pub struct TimeoutNowRequest {
     /// The leader's term.
     pub term: Term,
     /// Which group the sender belongs to. SOFAJRaft does not say.
-    pub lineage: Lineage,
+    pub cluster_id: ClusterId,
     /// Why the leader hands over, for people. SOFAJRaft does not say.
     pub cause: Cause,
 }
@@ -295,7 +295,7 @@ pub struct InstallSnapshotRequest {
     /// The leader's term.
     pub term: Term,
     /// Which group the sender belongs to. SOFAJRaft does not say.
-    pub lineage: Lineage,
+    pub cluster_id: ClusterId,
     /// The last entry of the snapshot, and the members after it.
     pub last: Box<ConfigurationEntry>,
     /// Where the files are.

@@ -4,14 +4,14 @@ use crate::entity::LogIndex;
 
 /// What a member can read. SOFAJRaft and the first versions of this library do not say it: that counts as 1 and 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Readable {
+pub struct SupportedVersions {
     /// Which formats of this library.
     pub level: u32,
     /// Up to which version it knows the commands of the application.
     pub app_version: u32,
 }
 
-impl Readable {
+impl SupportedVersions {
     /// What a member can read that does not say it.
     pub const LEAST: Self = Self { level: 1, app_version: 1 };
 
@@ -29,7 +29,7 @@ impl Readable {
     }
 }
 
-impl Default for Readable {
+impl Default for SupportedVersions {
     fn default() -> Self {
         Self::LEAST
     }
@@ -39,18 +39,18 @@ impl Default for Readable {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberReport {
     /// What it can read.
-    pub readable: Readable,
+    pub readable: SupportedVersions,
     /// Its wall clock, in milliseconds since 1970; 0 if it does not say.
     pub wall_ms: u64,
     /// The entry at which its state machine has halted.
     pub halted_at: Option<LogIndex>,
     /// What it has applied. Only answers to heartbeats say it.
-    pub applied: Option<AppliedSum>,
+    pub applied: Option<AppliedHash>,
 }
 
 /// All entries that a member has applied from some entry on, in one number. Two members that have applied the same entries have the same sum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AppliedSum {
+pub struct AppliedHash {
     /// The entry before the first one: 0, or the end of the snapshot from which the member went on.
     pub after: LogIndex,
     /// The last one.

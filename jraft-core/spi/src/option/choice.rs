@@ -83,10 +83,10 @@ choice! {
 
 choice! {
     /// Where the state machine runs.
-    pub enum ApplyPlace {
+    pub enum ApplyMode {
         /// On a thread of its own, where it may block.
         #[default]
-        Lane = "lane" | "Lane",
+        Thread = "thread" | "Thread",
         /// On the loop of the node: no hand-over between threads, but a state machine that blocks also blocks the node.
         Inline = "inline" | "Inline",
     }

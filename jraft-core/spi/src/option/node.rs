@@ -1,7 +1,7 @@
 //! The options of a node (`NodeOptions`), which hold those of its parts.
 
 use super::{
-    choice::{ApplyPlace, ApplyTaskMode, ReadOnlyOption},
+    choice::{ApplyMode, ApplyTaskMode, ReadOnlyOption},
     error::{OptionError, OptionRow, OptionWarning},
     raft::RaftOptions,
     rpc::RpcOptions,
@@ -41,7 +41,7 @@ options! {
         /// How often the leader compares the states of all members, if commands wait less than 200 ms for that; 0 is never. The first time is an hour
         /// after its election, or earlier if this is less. Only groups that were started with `start_app`: files of other state machines may differ
         /// though they hold the same (seconds; ours).
-        compare_interval_secs: u64 = 86_400, 0..=MAX;
+        hash_check_interval_secs: u64 = 86_400, 0..=MAX;
         /// Takes no snapshot before this many entries were applied since the last one (entries; Java: 0).
         snapshot_log_index_margin: u64 = 0, 0..=MAX;
         /// A new peer counts as caught up, and joins, when it lacks at most this many entries (entries; Java: 1000).
@@ -56,7 +56,7 @@ options! {
         /// What happens to a task when the queue is full: `non_blocking` or `blocking` (Java: NonBlocking).
         apply_task_mode: ApplyTaskMode = ApplyTaskMode::NonBlocking, Any;
         /// Where the state machine runs: `lane`, a thread of its own, or `inline`, on the loop of the node (ours).
-        apply_place: ApplyPlace = ApplyPlace::Lane, Any;
+        apply_mode: ApplyMode = ApplyMode::Thread, Any;
         /// For so long a node that shuts down applies what it has accepted. The rest gets an unknown outcome, and is applied at the next
         /// start. Handing leadership over may take 2 seconds more (milliseconds; ours).
         shutdown_timeout_ms: u64 = 5000, 0..=MAX;
@@ -148,9 +148,8 @@ impl NodeOptions {
             "lease-based reads without any room for clocks of different speed can be stale",
         );
         warn(
-            "apply_place",
-            self.apply_place == ApplyPlace::Inline
-                && self.apply_task_mode == ApplyTaskMode::Blocking,
+            "apply_mode",
+            self.apply_mode == ApplyMode::Inline && self.apply_task_mode == ApplyTaskMode::Blocking,
             "on the loop, a state machine that waits for room in the queue blocks the node for ever",
         );
     }

@@ -75,14 +75,14 @@ options! {
         /// Fetches a snapshot with at most this many bytes in a second; 0 is without limit (bytes; ours).
         snapshot_bytes_per_sec: u64 = 0, 0..=i64::MAX;
         /// How many snapshots stay on the disk (snapshots; ours).
-        snapshots_kept: u32 = 1, 1..=1000;
+        max_snapshots: u32 = 1, 1..=1000;
         /// How much of the log stays behind a snapshot, for followers that are slightly behind (bytes; ours).
-        log_kept_bytes: u64 = 64 << 20, 0..=i64::MAX;
+        log_retention_bytes: u64 = 64 << 20, 0..=i64::MAX;
         /// How long the log stays behind a snapshot at most (seconds; ours).
-        log_kept_secs: u64 = 3600, 0..=MAX;
+        log_retention_secs: u64 = 3600, 0..=MAX;
         /// How much of the log stays at most for a follower that fetches a snapshot or catches up. One that needs more is sent
         /// another snapshot (bytes; ours).
-        log_kept_for_peer_bytes: u64 = 1 << 30, 0..=i64::MAX;
+        log_retention_for_peer_bytes: u64 = 1 << 30, 0..=i64::MAX;
     }
 }
 

@@ -169,7 +169,7 @@ pub struct StablePbMeta {
     #[prost(uint64, optional, tag = "103")]
     pub contradicted_at: ::core::option::Option<u64>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub lineage: ::prost::alloc::vec::Vec<u64>,
+    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, optional, tag = "106")]
     pub reset_members: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "107")]
@@ -280,7 +280,7 @@ pub struct InstallSnapshotRequest {
     #[prost(string, optional, tag = "6")]
     pub uri: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub lineage: ::prost::alloc::vec::Vec<u64>,
+    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstallSnapshotResponse {
@@ -302,7 +302,7 @@ pub struct TimeoutNowRequest {
     #[prost(int64, optional, tag = "4")]
     pub term: ::core::option::Option<i64>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub lineage: ::prost::alloc::vec::Vec<u64>,
+    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, optional, tag = "108")]
     pub cause: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -334,7 +334,7 @@ pub struct RequestVoteRequest {
     #[prost(bool, optional, tag = "100")]
     pub needs_all: ::core::option::Option<bool>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub lineage: ::prost::alloc::vec::Vec<u64>,
+    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RequestVoteResponse {
@@ -395,7 +395,7 @@ pub struct AppendEntriesRequest {
     #[prost(uint32, optional, tag = "104")]
     pub app_version: ::core::option::Option<u32>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub lineage: ::prost::alloc::vec::Vec<u64>,
+    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendEntriesResponse {

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::{Count, Host, within};
 use crate::app::{App, AppHandle};
 use crate::cli::CliService;
-use crate::closure::Refusal;
-use crate::fsm::{GroupTime, Moment};
+use crate::closure::Rejection;
+use crate::fsm::{ApplyContext, GroupTime};
 use crate::service::{RaftGroupBuilder, RaftGroupService};
 
 /// Locks that end by themselves.
@@ -43,7 +43,7 @@ impl App for Locks {
         Some(self.token)
     }
 
-    fn on_moment(&mut self, now: &Moment) {
+    fn on_moment(&mut self, now: &ApplyContext) {
         (self.now, self.token) = (now.time, now.id.index.0);
         self.held.retain(|_, (until, _)| *until > now.time);
     }
@@ -74,7 +74,7 @@ async fn three<A: App + Default>(host: &Host) -> Vec<RaftGroupService<AppHandle<
 
 /// A new member gets a snapshot then, and not the entries before it.
 fn without_old_entries(builder: RaftGroupBuilder) -> RaftGroupBuilder {
-    builder.configure(|options| options.raft.log_kept_bytes = 0)
+    builder.configure(|options| options.raft.log_retention_bytes = 0)
 }
 
 /// Then the first entries of the log are gone.
@@ -198,7 +198,7 @@ fn a_client_reads_its_own_writes_on_any_member() {
         }
         host.runtime.shutdown().await;
         let late = members[0].handle().read_after(LogIndex(10_000), |count| count.0);
-        assert!(matches!(late.await, Err(Refusal::ShuttingDown(_))));
+        assert!(matches!(late.await, Err(Rejection::ShuttingDown(_))));
     });
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::shape::MAX_DEPTH;
 use super::{App, AppHandle};
-use crate::closure::Refusal;
+use crate::closure::Rejection;
 use crate::forwarding::tests::send_call;
 use crate::fsm::{ApplyError, Entries, StateMachine};
 pub(crate) use crate::harness::within;
@@ -238,7 +238,7 @@ fn what_was_not_sent_before_the_end_of_the_node_is_refused() {
             assert!(status.is(RaftError::ENODESHUTDOWN), "{status}");
         }
         let why = handle.read(|count| count.0).await.unwrap_err();
-        assert!(matches!(why, Refusal::ShuttingDown(_)), "{why}");
+        assert!(matches!(why, Rejection::ShuttingDown(_)), "{why}");
     });
 }
 
@@ -358,7 +358,7 @@ fn what_comes_beside_apply_or_from_it_neither_blocks_nor_sees_a_part_of_a_comman
             [handle.read_local(|halves| halves.0).await, handle.read(|halves| halves.0).await]
         {
             let why = read.unwrap_err();
-            assert!(matches!(&why, Refusal::Failed(_)), "{why:?}");
+            assert!(matches!(&why, Rejection::Failed(_)), "{why:?}");
         }
         host.runtime.shutdown().await;
     });

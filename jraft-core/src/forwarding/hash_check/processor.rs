@@ -48,7 +48,7 @@ fn begin(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Se
 /// Compares the group from time to time, as long as this node leads the term.
 pub(in crate::forwarding) fn compare_regularly(member: Member, term: Term) {
     let env = member.node.inner().env.clone();
-    let interval = Duration::from_secs(member.node.inner().options.compare_interval_secs);
+    let interval = Duration::from_secs(member.node.inner().options.hash_check_interval_secs);
     if interval.is_zero() {
         return;
     }

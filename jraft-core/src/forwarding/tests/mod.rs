@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::command_result::Ending;
 use super::envelope::Call;
 use super::forward::request_name;
-use super::{MachineHandle, RequestId};
+use super::{RawHandle, RequestId};
 use crate::app::tests::{Count, Host, within};
 use crate::cli::CliService;
 use crate::fsm::{ApplyError, Entries, SaveSnapshot, SnapshotReader, StateMachine};
@@ -66,11 +66,11 @@ impl StateMachine for Journal {
     }
 }
 
-async fn three(host: &Host) -> Vec<RaftGroupService<MachineHandle>> {
+async fn three(host: &Host) -> Vec<RaftGroupService<RawHandle>> {
     let mut members = Vec::new();
     for me in ["a:1", "b:1", "c:1"] {
         let builder = host.builder(me, "a:1,b:1,c:1");
-        members.push(builder.start_routed(Journal::default()).await.unwrap());
+        members.push(builder.start_forwarding(Journal::default()).await.unwrap());
     }
     members
 }
@@ -108,15 +108,15 @@ fn a_member_that_began_with_a_snapshot_remembers_the_requests_before_it() {
     within(async {
         let host = Host::new();
         let builder = host.builder("a:1", "a:1");
-        let builder = builder.configure(|options| options.raft.log_kept_bytes = 0);
-        let old = builder.start_routed(Journal::default()).await.unwrap();
+        let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
+        let old = builder.start_forwarding(Journal::default()).await.unwrap();
         let id = old.handle().new_request_id();
         assert_eq!(old.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
         old.node().snapshot().await.unwrap();
         // Then the first entries of the log are gone.
         host.runtime.env().sleep(Duration::from_millis(300)).await;
         assert_eq!(old.handle().propose("sell").await.unwrap(), "2 sell");
-        let young = host.builder("b:1", "").start_routed(Journal::default()).await.unwrap();
+        let young = host.builder("b:1", "").start_forwarding(Journal::default()).await.unwrap();
         old.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         old.node().transfer_leadership(None, Duration::from_secs(10)).await.unwrap();
         young.node().watch().until(|status| status.role == Role::Leader).await;
@@ -129,7 +129,7 @@ fn a_member_that_began_with_a_snapshot_remembers_the_requests_before_it() {
 fn requests_from_the_future_are_refused() {
     within(async {
         let host = Host::new();
-        let member = host.builder("a:1", "a:1").start_routed(Journal::default()).await.unwrap();
+        let member = host.builder("a:1", "a:1").start_forwarding(Journal::default()).await.unwrap();
         let far: RequestId = "7fffffff-ffff-7000-8000-000000000000".parse().unwrap();
         let error = member.handle().propose_once(far, "buy").await.unwrap_err();
         assert!(error.is_refused() && error.to_string().contains("ahead of the time"), "{error}");
@@ -138,11 +138,11 @@ fn requests_from_the_future_are_refused() {
 }
 
 /// A group of three, in which the last member has this state machine.
-async fn three_with(host: &Host, last: Journal) -> Vec<RaftGroupService<MachineHandle>> {
+async fn three_with(host: &Host, last: Journal) -> Vec<RaftGroupService<RawHandle>> {
     let mut members = Vec::new();
     for (me, machine) in [("a:1", Journal::default()), ("b:1", Journal::default()), ("c:1", last)] {
         let builder = host.builder(me, "a:1,b:1,c:1");
-        members.push(builder.start_routed(machine).await.unwrap());
+        members.push(builder.start_forwarding(machine).await.unwrap());
     }
     members
 }
@@ -183,7 +183,7 @@ fn a_difference_is_reported_until_a_comparison_finds_none() {
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
         let report = |count| {
             let (env, members) = (host.runtime.env(), &members);
-            let differs = |member: &&RaftGroupService<MachineHandle>| {
+            let differs = |member: &&RaftGroupService<RawHandle>| {
                 member.node().report().states_differ.is_some()
             };
             async move {
@@ -227,7 +227,7 @@ fn a_member_without_data_gets_the_state_of_the_leader_if_states_differ() {
         let found = tool.compare(&group, &conf).await.unwrap();
         assert!(found.differs(), "{found}");
         members.pop().unwrap().shutdown().await;
-        let emptied = host.builder("c:1", "a:1,b:1,c:1").start_routed(Journal::default());
+        let emptied = host.builder("c:1", "a:1,b:1,c:1").start_forwarding(Journal::default());
         let emptied = emptied.await.unwrap();
         while emptied.node().report().log.snapshot < found.at.0 {
             host.runtime.env().sleep(Duration::from_millis(20)).await;
@@ -237,7 +237,7 @@ fn a_member_without_data_gets_the_state_of_the_leader_if_states_differ() {
 }
 
 fn compares_soon(builder: RaftGroupBuilder) -> RaftGroupBuilder {
-    builder.configure(|options| options.compare_interval_secs = 1)
+    builder.configure(|options| options.hash_check_interval_secs = 1)
 }
 
 /// Their snapshots may differ though they hold the same, and be large.
@@ -246,7 +246,7 @@ fn states_on_disks_are_compared_only_when_somebody_asks() {
     within(async {
         let host = Host::new();
         let other = compares_soon(host.builder("b:1", "b:1"));
-        let other = other.start_routed(Journal::default()).await.unwrap();
+        let other = other.start_forwarding(Journal::default()).await.unwrap();
         other.handle().propose("one").await.unwrap();
         let before = other.node().status().last_log.index;
         // It leads later. Its third entry, after the members and the level, is an order to compare.
@@ -321,12 +321,12 @@ fn one_wrong_clock_names_no_requests_of_the_future() {
     within(async {
         let host = Host::new();
         let conf = "a:1,b:1/learner";
-        let leader = host.builder("a:1", conf).start_routed(Journal::default()).await.unwrap();
+        let leader = host.builder("a:1", conf).start_forwarding(Journal::default()).await.unwrap();
         let mut env = host.runtime.env();
         env.clock = Arc::new(YearsAhead(env.clock));
         let wrong = Runtime::builder().env(env).build().unwrap();
         let learner = host.builder("b:1", conf).runtime(&wrong);
-        let learner = learner.start_routed(Journal::default()).await.unwrap();
+        let learner = learner.start_forwarding(Journal::default()).await.unwrap();
         let right = leader.handle().new_request_id();
         assert_eq!(learner.handle().propose_once(right, "buy").await.unwrap(), "1 buy");
         let future = learner.handle().new_request_id();

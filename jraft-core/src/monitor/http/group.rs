@@ -9,7 +9,7 @@ use jraft_spi::report::NodeReport;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use crate::cli::{CliService, MemberAnswer, Overview, Work, work};
-use crate::explain::{Record, Story, explain, explain_no_leader};
+use crate::explain::{Diagnosis, Record, explain, explain_no_leader};
 use crate::node::Node;
 use crate::service::Runtime;
 use crate::sync::Mutex;
@@ -24,7 +24,7 @@ pub(super) struct Groups {
     seen: tokio::sync::Mutex<BTreeMap<GroupId, (MonoTime, Overview)>>,
     history: Mutex<BTreeMap<GroupId, History>>,
     /// Why leaders changed, as far as it was known at that time.
-    stories: Mutex<BTreeMap<GroupId, (MonoTime, Vec<Story>)>>,
+    stories: Mutex<BTreeMap<GroupId, (MonoTime, Vec<Diagnosis>)>>,
 }
 
 /// What a node of this process did in the last minutes.
@@ -105,7 +105,7 @@ impl Groups {
     }
 
     /// The last changes of leaders, the newest one first. Members that hang must not delay the page, so they are asked for the next time.
-    pub(super) fn stories(self: &Arc<Self>, group: &GroupId) -> Vec<Story> {
+    pub(super) fn stories(self: &Arc<Self>, group: &GroupId) -> Vec<Diagnosis> {
         let env = self.runtime.env();
         let now = env.clock.now();
         let mut stories = self.stories.lock();
@@ -168,7 +168,7 @@ impl Groups {
 }
 
 /// Why leaders changed, and at last why there is none now.
-fn tell(records: &[Record]) -> Vec<Story> {
+fn tell(records: &[Record]) -> Vec<Diagnosis> {
     explain(records).into_iter().chain(explain_no_leader(records)).collect()
 }
 

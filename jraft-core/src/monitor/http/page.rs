@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::group::History;
 use crate::cli::{MemberRow, Overview, Work, in_words};
-use crate::explain::Story;
+use crate::explain::Diagnosis;
 
 pub(super) const STYLE: &str = include_str!("page.css");
 pub(super) const SCRIPT: &str = include_str!("page.js");
@@ -52,7 +52,7 @@ pub(super) fn of_groups(groups: &[Overview], live: bool) -> String {
 /// One group.
 pub(super) fn of_group(
     group: &Overview,
-    stories: &[Story],
+    stories: &[Diagnosis],
     history: &History,
     live: bool,
 ) -> String {
@@ -65,7 +65,7 @@ pub(super) fn of_group(
     put(&mut body, &members(&group.members));
     put(&mut body, &numbers(&group.work, history));
     if !stories.is_empty() {
-        let story = |story: &Story| format!("<li>{}</li>", escaped(&story.text));
+        let story = |story: &Diagnosis| format!("<li>{}</li>", escaped(&story.text));
         let items: String = stories.iter().map(story).collect();
         put(&mut body, &format!("<h2>Who led before, and why not any more</h2><ol>{items}</ol>"));
     }

@@ -7,7 +7,7 @@ use jraft_spi::{Cause, Configuration, ConfigurationChange, PeerId, RaftError, St
 
 use super::handle::Node;
 use super::proposal::ProposeError;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 
 impl Node {
     /// Does what a tool asks for, unless `disable_cli` forbids it.
@@ -63,7 +63,7 @@ impl Node {
     fn note_wish(&self, by: String, wish: String, ends: Option<Cause>) {
         let node = self.inner();
         let by = if by.is_empty() { "a tool".to_owned() } else { by };
-        let note = Note::Asked { by, wish, ends };
+        let note = LogEvent::Asked { by, wish, ends };
         slog::info!(node.env.log, "{}", note);
         node.recorder.add(node.env.clock.now(), note);
     }

@@ -15,13 +15,13 @@ use tokio::sync::oneshot;
 
 use super::proposal::{Proposal, Submitted};
 use super::reads::ReadIndex;
-use crate::closure::{Done, Refusal, Rejected, Task};
+use crate::closure::{Done, RejectedTask, Rejection, Task};
 use crate::explain::Record;
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
 use crate::node::view::StatusWatch;
 #[cfg(feature = "sim")]
-use crate::raft::handler::inspect::Inside;
+use crate::raft::handler::inspect::Inspector;
 use crate::raft::handler::replication::append::check_request;
 use crate::raft::handler::snapshot::job::check_install;
 use crate::raft::state::effect::ReplyTo;
@@ -50,16 +50,16 @@ impl Node {
     /// # Errors
     /// Gives the task back when the queue is full (EBUSY), the node shuts down (ENODESHUTDOWN), or the payload is
     /// larger than a frame may be (EINVAL): nothing happened. A group started with `start_app` or
-    /// `start_routed` rejects every task with [`Refusal::Invalid`]; propose through its handle.
-    pub fn apply(&self, task: Task) -> Result<(), Rejected> {
+    /// `start_forwarding` rejects every task with [`Rejection::Invalid`]; propose through its handle.
+    pub fn apply(&self, task: Task) -> Result<(), RejectedTask> {
         match self.inner.check_raw_allowed() {
             Ok(()) => self.enqueue(task),
-            Err(why) => Err(Rejected { task: Box::new(task), why }),
+            Err(why) => Err(RejectedTask { task: Box::new(task), why }),
         }
     }
 
     /// Queues a task like [`apply`](Self::apply), also in a group that uses envelopes.
-    pub(crate) fn enqueue(&self, task: Task) -> Result<(), Rejected> {
+    pub(crate) fn enqueue(&self, task: Task) -> Result<(), RejectedTask> {
         let blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
         // On a loop or a lane, waiting could be waiting for oneself.
         if blocking && !self.inner.is_own_thread() {
@@ -74,8 +74,8 @@ impl Node {
     /// proposal. There is one exception, `apply_task_mode = Blocking` with a full queue. Then the future waits for room
     /// and queues the proposal when it is polled; dropped before that, it proposes nothing.
     ///
-    /// In a group started with `start_app` or `start_routed`, the future fails with
-    /// [`Refusal::Invalid`]; propose through the group's handle.
+    /// In a group started with `start_app` or `start_forwarding`, the future fails with
+    /// [`Rejection::Invalid`]; propose through the group's handle.
     pub fn propose<R: Send + 'static>(&self, data: impl Into<Bytes>) -> Proposal<R> {
         Proposal::new(match self.inner.check_raw_allowed() {
             Ok(()) => self.submit(data.into()),
@@ -89,9 +89,9 @@ impl Node {
         let task = Task::new(data).with_done(Done::wake(sender));
         match self.inner.push(task, &WhenFull::GiveBack) {
             Ok(()) => Submitted::queued(Arc::clone(&self.inner), answer),
-            Err(Rejected { task, why }) => {
+            Err(RejectedTask { task, why }) => {
                 let waits = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
-                if waits && matches!(why, Refusal::Busy(_)) {
+                if waits && matches!(why, Rejection::Busy(_)) {
                     return Submitted::waiting(Arc::clone(&self.inner), *task, answer);
                 }
                 Submitted::refused(Arc::clone(&self.inner), why)
@@ -151,7 +151,7 @@ impl Node {
     ///
     /// # Errors
     /// This node has no snapshots (EINVAL), installs one of its leader (EBUSY), or the snapshot could not be written.
-    pub async fn snapshot(&self) -> Result<LogId, Refusal> {
+    pub async fn snapshot(&self) -> Result<LogId, Rejection> {
         let saved = self.inner.snapshot().await;
         saved.map_err(|status| self.inner.refusal(status))
     }
@@ -160,7 +160,7 @@ impl Node {
     ///
     /// # Errors
     /// There is none `within` that time, or this node ends.
-    pub async fn wait_for_leader(&self, within: Duration) -> Result<PeerId, Refusal> {
+    pub async fn wait_for_leader(&self, within: Duration) -> Result<PeerId, Rejection> {
         let node = Arc::clone(&self.inner);
         self.inner.wait_on_loop(async move { node.wait_for_leader(within).await }).await
     }
@@ -189,7 +189,7 @@ impl Node {
 
     /// Hands leadership over to `to`, or to the follower that has most of the log, and resolves with the new leader.
     ///
-    /// This node leads as before while the successor lacks entries. Then it refuses tasks for a moment ([`Refusal::Busy`]), until the
+    /// This node leads as before while the successor lacks entries. Then it refuses tasks for a moment ([`Rejection::Busy`]), until the
     /// last entries have reached the successor and that is elected: at most for an election timeout. If it is not elected
     /// `within` the given time, this node leads on.
     ///
@@ -201,7 +201,7 @@ impl Node {
         &self,
         to: Option<PeerId>,
         within: Duration,
-    ) -> Result<PeerId, Refusal> {
+    ) -> Result<PeerId, Rejection> {
         let node = Arc::clone(&self.inner);
         let transfer = async move { node.transfer_leadership(to, within, Cause::Asked).await };
         self.inner.wait_on_loop(transfer).await
@@ -214,8 +214,8 @@ impl Node {
 
     /// Looks inside, for the checks of a simulator.
     #[cfg(feature = "sim")]
-    pub fn inspect<R>(&self, look: impl FnOnce(&Inside<'_>) -> R) -> R {
-        self.inner.peek(|state| look(&Inside(state)))
+    pub fn inspect<R>(&self, look: impl FnOnce(&Inspector<'_>) -> R) -> R {
+        self.inner.peek(|state| look(&Inspector(state)))
     }
 
     /// How often the node has decided. While this number stays, `inspect` shows the same.
@@ -274,7 +274,7 @@ impl Node {
 
     fn get_leader(&self) -> Result<RaftResponse, Status> {
         let seen = self.status();
-        let outsider = Refusal::outsider(&seen);
+        let outsider = Rejection::outsider(&seen);
         let unknown = || match outsider {
             Some(why) => why.into(),
             None => Status::new(RaftError::EAGAIN, "Unknown leader"),

@@ -8,11 +8,11 @@ use tokio::sync::oneshot;
 
 use super::handle::Node;
 use super::proposal::ProposeError;
-use crate::closure::{ENDED, Refusal};
+use crate::closure::{ENDED, Rejection};
 use crate::raft::state::effect::{ChangeCaller, Unchanged};
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 /// How often it looks whether a change can begin.
 const LOOK: Duration = Duration::from_millis(5);
@@ -22,7 +22,7 @@ impl Node {
     ///
     /// # Errors
     /// This node does not lead.
-    pub fn list_members(&self, only_alive: bool) -> Result<Configuration, Refusal> {
+    pub fn list_members(&self, only_alive: bool) -> Result<Configuration, Rejection> {
         let now = self.inner().env.clock.now();
         let members = self.inner().peek(|state| state.list_members(only_alive, now));
         members.map_err(|why| self.refusal(&why))
@@ -98,7 +98,7 @@ impl Node {
     ///
     /// # Errors
     /// This node does not lead, or the change is in the log already: then it takes its course.
-    pub async fn cancel_change(&self) -> Result<(), Refusal> {
+    pub async fn cancel_change(&self) -> Result<(), Rejection> {
         self.inner().ask(Event::CancelChange).await
     }
 
@@ -107,13 +107,13 @@ impl Node {
     ///
     /// # Errors
     /// The group has a living leader, which can change the members; or this node is not among them, or does not take part.
-    pub async fn reset_peers(&self, conf: Configuration) -> Result<(), Refusal> {
+    pub async fn reset_peers(&self, conf: Configuration) -> Result<(), Rejection> {
         let conf =
-            conf.reachable().map_err(|why| self.refusal(&Why::BadChange(why.to_string())))?;
+            conf.reachable().map_err(|why| self.refusal(&Reason::BadChange(why.to_string())))?;
         self.inner().ask(|caller| Event::ResetPeers(conf, caller)).await
     }
 
-    fn refusal(&self, why: &Why) -> Refusal {
+    fn refusal(&self, why: &Reason) -> Rejection {
         self.inner().refusal(why.status())
     }
 }

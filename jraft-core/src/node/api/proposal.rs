@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use jraft_spi::{LogId, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use crate::closure::{Outcome, Refusal, Task};
+use crate::closure::{Outcome, Rejection, Task};
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
 
@@ -23,7 +23,7 @@ use crate::node::proposal_queue::WhenFull;
 pub enum ProposeError {
     /// Certainly not written: safe to try again.
     #[error("refused: {0}")]
-    Refused(Refusal),
+    Refused(Rejection),
     /// Perhaps written.
     #[error("outcome unknown: {status}")]
     Unknown {
@@ -39,7 +39,7 @@ pub enum ProposeError {
         wanted: &'static str,
     },
     /// The request was carried out before, and its reply is not kept any more
-    /// ([`propose_once`](crate::task::MachineHandle::propose_once)).
+    /// ([`propose_once`](crate::task::RawHandle::propose_once)).
     #[error("committed at {at} before; its reply is not kept any more")]
     ReplyGone {
         /// The index of its entry.
@@ -83,8 +83,8 @@ impl ProposeError {
 }
 
 /// Reads are refused or answered. So one error is enough for a function that reads and proposes.
-impl From<Refusal> for ProposeError {
-    fn from(why: Refusal) -> Self {
+impl From<Rejection> for ProposeError {
+    fn from(why: Rejection) -> Self {
         Self::Refused(why)
     }
 }
@@ -156,7 +156,7 @@ enum Step {
     /// Taken in.
     Queued(oneshot::Receiver<Outcome>),
     /// Refused at once.
-    Refused(Option<Refusal>),
+    Refused(Option<Rejection>),
 }
 
 impl Submitted {
@@ -164,7 +164,7 @@ impl Submitted {
         Self { step: Step::Queued(answer), node }
     }
 
-    pub(crate) const fn refused(node: Arc<NodeImpl>, why: Refusal) -> Self {
+    pub(crate) const fn refused(node: Arc<NodeImpl>, why: Rejection) -> Self {
         Self { step: Step::Refused(Some(why)), node }
     }
 
@@ -204,7 +204,7 @@ impl Future for Submitted {
                             let (_, unused) = oneshot::channel();
                             this.step = Step::Queued(std::mem::replace(answer, unused));
                         }
-                        Err(rejected) if matches!(rejected.why, Refusal::Busy(_)) => {
+                        Err(rejected) if matches!(rejected.why, Rejection::Busy(_)) => {
                             *task = Some(*rejected.task);
                             return Poll::Pending;
                         }

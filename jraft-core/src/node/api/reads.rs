@@ -11,13 +11,13 @@ use jraft_spi::message::{RaftResponse, ReadIndexResponse};
 use jraft_spi::{LogIndex, RaftError, ReadOnlyOption, Status};
 use tokio::sync::oneshot;
 
-use crate::closure::{ENDED, ReadAnswer, Reader, Refusal};
+use crate::closure::{ENDED, ReadAnswer, Reader, Rejection};
 use crate::node::node_impl::NodeImpl;
 use crate::node::readers::Batch;
 use crate::raft::state::effect::ReadCaller;
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::worker::fsm::queue::FsmCommand;
 
 /// For so long a read waits until its index is applied.
@@ -61,7 +61,7 @@ impl ReadIndex {
         Self { answer: Coming::Later(answer), node: Arc::clone(node) }
     }
 
-    fn refused(&self, status: Status) -> Refusal {
+    fn refused(&self, status: Status) -> Rejection {
         self.node.refusal(status)
     }
 }
@@ -73,7 +73,7 @@ impl fmt::Debug for ReadIndex {
 }
 
 impl Future for ReadIndex {
-    type Output = Result<LogIndex, Refusal>;
+    type Output = Result<LogIndex, Rejection>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = match &mut self.answer {
@@ -100,7 +100,7 @@ impl NodeImpl {
     pub(in crate::node) fn answer_reads(
         self: &Arc<Self>,
         to: Vec<ReadCaller>,
-        answer: Result<LogIndex, Why>,
+        answer: Result<LogIndex, Reason>,
     ) {
         let answer = answer.map_err(|why| why.status());
         let mut here = Vec::with_capacity(to.len());
@@ -124,7 +124,7 @@ impl NodeImpl {
         match answer {
             Ok(index) if index > applied && !here.is_empty() => {
                 if NodeState::lags_too_far(self.options.raft.max_read_index_lag, index, applied) {
-                    return tell(here, &Err(Why::LagsTooFar.status()));
+                    return tell(here, &Err(Reason::LagsTooFar.status()));
                 }
                 self.park(index, here);
             }
@@ -170,7 +170,7 @@ impl NodeImpl {
         drop(parked);
         let applied = self.view.applied();
         for (batch, needed) in late {
-            take(&batch, &Err(Why::Behind(needed, applied).status()));
+            take(&batch, &Err(Reason::Behind(needed, applied).status()));
         }
         are_left
     }

@@ -6,7 +6,7 @@ use jraft_spi::status::{NodeStatus, Role};
 use jraft_spi::{Cause, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use crate::closure::Refusal;
+use crate::closure::Rejection;
 use crate::node::node_impl::NodeImpl;
 use crate::raft::state::event::Event;
 
@@ -17,8 +17,8 @@ impl NodeImpl {
     /// Runs `work` on the loop as long as the caller waits for it. It needs timers, and the caller may have an executor without any.
     pub(crate) async fn wait_on_loop<T: Send + 'static>(
         &self,
-        work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
-    ) -> Result<T, Refusal> {
+        work: impl Future<Output = Result<T, Rejection>> + Send + 'static,
+    ) -> Result<T, Rejection> {
         let (mut sender, answer) = oneshot::channel();
         self.env.on_loop("caller", async move {
             tokio::select! {
@@ -29,7 +29,7 @@ impl NodeImpl {
         });
         let gone = |_| {
             let status = Status::new(RaftError::ENODESHUTDOWN, "the node's loop has ended");
-            Err(Refusal::ShuttingDown(status))
+            Err(Rejection::ShuttingDown(status))
         };
         answer.await.unwrap_or_else(gone)
     }
@@ -40,7 +40,7 @@ impl NodeImpl {
         to: Option<PeerId>,
         within: Duration,
         cause: Cause,
-    ) -> Result<PeerId, Refusal> {
+    ) -> Result<PeerId, Rejection> {
         let wanted = to.clone();
         self.ask(|caller| Event::Transfer { to: wanted, within, cause, caller }).await?;
         // This node leads no longer. The successor says so when it is elected.
@@ -49,13 +49,13 @@ impl NodeImpl {
             None => Ok(leader),
             Some(to) => {
                 let text = format!("{leader} leads now, not {to}");
-                Err(Refusal::Failed(Status::new(RaftError::ECANCELED, text)))
+                Err(Rejection::Failed(Status::new(RaftError::ECANCELED, text)))
             }
         }
     }
 
     /// See `Node::wait_for_leader`.
-    pub(super) async fn wait_for_leader(&self, within: Duration) -> Result<PeerId, Refusal> {
+    pub(super) async fn wait_for_leader(&self, within: Duration) -> Result<PeerId, Rejection> {
         let mut watch = self.watch_leader();
         let found = watch.until(|status| match status.role {
             Role::Transferring | Role::Uninitialized => false,
@@ -69,7 +69,7 @@ impl NodeImpl {
                 }
                 status.leader.filter(|_| status.role.is_active()).ok_or_else(|| {
                     let text = format!("{} is {}", status.id, status.role);
-                    Refusal::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, text))
+                    Rejection::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, text))
                 })
             }
             () = self.env.sleep(within) => {
@@ -77,7 +77,7 @@ impl NodeImpl {
                 if let Some(why) = self.view.status().no_leader {
                     text += &format!(": {}", why.message());
                 }
-                Err(Refusal::Timeout(Status::new(RaftError::ETIMEDOUT, text)))
+                Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, text)))
             }
         }
     }
@@ -107,6 +107,6 @@ impl NodeImpl {
 }
 
 /// A node that was removed waits for no leader. One that was never added does: it may be added at any time.
-fn was_removed(node: &NodeStatus) -> Option<Refusal> {
-    Refusal::outsider(node).filter(|_| !node.conf.is_empty())
+fn was_removed(node: &NodeStatus) -> Option<Rejection> {
+    Rejection::outsider(node).filter(|_| !node.conf.is_empty())
 }

@@ -69,7 +69,7 @@ impl Node {
     /// include everything that the group has committed. Entries that are no longer in memory are
     /// read on a background thread, so the future never blocks and runs on any executor.
     ///
-    /// In a group started with `start_app` or [`start_routed`], the envelope around the command is
+    /// In a group started with `start_app` or [`start_forwarding`], the envelope around the command is
     /// removed, and the entries that the library writes for itself are skipped. The command of an
     /// `App` is returned as MessagePack; decode it with `rmp_serde::from_slice`. A request that was
     /// retried with `propose_once` is applied once, but each attempt that reached the log is
@@ -80,7 +80,7 @@ impl Node {
     /// # Errors
     /// See [`UserLogError`]. A failed read does not affect the node.
     ///
-    /// [`start_routed`]: crate::RaftGroupBuilder::start_routed
+    /// [`start_forwarding`]: crate::RaftGroupBuilder::start_forwarding
     pub async fn read_committed_user_log(&self, index: LogIndex) -> Result<UserLog, UserLogError> {
         let node = self.inner();
         let applied = node.view.applied();

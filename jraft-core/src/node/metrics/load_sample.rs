@@ -1,4 +1,4 @@
-//! `Beat`: how busy a node was for some seconds.
+//! `LoadSample`: how busy a node was for some seconds.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,7 +8,7 @@ pub(in crate::node) const PERIOD: Duration = Duration::from_secs(10);
 
 /// What happened from one beat to the next. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) struct Beat {
+pub(in crate::node) struct LoadSample {
     pub(in crate::node) written: u64,
     /// The longest sync, or the age of a write that has not ended.
     pub(in crate::node) sync: u64,
@@ -17,7 +17,7 @@ pub(in crate::node) struct Beat {
     pub(in crate::node) waiting: u64,
 }
 
-impl fmt::Display for Beat {
+impl fmt::Display for LoadSample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { written, sync, apply, waiting } = self;
         write!(

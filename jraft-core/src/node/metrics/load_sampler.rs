@@ -1,23 +1,23 @@
-//! `Pulse`: what a node did in each 10 s of the last hour. Somebody who asks later why a leader fell sees whether its load had grown or its disk had
+//! `LoadSampler`: what a node did in each 10 s of the last hour. Somebody who asks later why a leader fell sees whether its load had grown or its disk had
 //! slowed down, also without Prometheus.
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::metrics::Distribution;
+use jraft_spi::metrics::HistogramSnapshot;
 use jraft_spi::report::{LogReport, in_millis};
 
-use super::load_sample::{Beat, PERIOD};
+use super::load_sample::{LoadSample, PERIOD};
 use crate::node::node_impl::NodeImpl;
 
 /// What the meters had counted at the last beat.
 #[derive(Default)]
-pub(in crate::node) struct Pulse {
+pub(in crate::node) struct LoadSampler {
     next: MonoTime,
     written: u64,
-    sync: Distribution,
-    apply: Distribution,
+    sync: HistogramSnapshot,
+    apply: HistogramSnapshot,
 }
 
-impl Pulse {
+impl LoadSampler {
     /// Asked once a second. A node that does nothing leaves no beats.
     pub(in crate::node) fn look(&mut self, node: &NodeImpl) {
         let now = node.env.clock.now();
@@ -29,10 +29,10 @@ impl Pulse {
         let mut log = LogReport::default();
         node.disks.lane.meters.add_to_report(now, &mut log);
         let apply = node.meters.machine.apply();
-        let longest = |now: &Distribution, before: &Distribution| {
+        let longest = |now: &HistogramSnapshot, before: &HistogramSnapshot| {
             now.since(before).quantile(1.0).map_or(0, in_millis)
         };
-        let beat = Beat {
+        let beat = LoadSample {
             written: log.written_entries - self.written,
             sync: longest(&log.sync, &self.sync).max(log.waits_ms),
             apply: longest(&apply, &self.apply),

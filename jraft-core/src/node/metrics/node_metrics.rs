@@ -1,4 +1,4 @@
-//! `NodeMeters`: what a node counts and times. A turn or a batch is measured once, for all the commands in it.
+//! `NodeMetrics`: what a node counts and times. A turn or a batch is measured once, for all the commands in it.
 //!
 //! No decision reads a meter.
 
@@ -6,21 +6,21 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
-use jraft_spi::metrics::{Counter, Distribution, Histogram};
+use jraft_spi::metrics::{Counter, Histogram, HistogramSnapshot};
 use jraft_spi::report::{NodeReport, ProposalReport};
 use jraft_spi::status::Role;
 
-use crate::raft::state::log_event::Note;
-use crate::raft::state::reason::Why;
+use crate::raft::state::log_event::LogEvent;
+use crate::raft::state::reason::Reason;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
 /// See the [module](self).
-pub(crate) struct NodeMeters {
+pub(crate) struct NodeMetrics {
     pub(in crate::node) began: MonoTime,
-    pub(in crate::node) turn: TurnMeters,
-    pub(in crate::node) machine: MachineMeters,
-    pub(in crate::node) callers: CallerMeters,
+    pub(in crate::node) turn: IterationMetrics,
+    pub(in crate::node) machine: FsmMetrics,
+    pub(in crate::node) callers: CallerMetrics,
     /// Written by the leader of a routed group, when it compares the members.
     states_differ: Mutex<Option<String>>,
 }
@@ -28,7 +28,7 @@ pub(crate) struct NodeMeters {
 /// Written by the turn. Apart from the others in memory, since their threads would take the cache line from each other.
 #[repr(align(128))]
 #[derive(Default)]
-pub(in crate::node) struct TurnMeters {
+pub(in crate::node) struct IterationMetrics {
     queue: Histogram,
     commit: Histogram,
     refused: Mutex<BTreeMap<&'static str, u64>>,
@@ -42,7 +42,7 @@ pub(in crate::node) struct TurnMeters {
 /// Written by the lane of the state machine.
 #[repr(align(128))]
 #[derive(Default)]
-pub(in crate::node) struct MachineMeters {
+pub(in crate::node) struct FsmMetrics {
     /// Batches that are committed, and not yet applied.
     committed: Mutex<VecDeque<CommittedBatch>>,
     /// Up to where the first of them reaches, so that the lane can ask without the lock.
@@ -57,7 +57,7 @@ pub(in crate::node) struct MachineMeters {
 /// Written by the threads of the application.
 #[repr(align(128))]
 #[derive(Default)]
-pub(in crate::node) struct CallerMeters {
+pub(in crate::node) struct CallerMetrics {
     /// The queue of proposals was full.
     pub(in crate::node) busy: Counter,
     pub(in crate::node) leased_reads: Counter,
@@ -97,14 +97,14 @@ impl Proposed {
         last: LogIndex,
         count: u64,
         (queued, accepted): (MonoTime, MonoTime),
-        meters: &TurnMeters,
+        meters: &IterationMetrics,
     ) {
         meters.queue.record(accepted.since(queued), count);
         self.batches.push_back(ProposedBatch { last, count, queued, accepted });
     }
 
     /// Everything up to `upto` is committed, and goes to the state machine.
-    pub(in crate::node) fn commit(&mut self, upto: LogIndex, now: MonoTime, meters: &NodeMeters) {
+    pub(in crate::node) fn commit(&mut self, upto: LogIndex, now: MonoTime, meters: &NodeMetrics) {
         let mut committed = meters.machine.committed.lock();
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= upto) {
             let ProposedBatch { last, count: own, queued, accepted } = batch;
@@ -126,7 +126,7 @@ impl Proposed {
     }
 }
 
-impl MachineMeters {
+impl FsmMetrics {
     fn show_next(&self, committed: &VecDeque<CommittedBatch>) {
         let next = committed.front().map_or(u64::MAX, |batch| batch.upto.0);
         self.next.store(next, Ordering::Relaxed);
@@ -166,7 +166,7 @@ impl MachineMeters {
     }
 
     /// How long the calls of `on_apply` took.
-    pub(in crate::node) fn apply(&self) -> Distribution {
+    pub(in crate::node) fn apply(&self) -> HistogramSnapshot {
         self.apply.distribution()
     }
 
@@ -178,48 +178,48 @@ impl MachineMeters {
 
 const APPLY: &str = "on_apply";
 
-impl TurnMeters {
-    pub(in crate::node) fn refuse(&self, why: &Why) {
+impl IterationMetrics {
+    pub(in crate::node) fn refuse(&self, why: &Reason) {
         *self.refused.lock().entry(refusal(why)).or_default() += 1;
     }
 
     /// Counts what a line in the log tells.
-    pub(in crate::node) fn note(&self, note: &Note) {
+    pub(in crate::node) fn note(&self, note: &LogEvent) {
         match note {
-            Note::Role { from: (_, _), to: (Role::Leader, _), .. } => self.won.add(1),
-            Note::Role { from: (Role::Candidate, _), .. } => self.lost.add(1),
-            Note::Role { from, to, why, .. }
+            LogEvent::Role { from: (_, _), to: (Role::Leader, _), .. } => self.won.add(1),
+            LogEvent::Role { from: (Role::Candidate, _), .. } => self.lost.add(1),
+            LogEvent::Role { from, to, why, .. }
                 if from.0.is_leader_like() && !to.0.is_leader_like() =>
             {
                 *self.ended.lock().entry(why.cause().word()).or_default() += 1;
             }
-            Note::Saved(_) | Note::Installed(_) => self.snapshots.add(1),
-            Note::NoSnapshot(_) => self.snapshots_failed.add(1),
+            LogEvent::Saved(_) | LogEvent::Installed(_) => self.snapshots.add(1),
+            LogEvent::NoSnapshot(_) => self.snapshots_failed.add(1),
             _ => {}
         }
     }
 }
 
 /// The reason in a word, from a short list: each is a series of its own for who collects metrics.
-const fn refusal(why: &Why) -> &'static str {
+const fn refusal(why: &Reason) -> &'static str {
     match why {
-        Why::NotLeader | Why::NotActive(..) => "not_leader",
-        Why::HandingOver => "handing_over",
-        Why::LogFull(_) => "log_full",
-        Why::DiskFull(_) => "disk_full",
-        Why::OtherTerm { .. } => "other_term",
-        Why::ShuttingDown(_) | Why::ShutsDown => "shutting_down",
+        Reason::NotLeader | Reason::NotActive(..) => "not_leader",
+        Reason::HandingOver => "handing_over",
+        Reason::LogFull(_) => "log_full",
+        Reason::DiskFull(_) => "disk_full",
+        Reason::OtherTerm { .. } => "other_term",
+        Reason::ShuttingDown(_) | Reason::ShutsDown => "shutting_down",
         _ => "other",
     }
 }
 
-impl NodeMeters {
+impl NodeMetrics {
     pub(in crate::node) fn new(now: MonoTime) -> Self {
         Self {
             began: now,
-            turn: TurnMeters::default(),
-            machine: MachineMeters::default(),
-            callers: CallerMeters::default(),
+            turn: IterationMetrics::default(),
+            machine: FsmMetrics::default(),
+            callers: CallerMetrics::default(),
             states_differ: Mutex::default(),
         }
     }
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn each_stage_of_a_batch_is_timed_once_for_all_its_commands() {
-        let meters = NodeMeters::new(at(0));
+        let meters = NodeMetrics::new(at(0));
         let mut proposed = Proposed::default();
         proposed.accept(LogIndex(10), 10, (at(1), at(2)), &meters.turn);
         proposed.accept(LogIndex(12), 2, (at(3), at(5)), &meters.turn);
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn a_state_machine_that_hangs_costs_no_memory() {
-        let meters = NodeMeters::new(at(0));
+        let meters = NodeMetrics::new(at(0));
         let mut proposed = Proposed::default();
         for index in 1..5000 {
             proposed.commit(LogIndex(index), at(index), &meters);

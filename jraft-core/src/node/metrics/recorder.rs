@@ -8,10 +8,10 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::report::in_millis;
 use jraft_spi::status::Role;
 
-use super::load_sample::Beat;
+use super::load_sample::LoadSample;
 use crate::explain::{Fact, Fall};
-use crate::raft::state::health::peer_health::PeerVitals;
-use crate::raft::state::log_event::{Level, Note};
+use crate::raft::state::health::peer_health::PeerHealth;
+use crate::raft::state::log_event::{Level, LogEvent};
 use crate::sync::Mutex;
 
 /// So many notes are kept.
@@ -26,19 +26,19 @@ const PAUSE: Duration = Duration::from_secs(60);
 const LONGEST: usize = 600;
 
 /// A note, and the time of its step.
-type Known = Arc<(MonoTime, Note)>;
+type Known = Arc<(MonoTime, LogEvent)>;
 
 /// See the [module](self).
 #[derive(Default)]
 pub(in crate::node) struct Recorder {
     notes: Mutex<VecDeque<Known>>,
-    beats: Mutex<VecDeque<(MonoTime, Beat)>>,
+    beats: Mutex<VecDeque<(MonoTime, LoadSample)>>,
     /// When a file was written last.
     kept: Mutex<Option<MonoTime>>,
 }
 
 impl Recorder {
-    pub(in crate::node) fn add(&self, at: MonoTime, note: Note) {
+    pub(in crate::node) fn add(&self, at: MonoTime, note: LogEvent) {
         let mut notes = self.notes.lock();
         if is_repeated(&notes, at, &note) {
             return;
@@ -49,7 +49,7 @@ impl Recorder {
         notes.push_back(Arc::new((at, note)));
     }
 
-    pub(super) fn beat(&self, at: MonoTime, beat: Beat) {
+    pub(super) fn beat(&self, at: MonoTime, beat: LoadSample) {
         let mut beats = self.beats.lock();
         if beats.len() == MOST_BEATS {
             beats.pop_front();
@@ -58,7 +58,7 @@ impl Recorder {
     }
 
     /// The newest ones, so many at most.
-    pub(super) fn beats(&self, most: usize) -> Vec<(MonoTime, Beat)> {
+    pub(super) fn beats(&self, most: usize) -> Vec<(MonoTime, LoadSample)> {
         let beats = self.beats.lock();
         beats.range(beats.len().saturating_sub(most)..).copied().collect()
     }
@@ -80,17 +80,18 @@ impl Recorder {
     }
 }
 
-fn is_repeated(notes: &VecDeque<Known>, now: MonoTime, note: &Note) -> bool {
-    if !matches!(note, Note::Refuses { .. } | Note::SlowDisk(_) | Note::SlowCall(..)) {
+fn is_repeated(notes: &VecDeque<Known>, now: MonoTime, note: &LogEvent) -> bool {
+    if !matches!(note, LogEvent::Refuses { .. } | LogEvent::SlowDisk(_) | LogEvent::SlowCall(..)) {
         return false;
     }
     let recent = notes.iter().rev().take_while(|known| now.since(known.0) < AGAIN);
     recent.map(|known| &known.1).any(|known| match (known, note) {
         (
-            Note::Refuses { candidate, why, .. },
-            Note::Refuses { candidate: other, why: reason, .. },
+            LogEvent::Refuses { candidate, why, .. },
+            LogEvent::Refuses { candidate: other, why: reason, .. },
         ) => candidate == other && why == reason,
-        (Note::SlowDisk(_), Note::SlowDisk(_)) | (Note::SlowCall(..), Note::SlowCall(..)) => true,
+        (LogEvent::SlowDisk(_), LogEvent::SlowDisk(_))
+        | (LogEvent::SlowCall(..), LogEvent::SlowCall(..)) => true,
         _ => false,
     })
 }
@@ -104,12 +105,12 @@ pub(super) fn shorten(mut text: String) -> String {
 }
 
 /// For people.
-pub(super) fn text(note: &Note) -> String {
+pub(super) fn text(note: &LogEvent) -> String {
     match note {
-        Note::Role { why, vitals, .. } => {
+        LogEvent::Role { why, vitals, .. } => {
             let peers = vitals.iter().flat_map(|vitals| vitals.silent());
             let silent = peers.map(|peer| {
-                let PeerVitals { peer, silent, lag, .. } = peer;
+                let PeerHealth { peer, silent, lag, .. } = peer;
                 let lacked =
                     lag.map(|lag| format!(", and lacked {lag} entries")).unwrap_or_default();
                 format!("; {peer} was silent for {} ms{lacked}", in_millis(*silent))
@@ -121,9 +122,9 @@ pub(super) fn text(note: &Note) -> String {
 }
 
 /// What a note says about who leads.
-pub(super) fn fact(note: &Note) -> Fact {
+pub(super) fn fact(note: &LogEvent) -> Fact {
     match note {
-        Note::Role { from, to, why, vitals } => {
+        LogEvent::Role { from, to, why, vitals } => {
             let term = to.1.0;
             match (from.0, to.0) {
                 (Role::Uninitialized, _) => Fact::Begins,
@@ -147,30 +148,32 @@ pub(super) fn fact(note: &Note) -> Fact {
                 _ => Fact::Other,
             }
         }
-        Note::Follows { leader, term } => Fact::Follows { leader: leader.clone(), term: term.0 },
-        Note::Leaves { leader, term, silent, why } => Fact::Leaves {
+        LogEvent::Follows { leader, term } => {
+            Fact::Follows { leader: leader.clone(), term: term.0 }
+        }
+        LogEvent::Leaves { leader, term, silent, why } => Fact::Leaves {
             leader: leader.clone(),
             term: term.0,
             silent: in_millis(*silent),
             cause: why.cause(),
         },
-        Note::Votes { candidate, term } => {
+        LogEvent::Votes { candidate, term } => {
             Fact::Votes { candidate: candidate.clone(), term: term.0 }
         }
-        Note::Refuses { candidate, .. } => Fact::Refuses { candidate: candidate.clone() },
-        Note::AskedToLead { leader, cause } => {
+        LogEvent::Refuses { candidate, .. } => Fact::Refuses { candidate: candidate.clone() },
+        LogEvent::AskedToLead { leader, cause } => {
             Fact::AskedToLead { leader: leader.clone(), cause: *cause }
         }
-        Note::PeerSilent { peer, silent, .. } => {
+        LogEvent::PeerSilent { peer, silent, .. } => {
             Fact::PeerSilent { peer: peer.clone(), silent: in_millis(*silent) }
         }
-        Note::Halted(halted) => {
+        LogEvent::Halted(halted) => {
             Fact::MachineFails { why: shorten(halted.why.message().to_owned()) }
         }
-        Note::NoLeader(_, code) => Fact::NoLeader { code: *code },
-        Note::LongCall(..) => Fact::MachineFails { why: note.to_string() },
-        Note::Asked { by, ends, .. } => Fact::Asked { by: shorten(by.clone()), ends: *ends },
-        Note::SlowDisk(_) | Note::DiskWaits(_) | Note::SlowCall(..) => Fact::Trouble,
+        LogEvent::NoLeader(_, code) => Fact::NoLeader { code: *code },
+        LogEvent::LongCall(..) => Fact::MachineFails { why: note.to_string() },
+        LogEvent::Asked { by, ends, .. } => Fact::Asked { by: shorten(by.clone()), ends: *ends },
+        LogEvent::SlowDisk(_) | LogEvent::DiskWaits(_) | LogEvent::SlowCall(..) => Fact::Trouble,
         note if note.level() >= Level::Warning => Fact::Trouble,
         _ => Fact::Other,
     }
@@ -179,7 +182,7 @@ pub(super) fn fact(note: &Note) -> Fact {
 #[cfg(all(test, not(feature = "shuttle")))]
 mod tests {
     use jraft_spi::Term;
-    use jraft_spi::message::VoteRefusal;
+    use jraft_spi::message::VoteRejection;
 
     use super::*;
 
@@ -192,7 +195,7 @@ mod tests {
         let recorder = Recorder::default();
         let mut files = 0;
         for number in 0..10_000 {
-            recorder.add(at(number / 100), Note::RoomAgain);
+            recorder.add(at(number / 100), LogEvent::RoomAgain);
             files += u32::from(recorder.may_keep(at(number / 100)));
         }
         let notes = recorder.newest(usize::MAX);
@@ -205,13 +208,13 @@ mod tests {
         let recorder = Recorder::default();
         let refuse = |second: u64, name: &str, why| {
             let candidate = name.parse().unwrap();
-            recorder.add(at(second), Note::Refuses { candidate, term: Term(1), why });
+            recorder.add(at(second), LogEvent::Refuses { candidate, term: Term(1), why });
             recorder.newest(usize::MAX).len()
         };
-        assert_eq!(refuse(0, "a:1", VoteRefusal::HasLeader), 1);
-        assert_eq!(refuse(9, "a:1", VoteRefusal::HasLeader), 1);
-        assert_eq!(refuse(9, "b:1", VoteRefusal::HasLeader), 2);
-        assert_eq!(refuse(9, "a:1", VoteRefusal::NewerLog), 3);
-        assert_eq!(refuse(10, "a:1", VoteRefusal::HasLeader), 4);
+        assert_eq!(refuse(0, "a:1", VoteRejection::HasLeader), 1);
+        assert_eq!(refuse(9, "a:1", VoteRejection::HasLeader), 1);
+        assert_eq!(refuse(9, "b:1", VoteRejection::HasLeader), 2);
+        assert_eq!(refuse(9, "a:1", VoteRejection::NewerLog), 3);
+        assert_eq!(refuse(10, "a:1", VoteRejection::HasLeader), 4);
     }
 }

@@ -10,7 +10,7 @@ use jraft_spi::status::Role;
 use super::recorder::{MOST, fact, shorten, text};
 use crate::explain::{Date, Fact, Record};
 use crate::node::node_impl::NodeImpl;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::timer::LateRun;
 use crate::worker::snapshot::SnapshotCommand;
 
@@ -38,12 +38,12 @@ impl NodeImpl {
         let mut records: Vec<Record> = noted.collect();
         records.extend(self.timers.late_runs().into_iter().map(late));
         let beats = self.recorder.beats(beats).into_iter();
-        records.extend(beats.map(|(at, beat)| record(at, beat.to_string(), Fact::Pulse)));
+        records.extend(beats.map(|(at, beat)| record(at, beat.to_string(), Fact::LoadSampler)));
         records.sort_by_key(|record| record.at);
         records
     }
 
-    pub(in crate::node) fn remember(self: &Arc<Self>, at: MonoTime, note: Note) {
+    pub(in crate::node) fn remember(self: &Arc<Self>, at: MonoTime, note: LogEvent) {
         let worst = worth_a_file(&note);
         self.recorder.add(at, note);
         if let Some(cause) = worst {
@@ -87,9 +87,9 @@ impl NodeImpl {
 }
 
 /// Why this node fails, or leads no longer though it wanted to.
-fn worth_a_file(note: &Note) -> Option<Cause> {
+fn worth_a_file(note: &LogEvent) -> Option<Cause> {
     const WANTED: [Cause; 3] = [Cause::ShutDown, Cause::Removed, Cause::ResetPeers];
-    let Note::Role { from, to, why, .. } = note else { return None };
+    let LogEvent::Role { from, to, why, .. } = note else { return None };
     let ends = from.0 == Role::Leader && to.0 != Role::Transferring || to.0 == Role::Error;
     Some(why.cause()).filter(|cause| ends && !WANTED.contains(cause))
 }

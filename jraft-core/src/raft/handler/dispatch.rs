@@ -5,7 +5,7 @@ use jraft_spi::message::RaftRequest;
 
 use crate::raft::state::effect::{Effect, ReplyTo, Step, TimerKind};
 use crate::raft::state::event::Event;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
@@ -16,7 +16,7 @@ impl NodeState {
             Event::Shutdown => self.on_shutdown(step),
             Event::Failed(status) => self.on_error(&status, step),
             Event::Halted(halted) => self.on_halted(halted, step),
-            Event::Applied(sum) => self.applied_sums.add(sum),
+            Event::Applied(sum) => self.applied_hashes.add(sum),
             Event::Timer(kind) => self.on_timer(kind, step),
             // The turn takes them itself, all at once.
             Event::Tasks => {}
@@ -42,7 +42,7 @@ impl NodeState {
             Event::Snapshot(number, news) => self.on_snapshot_news(number, news, step),
             Event::LongCall(method, lasting) => {
                 if self.on_long_call(lasting, step) {
-                    step.note(Note::LongCall(method, lasting));
+                    step.note(LogEvent::LongCall(method, lasting));
                 }
             }
             Event::Reads(callers) => self.on_read_index(callers, step),

@@ -6,7 +6,7 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex, PeerId, Term};
 use crate::raft::state::node_state::NodeState;
 
 /// What a node decides with, between two steps. Nothing here is a promise: see `Node::status` for what users may know.
-pub struct Inside<'a>(pub(crate) &'a NodeState);
+pub struct Inspector<'a>(pub(crate) &'a NodeState);
 
 /// What a leader knows of a peer.
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +21,7 @@ pub struct PeerProgress<'a> {
     pub inflight: usize,
 }
 
-impl Inside<'_> {
+impl Inspector<'_> {
     /// The role.
     pub const fn role(&self) -> Role {
         self.0.role()

@@ -8,17 +8,17 @@ use jraft_spi::{LogId, PeerId, Status, Term};
 use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use crate::raft::state::election::no_leader::NoLeader;
 use crate::raft::state::election::priority::Priority;
-use crate::raft::state::health::peer_health::Vitals;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::health::peer_health::PeerHealthSummary;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 impl NodeState {
     pub(in crate::raft) fn change_role(
         &mut self,
         role: Role,
         term: Term,
-        why: Why,
+        why: Reason,
         step: &mut Step,
     ) {
         self.change_role_with(role, term, why, None, step);
@@ -28,15 +28,15 @@ impl NodeState {
         &mut self,
         role: Role,
         term: Term,
-        why: Why,
-        vitals: Option<Box<Vitals>>,
+        why: Reason,
+        vitals: Option<Box<PeerHealthSummary>>,
         step: &mut Step,
     ) {
         let from = (self.role, self.term);
         let to = (role, term);
         self.role = role;
         if from != to {
-            step.note(Note::Role { from, to, why, vitals });
+            step.note(LogEvent::Role { from, to, why, vitals });
         }
     }
 
@@ -45,28 +45,28 @@ impl NodeState {
         if self.role != Role::Uninitialized {
             return;
         }
-        self.change_role(Role::Follower, self.term, Why::Started, step);
+        self.change_role(Role::Follower, self.term, Reason::Started, step);
         self.last_leader_contact = step.now;
         self.settle_snapshot(step);
         if self.stands_aside(step) {
             return;
         }
         if self.conf.conf.is_empty() {
-            step.note(Note::WaitsToBeAdded);
+            step.note(LogEvent::WaitsToBeAdded);
             return;
         }
         let known = &self.conf;
         let initial = &self.initial_conf;
         if known.id != LogId::NONE && !initial.is_empty() && !known.conf.has_same_members(initial) {
-            step.note(Note::OtherMembers(Arc::clone(known), initial.clone()));
+            step.note(LogEvent::OtherMembers(Arc::clone(known), initial.clone()));
         }
         if let Some(owner) = self.directory_owner(self.me(), self.incarnation) {
-            step.note(Note::DirectoryOf(owner));
+            step.note(LogEvent::DirectoryOf(owner));
         }
         self.restart_election_timer(step);
         let alone = self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
         if alone {
-            self.elect_self(Why::OnlyMember, step);
+            self.elect_self(Reason::OnlyMember, step);
         } else if !self.has_log() && !self.priority.prefers_some() {
             // A new group begins when its last member is up, and does not wait for a timeout. If there is a leader, the other members do not vote for this node.
             // With priorities it waits: the preferred member might be the last to start.
@@ -75,7 +75,7 @@ impl NodeState {
     }
 
     /// Makes this node a follower in `term`, from any active role.
-    pub(crate) fn step_down(&mut self, term: Term, why: Why, step: &mut Step) {
+    pub(crate) fn step_down(&mut self, term: Term, why: Reason, step: &mut Step) {
         if !self.role.is_active() {
             return;
         }
@@ -100,22 +100,22 @@ impl NodeState {
     }
 
     /// Forgets the leader; the state machine hears of it if this node followed one.
-    pub(super) fn forget_leader(&mut self, why: &Why, step: &mut Step) {
+    pub(super) fn forget_leader(&mut self, why: &Reason, step: &mut Step) {
         self.refuse_readers(why, step);
         if let Some(leader) = self.leader.take().filter(|_| !self.role.is_leader_like()) {
             self.priority = Priority::new(&self.setup, &self.conf, Some(&leader));
             let term = self.term;
             let why = why.clone();
             let silent = step.now.since(self.last_leader_contact);
-            step.note(Note::Leaves { leader: leader.clone(), term, silent, why: why.clone() });
+            step.note(LogEvent::Leaves { leader: leader.clone(), term, silent, why: why.clone() });
             step.tell(FsmNotice::StopFollowing { leader, term, why });
         }
     }
 
     pub(super) fn follow_leader(&mut self, leader: PeerId, step: &mut Step) {
         let term = self.term;
-        let why = Why::NewLeader(leader.clone());
-        step.note(Note::Follows { leader: leader.clone(), term });
+        let why = Reason::NewLeader(leader.clone());
+        step.note(LogEvent::Follows { leader: leader.clone(), term });
         // Votes for an election that is not needed any more.
         self.pre_vote = None;
         self.no_leader = NoLeader::default();
@@ -138,14 +138,14 @@ impl NodeState {
         if !self.role.is_active() && self.role != Role::Uninitialized {
             return;
         }
-        step.note(Note::Fails(error.clone()));
+        step.note(LogEvent::Fails(error.clone()));
         if self.role.is_active() {
-            self.step_down(self.term, Why::Failed(error.clone()), step);
+            self.step_down(self.term, Reason::Failed(error.clone()), step);
             step.timer(TimerKind::Election, TimerAction::Stop);
             self.drop_promises(step);
             self.drop_snapshots(step);
         }
-        self.change_role(Role::Error, self.term, Why::Failed(error.clone()), step);
+        self.change_role(Role::Error, self.term, Reason::Failed(error.clone()), step);
         self.error = Some(error.clone());
         step.tell(FsmNotice::Error(error.clone()));
     }
@@ -153,7 +153,7 @@ impl NodeState {
     /// A decision broke an invariant: what this node believes cannot be trusted, so it ends here, without a word to its
     /// peers.
     pub(crate) fn break_down(&mut self, broken: &str, step: &mut Step) {
-        let why = Why::Broken(broken.to_owned());
+        let why = Reason::Broken(broken.to_owned());
         let from = (self.role, self.term);
         self.role = Role::Error;
         let mut readers = self.pending_reads.take_readers();
@@ -172,8 +172,8 @@ impl NodeState {
         step.push(Effect::AnswerReads { to: readers, answer: Err(why.clone()) });
         let status = why.status();
         let to = (self.role, self.term);
-        step.note(Note::Role { from, to, why: why.clone(), vitals: None });
-        step.note(Note::Fails(status.clone()));
+        step.note(LogEvent::Role { from, to, why: why.clone(), vitals: None });
+        step.note(LogEvent::Fails(status.clone()));
         for timer in TimerKind::ALL {
             step.timer(timer, TimerAction::Stop);
         }
@@ -184,12 +184,12 @@ impl NodeState {
 
     /// Stops taking part.
     pub(crate) fn on_shutdown(&mut self, step: &mut Step) {
-        self.step_down(self.term, Why::ShutsDown, step);
+        self.step_down(self.term, Reason::ShutsDown, step);
         step.timer(TimerKind::Election, TimerAction::Stop);
         self.drop_promises(step);
         self.drop_snapshots(step);
         if self.role < Role::Shutting {
-            self.change_role(Role::Shutting, self.term, Why::ShutsDown, step);
+            self.change_role(Role::Shutting, self.term, Reason::ShutsDown, step);
         }
     }
 

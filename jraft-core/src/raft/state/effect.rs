@@ -8,14 +8,14 @@ use jraft_spi::rpc::Replier;
 use jraft_spi::snapshot::SnapshotUri;
 use jraft_spi::storage::{RaftMeta, ReadLimit};
 use jraft_spi::{
-    Configuration, ConfigurationEntry, Lineage, LogId, LogIndex, PeerId, ReadOnlyOption, Status,
+    ClusterId, Configuration, ConfigurationEntry, LogId, LogIndex, PeerId, ReadOnlyOption, Status,
     Term,
 };
 use tokio::sync::oneshot;
 
-use super::ids::{JobNumber, Ticket, Version};
-use super::log_event::Note;
-use super::reason::Why;
+use super::ids::{JobNumber, Version, WriteId};
+use super::log_event::LogEvent;
+use super::reason::Reason;
 use crate::closure::{AcceptedTask, Reader, Task};
 use crate::raft::state::log::EntrySlice;
 
@@ -46,12 +46,12 @@ impl Step {
         self.push(Effect::Reply { to, answer: Ok(response) });
     }
 
-    pub(crate) fn refuse(&mut self, to: ReplyTo, why: Why) {
+    pub(crate) fn refuse(&mut self, to: ReplyTo, why: Reason) {
         self.push(Effect::Reply { to, answer: Err(why) });
     }
 
-    pub(crate) fn note(&mut self, note: Note) {
-        self.push(Effect::Note(self.now, note));
+    pub(crate) fn note(&mut self, note: LogEvent) {
+        self.push(Effect::LogEvent(self.now, note));
     }
 }
 
@@ -60,13 +60,13 @@ impl Step {
 #[must_use]
 pub(crate) enum Effect {
     /// Write to the disk behind all that was handed over before; then say `on_durable(ticket)`.
-    Write { write: Write, ticket: Ticket },
+    Write { write: Write, ticket: WriteId },
     /// Read entries for a peer that is far behind; then say `on_log_read`.
     ReadLog { peer: PeerId, version: Version, from: LogIndex, limit: ReadLimit },
     /// Send a request; then say how it ended.
     Send { to: PeerId, request: RaftRequest, timeout: Duration, sent: Sent },
     /// Ask a peer to fetch the newest snapshot; then say how that ended.
-    SendSnapshot { to: PeerId, timeout: Duration, sent: Sent, lineage: Lineage },
+    SendSnapshot { to: PeerId, timeout: Duration, sent: Sent, cluster_id: ClusterId },
     /// Let the state machine save its state; then say `on_snapshot_news` with the same number.
     SaveState(JobNumber),
     /// Let the state machine load the newest snapshot; then say `on_snapshot_news` with the same number.
@@ -76,17 +76,17 @@ pub(crate) enum Effect {
     /// Do something about snapshots; then say `on_snapshot_news` with the same number.
     Snapshot(JobNumber, SnapshotWork),
     /// Tell a caller which snapshot it has asked for, or why there is none.
-    AnswerSnapshot { to: SnapshotCaller, answer: Result<LogId, Why> },
+    AnswerSnapshot { to: SnapshotCaller, answer: Result<LogId, Reason> },
     /// Tell a caller that this node has done what it was asked for, or why it has not.
-    Answer { to: Caller, answer: Result<(), Why> },
+    Answer { to: Caller, answer: Result<(), Reason> },
     /// Tell a caller what the members are now, or why they have not changed.
     AnswerChange { to: ChangeCaller, answer: Result<Configuration, Unchanged> },
     /// Tell readers what they must have applied, or why nobody can tell.
-    AnswerReads { to: Vec<ReadCaller>, answer: Result<LogIndex, Why> },
+    AnswerReads { to: Vec<ReadCaller>, answer: Result<LogIndex, Reason> },
     /// Forget the entries before this one on the disk. A snapshot holds what they did.
     Compact { first_kept: LogIndex },
     /// Answer a request.
-    Reply { to: ReplyTo, answer: Result<RaftResponse, Why> },
+    Reply { to: ReplyTo, answer: Result<RaftResponse, Reason> },
     /// Answer a heartbeat, and add what the wall clock shows then. Decisions do not know that.
     AnswerHeartbeat { to: ReplyTo, answer: AppendEntriesResponse },
     /// Apply entries that are committed: first those on the disk, then those in memory.
@@ -96,9 +96,9 @@ pub(crate) enum Effect {
     /// Remember whom to tell of entries.
     Accepted(Vec<AcceptedTask>),
     /// Tell that a task was not written.
-    Refused { task: Task, why: Why },
+    Refused { task: Task, why: Reason },
     /// Tell everybody whose entry is not known to be committed that its outcome is unknown.
-    GiveUpPending { why: Why },
+    GiveUpPending { why: Reason },
     /// Drop what will never be carried out. An effect, since that runs destructors of the application, which must not run
     /// under the node's lock.
     Abandoned(Vec<Self>),
@@ -109,7 +109,7 @@ pub(crate) enum Effect {
     /// Start, stop or restart a timer.
     Timer(TimerKind, TimerAction),
     /// Remember what was decided at this time, and perhaps log it.
-    Note(MonoTime, Note),
+    LogEvent(MonoTime, LogEvent),
 }
 
 impl Effect {
@@ -139,7 +139,7 @@ impl Effect {
             Self::StandEarly { .. } => ("before early election", "after early election"),
             Self::TryDiskAgain => ("before pause of disk", "after pause of disk"),
             Self::Timer(..) => ("before timer", "after timer"),
-            Self::Note(..) => ("before note", "after note"),
+            Self::LogEvent(..) => ("before note", "after note"),
         }
     }
 }
@@ -148,9 +148,9 @@ impl Effect {
 #[derive(Debug)]
 pub(crate) enum FsmNotice {
     LeaderStart(Term),
-    LeaderStop(Why),
-    StartFollowing { leader: PeerId, term: Term, why: Why },
-    StopFollowing { leader: PeerId, term: Term, why: Why },
+    LeaderStop(Reason),
+    StartFollowing { leader: PeerId, term: Term, why: Reason },
+    StopFollowing { leader: PeerId, term: Term, why: Reason },
     Error(Status),
 }
 
@@ -268,9 +268,9 @@ pub(crate) struct ChangeCaller(pub(crate) oneshot::Sender<Result<Configuration, 
 #[derive(Debug)]
 pub(crate) enum Unchanged {
     /// And they will not.
-    Refused(Why),
+    Refused(Reason),
     /// They may change nevertheless.
-    Unknown(Why),
+    Unknown(Reason),
 }
 
 /// What was sent, to recognise its answer.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::{AppliedSum, RaftRequest, RaftResponse};
+use jraft_spi::message::{AppliedHash, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::status::Halted;
 use jraft_spi::{
@@ -13,7 +13,7 @@ use jraft_spi::{
 use super::effect::{
     Caller, ChangeCaller, ReadCaller, ReplyTo, Sent, SnapshotCaller, SnapshotNews, TimerKind,
 };
-use super::ids::{JobNumber, Ticket, Version};
+use super::ids::{JobNumber, Version, WriteId};
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(crate) enum Event {
     /// The state machine has halted.
     Halted(Halted),
     /// The state machine has applied these entries.
-    Applied(AppliedSum),
+    Applied(AppliedHash),
     /// A timer has fired.
     Timer(TimerKind),
     /// Tasks wait in the queue of proposals.
@@ -43,9 +43,9 @@ pub(crate) enum Event {
     EarlyTurn(MonoTime),
 
     /// Everything up to here is on the disk.
-    Durable(Ticket),
+    Durable(WriteId),
     /// There is no room on the disk for what has this ticket. It is tried again.
-    DiskFull(Ticket, String),
+    DiskFull(WriteId, String),
     /// Entries for a peer that is far behind.
     LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },
     /// What came of work on a snapshot.

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogIndex, PeerId, Term};
 
-use super::health::log_hash_check::Agreement;
+use super::health::log_hash_check::LogHashCheck;
 use super::membership::peer_reports::Reports;
 use super::replication::ballot_box::BallotBox;
 use super::replication::replicator::Replicator;
 use super::replication::sender::Sender;
 use crate::raft::state::effect::{Caller, ChangeCaller, ReadCaller, Step};
-use crate::raft::state::health::peer_health::{PeerVitals, Vitals};
+use crate::raft::state::health::peer_health::{PeerHealth, PeerHealthSummary};
 use crate::raft::state::ids::Version;
 use crate::raft::state::log::{BatchLimit, Log};
 use crate::raft::state::membership::incarnations::Incarnations;
@@ -24,7 +24,7 @@ pub(crate) struct Leadership {
     pub(crate) sender: Sender,
     pub(crate) replicators: BTreeMap<PeerId, Replicator>,
     pub(crate) reports: Reports,
-    pub(crate) agreement: Agreement,
+    pub(crate) agreement: LogHashCheck,
     /// Numbers replicators and their resets.
     versions: u64,
     pub(crate) ballot_box: BallotBox,
@@ -62,7 +62,7 @@ impl Leadership {
         let mut new = Self {
             replicators: BTreeMap::new(),
             reports: Reports::default(),
-            agreement: Agreement::default(),
+            agreement: LogHashCheck::default(),
             versions: 0,
             ballot_box: BallotBox::new(last.next()),
             start_at: Some(last.next()),
@@ -146,14 +146,14 @@ impl Leadership {
     }
 
     /// How its peers are. `last` is the last entry of its log.
-    pub(crate) fn vitals(&self, last: LogIndex, now: MonoTime) -> Vitals {
-        let peers = self.replicators.values().map(|to| PeerVitals {
+    pub(crate) fn vitals(&self, last: LogIndex, now: MonoTime) -> PeerHealthSummary {
+        let peers = self.replicators.values().map(|to| PeerHealth {
             peer: to.peer.clone(),
             silent: now.since(to.contact.last_answer()),
             lag: (to.matched() > LogIndex::ZERO).then(|| last.0.saturating_sub(to.matched().0)),
             error: to.contact.last_error(),
         });
-        Vitals { limit: self.sender.setup.timing.leader_lease, peers: peers.collect() }
+        PeerHealthSummary { limit: self.sender.setup.timing.leader_lease, peers: peers.collect() }
     }
 
     /// Whether reads wait.

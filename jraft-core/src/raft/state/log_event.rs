@@ -1,22 +1,22 @@
-//! `Note`: what a node remembers of a decision, as data. Most notes are lines in the log of the application, too. Their text is made outside the
+//! `LogEvent`: what a node remembers of a decision, as data. Most notes are lines in the log of the application, too. Their text is made outside the
 //! lock.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::message::VoteRefusal;
+use jraft_spi::message::VoteRejection;
 use jraft_spi::rpc::RpcError;
 use jraft_spi::status::{Halted, Role};
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogId, LogIndex, PeerId, Status, Term};
 
 use super::election::no_leader::reason;
 use super::health::log_hash_check::Difference;
-use super::health::peer_health::Vitals;
-use super::reason::{Why, causes};
+use super::health::peer_health::PeerHealthSummary;
+use super::reason::{Reason, causes};
 
 /// See the [module](self).
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Note {
+pub(crate) enum LogEvent {
     /// A tool changes something, and a leader would lead no longer for this reason.
     #[error("{by} asks: {wish}")]
     Asked { by: String, wish: String, ends: Option<Cause> },
@@ -29,16 +29,21 @@ pub(crate) enum Note {
     SlowCall(&'static str, Duration),
     /// The role or the term changed. Leaders that step down say how their peers were.
     #[error("{} of term {} becomes {} of term {}", .from.0, .from.1, .to.0, .to.1)]
-    Role { from: (Role, Term), to: (Role, Term), why: Why, vitals: Option<Box<Vitals>> },
+    Role {
+        from: (Role, Term),
+        to: (Role, Term),
+        why: Reason,
+        vitals: Option<Box<PeerHealthSummary>>,
+    },
     #[error("following {leader} in term {term}")]
     Follows { leader: PeerId, term: Term },
     /// A follower has no leader any more. It heard the last one so long ago.
     #[error("follows {leader} of term {term} no longer, which it heard {} ms ago: {why}", silent.as_millis())]
-    Leaves { leader: PeerId, term: Term, silent: Duration, why: Why },
+    Leaves { leader: PeerId, term: Term, silent: Duration, why: Reason },
     #[error("votes for {candidate} in term {term}")]
     Votes { candidate: PeerId, term: Term },
     #[error("refuses {candidate} its vote for term {term}{}", reason(Some(*why)))]
-    Refuses { candidate: PeerId, term: Term, why: VoteRefusal },
+    Refuses { candidate: PeerId, term: Term, why: VoteRejection },
     /// A leader hands over to this node.
     #[error("{leader} asks this node to lead ({cause})")]
     AskedToLead { leader: PeerId, cause: Cause },
@@ -148,7 +153,7 @@ pub(crate) enum Level {
     Error,
 }
 
-impl Note {
+impl LogEvent {
     pub(crate) const fn level(&self) -> Level {
         match self {
             Self::CutsOff { first, last, .. } if !are_many(first, last) => Level::Info,

@@ -7,32 +7,32 @@ use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::status::{Halted, Role, SnapshotProgress};
-use jraft_spi::storage::{Contradiction, MembersReset, RaftMeta, Recovered};
+use jraft_spi::storage::{ForcedConfiguration, LogDivergence, RaftMeta, Recovered};
 use jraft_spi::{
-    Ballot, Configuration, ConfigurationEntry, Lineage, LogEntry, LogId, LogIndex, NodeId, PeerId,
-    Status, Term,
+    Ballot, ClusterId, Configuration, ConfigurationEntry, LogEntry, LogId, LogIndex, NodeId,
+    PeerId, Status, Term,
 };
 
 use super::effect::{Effect, FsmNotice, ReplyTo, Step, TimerAction, TimerKind};
 use super::election::no_leader::NoLeader;
 use super::election::pre_vote_grant::Support;
 use super::election::priority::Priority;
-use super::election::priority_transfer::HandBack;
-use super::health::applied_hashes::AppliedSums;
-use super::health::disk_watchdog::DiskWatch;
-use super::health::fsm_watchdog::MachineWatch;
+use super::election::priority_transfer::PriorityTransfer;
+use super::health::applied_hashes::AppliedHashes;
+use super::health::disk_watchdog::DiskWatchdog;
+use super::health::fsm_watchdog::FsmWatchdog;
 use super::health::halt::Halt;
-use super::ids::Ticket;
+use super::ids::WriteId;
 use super::leadership::Leadership;
 use super::log::{EntrySlice, Log, Retention};
 use super::membership::cluster_version::{GroupFacts, Told};
-use super::membership::data_loss::Losses;
+use super::membership::data_loss::DataLossHistory;
 use super::membership::incarnations::Incarnations;
 use super::membership::peer_reports::Reports;
 use super::read::granted_lease::GrantedLease;
 use super::read::pending_reads::PendingReads;
-use super::reason::Why;
-use super::replication::after_persist::Gate;
+use super::reason::Reason;
+use super::replication::after_persist::AfterPersist;
 use super::setup::{Setup, Timing};
 use super::snapshot::{OpenedSnapshot, Snapshots};
 
@@ -48,7 +48,7 @@ pub(in crate::raft) struct PreVoteRound {
 pub(in crate::raft) struct Candidacy {
     pub(in crate::raft) ballot: Ballot,
     /// The own vote counts when this is durable.
-    pub(in crate::raft) own_vote: Ticket,
+    pub(in crate::raft) own_vote: WriteId,
     /// Those who voted for this node.
     pub(in crate::raft) known: Incarnations,
     /// What they said of themselves.
@@ -89,39 +89,39 @@ pub(crate) struct NodeState {
     /// The same, unless the directory was an old copy.
     pub(in crate::raft) incarnation: u64,
     /// The node says nothing before this is durable: its incarnation is new.
-    pub(in crate::raft) new_life: Ticket,
+    pub(in crate::raft) new_life: WriteId,
     /// Which group this is, as far as that is committed.
-    pub(in crate::raft) lineage: Lineage,
+    pub(in crate::raft) cluster_id: ClusterId,
     /// Which group the leader belongs to that this node has followed last.
-    pub(in crate::raft) leaders_lineage: Lineage,
+    pub(in crate::raft) leader_cluster_id: ClusterId,
     /// Members that an operator has named by hand, until the log names them.
-    pub(in crate::raft) reset: Option<MembersReset>,
+    pub(in crate::raft) reset: Option<ForcedConfiguration>,
     /// This group has two histories, and a person must choose one.
-    pub(in crate::raft) contradiction: Option<Contradiction>,
+    pub(in crate::raft) divergence: Option<LogDivergence>,
     /// How many requests of other groups were refused.
     pub(in crate::raft) refused_strangers: u64,
     /// The configuration in force: the newest in the log, or the initial one.
     pub(in crate::raft) conf: Arc<ConfigurationEntry>,
     pub(in crate::raft) initial_conf: Configuration,
-    pub(in crate::raft) gate: Gate,
-    pub(in crate::raft) disk: DiskWatch,
-    pub(in crate::raft) machine: MachineWatch,
+    pub(in crate::raft) gate: AfterPersist,
+    pub(in crate::raft) disk: DiskWatchdog,
+    pub(in crate::raft) machine: FsmWatchdog,
     pub(in crate::raft) pre_vote: Option<PreVoteRound>,
     pub(in crate::raft) rounds: u64,
     pub(in crate::raft) support: Support,
     pub(in crate::raft) candidacy: Option<Candidacy>,
     pub(in crate::raft) no_leader: NoLeader,
-    pub(in crate::raft) losses: Losses,
+    pub(in crate::raft) losses: DataLossHistory,
     /// When a candidate with a log was last heard of. Then there is a group, and a node without data must not help to found another one.
     pub(in crate::raft) heard_of_log: Option<MonoTime>,
     /// What the state machine has applied, for comparisons with other members.
-    pub(in crate::raft) applied_sums: AppliedSums,
+    pub(in crate::raft) applied_hashes: AppliedHashes,
     /// What all members can read, as the last leader said.
     pub(in crate::raft) told: Told,
     /// What follows from heartbeats for the whole group.
     pub(in crate::raft) facts: Arc<GroupFacts>,
     pub(in crate::raft) priority: Priority,
-    pub(in crate::raft) hand_back: HandBack,
+    pub(in crate::raft) hand_back: PriorityTransfer,
     /// What readers wait for that the leader is asked.
     pub(in crate::raft) pending_reads: PendingReads,
     /// All that only a leader has.
@@ -169,7 +169,7 @@ impl NodeState {
         let conf = Self::conf_of(&log, &opened.initial_conf, reset);
         Self {
             priority: Priority::new(&setup, &conf, None),
-            hand_back: HandBack::new(now),
+            hand_back: PriorityTransfer::new(now),
             support: Support::new(setup.timing.election_timeout),
             snapshots: Snapshots::new(snapshot, now),
             retention: Retention::new(&recovered, now),
@@ -189,26 +189,26 @@ impl NodeState {
             lease: GrantedLease::new(opened.meta.longest_lease_ms, now),
             directory,
             incarnation,
-            new_life: Ticket::default(),
-            lineage: opened.meta.lineage,
-            leaders_lineage: Lineage::UNKNOWN,
+            new_life: WriteId::default(),
+            cluster_id: opened.meta.cluster_id,
+            leader_cluster_id: ClusterId::UNKNOWN,
             reset: opened.meta.reset,
-            contradiction: opened.meta.contradiction,
+            divergence: opened.meta.divergence,
             differed_at: LogIndex::ZERO,
             refused_strangers: 0,
             conf: Arc::new(conf),
             initial_conf: opened.initial_conf,
             log,
-            gate: Gate::default(),
-            disk: DiskWatch::default(),
-            machine: MachineWatch::default(),
+            gate: AfterPersist::default(),
+            disk: DiskWatchdog::default(),
+            machine: FsmWatchdog::default(),
             pre_vote: None,
             rounds: 0,
             candidacy: None,
             no_leader: NoLeader::default(),
-            losses: Losses::default(),
+            losses: DataLossHistory::default(),
             heard_of_log: None,
-            applied_sums: AppliedSums::default(),
+            applied_hashes: AppliedHashes::default(),
             told: Told::default(),
             facts: Arc::default(),
             pending_reads: PendingReads::default(),
@@ -221,7 +221,7 @@ impl NodeState {
     fn conf_of(
         log: &Log,
         initial: &Configuration,
-        reset: Option<&MembersReset>,
+        reset: Option<&ForcedConfiguration>,
     ) -> ConfigurationEntry {
         let newest = log.last_conf();
         // Whom people name is a member with the directory that it has now.
@@ -268,7 +268,7 @@ impl NodeState {
     /// Puts a configuration in force that is not in the log.
     pub(in crate::raft) fn force_conf(&mut self, members: Configuration, step: &mut Step) {
         self.change_meta();
-        self.reset = Some(MembersReset { members, instead_of: self.term });
+        self.reset = Some(ForcedConfiguration { members, instead_of: self.term });
         self.take_conf(step);
     }
 
@@ -343,8 +343,8 @@ impl NodeState {
     }
 
     /// Why this node cannot serve its callers, though it takes part.
-    pub(in crate::raft) fn why_halted(&self) -> Option<Why> {
-        self.halted().map(|halted| Why::Halted(halted.why.clone()))
+    pub(in crate::raft) fn why_halted(&self) -> Option<Reason> {
+        self.halted().map(|halted| Reason::Halted(halted.why.clone()))
     }
 
     /// The other voters, of both configurations.
@@ -415,7 +415,7 @@ impl NodeState {
         if self.role.is_active() {
             return Some(reply);
         }
-        step.refuse(reply, Why::NotActive(self.id().clone(), self.role));
+        step.refuse(reply, Reason::NotActive(self.id().clone(), self.role));
         None
     }
 
@@ -450,6 +450,6 @@ impl NodeState {
 }
 
 /// Members that were named by hand count until a later leader has written down who they are.
-fn is_in_force(reset: &MembersReset, log: &Log) -> bool {
+fn is_in_force(reset: &ForcedConfiguration, log: &Log) -> bool {
     log.last_conf().id.term <= reset.instead_of
 }

@@ -1,4 +1,4 @@
-//! `Why`: the reason for a change of role, a refusal or a failure, as data. Its text is made where it is read, outside the node's
+//! `Reason`: the reason for a change of role, a refusal or a failure, as data. Its text is made where it is read, outside the node's
 //! lock. The words and the numbers are the reference's where it has any.
 
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jraft_spi::rpc::RpcError;
 use jraft_spi::status::Role;
-use jraft_spi::storage::Contradiction;
+use jraft_spi::storage::LogDivergence;
 use jraft_spi::{
     Cause, Configuration, ConfigurationEntry, LogIndex, NodeId, PeerId, RaftError, Status, Term,
 };
@@ -17,7 +17,7 @@ pub(super) const OTHER_GROUP: &str =
 
 /// See the [module](self).
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum Why {
+pub(crate) enum Reason {
     // A node starts, stands for election, or leads.
     #[error("started")]
     Started,
@@ -131,7 +131,7 @@ pub(crate) enum Why {
     #[error("the node has failed or shuts down")]
     PromiseDropped,
     #[error("{}", two_histories(.0))]
-    Contradicts(Contradiction),
+    Contradicts(LogDivergence),
     #[error("{0} takes no part, since this group has two histories: see its log")]
     TwoHistories(NodeId),
     #[error("{0} {OTHER_GROUP}")]
@@ -182,7 +182,7 @@ pub(crate) enum Why {
     SnapshotFailed(Status),
 }
 
-impl Why {
+impl Reason {
     const fn error(&self) -> RaftError {
         match self {
             Self::Started
@@ -294,8 +294,8 @@ impl Why {
 
 const RATHER_CHANGE: &str = "Change the members with `jraft-admin .. change`. Only a group without a leader needs `reset-peers`";
 
-fn two_histories(found: &Contradiction) -> String {
-    let Contradiction { leader, index } = found;
+fn two_histories(found: &LogDivergence) -> String {
+    let LogDivergence { leader, index } = found;
     format!(
         "this group has two histories: entry {index} is committed here, and {leader} led with another one. Keep the data directories of all \
          members: one side has data that the other one lacks. This node takes no part until you have decided. To give its data up, move its \

@@ -11,8 +11,8 @@ use super::asks::{append_answer, vote_answer};
 use super::net::Packet;
 use super::support::{Group, peer};
 use crate::raft::state::effect::{Effect, TimerKind};
-use crate::raft::state::log_event::Note;
-use crate::raft::state::reason::Why;
+use crate::raft::state::log_event::LogEvent;
+use crate::raft::state::reason::Reason;
 
 fn is_entries(packet: &Packet) -> bool {
     packet.append_kind() == Some(AppendKind::Entries)
@@ -143,7 +143,7 @@ fn told_of(errors: &[RpcError], failures: usize) -> Vec<usize> {
         let (sent, error) = (&sent[0].sent, error.clone());
         group.step(0, |state, step| state.on_answer(sent, Err(error), step));
         let is_warning =
-            |effect: &Effect| matches!(effect, Effect::Note(_, Note::Unreached { .. }));
+            |effect: &Effect| matches!(effect, Effect::LogEvent(_, LogEvent::Unreached { .. }));
         if group.members[0].outbox.iter().any(is_warning) {
             told.push(failure);
         }
@@ -170,7 +170,7 @@ fn t_rep_13_heartbeats_and_probes_are_not_waited_for_as_long_as_entries() {
     let (election, rpc) = (options.election_timeout_ms, options.rpc.rpc_default_timeout);
     let mut group = Group::with(2, options);
     group.pass(3000);
-    group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     group.deliver_if(|packet| packet.kind() == "Vote");
     let vote = group.take(|packet| packet.kind() == "Vote").remove(0);
     let super::net::Load::Answer(Ok(answer)) = vote.load else { panic!("it votes") };

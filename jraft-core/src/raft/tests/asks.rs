@@ -16,7 +16,7 @@ pub(super) fn vote_request(
     pre_vote: bool,
 ) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: "g".parse().unwrap(),
         server: peer(from),
         peer: peer(to),
@@ -36,7 +36,7 @@ pub(super) fn append(
     committed: u64,
 ) -> AppendEntriesRequest {
     AppendEntriesRequest {
-        lineage: Default::default(),
+        cluster_id: Default::default(),
         group: "g".parse().unwrap(),
         server: peer(from),
         peer: peer(to),
@@ -71,7 +71,7 @@ impl Group {
 
     pub(super) fn timeout_now(&mut self, from: usize, to: usize, term: u64) -> Ask {
         let request = TimeoutNowRequest {
-            lineage: Default::default(),
+            cluster_id: Default::default(),
             cause: Default::default(),
             group: "g".parse().unwrap(),
             server: peer(from),

@@ -6,7 +6,7 @@ use jraft_spi::storage::{RaftMeta, ReadLimit, Recovered};
 use jraft_spi::{LogEntry, LogIndex, PeerId, Term};
 
 use crate::raft::state::effect::{LogChange, Write};
-use crate::raft::state::ids::Ticket;
+use crate::raft::state::ids::WriteId;
 
 /// What a disk holds.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -70,8 +70,8 @@ pub(super) struct Disk {
     /// What a reader sees, and what survives the end of the process.
     pub(super) written: Image,
     /// Changes of the log that are written.
-    unsynced: VecDeque<(Write, Ticket)>,
-    lane: VecDeque<(Write, Ticket)>,
+    unsynced: VecDeque<(Write, WriteId)>,
+    lane: VecDeque<(Write, WriteId)>,
 }
 
 impl Disk {
@@ -79,7 +79,7 @@ impl Disk {
         Self { durable: image.clone(), written: image, ..Self::default() }
     }
 
-    pub(super) fn hand_over(&mut self, write: Write, ticket: Ticket) {
+    pub(super) fn hand_over(&mut self, write: Write, ticket: WriteId) {
         self.lane.push_back((write, ticket));
     }
 
@@ -89,7 +89,7 @@ impl Disk {
     }
 
     /// The save that comes next reaches the disk, and before it all that is written.
-    pub(super) fn finish_save(&mut self) -> Option<Ticket> {
+    pub(super) fn finish_save(&mut self) -> Option<WriteId> {
         let (save, ticket) =
             self.lane.pop_front_if(|(write, _)| matches!(write, Write::Meta(_)))?;
         self.sync();
@@ -115,7 +115,7 @@ impl Disk {
     }
 
     /// What is written becomes durable.
-    pub(super) fn sync(&mut self) -> Option<Ticket> {
+    pub(super) fn sync(&mut self) -> Option<WriteId> {
         let mut newest = None;
         for (write, ticket) in self.unsynced.drain(..) {
             self.durable.carry_out(&write);

@@ -10,7 +10,7 @@ use super::support::Group;
 use crate::closure::Outcome;
 use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerKind};
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 pub(super) fn status() -> Status {
     Status::new(RaftError::EIO, "test")
@@ -65,7 +65,7 @@ fn m36_a_step_down_leaves_the_outcome_unknown() {
     group.isolate(0);
     let task = group.propose(0, 2);
     group.settle();
-    group.act(0, |state, step| state.step_down(Term(1), Why::NoVotes, step));
+    group.act(0, |state, step| state.step_down(Term(1), Reason::NoVotes, step));
     check(&group, task, "unknown", RaftError::EPERM);
     check(&group, task + 1, "unknown", RaftError::EPERM);
     // The same entries may be committed yet, and end nothing twice.
@@ -87,7 +87,7 @@ fn what_is_committed_before_a_step_down_of_the_same_turn_is_committed() {
     let ticket = group.members[0].disk.sync().unwrap();
     group.step(0, |state, step| state.on_durable(ticket, step));
     let late = group.queue(0, 1);
-    group.step(0, |state, step| state.step_down(Term(5), Why::NoVotes, step));
+    group.step(0, |state, step| state.step_down(Term(5), Reason::NoVotes, step));
     group.turn(0);
     assert_eq!((group.ending(task), group.ending(other)), ("committed", "committed"));
     check(&group, late, "unknown", RaftError::EPERM);
@@ -152,7 +152,7 @@ fn an_error_while_leading_stops_everything() {
 fn a_shutdown_while_standing_ends_the_candidacy() {
     let mut group = Group::new(3);
     group.slow(0);
-    group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     group.act(0, |state, step| state.on_shutdown(step));
     group.save(0);
     assert!(group.net.is_empty(), "no RequestVote leaves");

@@ -9,8 +9,8 @@ use super::random::check_timers;
 use super::support::{Group, at, data, log, peer, reply_to};
 use crate::raft::handler::replication::append::check_request;
 use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
-use crate::raft::state::log_event::{Level, Note};
-use crate::raft::state::reason::Why;
+use crate::raft::state::log_event::{Level, LogEvent};
+use crate::raft::state::reason::Reason;
 
 /// A follower in term `term` with a log of these terms.
 fn follower(term: u64, terms: &[u64]) -> Group {
@@ -63,7 +63,7 @@ fn t_log_6_entries_are_taken_where_they_fit_and_truncate_only_what_differs() {
 fn s0_12_a_higher_term_is_obeyed_in_every_role() {
     let leader = |group: &mut Group| group.elect(0);
     let candidate = |group: &mut Group| {
-        group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+        group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     };
     let roles: [&dyn Fn(&mut Group); 3] = [&leader, &candidate, &|_| ()];
     for become_it in roles {
@@ -97,7 +97,7 @@ fn s0_13_a_lower_term_has_no_effect_on_the_timer() {
 #[test]
 fn s0_13_a_candidate_steps_down_for_a_leader_of_its_term() {
     let mut group = Group::new(3);
-    group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     assert!(group.heartbeat(2, 0, 1).accepted().unwrap().1);
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 1));
     check_timers(&group);
@@ -168,7 +168,9 @@ fn lines(before: &[u64]) -> Vec<(String, Level)> {
     let (reply, _) = reply_to();
     group.step(0, |state, step| state.on_append_entries(&request, reply, step.now, step));
     let notes = group.members[0].outbox.iter().filter_map(|effect| match effect {
-        Effect::Note(_, note @ Note::CutsOff { .. }) => Some((note.to_string(), note.level())),
+        Effect::LogEvent(_, note @ LogEvent::CutsOff { .. }) => {
+            Some((note.to_string(), note.level()))
+        }
         _ => None,
     });
     notes.collect()

@@ -7,12 +7,12 @@ use super::asks::append;
 use super::support::{Group, at, data};
 use crate::closure::Outcome;
 use crate::raft::state::effect::TimerKind;
-use crate::raft::state::ids::Ticket;
+use crate::raft::state::ids::WriteId;
 
 const WHY: &str = "there is no room left for /data/log: free some space there";
 
 /// The newest change of the log found no room.
-fn fill(group: &mut Group, i: usize) -> Ticket {
+fn fill(group: &mut Group, i: usize) -> WriteId {
     let waits = group.state(i).gate.newest_ticket();
     group.act(i, |state, step| state.on_full_disk(waits, WHY, step));
     waits

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jraft_spi::message::{AppliedSum, InstallSnapshotResponse, RaftResponse};
+use jraft_spi::message::{AppliedHash, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::status::Halted;
 use jraft_spi::{LogId, LogIndex, RaftError, Status};
 
@@ -163,14 +163,14 @@ fn a_diverged_member_is_repaired_with_a_snapshot_that_includes_the_difference() 
     assert_eq!(group.offer_snapshot(2), None);
     let sent = group.offer_snapshot(3).expect("it includes the difference");
 
-    let sum = |sum| AppliedSum { after: LogIndex(0), upto: LogIndex(4096), sum };
+    let sum = |sum| AppliedHash { after: LogIndex(0), upto: LogIndex(4096), sum };
     let differences = |group: &Group| {
         group.state(0).leadership.as_ref().and_then(|leader| leader.agreement.differences())
     };
     group.step(0, |state, _| {
-        state.applied_sums.add(sum(1));
+        state.applied_hashes.add(sum(1));
         let leadership = state.leadership.as_mut().unwrap();
-        leadership.agreement.hear(&sent.peer, sum(2), &state.applied_sums);
+        leadership.agreement.hear(&sent.peer, sum(2), &state.applied_hashes);
     });
     assert!(differences(&group).is_some());
     let answer = InstallSnapshotResponse { term: group.state(0).term(), success: true };

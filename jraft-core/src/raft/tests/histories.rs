@@ -2,7 +2,7 @@
 
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::status::Role;
-use jraft_spi::{Configuration, Lineage, LogEntry, LogId, LogIndex, NodeOptions};
+use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
 
 use super::asks::append;
 use super::disk::{Disk, Image, voted};
@@ -10,7 +10,7 @@ use super::random::{Dice, Loses, Swarm, act, give_directories, heal, leader_of_a
 use super::support::{Group, at, data, peer};
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 /// The groups of one seed.
 const SEEDS: u64 = 150;
@@ -18,14 +18,14 @@ const SEEDS: u64 = 150;
 #[test]
 fn the_first_leader_gives_the_group_a_number_that_all_remember() {
     let mut group = Group::with_directories(3);
-    let named = group.state(0).conf().lineage;
+    let named = group.state(0).conf().cluster_id;
     assert!(named.own != 0 && named.parent == 0, "{named:?}");
     group.tick(0);
     group.elect(1);
     group.tick(1);
     for i in 0..3 {
-        assert_eq!(group.state(i).conf().lineage, named);
-        assert_eq!(group.disk(i).durable.meta.lineage, named, "on the disk of {i}");
+        assert_eq!(group.state(i).conf().cluster_id, named);
+        assert_eq!(group.disk(i).durable.meta.cluster_id, named, "on the disk of {i}");
     }
 }
 
@@ -34,7 +34,7 @@ fn a_leader_whose_log_lacks_the_number_of_the_group_is_heard_by_who_knows_it() {
     let mut group = Group::founded(3, NodeOptions::default()).in_directories();
     // A leader that ran SOFAJRaft has left it out of what the others have.
     let mut knows = group.disk(1).durable.clone();
-    knows.meta.lineage = Lineage { own: 7, parent: 0 };
+    knows.meta.cluster_id = ClusterId { own: 7, parent: 0 };
     group.crash(1, 0, false);
     group.members[1].disk = Disk::of(knows);
     group.start(1);
@@ -49,15 +49,15 @@ fn a_node_of_another_group_changes_nothing() {
     let mut group = Group::with_directories(3);
     group.tick(0);
     let (term, last) = (group.state(1).term(), group.state(1).last_log());
-    let other = Lineage { own: 99, parent: 0 };
+    let other = ClusterId { own: 99, parent: 0 };
     let next = last.index.0 + 1;
     let mut entries = append((0, 1), term.0 + 9, last, &[data(next, term.0 + 9)], last.index.0);
-    entries.lineage = other;
+    entries.cluster_id = other;
     let refused = group.append(entries.clone()).get().expect("an answer").unwrap_err();
     assert!(refused.message().contains("another group of this name"), "{refused}");
     assert_eq!((group.state(1).term(), group.state(1).last_log()), (term, last));
     // Members that run SOFAJRaft say nothing.
-    entries.lineage = Lineage::UNKNOWN;
+    entries.cluster_id = ClusterId::UNKNOWN;
     assert!(group.append(entries).accepted().expect("an answer").1);
     assert_eq!(group.state(1).last_log(), at(next, term.0 + 9));
 }
@@ -65,12 +65,12 @@ fn a_node_of_another_group_changes_nothing() {
 #[test]
 fn who_goes_on_alone_is_not_deposed_by_those_who_return() {
     let mut group = Group::with_directories(3);
-    let old = group.state(0).conf().lineage;
+    let old = group.state(0).conf().cluster_id;
     group.crash(0, 0, false);
     group.crash(1, 0, false);
     group.reset(2, &[2]);
     group.elect(2);
-    let (new, term) = (group.state(2).conf().lineage, group.state(2).term());
+    let (new, term) = (group.state(2).conf().cluster_id, group.state(2).term());
     assert!(new.own != old.own && new.parent == old.own, "{new:?} after {old:?}");
     // Old and new entries can have the same index. They never have the same term.
     assert!(term.0 > 1 << 16, "{term}");
@@ -98,18 +98,18 @@ fn a_new_member_follows_its_leader_through_all_histories_of_the_log() {
     group.restart(2);
     group.reset(2, &[2]);
     group.elect(2);
-    let (now, term) = (group.state(2).conf().lineage, group.state(2).term());
+    let (now, term) = (group.state(2).conf().cluster_id, group.state(2).term());
     let log = group.disk(2).durable.log.clone();
     group.wipe(0);
     let mut prev = LogId::NONE;
     for entry in log {
         let id = entry.id;
         let mut request = append((2, 0), term.0, prev, &[entry], id.index.0);
-        request.lineage = now;
+        request.cluster_id = now;
         assert!(group.append(request).accepted().expect("an answer").1, "entry {id}");
         prev = id;
     }
-    assert_eq!(group.disk(0).durable.meta.lineage, now);
+    assert_eq!(group.disk(0).durable.meta.cluster_id, now);
 }
 
 /// A healthy group keeps its members, whoever is told to reset them.
@@ -254,7 +254,7 @@ impl Group {
         }
     }
 
-    fn try_reset(&mut self, i: usize, members: &[usize]) -> Result<(), Why> {
+    fn try_reset(&mut self, i: usize, members: &[usize]) -> Result<(), Reason> {
         let conf = Configuration::new(members.iter().map(|&i| peer(i)).collect(), Vec::new());
         self.act(i, |state, step| state.on_reset_peers(conf, step))
     }

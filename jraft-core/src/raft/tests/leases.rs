@@ -10,7 +10,7 @@ use super::support::{Group, peer};
 use super::transfer::asks_to_stand;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 fn options() -> NodeOptions {
     let mut options = NodeOptions::default();
@@ -75,7 +75,7 @@ impl Group {
 
     /// `i` stands at once, as if it had won its pre-vote before this leader was there.
     fn stands(&mut self, i: usize) {
-        self.act(i, |state, step| state.elect_self(Why::WouldWin, step));
+        self.act(i, |state, step| state.elect_self(Reason::WouldWin, step));
     }
 }
 

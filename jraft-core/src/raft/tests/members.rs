@@ -8,7 +8,7 @@ use super::disk::Image;
 use super::net::{Packet, lost};
 use super::support::{Group, peer};
 use crate::raft::state::effect::{ChangeCaller, TimerKind, Unchanged};
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 /// The answer to who asked for a change.
 pub(super) type Answer = oneshot::Receiver<Result<Configuration, Unchanged>>;
@@ -234,11 +234,11 @@ fn a_step_down_says_whether_the_change_may_still_happen() {
     group.elect(0);
     group.crash(3, 0, false);
     let waiting = group.change(0, &Change::add_peers([peer(3)]));
-    group.act(0, |state, step| state.step_down(state.term().next(), Why::NoVotes, step));
+    group.act(0, |state, step| state.step_down(state.term().next(), Reason::NoVotes, step));
     assert_eq!(error_of(waiting), RaftError::EPERM, "nothing was written");
     group.elect(0);
     let mut logged = group.change(0, &Change::remove_peers([peer(2)]));
-    group.act(0, |state, step| state.step_down(state.term().next(), Why::NoVotes, step));
+    group.act(0, |state, step| state.step_down(state.term().next(), Reason::NoVotes, step));
     assert!(matches!(logged.try_recv(), Ok(Err(Unchanged::Unknown(_)))));
 }
 

@@ -6,7 +6,7 @@ use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 use super::asks::append;
 use super::disk::{Image, voted};
 use super::support::{Group, at, data, log};
-use crate::raft::state::ids::Ticket;
+use crate::raft::state::ids::WriteId;
 use crate::raft::state::replication::after_persist::GATE_LIMIT;
 
 /// A follower with slow disks, in term 1, with a log of these terms.
@@ -127,7 +127,7 @@ fn t_log_17_m34_after_an_error_nothing_that_waited_leaves() {
     assert!(vote.get().unwrap().is_err() && entries.get().unwrap().is_err());
     // The disk may come back; this node does not.
     group.act(0, |state, step| {
-        state.on_durable(Ticket(2), step);
+        state.on_durable(WriteId(2), step);
     });
     assert_eq!((group.state(0).role(), group.state(0).committed()), (Role::Error, LogIndex::ZERO));
     assert!(group.append(append((1, 0), 2, LogId::NONE, &[], 0)).get().unwrap().is_err());
@@ -142,7 +142,7 @@ fn m34_a_leader_whose_disk_fails_acknowledges_nothing_more() {
     let error = Status::new(RaftError::EIO, "fsync failed");
     group.act(0, |state, step| state.on_error(&error, step));
     group.settle();
-    group.act(0, |state, step| state.on_durable(Ticket(3), step));
+    group.act(0, |state, step| state.on_durable(WriteId(3), step));
     assert_eq!((group.ending(task), group.state(0).role()), ("unknown", Role::Error));
 }
 

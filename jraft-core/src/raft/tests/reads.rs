@@ -14,7 +14,7 @@ use super::support::{Group, NAMES, log, peer};
 use crate::closure::{ReadAnswer, Reader};
 use crate::raft::state::effect::{ReadCaller, TimerKind};
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::sync::atomic::AtomicUsize;
 
 /// A read that waits for its index.
@@ -49,7 +49,7 @@ impl Group {
         &mut self,
         i: usize,
         to: Vec<ReadCaller>,
-        answer: &Result<LogIndex, Why>,
+        answer: &Result<LogIndex, Reason>,
     ) {
         let answer = answer.clone().map_err(|why| why.status());
         for caller in to {
@@ -137,7 +137,7 @@ fn m12_a_new_leader_answers_when_an_entry_of_its_own_is_committed() {
     let image = Image { meta: voted(1, None), log: log(&[1, 1]) };
     let mut group = Group::from(Default::default(), vec![image; 3], &NAMES[..3].join(","));
     group.pass(3000);
-    group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     group.settle_but(|packet| packet.append_kind().is_some());
     assert_eq!((group.state(0).role(), group.state(0).committed()), (Role::Leader, LogIndex::ZERO));
     let told = group.read_index(0);

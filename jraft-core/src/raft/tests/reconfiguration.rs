@@ -8,7 +8,7 @@ use super::members::{Answer, conf, error_of, refusal_of};
 use super::support::{Group, peer};
 use crate::raft::state::effect::{TimerKind, Unchanged};
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 /// Commits `count` commands through `leader`.
 #[track_caller]
@@ -209,7 +209,7 @@ fn t_read_3_a_read_on_a_follower_fails_with_the_error_of_the_leader() {
     group.elect(0);
     let read = group.read_index(1);
     let request = group.take(|packet| packet.kind() == "ReadIndex").remove(0);
-    let status = Why::NotLeader.status();
+    let status = Reason::NotLeader.status();
     group.answer(request, Err(jraft_spi::rpc::RpcError::Remote(status.clone())));
     group.settle();
     let error = Group::is_told(&read).expect("the read has ended").unwrap_err();

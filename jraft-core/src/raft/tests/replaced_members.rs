@@ -1,6 +1,6 @@
 //! Members that lost their data and come back under their names.
 
-use jraft_spi::message::{RaftResponse, VoteRefusal};
+use jraft_spi::message::{RaftResponse, VoteRejection};
 use jraft_spi::status::Role;
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
@@ -8,7 +8,7 @@ use super::asks::vote_answer;
 use super::disk::Disk;
 use super::support::{Group, at, data, peer};
 use crate::raft::state::effect::TimerKind;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 impl Group {
     /// Nodes with data directories. The first one leads, and has written down who they are.
@@ -248,7 +248,7 @@ fn a_new_node_whose_list_names_a_node_of_another_group_is_told_to_correct_it() {
     let mut group = Group::new(3);
     let mut refused = vote_answer(0, false);
     if let RaftResponse::RequestVote(answer) = &mut refused {
-        answer.refusal = Some(VoteRefusal::NotMember);
+        answer.refusal = Some(VoteRejection::NotMember);
     }
     for _ in 0..3 {
         group.pass(3000);
@@ -383,7 +383,7 @@ fn a_late_vote_of_a_lost_directory_elects_nobody_who_lacks_a_committed_entry() {
         group.tick(0);
     }
     group.cut.extend([(0, 2), (2, 0)]);
-    group.act(2, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(2, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     group.deliver_if(|packet| packet.is_request() && packet.to == 1 && packet.from == 2);
     let votes = group.take(|packet| packet.to == 2 && packet.from == 1);
     assert_eq!(votes.len(), 1);

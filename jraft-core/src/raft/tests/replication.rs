@@ -19,9 +19,9 @@ use super::random::check_timers;
 use super::support::{Group, at, log, peer};
 use super::transfer::asks_to_stand;
 use crate::raft::state::effect::{Effect, Sent, SentWhat, Step, TimerKind};
-use crate::raft::state::ids::Ticket;
+use crate::raft::state::ids::WriteId;
 use crate::raft::state::node_state::{NodeState, Opened};
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
 
@@ -30,7 +30,7 @@ fn probing(size: usize) -> Group {
     let image = Image { meta: voted(1, None), log: log(&[1; 10]) };
     let conf = super::support::NAMES[..size].join(",");
     let mut group = Group::from(NodeOptions::default(), vec![image; size], &conf);
-    group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     group.settle_but(|packet| packet.kind() == "Append");
     assert_eq!(group.state(0).role(), Role::Leader);
     group
@@ -56,7 +56,7 @@ fn t_rep_1_and_9_and_10_t_grp_6_replication_starts_with_a_probe_and_ends_with_th
     assert!(group.state(0).replicators().all(|to| to.matched() == LogIndex::ZERO));
     assert!(group.members[0].timers.contains_key(&TimerKind::Heartbeat));
 
-    group.act(0, |state, step| state.step_down(state.term(), Why::NoVotes, step));
+    group.act(0, |state, step| state.step_down(state.term(), Reason::NoVotes, step));
     assert_eq!(group.state(0).replicators().count(), 0);
     check_timers(&group);
     group.settle();
@@ -210,7 +210,7 @@ impl Compacted {
     fn installing() -> (Self, Sent) {
         let mut node = Self::open();
         node.turn(NodeState::on_start);
-        let vote = node.turn(|state, step| state.elect_self(Why::LeaderHandsOver, step));
+        let vote = node.turn(|state, step| state.elect_self(Reason::LeaderHandsOver, step));
         let mut sent = node.respond(&vote[0], Ok(vote_answer(2, true)));
         while matches!(sent[0].what, SentWhat::Append { .. }) {
             sent = node.respond(&sent[0], Ok(append_answer(2, false, Some(5))));
@@ -242,7 +242,7 @@ impl Compacted {
         requests
     }
 
-    fn persist(&mut self, ticket: Ticket) -> Vec<Sent> {
+    fn persist(&mut self, ticket: WriteId) -> Vec<Sent> {
         self.turn(|state, step| state.on_durable(ticket, step))
     }
 

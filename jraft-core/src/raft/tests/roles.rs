@@ -13,8 +13,8 @@ use super::random::check_timers;
 use super::support::{Group, at, log, peer};
 use super::transfer::asks_to_stand;
 use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
-use crate::raft::state::log_event::Note;
-use crate::raft::state::reason::Why;
+use crate::raft::state::log_event::LogEvent;
+use crate::raft::state::reason::Reason;
 
 fn founded(size: usize) -> Group {
     Group::founded(size, NodeOptions::default())
@@ -27,7 +27,7 @@ fn led_by_0() -> Group {
 }
 
 fn campaign(group: &mut Group, i: usize) {
-    group.act(i, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(i, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
 }
 
 #[track_caller]
@@ -249,7 +249,9 @@ fn s4_05_a_vote_timeout_reports_etimedout_and_is_ignored_after_a_failure() {
     campaign(&mut group, 0);
     group.step(0, |state, step| state.on_vote_timeout(step));
     let reason = group.members[0].outbox.iter().find_map(|effect| match effect {
-        Effect::Note(_, Note::Role { to: (Role::Follower, _), why, .. }) => Some(why.status()),
+        Effect::LogEvent(_, LogEvent::Role { to: (Role::Follower, _), why, .. }) => {
+            Some(why.status())
+        }
         _ => None,
     });
     assert_eq!(reason.map(|status| status.error()), Some(RaftError::ETIMEDOUT));

@@ -15,7 +15,7 @@ use super::support::{at, data, peer, reply_to};
 use crate::raft::state::effect::{
     Effect, LogChange, SnapshotCaller, SnapshotNews, SnapshotWork, Step, Write,
 };
-use crate::raft::state::ids::{JobNumber, Ticket};
+use crate::raft::state::ids::{JobNumber, WriteId};
 use crate::raft::state::log::EntrySlice;
 use crate::raft::state::node_state::{NodeState, Opened};
 use crate::raft::state::setup::Setup;
@@ -58,7 +58,7 @@ impl Lone {
         change: impl FnOnce(&mut NodeOptions),
     ) -> Self {
         let mut options = NodeOptions::default();
-        options.raft.log_kept_bytes = 0;
+        options.raft.log_retention_bytes = 0;
         change(&mut options);
         let meta = RaftMeta { term: Term(3), voted_for: None, ..RaftMeta::default() };
         let snapshot = OpenedSnapshot { possible: true, last, installed, ..Default::default() };
@@ -82,7 +82,7 @@ impl Lone {
         let mut step = Step { now: self.now, effects: Vec::new() };
         decide(&mut self.state, &mut step);
         self.state.finish_step(&mut step);
-        step.effects.retain(|effect| !matches!(effect, Effect::Note(..) | Effect::Timer(..)));
+        step.effects.retain(|effect| !matches!(effect, Effect::LogEvent(..) | Effect::Timer(..)));
         step.effects
     }
 
@@ -97,7 +97,7 @@ impl Lone {
     fn install(&mut self, index: u64) -> (Vec<Effect>, Answer) {
         let (reply, answer) = reply_to();
         let request = InstallSnapshotRequest {
-            lineage: Default::default(),
+            cluster_id: Default::default(),
             group: "g".parse().unwrap(),
             server: peer(1),
             peer: peer(0),
@@ -116,7 +116,7 @@ impl Lone {
 
     /// Everything that was handed to the disk is there.
     fn sync(&mut self, ticket: u64) -> Vec<Effect> {
-        self.step(|state, step| state.on_durable(Ticket(ticket), step))
+        self.step(|state, step| state.on_durable(WriteId(ticket), step))
     }
 }
 
@@ -298,7 +298,7 @@ fn a_higher_term_interrupts_a_fetch() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1], false);
     node.step(NodeState::on_start);
     let (_effects, _answer) = node.install(5);
-    let why = || crate::raft::state::reason::Why::NewLeader(peer(2));
+    let why = || crate::raft::state::reason::Reason::NewLeader(peer(2));
     assert_eq!(work(&node.step(|state, step| state.step_down(Term(3), why(), step))), [""; 0]);
     assert_eq!(
         work(&node.step(|state, step| state.step_down(Term(4), why(), step))),

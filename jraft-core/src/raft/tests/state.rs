@@ -7,9 +7,9 @@ use jraft_spi::{NodeOptions, Term};
 use super::disk::{Image, voted};
 use super::support::{Group, log, peer};
 use crate::raft::state::effect::{Effect, Step};
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 /// A follower of term 3 that has voted for node 1, after `spoil`, at the end of a step.
 fn after(spoil: impl FnOnce(&mut NodeState)) {
@@ -75,14 +75,16 @@ fn a_role_is_told_when_it_changes_and_only_then() {
     let mut group = Group::new(3);
     let state = group.members[0].state.as_mut().unwrap();
     let told = |step: &[Effect]| {
-        step.iter().filter(|effect| matches!(effect, Effect::Note(_, Note::Role { .. }))).count()
+        step.iter()
+            .filter(|effect| matches!(effect, Effect::LogEvent(_, LogEvent::Role { .. })))
+            .count()
     };
     let mut step = Step { now: MonoTime::ZERO, effects: Vec::new() };
-    state.change_role(Role::Follower, state.term, Why::Started, &mut step);
+    state.change_role(Role::Follower, state.term, Reason::Started, &mut step);
     assert_eq!(told(&step.effects), 0);
-    state.change_role(Role::Candidate, state.term, Why::Started, &mut step);
+    state.change_role(Role::Candidate, state.term, Reason::Started, &mut step);
     assert_eq!(told(&step.effects), 1);
-    state.change_role(Role::Candidate, state.term.next(), Why::Started, &mut step);
+    state.change_role(Role::Candidate, state.term.next(), Reason::Started, &mut step);
     assert_eq!(told(&step.effects), 2, "the term is part of it");
 }
 

@@ -22,7 +22,7 @@ use super::disk::{Disk, Image};
 use super::net::{Load, Packet, hear, lost};
 use super::reads::Waiting;
 use super::truth::{Before, Truth};
-use crate::closure::{AcceptedTask, Committed, Done, Outcome, Refusal, Reply, Task};
+use crate::closure::{AcceptedTask, Committed, Done, Outcome, Rejection, Reply, Task};
 use crate::raft::state::effect::{
     Effect, FsmNotice, LogChange, ReplyTo, Sent, Step, TimerAction, TimerKind, Write,
 };
@@ -353,7 +353,7 @@ impl Group {
             Effect::Fsm(notice) => member.notices.push(notice),
             Effect::Accepted(tasks) => member.pending.extend(tasks),
             Effect::Refused { task, why } => {
-                end(task.done, Outcome::Refused(Refusal::Busy(why.status())));
+                end(task.done, Outcome::Refused(Rejection::Busy(why.status())));
             }
             Effect::GiveUpPending { why } => {
                 for task in std::mem::take(&mut member.pending) {
@@ -371,7 +371,7 @@ impl Group {
             Effect::Timer(kind, TimerAction::Restart) => self.arm(i, kind, Duration::ZERO),
             Effect::Timer(kind, TimerAction::RestartSince(elapsed)) => self.arm(i, kind, elapsed),
             Effect::StandEarly { .. } => self.early.push(i),
-            Effect::Note(..) | Effect::TryDiskAgain => {}
+            Effect::LogEvent(..) | Effect::TryDiskAgain => {}
             Effect::SendSnapshot { .. }
             | Effect::SaveState(_)
             | Effect::LoadState(_)

@@ -10,7 +10,7 @@ use super::net::{Packet, lost};
 use super::support::{Group, peer};
 use crate::raft::state::effect::{Caller, FsmNotice, TimerKind};
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 /// The answer to who asked for a transfer.
 pub(super) type Answer = oneshot::Receiver<Result<(), Status>>;
@@ -29,7 +29,7 @@ impl Group {
 
     /// `i` stands, though nobody has asked it to, and wins.
     pub(super) fn depose(&mut self, i: usize) {
-        self.act(i, |state, step| state.elect_self(Why::WouldWin, step));
+        self.act(i, |state, step| state.elect_self(Reason::WouldWin, step));
         self.settle();
         assert_eq!(self.state(i).role(), Role::Leader);
     }

@@ -8,7 +8,7 @@ use super::asks::{append, vote_request};
 use super::disk::{Image, voted};
 use super::support::{Group, at, data, log, peer};
 use crate::raft::state::effect::TimerKind;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 /// One node of three, in term `term` with this vote and this log.
 fn voter(term: u64, vote: Option<usize>, terms: &[u64]) -> Group {
@@ -80,7 +80,7 @@ fn s4_09_an_equal_term_deposes_nobody() {
     let mut group = Group::new(3);
     group.pass(2000);
     group.cut = vec![(1, 0), (2, 0)];
-    group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     assert_eq!(group.state(0).role(), Role::Candidate);
     check(&mut group, 1, 1, at(9, 1), false);
     assert_eq!(group.state(0).role(), Role::Candidate);
@@ -119,14 +119,14 @@ fn t_vote_1_a_vote_survives_a_restart() {
 fn t_vote_4_an_own_vote_survives_a_crash_right_after_the_save() {
     let mut group = voter(1, None, &[1]);
     group.slow(0);
-    group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     group.crash(0, 0, true);
     group.start(0);
     group.quick(0);
     check(&mut group, 1, 2, at(9, 1), false);
     assert_eq!(group.state(0).role(), Role::Follower);
     // M47: another candidacy is of another term.
-    group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     assert_eq!(group.state(0).term().0, 3);
 }
 
@@ -270,7 +270,7 @@ fn t_vote_11_a_learner_never_stands() {
     group.pass(60_000);
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).pre_vote.is_none());
-    group.act(0, |state, step| state.elect_self(Why::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 0));
     group.heartbeat(1, 0, 3).accepted();
     assert_eq!(group.timeout_now(1, 0, 3).stands(), Some((3, false)));

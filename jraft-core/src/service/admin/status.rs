@@ -8,7 +8,7 @@ use std::sync::Arc;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::status::{Halted, NodeStatus, Role};
-use jraft_spi::{GroupId, Lineage, LogId, LogIndex, PeerId, RaftError, Status, Term};
+use jraft_spi::{ClusterId, GroupId, LogId, LogIndex, PeerId, RaftError, Status, Term};
 
 use crate::node::{Node, NodeManager};
 
@@ -67,7 +67,7 @@ fn encode(status: &NodeStatus) -> String {
     line("term", &status.term);
     status.leader.iter().for_each(|leader| line("leader", leader));
     line("conf", &status.conf);
-    line("lineage", &format!("{} {}", status.lineage.own, status.lineage.parent));
+    line("lineage", &format!("{} {}", status.cluster_id.own, status.cluster_id.parent));
     line("last_log_index", &status.last_log.index);
     line("last_log_term", &status.last_log.term);
     line("committed", &status.committed);
@@ -105,7 +105,7 @@ pub(crate) fn read_status(
             "leader" => status.leader = Some(parse(name, value)?),
             "conf" if value.is_empty() => {}
             "conf" => status.conf = parse(name, value)?,
-            "lineage" => status.lineage = lineage(value)?,
+            "lineage" => status.cluster_id = cluster_id(value)?,
             "last_log_index" => last.index = LogIndex(parse(name, value)?),
             "last_log_term" => last.term = Term(parse(name, value)?),
             "committed" => status.committed = LogIndex(parse(name, value)?),
@@ -128,9 +128,9 @@ fn parse<T: FromStr>(name: &str, value: &str) -> Result<T, String> {
     value.parse().map_err(|_| format!("a status with a bad {name}"))
 }
 
-fn lineage(value: &str) -> Result<Lineage, String> {
+fn cluster_id(value: &str) -> Result<ClusterId, String> {
     let (own, parent) = value.split_once(' ').unwrap_or_default();
-    Ok(Lineage { own: parse("lineage", own)?, parent: parse("lineage", parent)? })
+    Ok(ClusterId { own: parse("lineage", own)?, parent: parse("lineage", parent)? })
 }
 
 fn halted(value: &str) -> Result<Halted, String> {
@@ -170,7 +170,7 @@ mod tests {
         status.role = Role::Error;
         status.leader = Some("b:1::7".parse().unwrap());
         status.conf = "a:1,b:1::7,c:1/learner".parse().unwrap();
-        status.lineage = Lineage { own: u64::MAX, parent: 5 };
+        status.cluster_id = ClusterId { own: u64::MAX, parent: 5 };
         status.last_log = LogId::new(LogIndex(7), Term(3));
         status.error = Some(Status::new(RaftError::EBADNODE, "two lines"));
         let why = Status::new(RaftError::ESTATEMACHINE, "it cannot read it");

@@ -9,7 +9,7 @@ use slog_async::AsyncRecord;
 use tokio::sync::oneshot;
 
 use crate::service::runtime::os_env::start_thread;
-use crate::sync::LaneQueue;
+use crate::sync::WorkQueue;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
 /// So many lines wait for the logger; later ones are dropped until it has taken these.
@@ -61,7 +61,7 @@ impl Work {
 /// What waits for the thread.
 #[derive(Default)]
 struct Inbox {
-    queue: LaneQueue<Work>,
+    queue: WorkQueue<Work>,
     lines: AtomicUsize,
 }
 

@@ -7,7 +7,7 @@ use jraft_spi::Endpoint;
 use jraft_spi::rpc::{
     Listening, RaftRpcFactory, RaftServerService, RpcError, UserProcessor, UserProcessors,
 };
-use jraft_spi::stats::PortTraffic;
+use jraft_spi::stats::PortStats;
 use tokio::sync::Mutex;
 
 use crate::memory::Network;
@@ -101,7 +101,7 @@ impl Listeners {
     }
 
     /// What each port has counted. Nothing while one is being opened or closed.
-    pub(super) fn traffic(&self) -> Vec<(Endpoint, PortTraffic)> {
+    pub(super) fn traffic(&self) -> Vec<(Endpoint, PortStats)> {
         let Ok(ports) = self.ports.try_lock() else { return Vec::new() };
         ports.iter().map(|(at, port)| (at.clone(), port.listening.traffic())).collect()
     }

@@ -21,7 +21,7 @@ pub(super) fn watch_loop(env: Env, patience: Duration, ended: Receiver<()>) -> i
                 slog::warn!(
                     env.log,
                     "the loop has stood still for {:?}, and all its nodes with it: something blocks there, such as a handler of `on_request`, \
-                     a `UserProcessor`, or a state machine with `apply_place = inline`",
+                     a `UserProcessor`, or a state machine with `apply_mode = inline`",
                     waited
                 );
                 (wait, waited) = (waited, waited * 2);

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use jraft_spi::env::{BoxFuture, Env, ready};
 use jraft_spi::message::{RaftRequest, RaftResponse};
-use jraft_spi::metrics::Distribution;
+use jraft_spi::metrics::HistogramSnapshot;
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
-use jraft_spi::stats::PortTraffic;
+use jraft_spi::stats::PortStats;
 use jraft_spi::{Endpoint, RpcOptions};
 use tokio::sync::oneshot;
 
@@ -194,12 +194,12 @@ impl Runtime {
     }
 
     /// What each port has counted.
-    pub(crate) fn port_traffic(&self) -> Vec<(Endpoint, PortTraffic)> {
+    pub(crate) fn port_traffic(&self) -> Vec<(Endpoint, PortStats)> {
         self.inner.listeners.traffic()
     }
 
     /// How late each loop was when it should have woken.
-    pub(crate) fn late_timers(&self) -> Vec<Distribution> {
+    pub(crate) fn late_timers(&self) -> Vec<HistogramSnapshot> {
         self.inner.loops.iter().map(|one| one.timer.late()).collect()
     }
 

@@ -125,7 +125,7 @@ impl Spawner for OsSpawner {
         let task = Guarded { task, name, log: self.log.clone() };
         match place {
             Place::Loop => drop(self.handle.spawn(task)),
-            Place::Lane(lane) => {
+            Place::Thread(lane) => {
                 if let Err(error) = start_thread(lane, task) {
                     slog::error!(self.log, "no thread for a lane"; "lane" => lane, "error" => %error);
                 }

@@ -119,7 +119,7 @@ impl Spawner for Threads {
     fn spawn(&self, _: &'static str, place: &Place, task: BoxFuture<'static, ()>) {
         match place {
             Place::Loop => drop(future::spawn(task)),
-            Place::Lane(_) => drop(thread::spawn(|| future::block_on(task))),
+            Place::Thread(_) => drop(thread::spawn(|| future::block_on(task))),
         }
     }
 }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use shuttle::future::block_on;
 
 use super::support::{Call, at_once, explore};
-use crate::sync::{LaneQueue, thread};
+use crate::sync::{WorkQueue, thread};
 
 /// What is pushed comes out once and in order, or comes back; and the lane ends.
 #[test]
 fn a_lane_takes_all_that_it_accepted_and_ends() {
     explore(3_000, || {
-        let queue = Arc::new(LaneQueue::default());
+        let queue = Arc::new(WorkQueue::default());
         let lane = Arc::clone(&queue);
         let lane = thread::spawn(move || {
             let (mut all, mut some) = (Vec::new(), Vec::new());
@@ -46,7 +46,7 @@ fn a_lane_takes_all_that_it_accepted_and_ends() {
 #[test]
 fn an_idle_lane_ends() {
     explore(1_000, || {
-        let queue = Arc::new(LaneQueue::<()>::default());
+        let queue = Arc::new(WorkQueue::<()>::default());
         let lane = Arc::clone(&queue);
         let lane = thread::spawn(move || block_on(lane.take(&mut Vec::new())));
         queue.close();

@@ -12,15 +12,15 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term, si
 
 use super::Inbox;
 use super::fsm::orphans::Orphans;
-use super::fsm::queue::{FsmCommand, FsmLane, WhenApplied};
-use super::snapshot::SnapshotLane;
+use super::fsm::queue::{FsmCommand, FsmThread, WhenApplied};
+use super::snapshot::SnapshotThread;
 use super::thread::Worker;
-use crate::closure::{Context, Done, Outcome, Refusal};
+use crate::closure::{Context, Done, Outcome, Rejection};
 use crate::fsm::StateMachine;
 use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::event::Event;
 use crate::raft::state::health::applied_hashes::Adder;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::sync::panic_text;
 
 /// What the lane tells its node. Called on the lane.
@@ -30,7 +30,7 @@ pub(crate) trait FsmHost: Send + Sync {
     /// Whether the node is on its way down: what is left to be read and applied is left to its next life.
     fn ends(&self) -> bool;
     /// What callers are told whose task was not written.
-    fn refusal(&self, status: Status) -> Refusal;
+    fn refusal(&self, status: Status) -> Rejection;
     /// Whether it has no time to apply the rest of a batch either.
     fn is_late(&self) -> bool {
         false
@@ -48,9 +48,9 @@ pub(crate) struct FsmWorker {
     pub(super) machine: Box<dyn StateMachine>,
     pub(super) host: Arc<dyn FsmHost>,
     pub(super) node: Arc<Inbox>,
-    lane: Arc<FsmLane>,
+    lane: Arc<FsmThread>,
     pub(super) reader: Arc<dyn LogReader>,
-    pub(super) snapshots: Option<Arc<SnapshotLane>>,
+    pub(super) snapshots: Option<Arc<SnapshotThread>>,
     pub(super) applied: LogIndex,
     /// The term of the last applied entry.
     pub(super) term: Term,
@@ -115,9 +115,9 @@ impl FsmWorker {
         machine: Box<dyn StateMachine>,
         host: Arc<dyn FsmHost>,
         node: Arc<Inbox>,
-        lane: Arc<FsmLane>,
+        lane: Arc<FsmThread>,
         reader: Arc<dyn LogReader>,
-        snapshots: Option<Arc<SnapshotLane>>,
+        snapshots: Option<Arc<SnapshotThread>>,
     ) -> Self {
         Self {
             machine,
@@ -194,7 +194,7 @@ impl FsmWorker {
     fn tell(&mut self, notice: &FsmNotice) {
         if let FsmNotice::Error(status) = notice {
             // A state machine that hears of an error is told nothing else.
-            self.tell(&FsmNotice::LeaderStop(Why::Failed(status.clone())));
+            self.tell(&FsmNotice::LeaderStop(Reason::Failed(status.clone())));
         }
         match notice {
             // It is promised that everything committed before is applied, and that is not so.

@@ -10,7 +10,7 @@ use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::ids::JobNumber;
 use crate::raft::state::log::EntrySlice;
 use crate::sync::atomic::{AtomicUsize, Ordering};
-use crate::worker::thread::{Lane, Work};
+use crate::worker::thread::{Work, WorkerThread};
 
 /// Entries that are committed.
 pub(crate) struct ApplyRange {
@@ -77,18 +77,18 @@ impl Work for FsmCommand {
 }
 
 /// The lane, and what it counts.
-pub(crate) struct FsmLane {
-    pub(crate) lane: Lane<FsmCommand>,
+pub(crate) struct FsmThread {
+    pub(crate) lane: WorkerThread<FsmCommand>,
     /// How many endings are queued or under way.
     endings: AtomicUsize,
     /// So many are enough.
     enough: usize,
 }
 
-impl FsmLane {
+impl FsmThread {
     /// One that has enough with so many endings.
     pub(crate) fn new(enough: usize) -> Self {
-        Self { lane: Lane::default(), endings: AtomicUsize::new(0), enough }
+        Self { lane: WorkerThread::default(), endings: AtomicUsize::new(0), enough }
     }
 
     pub(crate) fn push(&self, command: FsmCommand) {
@@ -109,7 +109,7 @@ impl FsmLane {
     }
 }
 
-impl DoneQueue for FsmLane {
+impl DoneQueue for FsmThread {
     fn enqueue(&self, ending: Ending, outcome: Outcome) {
         self.push(FsmCommand::Dropped(ending, outcome));
     }
@@ -120,7 +120,7 @@ mod tests {
     use jraft_spi::RaftError;
 
     use super::*;
-    use crate::closure::{Refusal, Task};
+    use crate::closure::{Rejection, Task};
     use crate::worker::thread::Worker;
 
     /// Its thread never begins.
@@ -136,13 +136,13 @@ mod tests {
 
     fn end(call: impl FnOnce(Outcome) + Send + 'static) -> FsmCommand {
         let done = Task::new(Vec::new()).done(call).done.expect("it was given");
-        let outcome = Outcome::Refused(Refusal::Busy(Status::new(RaftError::EBUSY, "no")));
+        let outcome = Outcome::Refused(Rejection::Busy(Status::new(RaftError::EBUSY, "no")));
         FsmCommand::End { done: Some(done), context: None, outcome }
     }
 
     #[test]
     fn closures_that_panic_without_a_lane_hurt_nobody() {
-        let queue = FsmLane::new(8);
+        let queue = FsmThread::new(8);
         let told = std::sync::Arc::new(AtomicUsize::new(0));
         let tell = || {
             let told = std::sync::Arc::clone(&told);
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_queue_with_enough_endings_says_so_until_one_is_told() {
-        let queue = FsmLane::new(2);
+        let queue = FsmThread::new(2);
         queue.push(end(drop));
         assert!(!queue.has_enough());
         queue.push(end(drop));
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_queue_without_a_lane_never_has_enough() {
-        let queue = FsmLane::new(2);
+        let queue = FsmThread::new(2);
         (0..3).for_each(|_| queue.push(end(drop)));
         assert!(queue.has_enough());
         queue.lane.close();

@@ -1,4 +1,4 @@
-//! `LogMeters`: what the lane of a log counts and times. Syncs are timed, not writes: there is one for all that waits.
+//! `LogMetrics`: what the lane of a log counts and times. Syncs are timed, not writes: there is one for all that waits.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use jraft_spi::report::{LogReport, in_millis};
 
 /// See the [module](self).
 #[derive(Default)]
-pub(crate) struct LogMeters {
+pub(crate) struct LogMetrics {
     pub(in crate::worker) sync: Histogram,
     pub(in crate::worker) vote_save: Histogram,
     pub(in crate::worker) entries: Counter,
@@ -23,7 +23,7 @@ pub(crate) struct LogMeters {
 #[derive(Clone, Copy)]
 pub(in crate::worker) struct Began(MonoTime);
 
-impl LogMeters {
+impl LogMetrics {
     /// The lane begins to write.
     pub(super) fn write(&self, clock: &dyn Clock) {
         if self.writing.get() == 0 {

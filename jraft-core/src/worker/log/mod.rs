@@ -1,4 +1,4 @@
-//! `LogLane`: the owner of a log engine and of its disk. One sync covers all groups of the engine; a data directory has one.
+//! `LogThread`: the owner of a log engine and of its disk. One sync covers all groups of the engine; a data directory has one.
 //!
 //! The disk thread of the reference's `LogManagerImpl`. It takes what is queued, writes it in order, syncs once, says so. Term
 //! and vote stand in the same order.
@@ -12,12 +12,12 @@ use jraft_spi::storage::{LogReader, RaftMeta, RaftMetaStorage, Recovered, Storag
 use jraft_spi::{GroupId, LogIndex};
 use tokio::sync::oneshot;
 
-use super::log::metrics::LogMeters;
-use super::thread::{Lane, Work};
+use super::log::metrics::LogMetrics;
+use super::thread::{Work, WorkerThread};
 use super::{Inbox, disk_status};
 use crate::raft::state::effect::Write;
 use crate::raft::state::event::Event;
-use crate::raft::state::ids::Ticket;
+use crate::raft::state::ids::WriteId;
 
 /// A group to be opened.
 pub(crate) struct OpenGroup {
@@ -36,7 +36,7 @@ pub(crate) struct OpenedGroup {
 }
 
 /// Writes of one group, in order.
-pub(crate) type Writes = Vec<(Write, Ticket)>;
+pub(crate) type Writes = Vec<(Write, WriteId)>;
 
 pub(crate) enum Command {
     Open(OpenGroup, oneshot::Sender<Result<OpenedGroup, StorageError>>),
@@ -68,14 +68,14 @@ const CHECK_FILES: Duration = Duration::from_secs(5);
 
 /// The lane, and what it counts.
 #[derive(Default)]
-pub(crate) struct LogLane {
-    pub(crate) lane: Lane<Command>,
+pub(crate) struct LogThread {
+    pub(crate) lane: WorkerThread<Command>,
     pub(super) syncs: AtomicU64,
     pub(super) meta_saves: AtomicU64,
-    pub(crate) meters: Arc<LogMeters>,
+    pub(crate) meters: Arc<LogMetrics>,
 }
 
-impl LogLane {
+impl LogThread {
     /// Opens a group's log and metadata.
     pub(crate) async fn open(&self, group: OpenGroup) -> Result<OpenedGroup, StorageError> {
         let (sender, opened) = oneshot::channel();

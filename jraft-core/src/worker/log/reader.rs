@@ -1,4 +1,4 @@
-//! `ReadLane`: reads for peers that are far behind: entries that are no longer in memory, and files of snapshots.
+//! `ReadThread`: reads for peers that are far behind: entries that are no longer in memory, and files of snapshots.
 //!
 //! It also reads single entries for the application.
 
@@ -12,13 +12,13 @@ use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 use jraft_spi::{LogEntry, LogIndex, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::LogLane;
+use super::LogThread;
 use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::Version;
 use crate::sync::panic_text;
 use crate::worker::snapshot::throttle::Throttle;
-use crate::worker::thread::{Lane, Work, Worker};
+use crate::worker::thread::{Work, Worker, WorkerThread};
 use crate::worker::{Inbox, disk_status};
 
 /// Entries to be read.
@@ -57,13 +57,13 @@ pub(crate) enum Job {
 }
 
 /// One per engine.
-pub(crate) type ReadLane = Lane<Job>;
+pub(crate) type ReadThread = WorkerThread<Job>;
 
 /// Starts the lane: a thread that leaves time to the log, or a task of the loop where reading never blocks.
-pub(crate) fn start(env: &Env, name: &str, log: Option<Arc<LogLane>>) -> Arc<ReadLane> {
-    let place = if log.is_some() { Place::Lane(format!("read {name}")) } else { Place::Loop };
+pub(crate) fn start(env: &Env, name: &str, log: Option<Arc<LogThread>>) -> Arc<ReadThread> {
+    let place = if log.is_some() { Place::Thread(format!("read {name}")) } else { Place::Loop };
     let throttle = log.map(|log| Throttle::of_reads(Arc::clone(&env.clock), log));
-    let lane = Arc::<ReadLane>::default();
+    let lane = Arc::<ReadThread>::default();
     lane.start(env, "log reader", &place, Reader(throttle));
     lane
 }

@@ -1,4 +1,4 @@
-//! The worker of a `LogLane`: writes what is queued, syncs once, and tells the nodes.
+//! The worker of a `LogThread`: writes what is queued, syncs once, and tells the nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use jraft_spi::storage::{
 use jraft_spi::{LogIndex, sim_point};
 use tokio::sync::oneshot;
 
-use super::{Command, LogLane, OpenGroup, OpenedGroup, gone};
+use super::{Command, LogThread, OpenGroup, OpenedGroup, gone};
 use crate::raft::state::effect::{LogChange, Write};
 use crate::raft::state::event::Event;
-use crate::raft::state::ids::Ticket;
+use crate::raft::state::ids::WriteId;
 use crate::sync::Mutex;
 use crate::worker::thread::Worker;
 use crate::worker::{Inbox, disk_status};
@@ -27,11 +27,11 @@ fn for_good(error: StorageError) -> StorageError {
     if error.is_full() { StorageError::Other(error.to_string()) } else { error }
 }
 
-impl LogLane {
+impl LogThread {
     /// Starts the lane of an engine: a thread, or a task of the loop if nothing there ever blocks.
     pub(crate) fn start(env: &Env, name: &str, engine: Box<dyn LogEngine>) -> Arc<Self> {
         let place =
-            if engine.may_block() { Place::Lane(format!("log {name}")) } else { Place::Loop };
+            if engine.may_block() { Place::Thread(format!("log {name}")) } else { Place::Loop };
         let lane = Arc::<Self>::default();
         lane.lane.start(
             env,
@@ -53,17 +53,17 @@ struct Group {
     node: Option<Arc<Inbox>>,
     sync: bool,
     /// Written, and not yet known to be durable, or flushed.
-    written: Option<Ticket>,
+    written: Option<WriteId>,
 }
 
 struct LogWorker {
-    lane: Arc<LogLane>,
+    lane: Arc<LogThread>,
     engine: Box<dyn LogEngine>,
     clock: Arc<dyn Clock>,
     groups: BTreeMap<u64, Group>,
     next_slot: u64,
     /// The first one found no room on the disk; the others came after it. Nodes hand over no more than they hold in memory.
-    waiting: Vec<(u64, Write, Ticket)>,
+    waiting: Vec<(u64, Write, WriteId)>,
     /// Payload bytes that the next sync will have to move.
     unsynced: usize,
     /// Resolves when the last sync has ended.
@@ -121,7 +121,7 @@ impl Worker for LogWorker {
 }
 
 impl LogWorker {
-    fn new(lane: Arc<LogLane>, engine: Box<dyn LogEngine>, clock: Arc<dyn Clock>) -> Self {
+    fn new(lane: Arc<LogThread>, engine: Box<dyn LogEngine>, clock: Arc<dyn Clock>) -> Self {
         Self {
             lane,
             engine,
@@ -194,7 +194,7 @@ impl LogWorker {
         Ok(OpenedGroup { slot, reader, recovered, meta })
     }
 
-    async fn write(&mut self, slot: u64, mut write: Write, ticket: Ticket) {
+    async fn write(&mut self, slot: u64, mut write: Write, ticket: WriteId) {
         if self.has_failed() {
             return;
         }
@@ -226,7 +226,7 @@ impl LogWorker {
         }
     }
 
-    fn wait_for_room(&mut self, slot: u64, write: Write, ticket: Ticket) {
+    fn wait_for_room(&mut self, slot: u64, write: Write, ticket: WriteId) {
         if self.waiting.last().is_some_and(|(of, last, _)| *of == slot && write.replaces(last)) {
             self.waiting.pop();
         }
@@ -237,7 +237,7 @@ impl LogWorker {
         &mut self,
         slot: u64,
         change: &LogChange,
-        ticket: Ticket,
+        ticket: WriteId,
     ) -> Result<(), StorageError> {
         let Some(group) = self.groups.get_mut(&slot) else { return Ok(()) };
         sim_point!("before log write");
@@ -266,7 +266,7 @@ impl LogWorker {
         &mut self,
         slot: u64,
         meta: &RaftMeta,
-        ticket: Ticket,
+        ticket: WriteId,
     ) -> Result<(), StorageError> {
         self.sync();
         if let Some(syncing) = self.syncing.take() {
@@ -308,7 +308,7 @@ impl LogWorker {
         self.unsynced = 0;
         let mut written = self.groups.values().filter(|group| group.written.is_some());
         let must_last = written.any(|group| group.sync);
-        let told: Vec<(Ticket, Arc<Inbox>)> = (self.groups.values_mut())
+        let told: Vec<(WriteId, Arc<Inbox>)> = (self.groups.values_mut())
             .filter_map(|group| group.written.take().zip(group.node.clone()))
             .collect();
         if told.is_empty() || self.has_failed() {

@@ -15,7 +15,7 @@ use jraft_spi::snapshot::{
 use jraft_spi::{ConfigurationEntry, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
-use super::{Draft, Fetcher, SnapshotLane};
+use super::{Draft, Fetcher, SnapshotThread};
 use crate::raft::state::ids::JobNumber;
 use crate::sync::atomic::Ordering;
 use crate::worker::disk_status;
@@ -33,7 +33,7 @@ struct Asked {
 /// A fetch under way.
 struct Session<'a> {
     fetcher: &'a Fetcher,
-    lane: &'a SnapshotLane,
+    lane: &'a SnapshotThread,
     number: JobNumber,
     from: SnapshotUri,
     since: MonoTime,
@@ -43,7 +43,7 @@ impl Fetcher {
     /// Fetches the snapshot that ends at `last`. Its files are on the disk when this returns.
     pub(super) async fn fetch(
         &self,
-        lane: &SnapshotLane,
+        lane: &SnapshotThread,
         number: JobNumber,
         (last, from): (ConfigurationEntry, SnapshotUri),
         storage: &mut dyn SnapshotStorage,

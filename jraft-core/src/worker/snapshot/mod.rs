@@ -1,4 +1,4 @@
-//! `SnapshotLane`: the owner of the snapshots of a node. It writes what the state machine gives, and fetches what a leader has.
+//! `SnapshotThread`: the owner of the snapshots of a node. It writes what the state machine gives, and fetches what a leader has.
 //!
 //! One thing at a time, in order: the node asks for the next one when it has heard of the last (`raft/handler/snapshot/job.rs`).
 
@@ -16,9 +16,9 @@ use jraft_spi::storage::StorageError;
 use jraft_spi::{ConfigurationEntry, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
-use super::log::LogLane;
+use super::log::LogThread;
 use super::snapshot::throttle::Throttle;
-use super::thread::{Lane, Work, Worker};
+use super::thread::{Work, Worker, WorkerThread};
 use super::{Inbox, disk_status};
 use crate::fsm::{SaveSnapshot, SnapshotWriter};
 use crate::raft::state::effect::{SnapshotNews, SnapshotWork};
@@ -48,8 +48,8 @@ impl Work for SnapshotCommand {}
 
 /// The lane, and what others may see of its work.
 #[derive(Default)]
-pub(crate) struct SnapshotLane {
-    pub(crate) lane: Lane<SnapshotCommand>,
+pub(crate) struct SnapshotThread {
+    pub(crate) lane: WorkerThread<SnapshotCommand>,
     newest: Mutex<Option<Arc<dyn SnapshotFiles>>>,
     /// The fetch that must stop.
     interrupted: Mutex<Option<JobNumber>>,
@@ -61,13 +61,13 @@ pub(crate) struct SnapshotLane {
     throttle: Mutex<Option<Throttle>>,
 }
 
-impl SnapshotLane {
+impl SnapshotThread {
     /// Starts the thread.
     pub(crate) fn start(env: &Env, name: &str, storage: Box<dyn SnapshotStorage>) -> Arc<Self> {
         let lane = Arc::<Self>::default();
         let worker =
             SnapshotWorker { lane: Arc::clone(&lane), storage, draft: None, attached: None };
-        lane.lane.start(env, "snapshots", &Place::Lane(format!("snap {name}")), worker);
+        lane.lane.start(env, "snapshots", &Place::Thread(format!("snap {name}")), worker);
         lane
     }
 
@@ -124,7 +124,7 @@ impl SnapshotLane {
 pub(crate) struct Fetcher {
     pub(crate) env: Env,
     /// The log, which goes first.
-    pub(crate) log: Arc<LogLane>,
+    pub(crate) log: Arc<LogThread>,
     pub(crate) client: Arc<dyn RaftClientService>,
     /// The bytes that one request asks for.
     pub(crate) part: u64,
@@ -138,7 +138,7 @@ pub(crate) struct Fetcher {
 pub(super) type Draft = (SnapshotTable, Box<dyn SnapshotDraft>);
 
 struct SnapshotWorker {
-    lane: Arc<SnapshotLane>,
+    lane: Arc<SnapshotThread>,
     storage: Box<dyn SnapshotStorage>,
     draft: Option<(JobNumber, Draft)>,
     attached: Option<(Arc<Inbox>, Fetcher)>,

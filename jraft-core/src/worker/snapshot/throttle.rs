@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use jraft_spi::env::{Clock, MonoTime};
 
-use crate::worker::log::LogLane;
+use crate::worker::log::LogThread;
 
 /// Follows the bytes that a lane writes or reads, and pauses between them if the log is synced meanwhile.
 pub(in crate::worker) struct Throttle {
     clock: Arc<dyn Clock>,
-    log: Arc<LogLane>,
+    log: Arc<LogThread>,
     /// A pause is so many times as long as the work before it.
     share: u32,
     /// When the last pause ended, and how often the log had been synced by then.
@@ -21,16 +21,16 @@ pub(in crate::worker) struct Throttle {
 
 impl Throttle {
     /// For a lane that writes a snapshot.
-    pub(super) fn of_writes(clock: Arc<dyn Clock>, log: Arc<LogLane>) -> Self {
+    pub(super) fn of_writes(clock: Arc<dyn Clock>, log: Arc<LogThread>) -> Self {
         Self::new(clock, log, 4)
     }
 
     /// For a lane that reads for peers that are far behind. They must still come nearer.
-    pub(in crate::worker) fn of_reads(clock: Arc<dyn Clock>, log: Arc<LogLane>) -> Self {
+    pub(in crate::worker) fn of_reads(clock: Arc<dyn Clock>, log: Arc<LogThread>) -> Self {
         Self::new(clock, log, 1)
     }
 
-    fn new(clock: Arc<dyn Clock>, log: Arc<LogLane>, share: u32) -> Self {
+    fn new(clock: Arc<dyn Clock>, log: Arc<LogThread>, share: u32) -> Self {
         let since = clock.now();
         let syncs = log.syncs();
         Self { clock, log, share, since, syncs, bytes: 0 }

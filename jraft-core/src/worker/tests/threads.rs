@@ -7,12 +7,12 @@ use jraft_spi::{LogId, LogIndex, RaftError, Status, Term};
 use shuttle::future::block_on;
 use tokio::sync::oneshot;
 
-use crate::closure::{AcceptedTask, Done, DoneQueue, Outcome, Refusal};
+use crate::closure::{AcceptedTask, Done, DoneQueue, Outcome, Rejection};
 use crate::fsm::{ApplyError, Entries, StateMachine};
 use crate::memory::MemoryLogEngine;
 use crate::sync::tests::support::{Call, Count, at_once, explore};
 use crate::sync::thread;
-use crate::worker::fsm::queue::{ApplyRange, FsmCommand, FsmLane};
+use crate::worker::fsm::queue::{ApplyRange, FsmCommand, FsmThread};
 use crate::worker::fsm::{FsmHost, FsmWorker};
 
 struct Nothing;
@@ -31,8 +31,8 @@ impl FsmHost for Nothing {
         false
     }
 
-    fn refusal(&self, status: Status) -> Refusal {
-        Refusal::Busy(status)
+    fn refusal(&self, status: Status) -> Rejection {
+        Rejection::Busy(status)
     }
 
     fn warn(&self, text: &str) {
@@ -40,7 +40,7 @@ impl FsmHost for Nothing {
     }
 }
 
-fn worker(queue: &Arc<FsmLane>) -> FsmWorker {
+fn worker(queue: &Arc<FsmThread>) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
     FsmWorker::new(
         Box::new(Nothing),
@@ -61,11 +61,11 @@ fn range(done: Done) -> ApplyRange {
 }
 
 fn refused() -> Outcome {
-    Outcome::Refused(Refusal::Busy(Status::new(RaftError::EBUSY, "no")))
+    Outcome::Refused(Rejection::Busy(Status::new(RaftError::EBUSY, "no")))
 }
 
 /// Shuts the lane down as a node does.
-fn end(queue: &FsmLane) {
+fn end(queue: &FsmThread) {
     let (sender, done) = oneshot::channel();
     queue.push(FsmCommand::Shutdown(sender));
     block_on(done).unwrap();
@@ -75,7 +75,7 @@ fn end(queue: &FsmLane) {
 #[test]
 fn a_done_runs_once_run_dropped_or_enqueued_while_the_lane_ends() {
     explore(1_500, || {
-        let queue = Arc::new(FsmLane::new(1));
+        let queue = Arc::new(FsmThread::new(1));
         let runs: [Count; 3] = Default::default();
         let home = Arc::clone(&queue) as Arc<dyn DoneQueue>;
         let done = |i: usize| {
@@ -92,7 +92,7 @@ fn a_done_runs_once_run_dropped_or_enqueued_while_the_lane_ends() {
             let run = queue.lane.run(worker(&queue));
             move || block_on(run)
         });
-        let of = |call: fn(&FsmLane, Done), done: Done| -> Call {
+        let of = |call: fn(&FsmThread, Done), done: Done| -> Call {
             let queue = Arc::clone(&queue);
             Box::new(move || call(&queue, done))
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jraft_spi::env::BoxFuture;
 use jraft_spi::metrics::Counter;
-use jraft_spi::stats::TlsTraffic;
+use jraft_spi::stats::TlsStats;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::{Acceptor, ServerConfig};
@@ -165,8 +165,8 @@ impl Door for TlsDoor {
         })
     }
 
-    fn traffic(&self) -> TlsTraffic {
-        let mut traffic = TlsTraffic::default();
+    fn traffic(&self) -> TlsStats {
+        let mut traffic = TlsStats::default();
         traffic.handshakes = self.done.get();
         traffic.failed_handshakes = self.failed.get();
         traffic.plain = self.plain.get();

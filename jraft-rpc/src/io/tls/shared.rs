@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_spi::env::Env;
 use jraft_spi::metrics::Counter;
-use jraft_spi::stats::TlsTraffic;
+use jraft_spi::stats::TlsStats;
 use parking_lot::Mutex;
 use slog::{info, warn};
 use tokio::sync::oneshot;
@@ -197,7 +197,7 @@ impl Shared {
     }
 
     /// Adds what it knows.
-    pub(super) fn add_to(&self, traffic: &mut TlsTraffic) {
+    pub(super) fn add_to(&self, traffic: &mut TlsStats) {
         let keys = &self.current().keys;
         traffic.reloads = self.reloads.get();
         traffic.failed_reloads = self.failed_reloads.get();

@@ -95,7 +95,7 @@ fn without_a_lane_segments_are_made_ready_in_pieces_so_that_no_sync_fills_a_file
 /// A log whose files take at most five segments, unless its entries need more.
 fn open_narrow(disk: &SimDisk) -> Log {
     let options =
-        WalOptions { segment_bytes: SMALL, usual_bytes: 2 * SMALL, ..WalOptions::default() };
+        WalOptions { segment_bytes: SMALL, target_bytes: 2 * SMALL, ..WalOptions::default() };
     open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap()
 }
 
@@ -143,7 +143,7 @@ fn a_log_that_was_longer_than_usual_keeps_as_many_files_as_it_usually_has() {
     drop(open(&copy).unwrap());
     assert_eq!(copy.paths().len(), 5, "they are still there after a start: {:?}", copy.paths());
     // Whoever lowers the option gets room back.
-    let options = WalOptions { segment_bytes: SMALL, usual_bytes: 0, ..WalOptions::default() };
+    let options = WalOptions { segment_bytes: SMALL, target_bytes: 0, ..WalOptions::default() };
     let log = open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (61, 60));
     assert_eq!(disk.paths().len(), 3, "{:?}", disk.paths());

@@ -40,7 +40,7 @@ pub(super) fn narrow(mut history: Vec<Op>) -> Result<Vec<Op>, Vec<String>> {
                 continue;
             }
             if zones[other].is_before(&zones[one]) {
-                return Err(contradiction(&history, &zones[one], &zones[other]));
+                return Err(divergence(&history, &zones[one], &zones[other]));
             }
             zones[one].to = zones[one].to.min(zones[other].first_over.0);
             zones[other].from = zones[other].from.max(zones[one].last_begun.0);
@@ -88,7 +88,7 @@ fn value_of(operation: &Op) -> Option<Option<u64>> {
     }
 }
 
-fn contradiction(history: &[Op], one: &Zone, other: &Zone) -> Vec<String> {
+fn divergence(history: &[Op], one: &Zone, other: &Zone) -> Vec<String> {
     let mut told = vec![format!(
         "{:?} and {:?} would each have to be there before the other",
         one.value, other.value

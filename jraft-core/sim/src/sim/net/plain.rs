@@ -9,10 +9,10 @@ use jraft_core::storage::LogEntry;
 pub fn plain_request(mut request: RaftRequest) -> RaftRequest {
     match &mut request {
         RaftRequest::RequestVote(vote) => {
-            (vote.lineage, vote.needs_all) = (Default::default(), false)
+            (vote.cluster_id, vote.needs_all) = (Default::default(), false)
         }
         RaftRequest::AppendEntries(append) => {
-            (append.lineage, append.lease) = (Default::default(), None);
+            (append.cluster_id, append.lease) = (Default::default(), None);
             let names = |entry: &LogEntry| {
                 entry.conf.as_ref().is_some_and(|conf| !conf.incarnations.is_empty())
             };
@@ -22,9 +22,9 @@ pub fn plain_request(mut request: RaftRequest) -> RaftRequest {
             }
         }
         RaftRequest::TimeoutNow(request) => {
-            (request.lineage, request.cause) = (Default::default(), Default::default());
+            (request.cluster_id, request.cause) = (Default::default(), Default::default());
         }
-        RaftRequest::InstallSnapshot(request) => request.lineage = Default::default(),
+        RaftRequest::InstallSnapshot(request) => request.cluster_id = Default::default(),
         _ => {}
     }
     request

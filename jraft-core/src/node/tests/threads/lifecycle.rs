@@ -15,8 +15,8 @@ use crate::memory::{MemoryLogEngine, MemoryMetaStorage};
 use crate::node::{Node, NodeImpl, NodeParts};
 use crate::sync::tests::support::{Call, Count, at_once, env, explore};
 use crate::timer::Timer;
-use crate::worker::log::LogLane;
-use crate::worker::log::reader::{self, ReadLane};
+use crate::worker::log::LogThread;
+use crate::worker::log::reader::{self, ReadThread};
 
 struct Machine {
     shutdowns: Count,
@@ -36,8 +36,8 @@ impl StateMachine for Machine {
 /// A node that is open, and what must be closed behind it.
 struct Bench {
     node: Node,
-    log: Arc<LogLane>,
-    read: Arc<ReadLane>,
+    log: Arc<LogThread>,
+    read: Arc<ReadThread>,
     shutdowns: Count,
     /// How tasks ended: how many were taken in, and how many were told.
     taken_in: Count,
@@ -47,7 +47,7 @@ struct Bench {
 impl Bench {
     fn open() -> Self {
         let (env, _) = env();
-        let log = LogLane::start(&env, "test", Box::new(MemoryLogEngine::new()));
+        let log = LogThread::start(&env, "test", Box::new(MemoryLogEngine::new()));
         let read = reader::start(&env, "test", None);
         let shutdowns = Count::default();
         let parts = NodeParts {
@@ -112,7 +112,7 @@ impl Bench {
             last_log: LogId::default(),
             pre_vote: false,
             needs_all: true,
-            lineage: Default::default(),
+            cluster_id: Default::default(),
         };
         Box::new(move || {
             let (reply, answer) = Replier::awaited();

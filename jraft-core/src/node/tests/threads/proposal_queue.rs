@@ -6,18 +6,18 @@ use std::task::Poll;
 
 use shuttle::future::block_on;
 
-use crate::closure::{Refusal, Rejected, Task};
+use crate::closure::{RejectedTask, Rejection, Task};
 use crate::node::batching::Batching;
 use crate::node::proposal_queue::{ProposalQueue, WhenFull};
 use crate::sync::tests::support::{Call, HandClock, at_once, explore};
-use crate::sync::{LaneQueue, thread};
-use crate::worker::fsm::queue::FsmLane;
+use crate::sync::{WorkQueue, thread};
+use crate::worker::fsm::queue::FsmThread;
 
 /// A queue of proposals with the part of a node that empties it.
 struct Door {
     proposals: ProposalQueue,
     /// Says that tasks wait.
-    inbox: LaneQueue<()>,
+    inbox: WorkQueue<()>,
 }
 
 /// So that many wait.
@@ -33,8 +33,8 @@ enum How {
 impl Door {
     fn new() -> Arc<Self> {
         let proposals =
-            ProposalQueue::new(CAPACITY, Arc::new(FsmLane::new(1)), Arc::<HandClock>::default());
-        Arc::new(Self { proposals, inbox: LaneQueue::default() })
+            ProposalQueue::new(CAPACITY, Arc::new(FsmThread::new(1)), Arc::<HandClock>::default());
+        Arc::new(Self { proposals, inbox: WorkQueue::default() })
     }
 
     /// Whether the task was taken in. If not, it has come back.
@@ -49,8 +49,8 @@ impl Door {
             Ok(true) => self.inbox.offer(()),
             Ok(false) => {}
             Err(ref rejected) => {
-                let full = matches!(rejected.why, Refusal::Busy(_));
-                assert!(full != matches!(rejected.why, Refusal::ShuttingDown(_)));
+                let full = matches!(rejected.why, Rejection::Busy(_));
+                assert!(full != matches!(rejected.why, Rejection::ShuttingDown(_)));
                 assert!(!full || matches!(how, How::GiveBack), "it does not wait");
                 assert_eq!(*rejected.task.data, [number]);
             }
@@ -59,12 +59,12 @@ impl Door {
     }
 
     /// As a proposal does.
-    fn push_when_there_is_room(&self, task: Task) -> Result<bool, Rejected> {
+    fn push_when_there_is_room(&self, task: Task) -> Result<bool, RejectedTask> {
         let (mut task, number) = (Some(task), self.proposals.number_future());
         block_on(poll_fn(|context| {
             let pushed = task.take().unwrap();
             match self.proposals.push(pushed, &WhenFull::Wake(number, context.waker())) {
-                Err(rejected) if matches!(rejected.why, Refusal::Busy(_)) => {
+                Err(rejected) if matches!(rejected.why, Rejection::Busy(_)) => {
                     task = Some(*rejected.task);
                     Poll::Pending
                 }

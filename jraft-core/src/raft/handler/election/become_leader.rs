@@ -11,7 +11,7 @@ use crate::raft::state::election::no_leader::NoLeader;
 use crate::raft::state::leadership::Leadership;
 use crate::raft::state::log::EntrySlice;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
@@ -23,7 +23,7 @@ impl NodeState {
         let candidacy = self.candidacy.take().expect("candidates have a candidacy");
         self.leader = Some(self.me().clone());
         self.no_leader = NoLeader::default();
-        self.change_role(Role::Leader, self.term, Why::Elected, step);
+        self.change_role(Role::Leader, self.term, Reason::Elected, step);
         let last = self.log.last().index;
         let conf = Arc::clone(&self.conf);
         let setup = Arc::clone(&self.setup);
@@ -31,7 +31,7 @@ impl NodeState {
         leadership.known = candidacy.known;
         leadership.reports = self.reports_to_lead();
         leadership.reports.add(candidacy.reports);
-        leadership.sender.lineage = self.lineage_to_lead(step.now);
+        leadership.sender.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
         self.sum_up(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
@@ -58,7 +58,7 @@ impl NodeState {
         }
     }
 
-    pub(in crate::raft) fn end_leadership(&mut self, why: &Why, step: &mut Step) {
+    pub(in crate::raft) fn end_leadership(&mut self, why: &Reason, step: &mut Step) {
         for timer in [TimerKind::StepDown, TimerKind::Heartbeat, TimerKind::News] {
             step.timer(timer, TimerAction::Stop);
         }
@@ -79,7 +79,7 @@ impl NodeState {
         }
         self.leadership = None;
         self.remember_members(step.now);
-        step.push(Effect::GiveUpPending { why: Why::SteppedDownSince(Box::new(why.clone())) });
+        step.push(Effect::GiveUpPending { why: Reason::SteppedDownSince(Box::new(why.clone())) });
         // A leader that transfers has told it already.
         if self.role == Role::Leader {
             step.tell(FsmNotice::LeaderStop(why.clone()));

@@ -9,12 +9,12 @@ use jraft_spi::{ConfigurationEntry, LogId, Term};
 
 use crate::raft::state::effect::{Effect, Sent, SentWhat, Step, TimerAction, TimerKind};
 use crate::raft::state::election::no_leader::{Heard, Obstacle, Seeker};
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::membership::incarnations::Incarnations;
 use crate::raft::state::membership::peer_reports::Reports;
 use crate::raft::state::node_state::{Candidacy, NodeState, PreVoteRound};
-use crate::raft::state::reason::Why;
-use crate::raft::state::replication::after_persist::Promise;
+use crate::raft::state::reason::Reason;
+use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
     /// Followers: nothing was heard of a leader for an election timeout.
@@ -26,7 +26,7 @@ impl NodeState {
             return self.restart_election_timer(step);
         }
         if let Some(leader) = self.leader.clone() {
-            self.forget_leader(&Why::LeaderLost(leader), step);
+            self.forget_leader(&Reason::LeaderLost(leader), step);
         }
         self.no_leader.miss();
         if self.no_leader.lasts() {
@@ -52,7 +52,7 @@ impl NodeState {
         };
         let why = self.no_leader.tell(&seeker);
         if self.no_leader.is_worth_a_line() {
-            step.note(Note::NoLeader(why, self.no_leader.cause(&seeker)));
+            step.note(LogEvent::NoLeader(why, self.no_leader.cause(&seeker)));
         }
     }
 
@@ -71,7 +71,7 @@ impl NodeState {
     pub(in crate::raft) fn obstacle(&self, now: MonoTime) -> Option<Obstacle> {
         let obstacles = [
             (!self.has_a_say(), Obstacle::NoVoter),
-            (self.contradiction.is_some(), Obstacle::TwoHistories),
+            (self.divergence.is_some(), Obstacle::TwoHistories),
             // Others would not count what this node says.
             (!self.conf.admits(self.me(), self.incarnation), Obstacle::LostData),
             (self.disk.hangs(), Obstacle::DiskHangs),
@@ -102,7 +102,7 @@ impl NodeState {
         self.pre_vote = Some(PreVoteRound { ballot, round });
         self.support.give(self.setup.me(), step.now);
         if won {
-            return self.elect_self(Why::OnlyMember, step);
+            return self.elect_self(Reason::OnlyMember, step);
         }
         self.ask_for_votes(self.term.next(), self.log.last(), SentWhat::PreVote { round }, step);
     }
@@ -117,7 +117,7 @@ impl NodeState {
                 last_log,
                 pre_vote: what != SentWhat::Vote,
                 needs_all: last_log == LogId::NONE,
-                lineage: self.lineage(),
+                cluster_id: self.cluster_id(),
             });
             let sent = Sent { peer: peer.clone(), term: self.term, at: step.now, what };
             let timeout = self.timing().election_timeout;
@@ -137,7 +137,7 @@ impl NodeState {
             return;
         }
         if answer.term > self.term {
-            let why = Why::HigherTermAnswered(sent.peer.clone());
+            let why = Reason::HigherTermAnswered(sent.peer.clone());
             return self.step_down(answer.term, why, step);
         }
         let admitted = self.conf.admits(&sent.peer, answer.incarnation);
@@ -159,19 +159,19 @@ impl NodeState {
             // Perhaps another candidate can win.
             self.support.withdraw();
         } else if admitted && pre_vote.ballot.grant(&sent.peer) {
-            self.elect_self(Why::WouldWin, step);
+            self.elect_self(Reason::WouldWin, step);
         }
     }
 
     /// Becomes candidate of the next term. RequestVotes leave when the term and the own vote are durable.
-    pub(crate) fn elect_self(&mut self, why: Why, step: &mut Step) {
+    pub(crate) fn elect_self(&mut self, why: Reason, step: &mut Step) {
         if !self.may_stand(step.now) {
             return;
         }
         if self.role == Role::Follower {
             step.timer(TimerKind::Election, TimerAction::Stop);
         }
-        self.forget_leader(&Why::Stands, step);
+        self.forget_leader(&Reason::Stands, step);
         self.pre_vote = None;
         let term = self.next_term(step.now);
         self.change_role(Role::Candidate, term, why, step);
@@ -183,7 +183,7 @@ impl NodeState {
         let known = Incarnations::default();
         let reports = Reports::default();
         self.candidacy = Some(Candidacy { ballot, own_vote, known, reports });
-        let request_votes = Promise::RequestVotes { term, last_log: self.log.last() };
+        let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
         self.promise(own_vote, request_votes, step);
     }
 
@@ -222,7 +222,7 @@ impl NodeState {
             return;
         }
         if answer.term > self.term {
-            let why = Why::HigherTermAnswered(sent.peer.clone());
+            let why = Reason::HigherTermAnswered(sent.peer.clone());
             return self.step_down(answer.term, why, step);
         }
         if !answer.granted {
@@ -230,7 +230,7 @@ impl NodeState {
         }
         let Some(candidacy) = &mut self.candidacy else { return };
         if !self.conf.admits(&sent.peer, answer.incarnation) {
-            return step.note(Note::LostData(sent.peer.clone()));
+            return step.note(LogEvent::LostData(sent.peer.clone()));
         }
         candidacy.known.learn(&sent.peer, answer.incarnation);
         candidacy.reports.hear(sent.peer.clone(), answer.report, sent.at, step.now);
@@ -246,12 +246,12 @@ impl NodeState {
         }
         let comes_last = self.priority.comes_last();
         if self.setup.options.raft.step_down_when_vote_timedout || comes_last {
-            self.step_down(self.term, Why::NoVotes, step);
+            self.step_down(self.term, Reason::NoVotes, step);
             if !comes_last {
                 self.start_pre_vote(step);
             }
         } else {
-            self.elect_self(Why::StandsAgain, step);
+            self.elect_self(Reason::StandsAgain, step);
         }
     }
 }

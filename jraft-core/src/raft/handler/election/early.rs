@@ -6,7 +6,7 @@ use jraft_spi::status::Role;
 
 use crate::raft::state::effect::Step;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 impl NodeState {
     /// The machine of the leader has refused a connection at `tried`: its process has ended. Says how many turns others have to stand before
@@ -21,7 +21,7 @@ impl NodeState {
         if self.role != Role::Follower || self.leader_heard > tried {
             return None;
         }
-        self.forget_leader(&Why::LeaderGone(leader), step);
+        self.forget_leader(&Reason::LeaderGone(leader), step);
         self.support.withdraw();
         Some(self.priority.turns_before())
     }

@@ -8,9 +8,9 @@ use jraft_spi::{Cause, PeerId};
 
 use crate::raft::state::effect::Step;
 use crate::raft::state::health::halt::Halt;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 /// For so many election timeouts the group may stand still before a leader whose disk hangs resigns.
@@ -40,24 +40,24 @@ impl NodeState {
     fn note_what_is_late(&mut self, step: &mut Step) {
         let limit = self.timing().leader_lease / 2;
         if let Some(waits) = self.disk.waits(limit, step.now) {
-            step.note(Note::DiskWaits(waits));
+            step.note(LogEvent::DiskWaits(waits));
         }
         let Some(leadership) = &mut self.leadership else { return };
         for to in leadership.replicators.values_mut() {
             if let Some(silent) = to.contact.missed(limit, step.now) {
                 let error = to.contact.last_error();
-                step.note(Note::PeerSilent { peer: to.peer.clone(), silent, error });
+                step.note(LogEvent::PeerSilent { peer: to.peer.clone(), silent, error });
             }
         }
     }
 
     /// Nothing if a majority has answered this leader within the lease.
-    pub(in crate::raft::handler) fn majority_gone(&self, now: MonoTime) -> Option<Why> {
+    pub(in crate::raft::handler) fn majority_gone(&self, now: MonoTime) -> Option<Reason> {
         [&self.conf.conf, &self.conf.old_conf].into_iter().find_map(|part| {
             let alive = part.peers().iter().filter(|peer| self.is_alive(peer, now)).count();
             let of = part.peers().len();
             let is_gone = of > 0 && alive < part.quorum();
-            is_gone.then(|| Why::MajorityGone { dead: of - alive, of })
+            is_gone.then(|| Reason::MajorityGone { dead: of - alive, of })
         })
     }
 
@@ -78,7 +78,7 @@ impl NodeState {
 
     /// The state machine has halted. It stays halted until the node restarts.
     pub(crate) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
-        step.note(Note::Halted(halted.clone()));
+        step.note(LogEvent::Halted(halted.clone()));
         self.halt = Some(Halt::new(halted, step.now));
         self.leave_if_halted(step);
     }
@@ -141,6 +141,6 @@ impl NodeState {
         let missed = self.disk.missed(step.now);
         let full = self.disk_is_full().cloned();
         self.disk.hold_back();
-        self.step_down(self.term, Why::DiskHangs { missed, full }, step);
+        self.step_down(self.term, Reason::DiskHangs { missed, full }, step);
     }
 }

@@ -71,7 +71,7 @@ impl NodeState {
             server: self.me().clone(),
             peer: peer.clone(),
             term: self.term,
-            lineage: self.lineage(),
+            cluster_id: self.cluster_id(),
             cause,
         });
         let timeout = self.timing().election_timeout;

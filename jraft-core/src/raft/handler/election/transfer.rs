@@ -14,7 +14,7 @@ use jraft_spi::{Cause, PeerId};
 use crate::raft::state::effect::{Caller, Effect, FsmNotice, Sent, Step};
 use crate::raft::state::leadership::{Transfer, TransferStage};
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
@@ -37,22 +37,22 @@ impl NodeState {
     }
 
     /// Who leads next, if this node may transfer now.
-    pub(super) fn successor(&self, to: Option<PeerId>, now: MonoTime) -> Result<PeerId, Why> {
-        let Some(leadership) = &self.leadership else { return Err(Why::NotLeader) };
+    pub(super) fn successor(&self, to: Option<PeerId>, now: MonoTime) -> Result<PeerId, Reason> {
+        let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
-            return Err(Why::HandingOver);
+            return Err(Reason::HandingOver);
         }
         leadership.refuse_if_changing()?;
         if !self.conf.is_stable() {
-            return Err(Why::ChangesConf);
+            return Err(Reason::ChangesConf);
         }
         match to {
             None => self
                 .best_successor(now)
                 .map(|successor| successor.peer.clone())
-                .ok_or(Why::NoSuccessor),
+                .ok_or(Reason::NoSuccessor),
             Some(to) if self.conf.contains(&to) => Ok(to),
-            Some(to) => Err(Why::NotMember(to)),
+            Some(to) => Err(Reason::NotMember(to)),
         }
     }
 
@@ -83,7 +83,7 @@ impl NodeState {
             let after = step.now.since(transfer.started);
             let successor = self.leadership.as_ref().and_then(|mine| mine.replicators.get(&to));
             let error = successor.and_then(|to: &Replicator| to.contact.last_error());
-            return self.give_up_transfer(Why::NotTakenOver { to, after, error, asked }, step);
+            return self.give_up_transfer(Reason::NotTakenOver { to, after, error, asked }, step);
         }
         match transfer.stage {
             TransferStage::CatchesUp if !lacks => {
@@ -91,7 +91,7 @@ impl NodeState {
                 let transfer = self.transfer_mut();
                 transfer.stage = TransferStage::Drains;
                 transfer.until = transfer.until.min(most);
-                let why = Why::HandsOverTo(to, cause);
+                let why = Reason::HandsOverTo(to, cause);
                 self.change_role(Role::Transferring, self.term, why.clone(), step);
                 step.tell(FsmNotice::LeaderStop(why));
                 if let Some(leadership) = &mut self.leadership {
@@ -128,10 +128,10 @@ impl NodeState {
     }
 
     /// Serves as before.
-    fn give_up_transfer(&mut self, why: Why, step: &mut Step) {
+    fn give_up_transfer(&mut self, why: Reason, step: &mut Step) {
         let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.take());
         if !self.conf.contains(self.me()) {
-            return self.step_down(self.term, Why::Removed, step);
+            return self.step_down(self.term, Reason::Removed, step);
         }
         if self.role == Role::Transferring {
             self.change_role(Role::Leader, self.term, why.clone(), step);
@@ -179,16 +179,16 @@ impl NodeState {
             // The successor does not ask a node for its vote that was removed.
             Ok(RaftResponse::TimeoutNow(answer)) if answer.success => {
                 if !self.conf.contains(self.me()) {
-                    self.step_down(self.term, Why::Removed, step);
+                    self.step_down(self.term, Reason::Removed, step);
                 }
             }
             Ok(RaftResponse::TimeoutNow(answer)) if answer.term > self.term => {
-                self.step_down(answer.term, Why::HigherTermAnswered(to), step);
+                self.step_down(answer.term, Reason::HigherTermAnswered(to), step);
             }
             // Perhaps only the answer was lost, and it stands.
             Err(RpcError::TimedOut { .. } | RpcError::Lost { .. }) => {}
             other => {
-                self.give_up_transfer(Why::WillNotStand(to.clone(), other.err()), step);
+                self.give_up_transfer(Reason::WillNotStand(to.clone(), other.err()), step);
                 self.successor_refuses(to, step);
             }
         }

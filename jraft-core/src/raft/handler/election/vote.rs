@@ -3,16 +3,16 @@
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{
     RaftResponse, RequestVoteRequest, RequestVoteResponse, TimeoutNowRequest, TimeoutNowResponse,
-    VoteRefusal,
+    VoteRejection,
 };
 use jraft_spi::status::Role;
 use jraft_spi::{LogId, PeerId, Term};
 
 use crate::raft::state::effect::{ReplyTo, Step};
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
-use crate::raft::state::replication::after_persist::Promise;
+use crate::raft::state::reason::Reason;
+use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
     /// A vote request, or a pre-vote.
@@ -22,8 +22,8 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        let sender = (&request.server, request.lineage);
-        let Some(reply) = self.if_kin(sender, reply, step) else { return };
+        let sender = (&request.server, request.cluster_id);
+        let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
         if request.last_log != LogId::NONE {
             self.heard_of_log = Some(step.now);
         }
@@ -31,7 +31,7 @@ impl NodeState {
             let refusal = self.refuses_pre_vote(request, step.now);
             match refusal {
                 None => self.help(&request.server, step.now),
-                Some(VoteRefusal::NewerLog) => self.priority.need(),
+                Some(VoteRejection::NewerLog) => self.priority.need(),
                 Some(_) => {}
             }
             return match refusal {
@@ -45,16 +45,16 @@ impl NodeState {
     fn refuse_vote(
         &self,
         request: &RequestVoteRequest,
-        why: VoteRefusal,
+        why: VoteRejection,
         reply: ReplyTo,
         step: &mut Step,
     ) {
         let candidate = request.server.clone();
-        step.note(Note::Refuses { candidate, term: request.term, why });
+        step.note(LogEvent::Refuses { candidate, term: request.term, why });
         self.answer_vote(reply, Some(why), step);
     }
 
-    fn answer_vote(&self, reply: ReplyTo, refusal: Option<VoteRefusal>, step: &mut Step) {
+    fn answer_vote(&self, reply: ReplyTo, refusal: Option<VoteRejection>, step: &mut Step) {
         let term = self.term;
         let incarnation = self.incarnation;
         let granted = refusal.is_none();
@@ -66,21 +66,25 @@ impl NodeState {
 
     /// Changes nothing. A candidate that this node does not know as a member is heard if its log is longer: then the
     /// configuration of this node may be the stale one.
-    fn refuses_pre_vote(&self, request: &RequestVoteRequest, now: MonoTime) -> Option<VoteRefusal> {
+    fn refuses_pre_vote(
+        &self,
+        request: &RequestVoteRequest,
+        now: MonoTime,
+    ) -> Option<VoteRejection> {
         if !self.conf.contains(&request.server) && request.last_log <= self.log.last() {
-            return Some(VoteRefusal::NotMember);
+            return Some(VoteRejection::NotMember);
         }
         if self.role.is_leader_like() || (self.leader.is_some() && self.is_leader_alive(now)) {
-            return Some(VoteRefusal::HasLeader);
+            return Some(VoteRejection::HasLeader);
         }
         if self.lease.binds(now) {
-            return Some(VoteRefusal::Bound);
+            return Some(VoteRejection::Bound);
         }
         if request.term < self.term {
-            return Some(VoteRefusal::Voted);
+            return Some(VoteRejection::Voted);
         }
         self.refuses_log(request, now)
-            .or_else(|| self.helps_other(request, now).then_some(VoteRefusal::Voted))
+            .or_else(|| self.helps_other(request, now).then_some(VoteRejection::Voted))
     }
 
     /// Leaves the election to another candidate for a moment.
@@ -104,24 +108,24 @@ impl NodeState {
     ///
     /// A vote for an empty log says that ours is empty, too. It helps to found a group, and so it is given only to a candidate that asks
     /// all: then nobody has data that the new group would forget.
-    fn refuses_log(&self, request: &RequestVoteRequest, now: MonoTime) -> Option<VoteRefusal> {
+    fn refuses_log(&self, request: &RequestVoteRequest, now: MonoTime) -> Option<VoteRejection> {
         if request.last_log < self.log.last() {
-            return Some(VoteRefusal::NewerLog);
+            return Some(VoteRejection::NewerLog);
         }
         let founds = request.last_log == LogId::NONE;
-        (founds && (!request.needs_all || self.knows_of_log(now))).then_some(VoteRefusal::Founds)
+        (founds && (!request.needs_all || self.knows_of_log(now))).then_some(VoteRejection::Founds)
     }
 
     /// Decides on the log in memory, with no wait midway; the grant leaves when it is durable.
     fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
         if request.term < self.term {
-            return self.refuse_vote(request, VoteRefusal::Voted, reply, step);
+            return self.refuse_vote(request, VoteRejection::Voted, reply, step);
         }
         if self.lease.binds(step.now) {
-            return self.refuse_vote(request, VoteRefusal::Bound, reply, step);
+            return self.refuse_vote(request, VoteRejection::Bound, reply, step);
         }
         if request.term > self.term {
-            let why = Why::HigherTermVote(request.server.clone());
+            let why = Reason::HigherTermVote(request.server.clone());
             self.step_down(request.term, why, step);
         }
         // Compared again on a repeat, too: 1.3.14 can ask twice in a term with a shorter log.
@@ -130,15 +134,15 @@ impl NodeState {
         }
         if self.voted_for.is_none() {
             let candidate = request.server.clone();
-            self.step_down(self.term, Why::VotesFor(candidate.clone()), step);
+            self.step_down(self.term, Reason::VotesFor(candidate.clone()), step);
             self.set_term_and_vote(self.term, Some(candidate.clone()));
             self.support.give(&candidate, step.now);
-            step.note(Note::Votes { candidate, term: self.term });
+            step.note(LogEvent::Votes { candidate, term: self.term });
         }
         if self.voted_for.as_ref() != Some(&request.server) {
-            return self.refuse_vote(request, VoteRefusal::Voted, reply, step);
+            return self.refuse_vote(request, VoteRejection::Voted, reply, step);
         }
-        let grant = Promise::Vote { term: self.term, candidate: request.server.clone(), reply };
+        let grant = Deferred::Vote { term: self.term, candidate: request.server.clone(), reply };
         self.promise(self.gate.meta_ticket(), grant, step);
     }
 
@@ -153,7 +157,7 @@ impl NodeState {
         let granted = self.role.is_active()
             && self.term == term
             && self.voted_for.as_ref() == Some(candidate);
-        self.answer_vote(reply, (!granted).then_some(VoteRefusal::Voted), step);
+        self.answer_vote(reply, (!granted).then_some(VoteRejection::Voted), step);
     }
 
     /// The leader hands over to this node: it stands at once, without a pre-vote.
@@ -163,10 +167,10 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        let sender = (&request.server, request.lineage);
-        let Some(reply) = self.if_kin(sender, reply, step) else { return };
+        let sender = (&request.server, request.cluster_id);
+        let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
         if request.term > self.term {
-            let why = Why::HigherTermAsked(request.server.clone());
+            let why = Reason::HigherTermAsked(request.server.clone());
             self.step_down(request.term, why, step);
             return answer_timeout_now(reply, self.term, false, step);
         }
@@ -179,9 +183,9 @@ impl NodeState {
             return answer_timeout_now(reply, self.term, false, step);
         }
         answer_timeout_now(reply, self.term.next(), true, step);
-        step.note(Note::AskedToLead { leader: request.server.clone(), cause: request.cause });
+        step.note(LogEvent::AskedToLead { leader: request.server.clone(), cause: request.cause });
         self.hand_back.chosen(step.now);
-        self.elect_self(Why::LeaderHandsOver, step);
+        self.elect_self(Reason::LeaderHandsOver, step);
     }
 }
 

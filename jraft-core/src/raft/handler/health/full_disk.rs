@@ -9,14 +9,14 @@ use jraft_spi::{RaftError, Status};
 
 use crate::raft::state::effect::Step;
 use crate::raft::state::health::disk_watchdog::FullDisk;
-use crate::raft::state::ids::Ticket;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::ids::WriteId;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 impl NodeState {
     /// There was no room on the disk for what has this ticket. It is tried again, with all behind it.
-    pub(crate) fn on_full_disk(&mut self, waits: Ticket, why: &str, step: &mut Step) {
+    pub(crate) fn on_full_disk(&mut self, waits: WriteId, why: &str, step: &mut Step) {
         if !self.role.is_active() || self.gate.is_durable(waits) {
             return;
         }
@@ -26,7 +26,7 @@ impl NodeState {
         }
         let text = format!("{why}; until then this node takes no new entries");
         let why = Status::new(RaftError::EBUSY, text);
-        step.note(Note::DiskFull(why.clone()));
+        step.note(LogEvent::DiskFull(why.clone()));
         self.disk.full = Some(FullDisk { waits, why });
     }
 
@@ -34,7 +34,7 @@ impl NodeState {
     pub(in crate::raft) fn look_for_room(&mut self, step: &mut Step) {
         if self.disk.full.as_ref().is_some_and(|full| self.gate.is_durable(full.waits)) {
             self.disk.full = None;
-            step.note(Note::RoomAgain);
+            step.note(LogEvent::RoomAgain);
         }
     }
 
@@ -44,8 +44,8 @@ impl NodeState {
     }
 
     /// What is refused while the log is full, on the disk or in memory, hears this.
-    pub(in crate::raft) fn log_is_full(&self) -> Why {
-        let full = self.disk_is_full().cloned().map(Why::DiskFull);
-        full.unwrap_or_else(|| Why::LogFull(self.id().clone()))
+    pub(in crate::raft) fn log_is_full(&self) -> Reason {
+        let full = self.disk_is_full().cloned().map(Reason::DiskFull);
+        full.unwrap_or_else(|| Reason::LogFull(self.id().clone()))
     }
 }

@@ -16,7 +16,7 @@ use jraft_spi::{
 use crate::raft::state::effect::{ChangeCaller, Effect, Step, Unchanged};
 use crate::raft::state::leadership::{Change, ChangeStage, Leadership};
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 /// A new voter may be silent for so many election timeouts.
@@ -26,9 +26,9 @@ const MOST_WAITING: usize = 64;
 
 impl Leadership {
     /// One change of members at a time, and no transfer meanwhile.
-    pub(in crate::raft::handler) fn refuse_if_changing(&self) -> Result<(), Why> {
+    pub(in crate::raft::handler) fn refuse_if_changing(&self) -> Result<(), Reason> {
         let under_way = self.change.as_ref().map(|change| change.new.clone());
-        under_way.map_or(Ok(()), |new| Err(Why::ChangesMembers(Some(new))))
+        under_way.map_or(Ok(()), |new| Err(Reason::ChangesMembers(Some(new))))
     }
 }
 
@@ -38,9 +38,9 @@ impl NodeState {
         &self,
         only_alive: bool,
         now: MonoTime,
-    ) -> Result<Configuration, Why> {
+    ) -> Result<Configuration, Reason> {
         if self.leadership.is_none() {
-            return Err(Why::NotLeader);
+            return Err(Reason::NotLeader);
         }
         let conf = &self.conf.conf;
         let listed = |peers: &[PeerId]| {
@@ -71,7 +71,9 @@ impl NodeState {
                 false if leadership.await_restored.len() < MOST_WAITING => {
                     leadership.await_restored.push(caller);
                 }
-                false => answer(caller, Err(Unchanged::Refused(Why::ChangesMembers(None))), step),
+                false => {
+                    answer(caller, Err(Unchanged::Refused(Reason::ChangesMembers(None))), step)
+                }
             };
         }
         leadership.replicate_to([new.peers(), new.learners()].concat(), last, step.now);
@@ -82,18 +84,18 @@ impl NodeState {
     /// The configuration after the change, if it can be made now. That in force must be committed before. It stands in the first entry
     /// of this leader or behind it: otherwise an older change might still come to light (Raft, "bug in single-server membership
     /// changes").
-    fn plan_change(&self, change: &ConfigurationChange) -> Result<Configuration, Why> {
-        let Some(leadership) = &self.leadership else { return Err(Why::NotLeader) };
+    fn plan_change(&self, change: &ConfigurationChange) -> Result<Configuration, Reason> {
+        let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
-            return Err(Why::HandingOver);
+            return Err(Reason::HandingOver);
         }
         leadership.refuse_if_changing()?;
         if !self.is_conf_settled() {
-            return Err(Why::ChangesMembers(None));
+            return Err(Reason::ChangesMembers(None));
         }
-        let new = change.apply(&self.conf.conf).map_err(Why::BadChange)?;
+        let new = change.apply(&self.conf.conf).map_err(Reason::BadChange)?;
         match self.conf.conf.peers().iter().find(|peer| new.is_learner(peer)) {
-            Some(peer) => Err(Why::BadChange(format!("{peer} votes: remove it, then add it"))),
+            Some(peer) => Err(Reason::BadChange(format!("{peer} votes: remove it, then add it"))),
             None => Ok(new),
         }
     }
@@ -121,7 +123,7 @@ impl NodeState {
         let silence = self.timing().election_timeout * PATIENCE;
         let is_silent = |to: &Replicator| step.now.since(to.contact.last_answer()) > silence;
         if let Some(peer) = added.iter().find(|peer| of(peer).is_none_or(is_silent)) {
-            let why = Why::NotCaughtUp(
+            let why = Reason::NotCaughtUp(
                 peer.clone(),
                 of(peer).and_then(|to: &Replicator| to.contact.last_error()),
             );
@@ -134,7 +136,7 @@ impl NodeState {
         let alive = voters.iter().filter(|peer| self.is_alive(peer, step.now)).count();
         if alive < change.new.quorum() && !change.forced {
             let errors = voters.iter().filter_map(|peer| of(peer)?.contact.last_error()).collect();
-            let why = Why::NoNewMajority { alive, of: voters.len(), errors };
+            let why = Reason::NoNewMajority { alive, of: voters.len(), errors };
             return self.give_up_change(why, step);
         }
         let new = change.new.clone();
@@ -146,7 +148,7 @@ impl NodeState {
     }
 
     /// Nothing is in the log: the members stay as they are.
-    fn give_up_change(&mut self, why: Why, step: &mut Step) {
+    fn give_up_change(&mut self, why: Reason, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let change = leadership.change.take();
         leadership.drop_removed(&self.conf);
@@ -156,12 +158,12 @@ impl NodeState {
     }
 
     /// Leaders: the change that waits for new voters is not wanted any more. One that is in the log takes its course.
-    pub(crate) fn on_cancel_change(&mut self, step: &mut Step) -> Result<(), Why> {
-        let Some(leadership) = &self.leadership else { return Err(Why::NotLeader) };
+    pub(crate) fn on_cancel_change(&mut self, step: &mut Step) -> Result<(), Reason> {
+        let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         match leadership.change.as_ref().map(|change| change.stage) {
-            Some(ChangeStage::Logged) => Err(Why::ChangesMembers(None)),
+            Some(ChangeStage::Logged) => Err(Reason::ChangesMembers(None)),
             Some(ChangeStage::CatchesUp) => {
-                self.give_up_change(Why::Cancelled, step);
+                self.give_up_change(Reason::Cancelled, step);
                 Ok(())
             }
             None => Ok(()),
@@ -214,7 +216,7 @@ impl NodeState {
                 let timeout = self.timing().election_timeout;
                 self.start_transfer(successor, timeout, Cause::Removed, None, step);
             }
-            None => self.step_down(self.term, Why::Removed, step),
+            None => self.step_down(self.term, Reason::Removed, step),
         }
     }
 
@@ -222,10 +224,10 @@ impl NodeState {
     pub(in crate::raft::handler) fn leave_change(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         for caller in leadership.await_restored.drain(..) {
-            answer(caller, Err(Unchanged::Unknown(Why::SteppedDown)), step);
+            answer(caller, Err(Unchanged::Unknown(Reason::SteppedDown)), step);
         }
         let Some(change) = leadership.change.take() else { return };
-        let why = Why::SteppedDown;
+        let why = Reason::SteppedDown;
         let unchanged = match change.stage {
             ChangeStage::CatchesUp => Unchanged::Refused(why),
             ChangeStage::Logged => Unchanged::Unknown(why),
@@ -248,27 +250,29 @@ impl NodeState {
         &mut self,
         conf: Configuration,
         step: &mut Step,
-    ) -> Result<(), Why> {
+    ) -> Result<(), Reason> {
         if !self.role.is_active() {
-            return Err(Why::NotActive(self.id().clone(), self.role));
+            return Err(Reason::NotActive(self.id().clone(), self.role));
         }
         self.leadership.as_ref().map_or(Ok(()), |mine| mine.refuse_if_changing())?;
         if !conf.is_valid() {
-            return Err(Why::BadChange(format!("{conf:?} has no voters, or a learner among them")));
+            return Err(Reason::BadChange(format!(
+                "{conf:?} has no voters, or a learner among them"
+            )));
         }
         if !conf.contains(self.me()) {
             let text = format!("{} is not among {conf}: tell those that are", self.me());
-            return Err(Why::BadChange(text));
+            return Err(Reason::BadChange(text));
         }
         let is_same = self.conf.is_stable() && self.conf.conf.to_string() == conf.to_string();
         match self.living_leader(step.now) {
-            Some(leader) if !is_same => return Err(Why::GroupLives(leader)),
+            Some(leader) if !is_same => return Err(Reason::GroupLives(leader)),
             Some(_) => return Ok(()),
-            None if is_same && self.is_reset() && self.contradiction.is_none() => return Ok(()),
+            None if is_same && self.is_reset() && self.divergence.is_none() => return Ok(()),
             // Also if these are the members: some may have other data directories than the log says.
             None => {}
         }
-        self.contradiction = None;
+        self.divergence = None;
         self.force_conf(conf, step);
         self.begin_new_history(step);
         Ok(())

@@ -1,6 +1,6 @@
 //! Which group a node belongs to: whom it hears, and how a new history begins.
 //!
-//! The first leader draws a number and writes it into its log (`Lineage`, in each configuration entry). A node remembers it in `raft_meta` when
+//! The first leader draws a number and writes it into its log (`ClusterId`, in each configuration entry). A node remembers it in `raft_meta` when
 //! the entry is committed, and its requests carry it. So two groups with the same name do not mix. SOFAJRaft's members send no number, and are
 //! heard by all. As leaders they leave it out of the entries that they send. So a leader whose log has entries, but no number, draws none: others
 //! may know one. A group that SOFAJRaft founded has none.
@@ -10,88 +10,88 @@
 //! terms of the new history begin far above the old ones: entries of both can have the same index, and must differ in their terms.
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Lineage, LogId, PeerId, Term};
+use jraft_spi::{ClusterId, LogId, PeerId, Term};
 
 use crate::raft::state::effect::{ReplyTo, Step};
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 impl NodeState {
     /// Where the answer to a request goes; nothing if the sender belongs to another group, or this node takes no part any more: then that is
     /// the answer. Comes before a look at the term: that of another group means nothing here.
-    pub(in crate::raft) fn if_kin(
+    pub(in crate::raft) fn check_cluster_id(
         &mut self,
-        (sender, theirs): (&PeerId, Lineage),
+        (sender, theirs): (&PeerId, ClusterId),
         reply: ReplyTo,
         step: &mut Step,
     ) -> Option<ReplyTo> {
         let reply = self.if_active(reply, step)?;
         let reply = self.if_undisputed(reply, step)?;
         if !self.gate.is_durable(self.new_life) {
-            step.refuse(reply, Why::BeginsNewLife);
+            step.refuse(reply, Reason::BeginsNewLife);
             return None;
         }
-        if self.lineage().admits(theirs) {
+        if self.cluster_id().admits(theirs) {
             return Some(reply);
         }
         self.refused_strangers += 1;
         if self.refused_strangers.is_power_of_two() {
-            step.note(Note::OtherGroup(sender.clone()));
+            step.note(LogEvent::OtherGroup(sender.clone()));
         }
-        step.refuse(reply, Why::OtherGroup(self.id().clone()));
+        step.refuse(reply, Reason::OtherGroup(self.id().clone()));
         None
     }
 
     /// Which group this node says it belongs to. One that has an entry of a new history has left the old one, though another leader may
     /// still give the new one another number.
-    pub(in crate::raft) fn lineage(&self) -> Lineage {
-        let in_log = self.conf.lineage;
-        if in_log.parent != 0 && in_log.parent == self.lineage.own {
-            return self.lineage.child();
+    pub(in crate::raft) fn cluster_id(&self) -> ClusterId {
+        let in_log = self.conf.cluster_id;
+        if in_log.parent != 0 && in_log.parent == self.cluster_id.own {
+            return self.cluster_id.child();
         }
-        self.lineage
+        self.cluster_id
     }
 
     /// What a new leader writes into its log: the number that it knows, or one that it draws. No other directory and no other term give the
     /// same.
-    pub(in crate::raft) fn lineage_to_lead(&self, now: MonoTime) -> Lineage {
-        let known = [self.conf.lineage, self.lineage];
+    pub(in crate::raft) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
+        let known = [self.conf.cluster_id, self.cluster_id];
         // In any other log a leader that runs SOFAJRaft may have left out the number that other members know.
         let is_first = self.log.last() == LogId::NONE || self.begins_history();
         // Without a data directory the group ends with its processes.
         let drawn = if is_first && self.incarnation != 0 { self.draw(now) } else { 0 };
-        let is_ours = |known: &Lineage| known.own != 0 && self.lineage.admits(*known);
-        let new = Lineage { own: drawn, parent: self.lineage.parent };
+        let is_ours = |known: &ClusterId| known.own != 0 && self.cluster_id.admits(*known);
+        let new = ClusterId { own: drawn, parent: self.cluster_id.parent };
         known.into_iter().find(is_ours).unwrap_or(new)
     }
 
     /// A configuration was committed: it says which group this is, and who the members are.
     pub(in crate::raft) fn follow_group(&mut self) {
         let committed = self.log.conf_at(self.committed());
-        let named = committed.lineage;
+        let named = committed.cluster_id;
         let term = committed.id.term;
         if self.reset.take_if(|reset| reset.instead_of < term).is_some() {
             self.learnt_group = true;
         }
         // A member that catches up reads of histories that have ended. With the number of such a one it would refuse its leader.
-        let has_ended = self.leadership.is_none() && !named.admits(self.leaders_lineage);
+        let has_ended = self.leadership.is_none() && !named.admits(self.leader_cluster_id);
         // Never back to the history before.
-        let is_new = named.own != 0 && named != self.lineage && self.lineage.admits(named);
+        let is_new = named.own != 0 && named != self.cluster_id && self.cluster_id.admits(named);
         if is_new && !has_ended {
             self.learnt_group = true;
-            self.lineage = named;
+            self.cluster_id = named;
         }
     }
 
     /// This node goes on without members that may have newer entries. It leaves their history, and refuses them from now on.
     pub(super) fn begin_new_history(&mut self, step: &mut Step) {
         // What the log says may not be known to be committed yet.
-        let in_log = self.log.last_conf().lineage;
-        let known = if in_log.own == 0 { self.lineage } else { in_log };
+        let in_log = self.log.last_conf().cluster_id;
+        let known = if in_log.own == 0 { self.cluster_id } else { in_log };
         self.change_meta();
-        self.lineage = known.child();
-        self.step_down(self.next_term(step.now), Why::ResetPeers, step);
+        self.cluster_id = known.child();
+        self.step_down(self.next_term(step.now), Reason::ResetPeers, step);
     }
 
     /// The term of the next election. Old and new entries can have the same index, and must then differ in their terms. So a new history
@@ -103,7 +103,7 @@ impl NodeState {
 
     /// Whether no leader has given the new history its number yet.
     const fn begins_history(&self) -> bool {
-        self.lineage.own == 0 && self.lineage.parent != 0
+        self.cluster_id.own == 0 && self.cluster_id.parent != 0
     }
 
     /// A number that no other data directory draws, nor this one at another time.

@@ -14,7 +14,7 @@ use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, PeerId};
 use super::change::answer;
 use crate::raft::handler::replication::responses::Answer;
 use crate::raft::state::effect::{Sent, SentWhat, Step};
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
@@ -43,7 +43,7 @@ impl NodeState {
             let is_other = before.is_some_and(|known| known != incarnation);
             if is_other || !self.conf.admits(peer, incarnation) {
                 if to.new_directory() != incarnation {
-                    step.note(Note::LostData(peer.clone()));
+                    step.note(LogEvent::LostData(peer.clone()));
                     if !leadership.restoring.contains(peer) {
                         leadership.restoring.push(peer.clone());
                     }
@@ -79,7 +79,7 @@ impl NodeState {
         let mut entry =
             ConfigurationEntry::new(LogId::NONE, conf, Configuration::new(others, learners));
         entry.name_incarnation(&peer, incarnation);
-        step.note(Note::Restored(peer));
+        step.note(LogEvent::Restored(peer));
         self.log_conf(entry, step);
     }
 
@@ -130,7 +130,7 @@ impl NodeState {
         entry.inherit_incarnations(&self.conf);
         entry.name_incarnation(self.me(), self.incarnation);
         let Some(leadership) = &self.leadership else { return };
-        entry.lineage = leadership.sender.lineage;
+        entry.cluster_id = leadership.sender.cluster_id;
         for peer in entry.list_peers() {
             entry.name_incarnation(&peer, leadership.known.of(&peer).unwrap_or_default());
         }

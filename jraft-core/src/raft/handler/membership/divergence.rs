@@ -3,14 +3,14 @@
 //! One of the two sides has data that the other one lacks, and a person must decide which. Until then the node takes no part. It remembers
 //! that on its disk: after a restart it does not know what was committed, and would take the entries of the leader for its own.
 
-use jraft_spi::storage::Contradiction;
+use jraft_spi::storage::LogDivergence;
 use jraft_spi::{Cause, LogIndex, PeerId};
 
 use crate::raft::state::effect::{ReplyTo, Step};
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
-use crate::raft::state::replication::after_persist::Promise;
+use crate::raft::state::reason::Reason;
+use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
     /// Refuses what contradicts the committed entry at `index`. The node fails when that is on its disk.
@@ -21,28 +21,28 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        let found = Contradiction { leader: leader.clone(), index };
+        let found = LogDivergence { leader: leader.clone(), index };
         self.change_meta();
-        self.contradiction = Some(found.clone());
-        self.promise(self.gate.meta_ticket(), Promise::Fail(found.clone()), step);
-        step.refuse(reply, Why::Contradicts(found));
+        self.divergence = Some(found.clone());
+        self.promise(self.gate.meta_ticket(), Deferred::Fail(found.clone()), step);
+        step.refuse(reply, Reason::Contradicts(found));
     }
 
     /// Where the answer to a request goes; nothing if this node waits for a decision about its data.
     pub(super) fn if_undisputed(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
-        if self.contradiction.is_none() {
+        if self.divergence.is_none() {
             return Some(reply);
         }
-        step.refuse(reply, Why::TwoHistories(self.id().clone()));
+        step.refuse(reply, Reason::TwoHistories(self.id().clone()));
         None
     }
 
     /// Says at the start that this node takes no part. False if it does.
     pub(in crate::raft) fn stands_aside(&mut self, step: &mut Step) -> bool {
-        let Some(found) = &self.contradiction else { return false };
-        let why = Why::Contradicts(found.clone()).status();
+        let Some(found) = &self.divergence else { return false };
+        let why = Reason::Contradicts(found.clone()).status();
         self.no_leader.say(why.clone());
-        step.note(Note::NoLeader(why, Cause::Unknown));
+        step.note(LogEvent::NoLeader(why, Cause::Unknown));
         true
     }
 }

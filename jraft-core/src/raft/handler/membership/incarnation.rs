@@ -4,7 +4,7 @@ use jraft_spi::PeerId;
 use jraft_spi::message::{AppendEntriesRequest, AppendKind};
 
 use crate::raft::state::effect::Step;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
@@ -20,7 +20,7 @@ impl NodeState {
     /// runs SOFAJRaft may name any other. A node that lost all its data has a new number already. Without `sync` a power failure takes acknowledged entries, and the group must bear it.
     pub(in crate::raft) fn lacks_acknowledged(&self, request: &AppendEntriesRequest) -> bool {
         request.kind == AppendKind::Heartbeat
-            && request.lineage.own != 0
+            && request.cluster_id.own != 0
             && self.conf.incarnation_of(self.me()) == Some(self.incarnation)
             && self.setup.options.raft.sync
             && !self.log.holds(request.prev)
@@ -32,6 +32,6 @@ impl NodeState {
         self.change_meta();
         self.incarnation = self.draw(step.now);
         self.new_life = self.gate.meta_ticket();
-        step.note(Note::OldCopy);
+        step.note(LogEvent::OldCopy);
     }
 }

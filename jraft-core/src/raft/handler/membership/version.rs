@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{
-    AppendEntriesRequest, AppendEntriesResponse, MemberReport, RaftResponse, Readable,
+    AppendEntriesRequest, AppendEntriesResponse, MemberReport, RaftResponse, SupportedVersions,
 };
 
 use crate::raft::state::effect::{Effect, ReplyTo, Sent, SentWhat, Step};
-use crate::raft::state::log_event::Note;
-use crate::raft::state::membership::cluster_version::{Common, GroupFacts, LEVEL, Told};
+use crate::raft::state::log_event::LogEvent;
+use crate::raft::state::membership::cluster_version::{ClusterVersion, GroupFacts, LEVEL, Told};
 use crate::raft::state::membership::peer_reports::Reports;
 use crate::raft::state::node_state::NodeState;
 
@@ -32,7 +32,7 @@ impl NodeState {
         if !is_heartbeat {
             return step.reply(to, RaftResponse::AppendEntries(answer));
         }
-        answer.report = MemberReport { applied: self.applied_sums.newest(), ..self.report() };
+        answer.report = MemberReport { applied: self.applied_hashes.newest(), ..self.report() };
         step.push(Effect::AnswerHeartbeat { to, answer });
     }
 
@@ -46,8 +46,8 @@ impl NodeState {
         }
     }
 
-    fn own_readable(&self) -> Readable {
-        Readable { level: LEVEL, app_version: self.setup.app_version }
+    fn own_readable(&self) -> SupportedVersions {
+        SupportedVersions { level: LEVEL, app_version: self.setup.app_version }
     }
 
     /// A heartbeat of the leader says what all members can read.
@@ -77,9 +77,10 @@ impl NodeState {
         let is_heartbeat = matches!(sent.what, SentWhat::Heartbeat { .. });
         let Some(leadership) = self.leadership.as_mut().filter(|_| is_heartbeat) else { return };
         if let Some(applied) = said.report.applied
-            && let Some(range) = leadership.agreement.hear(&sent.peer, applied, &self.applied_sums)
+            && let Some(range) =
+                leadership.agreement.hear(&sent.peer, applied, &self.applied_hashes)
         {
-            step.note(Note::Disagrees(sent.peer.clone(), range));
+            step.note(LogEvent::Disagrees(sent.peer.clone(), range));
         }
         leadership.reports.hear(sent.peer.clone(), said.report, sent.at, step.now);
         self.sum_up(step.now);
@@ -94,8 +95,10 @@ impl NodeState {
     /// After each change of what is known of the members, or of who they are.
     pub(in crate::raft) fn sum_up(&mut self, now: MonoTime) {
         let own = self.own_readable();
-        let mut facts =
-            GroupFacts { common: Common::new(self.told.readable.and(own), None), clock: None };
+        let mut facts = GroupFacts {
+            common: ClusterVersion::new(self.told.readable.and(own), None),
+            clock: None,
+        };
         if let Some(leadership) = &mut self.leadership {
             let me = self.setup.me();
             let voters = self.conf.list_peers();

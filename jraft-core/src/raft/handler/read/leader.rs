@@ -12,7 +12,7 @@ use crate::raft::state::leadership::Leadership;
 use crate::raft::state::leadership::Round;
 use crate::raft::state::log::Log;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl Leadership {
@@ -48,7 +48,7 @@ impl Leadership {
         let patience = self.sender.setup.timing.read;
         let late = |round: &mut Round| now.since(round.at) >= patience;
         while let Some(Round { callers: to, .. }) = self.reads.pop_front_if(late) {
-            step.push(Effect::AnswerReads { to, answer: Err(Why::ReadTimedOut) });
+            step.push(Effect::AnswerReads { to, answer: Err(Reason::ReadTimedOut) });
         }
     }
 

@@ -16,7 +16,7 @@ use jraft_spi::{ConfigurationEntry, LogIndex, PeerId};
 use crate::raft::state::effect::Step;
 use crate::raft::state::leadership::Leadership;
 use crate::raft::state::log::Log;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
@@ -93,7 +93,7 @@ impl NodeState {
         }
         leadership.looks_without_lease += 1;
         if leadership.looks_without_lease == LOOKS {
-            step.note(Note::NoLease);
+            step.note(LogEvent::NoLease);
         }
     }
 }

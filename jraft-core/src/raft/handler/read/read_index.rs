@@ -9,7 +9,7 @@ use jraft_spi::{LogIndex, ReadOnlyOption};
 
 use crate::raft::state::effect::{Effect, ReadCaller, ReplyTo, Sent, SentWhat, Step};
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 /// So many questions may be on their way to the leader. Reads that come then share the next one.
 const MOST_QUESTIONS: usize = 4;
@@ -34,11 +34,11 @@ impl NodeState {
     }
 
     /// Why there is nobody to ask.
-    fn no_reads(&self) -> Why {
+    fn no_reads(&self) -> Reason {
         match self.role {
-            Role::Shutting | Role::Shutdown => Why::ShuttingDown(self.id().clone()),
-            Role::Follower | Role::Candidate => Why::NoLeader(self.term),
-            other => Why::CannotRead(other),
+            Role::Shutting | Role::Shutdown => Reason::ShuttingDown(self.id().clone()),
+            Role::Follower | Role::Candidate => Reason::NoLeader(self.term),
+            other => Reason::CannotRead(other),
         }
     }
 
@@ -76,9 +76,9 @@ impl NodeState {
         let Some(to) = self.pending_reads.asked.remove(&number) else { return };
         let answer = match answer {
             Ok(RaftResponse::ReadIndex(answer)) if answer.success => Ok(answer.index),
-            Ok(_) => Err(Why::NotConfirmed),
-            Err(RpcError::Remote(status)) => Err(Why::LeaderRefuses(status)),
-            Err(error) => Err(Why::LeaderSilent(error.to_string())),
+            Ok(_) => Err(Reason::NotConfirmed),
+            Err(RpcError::Remote(status)) => Err(Reason::LeaderRefuses(status)),
+            Err(error) => Err(Reason::LeaderSilent(error.to_string())),
         };
         step.push(Effect::AnswerReads { to, answer });
         self.ask_leader(step);
@@ -94,10 +94,10 @@ impl NodeState {
         let Some(reply) = self.if_active(reply, step) else { return };
         let asker = &request.server;
         if self.leadership.is_none() {
-            return step.refuse(reply, Why::NotLeader);
+            return step.refuse(reply, Reason::NotLeader);
         }
         if !self.conf.contains(asker) && !self.conf.is_learner(asker) {
-            let why = Why::NoMemberReads(asker.clone(), Arc::clone(&self.conf));
+            let why = Reason::NoMemberReads(asker.clone(), Arc::clone(&self.conf));
             return step.refuse(reply, why);
         }
         self.read_as_leader(vec![ReadCaller::There(reply)], request.option, step);
@@ -117,7 +117,7 @@ impl NodeState {
     }
 
     /// The answer of the old leader does not count any more. A read may be repeated at any time.
-    pub(in crate::raft) fn refuse_readers(&mut self, why: &Why, step: &mut Step) {
+    pub(in crate::raft) fn refuse_readers(&mut self, why: &Reason, step: &mut Step) {
         let mut to = self.pending_reads.take_readers();
         if let Some(leadership) = &mut self.leadership {
             to.append(&mut leadership.take_readers());
@@ -126,9 +126,9 @@ impl NodeState {
             return;
         }
         let why = match why {
-            Why::Failed(_) | Why::ShutsDown => why.clone(),
-            _ if self.leadership.is_some() => Why::SteppedDown,
-            _ => Why::NoLeader(self.term),
+            Reason::Failed(_) | Reason::ShutsDown => why.clone(),
+            _ if self.leadership.is_some() => Reason::SteppedDown,
+            _ => Reason::NoLeader(self.term),
         };
         step.push(Effect::AnswerReads { to, answer: Err(why) });
     }

@@ -7,10 +7,10 @@ use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, RaftError, Status, Term};
 
 use crate::raft::state::effect::{LogChange, ReplyTo, Step, Write};
 use crate::raft::state::log::EntrySlice;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
-use crate::raft::state::replication::after_persist::{Accept, Promise};
+use crate::raft::state::reason::Reason;
+use crate::raft::state::replication::after_persist::{Accept, Deferred};
 
 /// What can be said of a request without the node: done before the door, since checksums cost.
 pub(crate) fn check_request(request: &AppendEntriesRequest, checksums: bool) -> Result<(), Status> {
@@ -45,12 +45,12 @@ impl NodeState {
         arrived: MonoTime,
         step: &mut Step,
     ) {
-        let sender = (&request.server, request.lineage);
-        let Some(reply) = self.if_kin(sender, reply, step) else { return };
+        let sender = (&request.server, request.cluster_id);
+        let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
         if request.term < self.term || !self.obey(request.term, &request.server, step) {
             return self.refuse_append(request, reply, None, step);
         }
-        self.leaders_lineage = request.lineage;
+        self.leader_cluster_id = request.cluster_id;
         self.last_leader_contact = step.now;
         self.leader_heard = arrived;
         self.first_committed.get_or_insert(request.committed);
@@ -59,7 +59,7 @@ impl NodeState {
         }
         if self.lacks_acknowledged(request) {
             self.begin_new_life(step);
-            return step.refuse(reply, Why::BeginsNewLife);
+            return step.refuse(reply, Reason::BeginsNewLife);
         }
         if !self.log.holds(request.prev) {
             let last = self.log.last().index;
@@ -93,12 +93,12 @@ impl NodeState {
     pub(in crate::raft) fn obey(&mut self, term: Term, server: &PeerId, step: &mut Step) -> bool {
         let newer = term > self.term;
         if let Some(known) = self.leader.as_ref().filter(|known| !newer && *known != server) {
-            let why = Why::TwoLeaders(known.clone(), server.clone());
+            let why = Reason::TwoLeaders(known.clone(), server.clone());
             self.step_down(term.next(), why, step);
             return false;
         }
         if newer || self.role != Role::Follower {
-            self.step_down(term, Why::NewLeader(server.clone()), step);
+            self.step_down(term, Reason::NewLeader(server.clone()), step);
         }
         if self.leader.is_none() {
             self.follow_leader(server.clone(), step);
@@ -116,7 +116,7 @@ impl NodeState {
             lease: self.grant_lease(request, step.now),
             reply,
         };
-        self.promise(self.gate.meta_ticket(), Promise::Accept(accept), step);
+        self.promise(self.gate.meta_ticket(), Deferred::Accept(accept), step);
     }
 
     fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
@@ -136,7 +136,7 @@ impl NodeState {
             reply,
         };
         // Also for entries that were there already: the original may still be on its way to the disk.
-        self.promise(self.gate.newest_ticket(), Promise::Accept(accept), step);
+        self.promise(self.gate.newest_ticket(), Deferred::Accept(accept), step);
     }
 
     /// Drops what is there, truncates what contradicts it, appends the rest. An entry that contradicts what is committed is an
@@ -164,7 +164,7 @@ impl NodeState {
             let first = LogId::new(from, self.log.term_of(from).unwrap_or_default());
             let last = self.log.last();
             let leader = leader.clone();
-            step.note(Note::CutsOff { first, last, leader });
+            step.note(LogEvent::CutsOff { first, last, leader });
             self.log.truncate_suffix(from.prev());
             let change = LogChange::TruncateSuffix(from.prev());
             self.write_log(Write::Log(change), from.prev(), step);

@@ -3,35 +3,35 @@
 use jraft_spi::message::{AppendEntriesResponse, MemberReport};
 
 use crate::raft::state::effect::{Effect, SnapshotWork, Step};
-use crate::raft::state::ids::Ticket;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::ids::WriteId;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
-use crate::raft::state::replication::after_persist::{Accept, Promise};
+use crate::raft::state::reason::Reason;
+use crate::raft::state::replication::after_persist::{Accept, Deferred};
 
 /// A write that takes longer than this part of an election timeout is worth a note.
 const SLOW: u32 = 10;
 
 impl NodeState {
     /// Lets a promise leave now or when its ticket is durable. When nothing is pending this is one comparison.
-    pub(in crate::raft) fn promise(&mut self, after: Ticket, promise: Promise, step: &mut Step) {
+    pub(in crate::raft) fn promise(&mut self, after: WriteId, promise: Deferred, step: &mut Step) {
         if self.gate.is_durable(after) {
             return self.fulfil(promise, step);
         }
         if let Some(oldest) = self.gate.hold(after, promise) {
-            give_up(oldest, Why::TooManyPromises, step);
+            give_up(oldest, Reason::TooManyPromises, step);
         }
     }
 
     /// Everything up to `ticket` is on the disk.
-    pub(crate) fn on_durable(&mut self, ticket: Ticket, step: &mut Step) {
+    pub(crate) fn on_durable(&mut self, ticket: WriteId, step: &mut Step) {
         if !self.role.is_active() || !self.gate.reach(ticket) {
             return;
         }
         self.disk.answered();
         let slow = self.timing().election_timeout / SLOW;
         if let Some(took) = self.disk.wrote(ticket, step.now).filter(|took| *took > slow) {
-            step.note(Note::SlowDisk(took));
+            step.note(LogEvent::SlowDisk(took));
         }
         self.log.on_durable(ticket);
         self.acknowledge_own(step);
@@ -44,19 +44,19 @@ impl NodeState {
 
     /// A promise leaves, if it still fits: grants and candidacies of another term are void, a stale acceptance is a
     /// refusal.
-    fn fulfil(&mut self, promise: Promise, step: &mut Step) {
+    fn fulfil(&mut self, promise: Deferred, step: &mut Step) {
         match promise {
-            Promise::Vote { term, candidate, reply } => {
+            Deferred::Vote { term, candidate, reply } => {
                 self.release_vote(term, &candidate, reply, step);
             }
-            Promise::Fail(found) => self.on_error(&Why::Contradicts(found).status(), step),
-            Promise::Accept(accept) => self.release_accept(accept, step),
-            Promise::RequestVotes { term, last_log } => self.request_votes(term, last_log, step),
-            Promise::Publish { number, installed } => {
+            Deferred::Fail(found) => self.on_error(&Reason::Contradicts(found).status(), step),
+            Deferred::Accept(accept) => self.release_accept(accept, step),
+            Deferred::RequestVotes { term, last_log } => self.request_votes(term, last_log, step),
+            Deferred::Publish { number, installed } => {
                 step.push(Effect::Snapshot(number, SnapshotWork::Publish { installed }));
             }
-            Promise::Settle(number) => step.push(Effect::Snapshot(number, SnapshotWork::Settle)),
-            Promise::Installed { term, reply } => self.release_install(term, reply, step),
+            Deferred::Settle(number) => step.push(Effect::Snapshot(number, SnapshotWork::Settle)),
+            Deferred::Installed { term, reply } => self.release_install(term, reply, step),
         }
     }
 
@@ -79,20 +79,20 @@ impl NodeState {
     /// The node failed or goes down: nothing held may leave any more.
     pub(in crate::raft) fn drop_promises(&mut self, step: &mut Step) {
         for promise in self.gate.drain() {
-            give_up(promise, Why::PromiseDropped, step);
+            give_up(promise, Reason::PromiseDropped, step);
         }
     }
 }
 
-fn give_up(promise: Promise, why: Why, step: &mut Step) {
+fn give_up(promise: Deferred, why: Reason, step: &mut Step) {
     match promise {
-        Promise::Vote { reply, .. }
-        | Promise::Accept(Accept { reply, .. })
-        | Promise::Installed { reply, .. } => step.refuse(reply, why),
-        Promise::Publish { number, .. } => {
+        Deferred::Vote { reply, .. }
+        | Deferred::Accept(Accept { reply, .. })
+        | Deferred::Installed { reply, .. } => step.refuse(reply, why),
+        Deferred::Publish { number, .. } => {
             step.push(Effect::Snapshot(number, SnapshotWork::Discard));
         }
         // The mark stays until the next start, which finds that the log fits.
-        Promise::Settle(_) | Promise::RequestVotes { .. } | Promise::Fail(_) => {}
+        Deferred::Settle(_) | Deferred::RequestVotes { .. } | Deferred::Fail(_) => {}
     }
 }

@@ -6,7 +6,7 @@ use jraft_spi::{LogIndex, PeerId, Term};
 use crate::raft::state::effect::{Effect, LogChange, Step, Write};
 use crate::raft::state::ids::JobNumber;
 use crate::raft::state::node_state::{NodeState, Unsettled};
-use crate::raft::state::replication::after_persist::Promise;
+use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
     /// Term and vote change here and nowhere else. The change is saved before anything that is decided later.
@@ -50,10 +50,10 @@ impl NodeState {
             term: self.term,
             voted_for: self.voted_for.clone(),
             longest_lease_ms: self.longest_lease_ms,
-            lineage: self.lineage,
+            cluster_id: self.cluster_id,
             reset: self.reset.clone(),
             incarnation,
-            contradiction: self.contradiction.clone(),
+            divergence: self.divergence.clone(),
         };
         self.disk.writes(ticket, step.now);
         step.push(Effect::Write { write: Write::Meta(meta), ticket });
@@ -83,7 +83,7 @@ impl NodeState {
             let end = self.log.last().index;
             self.write_log(Write::Log(LogChange::Reset(end.next())), end, step);
         }
-        let promise = Promise::Settle(JobNumber::default());
+        let promise = Deferred::Settle(JobNumber::default());
         self.promise(self.gate.newest_ticket(), promise, step);
     }
 

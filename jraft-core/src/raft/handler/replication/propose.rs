@@ -7,7 +7,7 @@ use crate::closure::{AcceptedTask, Task};
 use crate::raft::state::effect::{Effect, Step};
 use crate::raft::state::log::Filling;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 
 impl NodeState {
     /// One batch of tasks, in the order in which they were given. They are on their way to the disk and to the peers
@@ -25,11 +25,11 @@ impl NodeState {
         let mut full = None;
         for task in tasks.drain(..) {
             if let Some(why) = &full {
-                step.push(refused(task, Why::clone(why)));
+                step.push(refused(task, Reason::clone(why)));
                 continue;
             }
             if let Some(expected) = task.expected_term.filter(|&expected| expected != self.term) {
-                step.push(refused(task, Why::OtherTerm { expected, current: self.term }));
+                step.push(refused(task, Reason::OtherTerm { expected, current: self.term }));
                 continue;
             }
             id.index = id.index.next();
@@ -51,19 +51,19 @@ impl NodeState {
     }
 
     /// Why no task can be taken at the moment.
-    fn refusal(&self) -> Option<Why> {
+    fn refusal(&self) -> Option<Reason> {
         match self.role {
             Role::Leader if self.halt.is_some() => self.why_halted(),
             Role::Leader if self.is_log_full() => Some(self.log_is_full()),
             Role::Leader => None,
-            Role::Transferring => Some(Why::HandingOver),
-            Role::Shutting | Role::Shutdown => Some(Why::ShuttingDown(self.id().clone())),
-            _ => Some(Why::NotLeader),
+            Role::Transferring => Some(Reason::HandingOver),
+            Role::Shutting | Role::Shutdown => Some(Reason::ShuttingDown(self.id().clone())),
+            _ => Some(Reason::NotLeader),
         }
     }
 }
 
 /// The whole task: destructors of the application must not run inside a decision.
-fn refused(task: Task, why: Why) -> Effect {
+fn refused(task: Task, why: Reason) -> Effect {
     Effect::Refused { task, why }
 }

@@ -11,9 +11,9 @@ use crate::raft::state::election::no_leader::Heard;
 use crate::raft::state::ids::Version;
 use crate::raft::state::leadership::Leadership;
 use crate::raft::state::log::{Filling, Log};
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 use crate::raft::state::setup::Timing;
 
@@ -131,7 +131,7 @@ fn on_heartbeat_answer(
         && to.version() == version
         && to.heartbeat_mismatch(fresh, after)
     {
-        step.note(Note::Mismatch { peer: to.peer.clone(), after });
+        step.note(LogEvent::Mismatch { peer: to.peer.clone(), after });
     }
 }
 
@@ -150,7 +150,7 @@ pub(in crate::raft::handler) fn on_failure(
     let times =
         to.contact.failed_because(&error.as_ref().map_or_else(String::new, ToString::to_string));
     if times.is_power_of_two() {
-        step.note(Note::Unreached { peer: to.peer.clone(), times, error });
+        step.note(LogEvent::Unreached { peer: to.peer.clone(), times, error });
     }
 }
 
@@ -205,7 +205,7 @@ impl NodeState {
         }
         // A higher term counts in an answer of any age.
         if let Some(higher) = answer.as_ref().ok().filter(|answer| answer.term > self.term) {
-            let why = Why::HigherTermAnswered(sent.peer.clone());
+            let why = Reason::HigherTermAnswered(sent.peer.clone());
             return self.step_down(higher.term, why, step);
         }
         let Some(counts) = self.admit(sent, &answer, step) else { return };

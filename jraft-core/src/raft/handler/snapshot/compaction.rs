@@ -29,7 +29,7 @@ impl NodeState {
 
     fn tail(&self) -> Tail {
         let raft = &self.setup.options.raft;
-        Tail { bytes: raft.log_kept_bytes, age: Duration::from_secs(raft.log_kept_secs) }
+        Tail { bytes: raft.log_retention_bytes, age: Duration::from_secs(raft.log_retention_secs) }
     }
 
     /// Whether members without data can get neither the log nor a snapshot.
@@ -94,7 +94,7 @@ impl NodeState {
         let mut upto = behind.min(self.snapshots.oldest()).min(applied);
         let needed = self.leadership.as_ref().and_then(|leader| leader.needed(step.now));
         if let Some(needed) = needed.filter(|needed| *needed < upto) {
-            let limit = self.setup.options.raft.log_kept_for_peer_bytes;
+            let limit = self.setup.options.raft.log_retention_for_peer_bytes;
             if self.retention.bytes_after(needed) <= limit {
                 upto = needed;
             }

@@ -13,10 +13,10 @@ use crate::raft::state::effect::{
     Effect, LogChange, ReplyTo, SnapshotCaller, SnapshotNews, SnapshotWork, Step, Write,
 };
 use crate::raft::state::ids::JobNumber;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
-use crate::raft::state::replication::after_persist::Promise;
+use crate::raft::state::reason::Reason;
+use crate::raft::state::replication::after_persist::Deferred;
 use crate::raft::state::snapshot::{Install, Job, Stage};
 
 /// A leader has no entry of a later term than its own. A node that took one would refuse to start again: its log would be newer than its
@@ -46,9 +46,9 @@ impl NodeState {
         let last = self.snapshots.last;
         let busy = self.snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
         let answer = match () {
-            () if !self.role.is_active() => Err(Why::NotActive(self.id().clone(), self.role)),
-            () if !self.snapshots.possible => Err(Why::NoSnapshots),
-            () if busy => Err(Why::InstallsSnapshot),
+            () if !self.role.is_active() => Err(Reason::NotActive(self.id().clone(), self.role)),
+            () if !self.snapshots.possible => Err(Reason::NoSnapshots),
+            () if busy => Err(Reason::InstallsSnapshot),
             () if applied <= last.index && self.snapshots.is_idle() => Ok(last),
             () => {
                 self.snapshots.callers.push(caller);
@@ -89,33 +89,33 @@ impl NodeState {
                 // Not for later writes: on a full disk they may wait for the room that this snapshot makes.
                 let after =
                     if installed { self.gate.meta_ticket() } else { self.log.ticket_of(end) };
-                self.promise(after, Promise::Publish { number, installed }, step);
+                self.promise(after, Deferred::Publish { number, installed }, step);
             }
             SnapshotNews::Published { last, bytes } => self.on_published(last, bytes, step),
             SnapshotNews::Loaded => self.installed(step),
             SnapshotNews::NotSupported => {
                 self.snapshots.possible = false;
-                self.no_snapshot(Why::NoSnapshots, step);
+                self.no_snapshot(Reason::NoSnapshots, step);
             }
-            SnapshotNews::Failed(status) => self.no_snapshot(Why::SnapshotFailed(status), step),
+            SnapshotNews::Failed(status) => self.no_snapshot(Reason::SnapshotFailed(status), step),
         }
     }
 
     fn on_published(&mut self, last: ConfigurationEntry, bytes: u64, step: &mut Step) {
         let id = last.id;
-        self.snapshots.push(id, bytes, self.setup.options.raft.snapshots_kept as usize);
+        self.snapshots.push(id, bytes, self.setup.options.raft.max_snapshots as usize);
         (self.snapshots.since, self.snapshots.not_before) = (step.now, step.now);
         let Some(job) = &mut self.snapshots.job else { return };
         if job.install.is_none() {
             self.snapshots.finish(step.now);
-            step.note(Note::Saved(id));
+            step.note(LogEvent::Saved(id));
             return self.answer_callers(&Ok(id), step);
         }
         let number = job.number;
         job.stage = Stage::Loading;
         let is_new = self.lacks(id.index);
         self.follow_snapshot(last, step);
-        self.promise(self.gate.newest_ticket(), Promise::Settle(number), step);
+        self.promise(self.gate.newest_ticket(), Deferred::Settle(number), step);
         if is_new {
             step.push(Effect::LoadState(number));
         } else {
@@ -138,8 +138,8 @@ impl NodeState {
         self.follow_group();
     }
 
-    fn no_snapshot(&mut self, why: Why, step: &mut Step) {
-        step.note(Note::NoSnapshot(why.status()));
+    fn no_snapshot(&mut self, why: Reason, step: &mut Step) {
+        step.note(LogEvent::NoSnapshot(why.status()));
         self.snapshots.not_before = step.now + PAUSE;
         match self.snapshots.job.take().and_then(|job| job.install) {
             Some(install) => step.refuse(install.reply, why),
@@ -147,7 +147,7 @@ impl NodeState {
         }
     }
 
-    fn answer_callers(&mut self, answer: &Result<LogId, Why>, step: &mut Step) {
+    fn answer_callers(&mut self, answer: &Result<LogId, Reason>, step: &mut Step) {
         for to in std::mem::take(&mut self.snapshots.callers) {
             step.push(Effect::AnswerSnapshot { to, answer: answer.clone() });
         }
@@ -161,12 +161,12 @@ impl NodeState {
         arrived: MonoTime,
         step: &mut Step,
     ) {
-        let sender = (&request.server, request.lineage);
-        let Some(reply) = self.if_kin(sender, reply, step) else { return };
+        let sender = (&request.server, request.cluster_id);
+        let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
         if request.term < self.term || !self.obey(request.term, &request.server, step) {
             return self.answer_install(reply, false, step);
         }
-        self.leaders_lineage = request.lineage;
+        self.leader_cluster_id = request.cluster_id;
         self.last_leader_contact = step.now;
         self.leader_heard = arrived;
         let last = request.last.id;
@@ -176,14 +176,14 @@ impl NodeState {
             return self.contradict(&request.server, last.index, reply, step);
         }
         if !self.lacks(last.index) {
-            let promise = Promise::Installed { term: self.term, reply };
+            let promise = Deferred::Installed { term: self.term, reply };
             return self.promise(self.gate.newest_ticket(), promise, step);
         }
         if !self.snapshots.possible {
-            return step.refuse(reply, Why::NoSnapshots);
+            return step.refuse(reply, Reason::NoSnapshots);
         }
         if let Some(reply) = self.join_install(last, reply, step) {
-            step.note(Note::Installs { last, from: request.server });
+            step.note(LogEvent::Installs { last, from: request.server });
             let number = self.snapshots.begin(Some(Install { last, reply }), step.now);
             let work = SnapshotWork::Fetch { last: *request.last, uri: request.uri };
             step.push(Effect::Snapshot(number, work));
@@ -196,17 +196,17 @@ impl NodeState {
         let number = job.number;
         let stage = job.stage;
         let Some(install) = &mut job.install else {
-            step.refuse(reply, Why::SavesSnapshot);
+            step.refuse(reply, Reason::SavesSnapshot);
             return None;
         };
         if install.last == last {
             // The leader asks again: the newest request gets the answer.
             let old = std::mem::replace(&mut install.reply, reply);
-            step.refuse(old, Why::AskedAgain);
+            step.refuse(old, Reason::AskedAgain);
         } else if install.last.index > last.index {
-            step.refuse(reply, Why::InstallsNewer);
+            step.refuse(reply, Reason::InstallsNewer);
         } else {
-            step.refuse(reply, Why::InstallsSnapshot);
+            step.refuse(reply, Reason::InstallsSnapshot);
             if stage == Stage::Draft {
                 step.push(Effect::StopFetch(number));
             }
@@ -225,8 +225,8 @@ impl NodeState {
     /// This node has everything up to the end of the snapshot. The leader hears it when that is on the disk.
     fn installed(&mut self, step: &mut Step) {
         let Some(Install { last, reply }) = self.snapshots.finish(step.now) else { return };
-        step.note(Note::Installed(last));
-        let promise = Promise::Installed { term: self.term, reply };
+        step.note(LogEvent::Installed(last));
+        let promise = Deferred::Installed { term: self.term, reply };
         self.promise(self.gate.newest_ticket(), promise, step);
     }
 
@@ -242,9 +242,9 @@ impl NodeState {
     /// The node fails or ends: nothing comes of the snapshot that is under way.
     pub(in crate::raft) fn drop_snapshots(&mut self, step: &mut Step) {
         if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
-            step.refuse(install.reply, Why::PromiseDropped);
+            step.refuse(install.reply, Reason::PromiseDropped);
         }
-        self.answer_callers(&Err(Why::PromiseDropped), step);
+        self.answer_callers(&Err(Reason::PromiseDropped), step);
     }
 }
 

@@ -9,9 +9,9 @@ use crate::raft::handler::replication::responses::on_failure;
 use crate::raft::state::effect::{Effect, Sent, SentWhat, Step};
 use crate::raft::state::ids::Version;
 use crate::raft::state::leadership::Leadership;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Why;
+use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl Leadership {
@@ -38,8 +38,8 @@ impl Leadership {
         let what = SentWhat::Snapshot { version, last };
         let sent = Sent { peer: peer.clone(), term: self.sender.term, at: step.now, what };
         let timeout = self.sender.setup.timing.install;
-        let lineage = self.sender.lineage;
-        step.push(Effect::SendSnapshot { to: peer, timeout, sent, lineage });
+        let cluster_id = self.sender.cluster_id;
+        step.push(Effect::SendSnapshot { to: peer, timeout, sent, cluster_id });
     }
 
     /// The last entry before those that a living peer still needs, if it catches up or installs a snapshot.
@@ -84,7 +84,7 @@ impl Leadership {
                 to.answered(step);
                 to.installed(last, fresh);
                 self.agreement.forget(&sent.peer);
-                step.note(Note::Sent { peer: sent.peer.clone(), last });
+                step.note(LogEvent::Sent { peer: sent.peer.clone(), last });
             }
             Ok(_) => on_failure(to, fresh, None, &self.sender.setup.timing, step),
             Err(error) => on_failure(to, fresh, error, &self.sender.setup.timing, step),
@@ -118,7 +118,7 @@ impl NodeState {
         };
         // SOFAJRaft ignores a higher term here, and goes on as a leader that is none.
         if let Some(higher) = answer.as_ref().ok().filter(|answer| answer.term > self.term) {
-            let why = Why::HigherTermAnswered(sent.peer.clone());
+            let why = Reason::HigherTermAnswered(sent.peer.clone());
             return self.step_down(higher.term, why, step);
         }
         leadership.on_snapshot_answer(sent, install, answer, step);

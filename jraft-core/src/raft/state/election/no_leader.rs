@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jraft_spi::message::VoteRefusal;
+use jraft_spi::message::VoteRejection;
 use jraft_spi::{Cause, PeerId, RaftError, Status};
 
 use crate::raft::state::reason::OTHER_GROUP;
@@ -21,7 +21,7 @@ pub(crate) struct NoLeader {
 #[derive(Debug)]
 pub(crate) enum Heard {
     Agrees,
-    Refuses(Option<VoteRefusal>),
+    Refuses(Option<VoteRejection>),
     /// It agrees, but it lost its data.
     DoesNotCount,
     /// It agrees, but has the data directory of another member.
@@ -136,7 +136,7 @@ impl NoLeader {
         if voters - silent - lost < needed {
             return if silent > 0 { Cause::NoMajority } else { Cause::LostData };
         }
-        let is_refused = |wanted: &[VoteRefusal]| {
+        let is_refused = |wanted: &[VoteRejection]| {
             let heard = seeker.others.iter().filter_map(|peer| self.heard.get(peer));
             heard.into_iter().any(|heard| match heard {
                 Heard::Refuses(Some(why)) => wanted.contains(why),
@@ -144,9 +144,9 @@ impl NoLeader {
             })
         };
         match () {
-            () if is_refused(&[VoteRefusal::NewerLog, VoteRefusal::Founds]) => Cause::OldLog,
-            () if is_refused(&[VoteRefusal::Bound]) => Cause::WaitsForLease,
-            () if is_refused(&[VoteRefusal::Voted]) => Cause::SplitVote,
+            () if is_refused(&[VoteRejection::NewerLog, VoteRejection::Founds]) => Cause::OldLog,
+            () if is_refused(&[VoteRejection::Bound]) => Cause::WaitsForLease,
+            () if is_refused(&[VoteRejection::Voted]) => Cause::SplitVote,
             () => Cause::Unknown,
         }
     }
@@ -160,14 +160,14 @@ impl NoLeader {
     /// Whether a voter belongs to a group without this node.
     fn is_unknown_to_others(&self) -> bool {
         let is_unknown =
-            |heard: &Heard| matches!(heard, Heard::Refuses(Some(VoteRefusal::NotMember)));
+            |heard: &Heard| matches!(heard, Heard::Refuses(Some(VoteRejection::NotMember)));
         self.heard.values().any(is_unknown)
     }
 
     /// Whether a voter has data that this node lacks, or knows of a member that has.
     fn is_refused_for_newer_data(&self) -> bool {
         let has_data = |heard: &Heard| {
-            matches!(heard, Heard::Refuses(Some(VoteRefusal::NewerLog | VoteRefusal::Founds)))
+            matches!(heard, Heard::Refuses(Some(VoteRejection::NewerLog | VoteRejection::Founds)))
         };
         self.heard.values().any(has_data)
     }
@@ -265,14 +265,14 @@ impl Obstacle {
 }
 
 /// The end of a sentence about a voter that refuses.
-pub(crate) const fn reason(why: Option<VoteRefusal>) -> &'static str {
+pub(crate) const fn reason(why: Option<VoteRejection>) -> &'static str {
     match why {
-        Some(VoteRefusal::HasLeader) => ": it hears a leader",
-        Some(VoteRefusal::NewerLog) => ": it has entries that this node lacks",
-        Some(VoteRefusal::NotMember) => ": it does not know this node as a member",
-        Some(VoteRefusal::Bound) => ": it has just started, or has granted a lease to a leader",
-        Some(VoteRefusal::Voted) => ": it votes for another one, or is in a later term",
-        Some(VoteRefusal::Founds) => ": it has heard of a member that has data",
+        Some(VoteRejection::HasLeader) => ": it hears a leader",
+        Some(VoteRejection::NewerLog) => ": it has entries that this node lacks",
+        Some(VoteRejection::NotMember) => ": it does not know this node as a member",
+        Some(VoteRejection::Bound) => ": it has just started, or has granted a lease to a leader",
+        Some(VoteRejection::Voted) => ": it votes for another one, or is in a later term",
+        Some(VoteRejection::Founds) => ": it has heard of a member that has data",
         None => "",
     }
 }

@@ -1,4 +1,4 @@
-//! `HandBack`: when a leader hands over to a member that should lead rather than itself.
+//! `PriorityTransfer`: when a leader hands over to a member that should lead rather than itself.
 //!
 //! The member may be unable to lead: perhaps it reaches only this node. Then each try costs the group an election. So this is remembered
 //! beyond the leadership, and the pause between two tries grows.
@@ -14,14 +14,14 @@ const LONGEST_PAUSE: u32 = 3600;
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct HandBack {
+pub(crate) struct PriorityTransfer {
     /// The last try, or when this node was chosen to lead.
     last: MonoTime,
     /// For so many election timeouts after that, this node does not try.
     pause: u32,
 }
 
-impl HandBack {
+impl PriorityTransfer {
     pub(crate) const fn new(now: MonoTime) -> Self {
         Self { last: now, pause: 0 }
     }
@@ -55,13 +55,13 @@ mod tests {
     }
 
     /// The next second from `now` on in which it is time.
-    fn next(hand_back: &HandBack, now: u64) -> u64 {
+    fn next(hand_back: &PriorityTransfer, now: u64) -> u64 {
         (now..).find(|secs| hand_back.is_due(at(*secs), TIMEOUT)).unwrap()
     }
 
     #[test]
     fn the_pause_grows_while_no_try_lasts() {
-        let (mut hand_back, mut now) = (HandBack::new(at(5)), 6);
+        let (mut hand_back, mut now) = (PriorityTransfer::new(at(5)), 6);
         let mut pauses = Vec::new();
         for _ in 0..11 {
             hand_back.tries(at(now), TIMEOUT);
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_leader_that_was_chosen_keeps_that_for_a_while() {
-        let mut hand_back = HandBack::new(at(5));
+        let mut hand_back = PriorityTransfer::new(at(5));
         assert_eq!(next(&hand_back, 5), 5);
         hand_back.chosen(at(5));
         assert_eq!(next(&hand_back, 5), 15);

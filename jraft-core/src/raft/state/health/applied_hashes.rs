@@ -1,8 +1,8 @@
-//! `AppliedSums`: what this node has applied, in a few numbers that other members can compare with theirs.
+//! `AppliedHashes`: what this node has applied, in a few numbers that other members can compare with theirs.
 
 use std::collections::VecDeque;
 
-use jraft_spi::message::AppliedSum;
+use jraft_spi::message::AppliedHash;
 use jraft_spi::{LogEntry, LogIndex};
 
 /// The state machine tells the sum after each entry whose index is a multiple of this.
@@ -16,10 +16,10 @@ const KEPT: usize = 64;
 
 /// The last sums of this node.
 #[derive(Debug, Default)]
-pub(crate) struct AppliedSums(VecDeque<AppliedSum>);
+pub(crate) struct AppliedHashes(VecDeque<AppliedHash>);
 
-impl AppliedSums {
-    pub(crate) fn add(&mut self, sum: AppliedSum) {
+impl AppliedHashes {
+    pub(crate) fn add(&mut self, sum: AppliedHash) {
         if self.newest().is_some_and(|newest| newest.after != sum.after) {
             self.0.clear();
         }
@@ -29,28 +29,28 @@ impl AppliedSums {
         }
     }
 
-    pub(crate) fn newest(&self) -> Option<AppliedSum> {
+    pub(crate) fn newest(&self) -> Option<AppliedHash> {
         self.0.back().copied()
     }
 
     /// The one that ends there.
-    pub(crate) fn upto(&self, index: LogIndex) -> Option<&AppliedSum> {
+    pub(crate) fn upto(&self, index: LogIndex) -> Option<&AppliedHash> {
         self.0.iter().rev().find(|sum| sum.upto == index)
     }
 }
 
 /// Adds entries up, as they are applied.
 #[derive(Debug, Default)]
-pub(crate) struct Adder(AppliedSum);
+pub(crate) struct Adder(AppliedHash);
 
 impl Adder {
     /// The state machine goes on behind a snapshot.
     pub(crate) const fn begin(&mut self, after: LogIndex) {
-        self.0 = AppliedSum { after, upto: after, sum: 0 };
+        self.0 = AppliedHash { after, upto: after, sum: 0 };
     }
 
     /// These entries are applied. Tells the sums that others can compare.
-    pub(crate) fn add(&mut self, entries: &[LogEntry], mut tell: impl FnMut(AppliedSum)) {
+    pub(crate) fn add(&mut self, entries: &[LogEntry], mut tell: impl FnMut(AppliedHash)) {
         let every = every();
         for entry in entries {
             // Without a checksum, entries of two histories still have other terms.

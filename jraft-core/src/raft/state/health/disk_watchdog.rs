@@ -1,4 +1,4 @@
-//! `DiskWatch`: whether the disk of a node keeps up, hangs, or is full. Pure.
+//! `DiskWatchdog`: whether the disk of a node keeps up, hangs, or is full. Pure.
 //!
 //! Followers commit without the disk of their leader, and heartbeats need none. So a leader whose disk hangs would lead for
 //! ever, until its memory is full and it refuses every write.
@@ -8,11 +8,11 @@ use std::time::Duration;
 use jraft_spi::Status;
 use jraft_spi::env::MonoTime;
 
-use crate::raft::state::ids::Ticket;
+use crate::raft::state::ids::WriteId;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct DiskWatch {
+pub(crate) struct DiskWatchdog {
     behind: Option<Behind>,
     /// This node resigned for the sake of its disk, which has not answered since.
     hangs: bool,
@@ -25,7 +25,7 @@ pub(crate) struct DiskWatch {
 /// A write under way.
 #[derive(Debug)]
 struct Timed {
-    ticket: Ticket,
+    ticket: WriteId,
     since: MonoTime,
     /// It has waited for so long that this was noticed.
     is_missed: bool,
@@ -43,12 +43,12 @@ struct Behind {
 #[derive(Clone, Debug)]
 pub(crate) struct FullDisk {
     /// What waits for it.
-    pub(crate) waits: Ticket,
+    pub(crate) waits: WriteId,
     /// What is refused hears this.
     pub(crate) why: Status,
 }
 
-impl DiskWatch {
+impl DiskWatchdog {
     /// A follower has entries that the own disk lacks.
     pub(crate) fn peer_ahead_of_own_disk(&mut self, now: MonoTime) {
         self.behind.get_or_insert(Behind { since: now, last_commit: now });
@@ -61,12 +61,12 @@ impl DiskWatch {
     }
 
     /// A write is handed to the disk.
-    pub(crate) fn writes(&mut self, ticket: Ticket, now: MonoTime) {
+    pub(crate) fn writes(&mut self, ticket: WriteId, now: MonoTime) {
         self.timed.get_or_insert(Timed { ticket, since: now, is_missed: false });
     }
 
     /// Everything up to this one is written. How long that took, if it was timed.
-    pub(crate) fn wrote(&mut self, ticket: Ticket, now: MonoTime) -> Option<Duration> {
+    pub(crate) fn wrote(&mut self, ticket: WriteId, now: MonoTime) -> Option<Duration> {
         self.timed.take_if(|timed| timed.ticket <= ticket).map(|timed| now.since(timed.since))
     }
 

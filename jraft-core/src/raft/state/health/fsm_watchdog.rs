@@ -1,4 +1,4 @@
-//! `MachineWatch`: whether the state machine of a node is stuck in a call. Pure.
+//! `FsmWatchdog`: whether the state machine of a node is stuck in a call. Pure.
 //!
 //! A leader commits without its state machine, so it would lead for ever, and answer no command.
 
@@ -9,12 +9,12 @@ pub(crate) const LONG_CALL: Duration = Duration::from_secs(5);
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct MachineWatch {
+pub(crate) struct FsmWatchdog {
     /// How many lines there were about the present call.
     lines: u32,
 }
 
-impl MachineWatch {
+impl FsmWatchdog {
     pub(crate) const fn is_stuck(&self) -> bool {
         self.lines > 0
     }

@@ -1,18 +1,18 @@
-//! `Agreement`: whether the other members have applied the same entries as the leader.
+//! `LogHashCheck`: whether the other members have applied the same entries as the leader.
 //!
 //! Raft promises it. What breaks the promise is outside of Raft: old copies of data directories, a disk or memory that changes bytes, or a
 //! mistake in this library.
 
 use std::collections::BTreeMap;
 
-use jraft_spi::message::AppliedSum;
+use jraft_spi::message::AppliedHash;
 use jraft_spi::{LogIndex, PeerId};
 
-use crate::raft::state::health::applied_hashes::AppliedSums;
+use crate::raft::state::health::applied_hashes::AppliedHashes;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct Agreement(BTreeMap<PeerId, Compared>);
+pub(crate) struct LogHashCheck(BTreeMap<PeerId, Compared>);
 
 #[derive(Debug)]
 struct Compared {
@@ -33,13 +33,13 @@ pub(crate) struct Difference {
     pub(crate) upto: LogIndex,
 }
 
-impl Agreement {
+impl LogHashCheck {
     /// A member says what it has applied. Returns a difference that is new.
     pub(crate) fn hear(
         &mut self,
         peer: &PeerId,
-        its: AppliedSum,
-        own: &AppliedSums,
+        its: AppliedHash,
+        own: &AppliedHashes,
     ) -> Option<Difference> {
         // This node, or the member, may be too far behind: the next sum covers these entries, too.
         let own = own.upto(its.upto)?;
@@ -90,7 +90,7 @@ mod tests {
     use crate::raft::state::health::applied_hashes::Adder;
 
     /// What a member that went on behind `after` says at entry 4096, 8192 and so on. `odd` is another entry than elsewhere.
-    fn sums(after: u64, last: u64, odd: Option<u64>) -> Vec<AppliedSum> {
+    fn sums(after: u64, last: u64, odd: Option<u64>) -> Vec<AppliedHash> {
         let entry = |index: u64| {
             let data = if odd == Some(index) { "odd" } else { "even" };
             LogEntry::data(LogId::new(LogIndex(index), Term(1)), data.into()).with_checksum()
@@ -102,14 +102,14 @@ mod tests {
         told
     }
 
-    fn kept(sums: &[AppliedSum]) -> AppliedSums {
-        let mut kept = AppliedSums::default();
+    fn kept(sums: &[AppliedHash]) -> AppliedHashes {
+        let mut kept = AppliedHashes::default();
         sums.iter().for_each(|sum| kept.add(*sum));
         kept
     }
 
-    fn hear_all(its: &[AppliedSum], own: &AppliedSums) -> Vec<Option<Difference>> {
-        let (mut agreement, peer) = (Agreement::default(), "b:1".parse().unwrap());
+    fn hear_all(its: &[AppliedHash], own: &AppliedHashes) -> Vec<Option<Difference>> {
+        let (mut agreement, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
         its.iter().map(|sum| agreement.hear(&peer, *sum, own)).collect()
     }
 
@@ -140,7 +140,7 @@ mod tests {
         let own = kept(&sums(0, 5 * 4096, None));
         let restarted = |odd| [&sums(0, 2 * 4096, odd)[..], &sums(9000, 5 * 4096, None)].concat();
         assert_eq!(hear_all(&restarted(None), &own), [None; 5]);
-        let (mut agreement, peer) = (Agreement::default(), "b:1".parse().unwrap());
+        let (mut agreement, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
         for sum in restarted(Some(5000)) {
             agreement.hear(&peer, sum, &own);
         }
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_leader_that_is_behind_or_far_ahead_waits_for_the_next_sum() {
-        let sum = |upto, sum| AppliedSum { after: LogIndex(0), upto: LogIndex(upto * 4096), sum };
+        let sum = |upto, sum| AppliedHash { after: LogIndex(0), upto: LogIndex(upto * 4096), sum };
         let its: Vec<_> = (1..=70).map(|upto| sum(upto, upto + 1)).collect();
         let own: Vec<_> = (1..=70).map(|upto| sum(upto, upto)).collect();
         assert_eq!(hear_all(&its[3..4], &kept(&own[..3])), [None], "behind");

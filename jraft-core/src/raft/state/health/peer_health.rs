@@ -1,4 +1,4 @@
-//! `Vitals`: how its peers were when a leader stepped down. The replicators, which knew it, are gone then.
+//! `PeerHealthSummary`: how its peers were when a leader stepped down. The replicators, which knew it, are gone then.
 
 use std::time::Duration;
 
@@ -7,15 +7,15 @@ use jraft_spi::rpc::RpcError;
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct Vitals {
+pub(crate) struct PeerHealthSummary {
     /// A peer counts as gone after so long without an answer.
     pub(crate) limit: Duration,
-    pub(crate) peers: Vec<PeerVitals>,
+    pub(crate) peers: Vec<PeerHealth>,
 }
 
-/// See [`Vitals`].
+/// See [`PeerHealthSummary`].
 #[derive(Debug)]
-pub(crate) struct PeerVitals {
+pub(crate) struct PeerHealth {
     pub(crate) peer: PeerId,
     /// How long ago its last answer came.
     pub(crate) silent: Duration,
@@ -25,9 +25,9 @@ pub(crate) struct PeerVitals {
     pub(crate) error: Option<RpcError>,
 }
 
-impl Vitals {
+impl PeerHealthSummary {
     /// Those that had been silent for too long.
-    pub(crate) fn silent(&self) -> impl Iterator<Item = &PeerVitals> {
+    pub(crate) fn silent(&self) -> impl Iterator<Item = &PeerHealth> {
         self.peers.iter().filter(|peer| peer.silent > self.limit)
     }
 }

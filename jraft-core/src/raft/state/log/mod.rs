@@ -12,7 +12,7 @@ use jraft_spi::message::EntryBatch;
 use jraft_spi::storage::Recovered;
 use jraft_spi::{ConfigurationEntry, ConfigurationManager, LogId, LogIndex, Term};
 
-use super::ids::Ticket;
+use super::ids::WriteId;
 use buffer::LogBuffer;
 pub(crate) use buffer::{BatchLimit, EntrySlice, Filling};
 pub(crate) use retention::{Retention, Tail};
@@ -29,7 +29,7 @@ pub(crate) struct Log {
     /// Entries up to here have been handed to the disk.
     handed_over: LogIndex,
     /// What was handed to the disk and is not known to be there: the newest ticket, the last entry.
-    writes: VecDeque<(Ticket, LogIndex)>,
+    writes: VecDeque<(WriteId, LogIndex)>,
     /// Entries up to here are on the disk.
     durable: LogIndex,
     /// The size of all entries that were ever appended here, in bytes.
@@ -169,18 +169,18 @@ impl Log {
     }
 
     /// Remembers that the log up to `last` is on its way to the disk under `ticket`.
-    pub(crate) fn hand_over(&mut self, ticket: Ticket, last: LogIndex) {
+    pub(crate) fn hand_over(&mut self, ticket: WriteId, last: LogIndex) {
         self.writes.push_back((ticket, last));
     }
 
     /// When this is durable, the log is durable up to `index`.
-    pub(crate) fn ticket_of(&self, index: LogIndex) -> Ticket {
+    pub(crate) fn ticket_of(&self, index: LogIndex) -> WriteId {
         let write = self.writes.iter().find(|(_, last)| *last >= index);
         write.filter(|_| index > self.durable).map(|&(ticket, _)| ticket).unwrap_or_default()
     }
 
     /// Everything handed to the disk under `ticket` and before is there.
-    pub(crate) fn on_durable(&mut self, ticket: Ticket) {
+    pub(crate) fn on_durable(&mut self, ticket: WriteId) {
         while let Some((_, last)) = self.writes.pop_front_if(|(write, _)| *write <= ticket) {
             self.durable = self.durable.max(last);
         }

@@ -23,8 +23,8 @@ fn log() -> Log {
         log.append(EntrySlice::whole(EntryBatch::new(vec![entry])));
     }
     log.take_unwritten();
-    log.hand_over(Ticket(1), LogIndex(6));
-    log.on_durable(Ticket(1));
+    log.hand_over(WriteId(1), LogIndex(6));
+    log.on_durable(WriteId(1));
     log.commit(LogIndex(4));
     log
 }
@@ -93,9 +93,9 @@ fn t_log_1_and_3_and_4_an_empty_log_grows_by_what_is_appended() {
     assert_eq!((log.first(), log.last()), (LogIndex(1), entry(1, 1).id));
     append(&mut log, 2..=10, 1);
     assert_eq!((log.last(), in_memory(&log)), (entry(10, 1).id, (1..=10).collect()));
-    log.hand_over(Ticket(1), LogIndex(10));
+    log.hand_over(WriteId(1), LogIndex(10));
     assert_eq!(log.durable(), LogIndex(0));
-    log.on_durable(Ticket(1));
+    log.on_durable(WriteId(1));
     assert_eq!(log.durable(), LogIndex(10));
 }
 
@@ -119,22 +119,22 @@ fn t_log_21_to_23_replaced_entries_stay_in_memory_until_they_are_durable() {
         append(&mut log, 1..=10, 1);
         append(&mut log, 11..=20, 3);
         log.take_unwritten();
-        log.hand_over(Ticket(1), LogIndex(20));
+        log.hand_over(WriteId(1), LogIndex(20));
         let base = entry(10, if resets { 2 } else { 1 }).id;
         if resets {
             assert!(!log.install(base, ConfigurationEntry::default()));
         } else {
             log.truncate_suffix(base.index);
         }
-        log.on_durable(Ticket(1));
+        log.on_durable(WriteId(1));
         assert_eq!((log.last(), log.durable()), (base, base.index));
 
         append(&mut log, 11..=12, 2);
-        log.hand_over(Ticket(2), LogIndex(12));
+        log.hand_over(WriteId(2), LogIndex(12));
         log.commit(LogIndex(12));
         log.release(LogIndex(12));
         assert_eq!(in_memory(&log), [11, 12]);
-        log.on_durable(Ticket(2));
+        log.on_durable(WriteId(2));
         log.release(LogIndex(12));
         assert_eq!(in_memory(&log), [0; 0]);
     }

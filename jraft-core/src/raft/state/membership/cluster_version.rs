@@ -1,6 +1,6 @@
-//! `Common`: what every member of the group can read. The leader may write nothing else.
+//! `ClusterVersion`: what every member of the group can read. The leader may write nothing else.
 
-use jraft_spi::message::Readable;
+use jraft_spi::message::SupportedVersions;
 use jraft_spi::{LogIndex, PeerId};
 
 use super::group_clock::GroupClock;
@@ -10,7 +10,7 @@ pub(crate) const LEVEL: u32 = 2;
 
 /// What every member of the group can read, as this node knows: the leader from heartbeat answers, others from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Common {
+pub(crate) struct ClusterVersion {
     pub(crate) level: u32,
     pub(crate) app_version: u32,
     /// Who holds the group back, if the leader knows: nobody before that member has answered.
@@ -19,34 +19,34 @@ pub(crate) struct Common {
     pub(crate) silent: Option<PeerId>,
 }
 
-impl Common {
-    pub(crate) const fn new(readable: Readable, last: Option<PeerId>) -> Self {
+impl ClusterVersion {
+    pub(crate) const fn new(readable: SupportedVersions, last: Option<PeerId>) -> Self {
         Self { level: readable.level, app_version: readable.app_version, last, silent: None }
     }
 
-    pub(crate) const fn readable(&self) -> Readable {
-        Readable { level: self.level, app_version: self.app_version }
+    pub(crate) const fn readable(&self) -> SupportedVersions {
+        SupportedVersions { level: self.level, app_version: self.app_version }
     }
 }
 
 /// What a node knows of its group from heartbeats, for other threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupFacts {
-    pub(crate) common: Common,
+    pub(crate) common: ClusterVersion,
     /// Leaders that have heard the clocks of a majority.
     pub(crate) clock: Option<GroupClock>,
 }
 
 impl Default for GroupFacts {
     fn default() -> Self {
-        Self { common: Common::new(Readable::LEAST, None), clock: None }
+        Self { common: ClusterVersion::new(SupportedVersions::LEAST, None), clock: None }
     }
 }
 
 /// What the last leader said of all members.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Told {
-    pub(crate) readable: Readable,
+    pub(crate) readable: SupportedVersions,
     /// What was committed then. It counted the members of that configuration, and perhaps not those that came later.
     pub(crate) committed: LogIndex,
 }

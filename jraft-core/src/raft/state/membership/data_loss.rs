@@ -1,4 +1,4 @@
-//! `Losses`: which members lost their data, and when this node let them count again.
+//! `DataLossHistory`: which members lost their data, and when this node let them count again.
 //!
 //! A disk that forgets everything after each restart would otherwise bring its member back at once, again and again. The next real loss
 //! could then meet a group without a majority that has its data.
@@ -14,7 +14,7 @@ const MOST_DOUBLINGS: u32 = 10;
 
 /// Kept by the node, beyond its leaderships.
 #[derive(Debug, Default)]
-pub(crate) struct Losses(BTreeMap<PeerId, Loss>);
+pub(crate) struct DataLossHistory(BTreeMap<PeerId, Loss>);
 
 #[derive(Debug)]
 struct Loss {
@@ -23,7 +23,7 @@ struct Loss {
     restored: MonoTime,
 }
 
-impl Losses {
+impl DataLossHistory {
     /// The member counts again.
     pub(crate) fn restored(&mut self, peer: &PeerId, now: MonoTime) {
         let loss = self.0.entry(peer.clone()).or_insert(Loss { times: 0, restored: now });
@@ -47,10 +47,11 @@ mod tests {
 
     #[test]
     fn each_loss_doubles_the_pause() {
-        let (mut losses, peer) = (Losses::default(), "a:1".parse().unwrap());
+        let (mut losses, peer) = (DataLossHistory::default(), "a:1".parse().unwrap());
         let at = |seconds: u64| MonoTime::from_nanos(seconds * 1_000_000_000);
-        let allows =
-            |losses: &Losses, seconds| losses.allow(&peer, at(seconds), Duration::from_secs(1));
+        let allows = |losses: &DataLossHistory, seconds| {
+            losses.allow(&peer, at(seconds), Duration::from_secs(1))
+        };
         assert!(allows(&losses, 5));
         losses.restored(&peer, at(5));
         assert_eq!([6, 7].map(|now| allows(&losses, now)), [false, true]);

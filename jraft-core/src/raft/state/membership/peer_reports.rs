@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::{MemberReport, Readable};
+use jraft_spi::message::{MemberReport, SupportedVersions};
 use jraft_spi::{LogIndex, PeerId};
 
-use crate::raft::state::membership::cluster_version::Common;
+use crate::raft::state::membership::cluster_version::ClusterVersion;
 use crate::raft::state::membership::group_clock::{GroupClock, ahead};
 
 /// See the [module](self). Who is missing here counts as one that can read the least.
@@ -30,7 +30,7 @@ struct Heard {
 
 impl Reports {
     /// Nobody has answered yet. The leader before has said of these members that all can read this.
-    pub(crate) fn told(members: Vec<PeerId>, readable: Readable) -> Self {
+    pub(crate) fn told(members: Vec<PeerId>, readable: SupportedVersions) -> Self {
         let said = MemberReport { readable, ..MemberReport::default() };
         Self(members.into_iter().map(|peer| (peer, Report { said, heard: None })).collect())
     }
@@ -58,11 +58,16 @@ impl Reports {
     }
 
     /// What these members and this node can read.
-    pub(crate) fn common(&self, members: &[PeerId], me: &PeerId, own: Readable) -> Common {
+    pub(crate) fn common(
+        &self,
+        members: &[PeerId],
+        me: &PeerId,
+        own: SupportedVersions,
+    ) -> ClusterVersion {
         let each = members.iter().map(|peer| {
             let report = self.0.get(peer);
             let is_heard = peer == me || report.is_some_and(|report| report.heard.is_some());
-            let said = report.map_or(Readable::LEAST, |report| report.said.readable);
+            let said = report.map_or(SupportedVersions::LEAST, |report| report.said.readable);
             (if peer == me { own } else { said }, is_heard, peer)
         });
         let all: Vec<_> = each.collect();
@@ -76,7 +81,10 @@ impl Reports {
             *is_heard && holds_back
         });
         let silent = lowest.filter(|(_, is_heard, _)| !is_heard).map(|(.., peer)| (*peer).clone());
-        Common { silent, ..Common::new(common, last.map(|(.., peer)| (*peer).clone())) }
+        ClusterVersion {
+            silent,
+            ..ClusterVersion::new(common, last.map(|(.., peer)| (*peer).clone()))
+        }
     }
 
     /// The clock of these voters. Nothing until a majority of them, with this node, has told what its clocks show, not longer ago than

@@ -6,18 +6,18 @@
 
 use std::collections::VecDeque;
 
-use jraft_spi::storage::Contradiction;
+use jraft_spi::storage::LogDivergence;
 use jraft_spi::{LogId, LogIndex, PeerId, Term};
 
 use crate::raft::state::effect::ReplyTo;
-use crate::raft::state::ids::{JobNumber, Ticket};
+use crate::raft::state::ids::{JobNumber, WriteId};
 
 /// How many promises may wait. A full gate drops its oldest one: the peer asks again.
 pub(crate) const GATE_LIMIT: usize = 8192;
 
 /// What leaves once its ticket is durable, if it still fits then.
 #[derive(Debug)]
-pub(crate) enum Promise {
+pub(crate) enum Deferred {
     /// A granted vote.
     Vote { term: Term, candidate: PeerId, reply: ReplyTo },
     /// Entries accepted, or an empty request that matched.
@@ -31,10 +31,10 @@ pub(crate) enum Promise {
     /// A leader is told that this node has everything up to the end of its snapshot.
     Installed { term: Term, reply: ReplyTo },
     /// The node ends, and will know why.
-    Fail(Contradiction),
+    Fail(LogDivergence),
 }
 
-/// See [`Promise::Accept`].
+/// See [`Deferred::Accept`].
 #[derive(Debug)]
 pub(crate) struct Accept {
     pub(crate) term: Term,
@@ -51,40 +51,40 @@ pub(crate) struct Accept {
 
 /// Tickets, and the promises that wait for them.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
-    issued: Ticket,
-    durable: Ticket,
+pub(crate) struct AfterPersist {
+    issued: WriteId,
+    durable: WriteId,
     /// Of the last change of term or vote.
-    meta: Ticket,
+    meta: WriteId,
     /// In the order of their tickets.
-    held: VecDeque<(Ticket, Promise)>,
+    held: VecDeque<(WriteId, Deferred)>,
 }
 
-impl Gate {
+impl AfterPersist {
     /// The ticket of the next write.
-    pub(crate) const fn issue(&mut self) -> Ticket {
+    pub(crate) const fn issue(&mut self) -> WriteId {
         self.issued.0 += 1;
         self.issued
     }
 
     /// The same for a change of term or vote.
-    pub(crate) const fn issue_meta(&mut self) -> Ticket {
+    pub(crate) const fn issue_meta(&mut self) -> WriteId {
         self.meta = self.issue();
         self.meta
     }
 
     /// What stands on term and vote alone waits for this, and not for entries that came later.
-    pub(crate) const fn meta_ticket(&self) -> Ticket {
+    pub(crate) const fn meta_ticket(&self) -> WriteId {
         self.meta
     }
 
     /// What stands on the log waits for this.
-    pub(crate) const fn newest_ticket(&self) -> Ticket {
+    pub(crate) const fn newest_ticket(&self) -> WriteId {
         self.issued
     }
 
     /// Everything up to `ticket` is on the disk. False if that was known.
-    pub(crate) fn reach(&mut self, ticket: Ticket) -> bool {
+    pub(crate) fn reach(&mut self, ticket: WriteId) -> bool {
         assert!(
             ticket <= self.issued,
             "{ticket:?} was never handed out, the last is {:?}",
@@ -96,13 +96,13 @@ impl Gate {
     }
 
     /// Whether everything up to `ticket` is on the disk.
-    pub(crate) fn is_durable(&self, ticket: Ticket) -> bool {
+    pub(crate) fn is_durable(&self, ticket: WriteId) -> bool {
         ticket <= self.durable
     }
 
     /// Holds a promise. What is given back did not fit and must be refused.
     #[must_use]
-    pub(crate) fn hold(&mut self, after: Ticket, promise: Promise) -> Option<Promise> {
+    pub(crate) fn hold(&mut self, after: WriteId, promise: Deferred) -> Option<Deferred> {
         let place = self.held.partition_point(|&(ticket, _)| ticket <= after);
         self.held.insert(place, (after, promise));
         if self.held.len() > GATE_LIMIT {
@@ -113,13 +113,13 @@ impl Gate {
     }
 
     /// A promise that may leave now.
-    pub(crate) fn release(&mut self) -> Option<Promise> {
+    pub(crate) fn release(&mut self) -> Option<Deferred> {
         let durable = self.durable;
         self.held.pop_front_if(|(after, _)| *after <= durable).map(|(_, promise)| promise)
     }
 
     /// Drops everything held: the node failed, or is going down.
-    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Promise> {
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Deferred> {
         std::mem::take(&mut self.held).into_iter().map(|(_, promise)| promise)
     }
 
@@ -134,20 +134,20 @@ impl Gate {
 mod tests {
     use super::*;
 
-    fn request_votes(term: u64) -> Promise {
-        Promise::RequestVotes { term: Term(term), last_log: LogId::NONE }
+    fn request_votes(term: u64) -> Deferred {
+        Deferred::RequestVotes { term: Term(term), last_log: LogId::NONE }
     }
 
-    fn term_of(promise: Option<Promise>) -> Option<u64> {
+    fn term_of(promise: Option<Deferred>) -> Option<u64> {
         match promise? {
-            Promise::RequestVotes { term, .. } => Some(term.0),
+            Deferred::RequestVotes { term, .. } => Some(term.0),
             _ => None,
         }
     }
 
     #[test]
     fn promises_leave_in_the_order_of_their_tickets() {
-        let mut gate = Gate::default();
+        let mut gate = AfterPersist::default();
         let (meta, log) = (gate.issue_meta(), gate.issue());
         assert_eq!((gate.meta_ticket(), gate.newest_ticket()), (meta, log));
         assert!(gate.hold(log, request_votes(1)).is_none());
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn a_full_gate_gives_the_oldest_promise_back() {
-        let mut gate = Gate::default();
+        let mut gate = AfterPersist::default();
         let ticket = gate.issue();
         for term in 0..GATE_LIMIT as u64 {
             assert!(gate.hold(ticket, request_votes(term)).is_none());
@@ -177,6 +177,6 @@ mod tests {
     #[test]
     #[should_panic(expected = "was never handed out")]
     fn a_ticket_from_nowhere_is_a_broken_invariant() {
-        Gate::default().reach(Ticket(1));
+        AfterPersist::default().reach(WriteId(1));
     }
 }

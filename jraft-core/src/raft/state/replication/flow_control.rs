@@ -1,4 +1,4 @@
-//! `Pace`: what the link to a peer carries, and so how much may be on its way there. Pure.
+//! `FlowControl`: what the link to a peer carries, and so how much may be on its way there. Pure.
 //!
 //! The reference counts requests only. On a slow link that is many seconds of entries: their answers come after the
 //! requests have expired, and everything else that the link carries waits behind them. Here the window holds what the
@@ -25,7 +25,7 @@ const SLOWEST: usize = 1 << 20;
 
 /// What is known of the way to one peer.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct FlowControl {
     /// The shortest recent round trip of a heartbeat, in nanoseconds.
     round_trip: Recent,
     /// The highest recent rate of acknowledged bytes, a second.
@@ -36,7 +36,7 @@ pub(crate) struct Pace {
     bytes: u64,
 }
 
-impl Pace {
+impl FlowControl {
     pub(crate) const fn new(now: MonoTime) -> Self {
         Self {
             round_trip: Recent::new(now, u64::min),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     /// Acknowledges `rate` bytes a second for `millis`, once every 10 ms.
-    fn carry(pace: &mut Pace, from: u64, millis: u64, rate: usize) {
+    fn carry(pace: &mut FlowControl, from: u64, millis: u64, rate: usize) {
         for at in (from..from + millis).step_by(10) {
             pace.acknowledged(rate / 100, after(at + 10));
         }
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_window_is_what_the_link_carries_in_a_round_trip_and_a_little_more() {
-        let mut pace = Pace::new(START);
+        let mut pace = FlowControl::new(START);
         assert_eq!(pace.window(), LEAST, "nothing is known");
         carry(&mut pace, 0, 1000, 5_000_000);
         assert_eq!(pace.window(), 1_000_000);
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn it_stays_within_its_bounds() {
-        let mut pace = Pace::new(START);
+        let mut pace = FlowControl::new(START);
         carry(&mut pace, 0, 1000, 10_000);
         assert_eq!(pace.window(), LEAST);
         carry(&mut pace, 1000, 1000, 60_000_000);
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_link_that_became_slow_is_noticed_and_a_pause_does_not_count() {
-        let mut pace = Pace::new(START);
+        let mut pace = FlowControl::new(START);
         carry(&mut pace, 0, 1000, 50_000_000);
         carry(&mut pace, 1000, 4000, 5_000_000);
         assert_eq!(pace.window(), 10_000_000, "it was faster a moment ago");

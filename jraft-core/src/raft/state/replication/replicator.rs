@@ -9,10 +9,10 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{LogIndex, PeerId};
 
 use super::contact::Contact;
-use super::flow_control::Pace;
+use super::flow_control::FlowControl;
 use crate::raft::state::effect::Step;
 use crate::raft::state::ids::Version;
-use crate::raft::state::log_event::Note;
+use crate::raft::state::log_event::LogEvent;
 
 /// Where replication to a peer stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub(crate) struct Replicator {
     pub(crate) contact: Contact,
     /// What the peer was told of the commit index, and could believe.
     told: LogIndex,
-    pace: Pace,
+    pace: FlowControl,
     /// Failures since the peer last took entries.
     errors: u32,
     /// Requests that may be unanswered after a failure: one at first, twice as many each time that the peer takes entries.
@@ -100,7 +100,7 @@ impl Replicator {
             loss: Loss::None,
             contact: Contact::new(now),
             told: LogIndex::ZERO,
-            pace: Pace::new(now),
+            pace: FlowControl::new(now),
             errors: 0,
             allowed: usize::MAX,
             stride: 1,
@@ -113,7 +113,7 @@ impl Replicator {
     /// An answer of this term arrived.
     pub(crate) fn answered(&mut self, step: &mut Step) {
         if let Some(silent) = self.contact.answered(step.now) {
-            step.note(Note::PeerBack { peer: self.peer.clone(), silent });
+            step.note(LogEvent::PeerBack { peer: self.peer.clone(), silent });
         }
     }
 
@@ -178,7 +178,7 @@ impl Replicator {
         self.matched
     }
 
-    pub(crate) const fn pace(&self) -> &Pace {
+    pub(crate) const fn pace(&self) -> &FlowControl {
         &self.pace
     }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::message::{
-    AppendEntriesRequest, AppendKind, EntryBatch, LeaseRequest, RaftRequest, Readable,
+    AppendEntriesRequest, AppendKind, EntryBatch, LeaseRequest, RaftRequest, SupportedVersions,
 };
 use jraft_spi::storage::ReadLimit;
-use jraft_spi::{Lineage, LogId, LogIndex, ReadOnlyOption, Term};
+use jraft_spi::{ClusterId, LogId, LogIndex, ReadOnlyOption, Term};
 
 use super::flow_control::patience;
 use super::replicator::Replicator;
@@ -23,9 +23,9 @@ pub(crate) struct Sender {
     /// What each request asks for; nothing if reads always ask.
     pub(crate) lease: Option<LeaseRequest>,
     /// Which group this is, as the log of this leader says.
-    pub(crate) lineage: Lineage,
+    pub(crate) cluster_id: ClusterId,
     /// What all members can read. Heartbeats say it.
-    pub(crate) readable: Readable,
+    pub(crate) readable: SupportedVersions,
     /// Where the states of members were found to differ; zero if the leader cannot repair that.
     pub(crate) differed_at: LogIndex,
     /// Whether the leader can expect to save a snapshot.
@@ -41,8 +41,8 @@ impl Sender {
             setup,
             term,
             lease,
-            lineage: Lineage::UNKNOWN,
-            readable: Readable::LEAST,
+            cluster_id: ClusterId::UNKNOWN,
+            readable: SupportedVersions::LEAST,
             differed_at: LogIndex::ZERO,
             can_save: false,
         }
@@ -154,8 +154,12 @@ impl Sender {
             kind,
             entries,
             lease: self.lease,
-            lineage: self.lineage,
-            readable: if kind == AppendKind::Heartbeat { self.readable } else { Readable::LEAST },
+            cluster_id: self.cluster_id,
+            readable: if kind == AppendKind::Heartbeat {
+                self.readable
+            } else {
+                SupportedVersions::LEAST
+            },
         });
         let sent = Sent { peer: peer.clone(), term: self.term, at: step.now, what };
         step.push(Effect::Send { to: peer, request, timeout, sent });

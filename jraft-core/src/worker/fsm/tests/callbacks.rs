@@ -40,8 +40,8 @@ impl FsmHost for Calls {
         false
     }
 
-    fn refusal(&self, status: Status) -> Refusal {
-        Refusal::Busy(status)
+    fn refusal(&self, status: Status) -> Rejection {
+        Rejection::Busy(status)
     }
 
     fn warn(&self, _: &str) {}
@@ -90,7 +90,7 @@ impl Fixture {
         let calls = Calls::default();
         let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
         let (machine, host) = (Box::new(Machine(calls.clone(), on_apply)), Arc::new(calls.clone()));
-        let lane = Arc::new(FsmLane::new(1));
+        let lane = Arc::new(FsmThread::new(1));
         Self { worker: FsmWorker::new(machine, host, Arc::default(), lane, reader, None), calls }
     }
 
@@ -162,7 +162,7 @@ fn t_fsm_2_a_missing_committed_entry_fails_the_node() {
 fn t_fsm_10_to_12_callbacks_get_the_arguments_of_their_notices() {
     let mut fixture = Fixture::new(|_, _| Ok(()));
     let leader: jraft_spi::PeerId = "b:1".parse().unwrap();
-    let (found, lost) = (Why::NewLeader(leader.clone()), Why::LeaderLost(leader.clone()));
+    let (found, lost) = (Reason::NewLeader(leader.clone()), Reason::LeaderLost(leader.clone()));
     let error = Status::new(RaftError::EIO, "log failure");
     let expected = [
         "leader of 11".to_owned(),

@@ -65,8 +65,8 @@ impl FsmHost for Ear {
         false
     }
 
-    fn refusal(&self, status: Status) -> Refusal {
-        Refusal::Busy(status)
+    fn refusal(&self, status: Status) -> Rejection {
+        Rejection::Busy(status)
     }
 
     fn warn(&self, _: &str) {}
@@ -75,7 +75,7 @@ impl FsmHost for Ear {
 fn lane(ear: &Ear) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
     let (machine, host) = (Box::new(ear.clone()), Arc::new(ear.clone()));
-    FsmWorker::new(machine, host, Arc::default(), Arc::new(FsmLane::new(1)), reader, None)
+    FsmWorker::new(machine, host, Arc::default(), Arc::new(FsmThread::new(1)), reader, None)
 }
 
 fn hears(notices: &[FsmNotice]) -> Vec<&'static str> {
@@ -88,7 +88,7 @@ fn hears(notices: &[FsmNotice]) -> Vec<&'static str> {
 #[test]
 fn a_leadership_starts_and_stops_in_pairs() {
     let start = || FsmNotice::LeaderStart(Term(1));
-    let stop = || FsmNotice::LeaderStop(Why::ShutsDown);
+    let stop = || FsmNotice::LeaderStop(Reason::ShutsDown);
     let error = || FsmNotice::Error(shut_down());
     assert_eq!(hears(&[start(), stop(), start(), stop()]), ["start", "stop", "start", "stop"]);
     assert_eq!(hears(&[stop(), start()]), ["start"], "the first one fell before it had begun");

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 use jraft_core::members::{Configuration, GroupId};
-use jraft_core::option::ApplyPlace;
+use jraft_core::option::ApplyMode;
 use jraft_core::{NodeOptions, PeerId};
 use jraft_example::certificates::Certificates;
 use jraft_example::settings::{Settings, SettingsError, member, members};
@@ -59,7 +59,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value = "bench")]
     pub(crate) group: GroupId,
     /// Apply on a thread of its own, or on the loop of the node
-    #[arg(long, value_enum, default_value_t = Apply::Lane)]
+    #[arg(long, value_enum, default_value_t = Apply::Thread)]
     pub(crate) apply: Apply,
     /// Read and log how many entries are applied, every so many milliseconds; 0: never
     #[arg(long, value_name = "MS", default_value_t = 0)]
@@ -87,7 +87,7 @@ pub(crate) enum Sync {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Apply {
     /// On a thread of its own.
-    Lane,
+    Thread,
     /// On the loop of the node.
     Inline,
 }
@@ -97,9 +97,9 @@ impl BenchArgs {
     pub(crate) fn options(&self) -> Result<NodeOptions, SettingsError> {
         let mut base = NodeOptions::default();
         base.raft.sync = self.sync != Sync::False;
-        base.apply_place = match self.apply {
-            Apply::Lane => ApplyPlace::Lane,
-            Apply::Inline => ApplyPlace::Inline,
+        base.apply_mode = match self.apply {
+            Apply::Thread => ApplyMode::Thread,
+            Apply::Inline => ApplyMode::Inline,
         };
         if let Some(seconds) = self.snapshot_secs {
             base.snapshot_interval_secs = seconds.into();

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use fs_err as fs;
-use jraft_core::task::Rejected;
+use jraft_core::task::RejectedTask;
 use jraft_core::{Node, Outcome, Task};
 use jraft_example::load::Histogram;
 use jraft_example::real_time::{self, Instant};
@@ -136,7 +136,7 @@ fn submit(node: &Node, args: &BenchArgs, measured: &Arc<Measured>, seen: &Arc<Se
             open.permits.give_back();
             open.measured.take(&outcome, submitted, open.seen.saves());
         });
-        node.apply(task).unwrap_or_else(Rejected::refuse);
+        node.apply(task).unwrap_or_else(RejectedTask::refuse);
     }
 }
 

@@ -6,7 +6,7 @@ use super::*;
 
 fn reset(ticket: u64, next: u64) -> Command {
     let write = Write::Log(LogChange::Reset(LogIndex(next)));
-    Command::Write { slot: 0, writes: vec![(write, Ticket(ticket))] }
+    Command::Write { slot: 0, writes: vec![(write, WriteId(ticket))] }
 }
 
 #[test]
@@ -34,5 +34,5 @@ fn a_log_that_begins_anew_needs_no_room_for_what_it_forgets() {
     carry_out(&mut worker, save_of(0, 5));
     carry_out(&mut worker, reset(6, 200));
     assert_eq!(worker.waiting.len(), 2);
-    assert_eq!(heard(&ear).2, [Ticket(1), Ticket(4)]);
+    assert_eq!(heard(&ear).2, [WriteId(1), WriteId(4)]);
 }

@@ -124,7 +124,7 @@ impl LogReader for SlowEngine {
 }
 
 /// Tickets that became durable, how many failures were heard, and which tickets found no room.
-pub(super) fn heard(node: &Inbox) -> (Vec<Ticket>, usize, Vec<Ticket>) {
+pub(super) fn heard(node: &Inbox) -> (Vec<WriteId>, usize, Vec<WriteId>) {
     let (mut durable, mut failures, mut full) = (Vec::new(), 0, Vec::new());
     node.look(|events| {
         for event in events {
@@ -176,7 +176,7 @@ fn a_sync_that_ends_late_counts_when_it_ends() {
     assert_eq!(heard(&first).0, []);
     let syncs = std::mem::take(&mut engine.0.lock().syncs);
     syncs.into_iter().for_each(Durable::ok);
-    assert_eq!(heard(&first).0, [Ticket(1), Ticket(2)]);
+    assert_eq!(heard(&first).0, [WriteId(1), WriteId(2)]);
 }
 
 /// After any error an engine is only closed, and nobody of its groups may believe it any more.
@@ -221,15 +221,15 @@ fn who_needs_no_sync_hears_of_a_flush() {
     let (mut worker, [synced, flushed]) = worker_of(&engine, [true, false]);
     write(&mut worker, 1, 1);
     assert_eq!(engine.asked(), (1, 0));
-    assert_eq!(heard(&flushed).0, [Ticket(1)]);
+    assert_eq!(heard(&flushed).0, [WriteId(1)]);
     // A sync is for all, and is more.
     carry_out(&mut worker, write_of(1, 2, 1));
     write(&mut worker, 0, 1);
     assert_eq!(engine.asked(), (1, 1));
     let sync = engine.0.lock().syncs.remove(0);
     sync.ok();
-    assert_eq!(heard(&synced).0, [Ticket(1)]);
-    assert_eq!(heard(&flushed).0, [Ticket(1), Ticket(2)]);
+    assert_eq!(heard(&synced).0, [WriteId(1)]);
+    assert_eq!(heard(&flushed).0, [WriteId(1), WriteId(2)]);
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn a_worker_that_is_gone_leaves_nobody_waiting_and_nobody_trusting() {
 }
 
 /// As a turn does, so that what waits is joined.
-fn hand_over(lane: &LogLane, command: Command) {
+fn hand_over(lane: &LogThread, command: Command) {
     match command {
         Command::Write { slot, writes } => lane.write(slot, writes),
         _ => unreachable!("only writes"),
@@ -270,7 +270,7 @@ fn hand_over(lane: &LogLane, command: Command) {
 pub(super) fn write_of(slot: u64, index: u64, bytes: usize) -> Command {
     let entry = LogEntry::data(LogId::new(LogIndex(index), Term(1)), vec![1; bytes].into());
     let entry = Write::Log(LogChange::Append(EntrySlice::whole(EntryBatch::new(vec![entry]))));
-    Command::Write { slot, writes: vec![(entry, Ticket(index))] }
+    Command::Write { slot, writes: vec![(entry, WriteId(index))] }
 }
 
 /// Runs a worker whose queue is closed, to its end.
@@ -346,7 +346,10 @@ fn batch(from: u64, to: u64) -> Command {
     let slice = EntrySlice::whole(EntryBatch::new((from..=to).map(entry).collect()));
     let writes =
         [LogChange::TruncateSuffix(LogIndex(from - 1)), LogChange::Append(slice)].map(Write::Log);
-    Command::Write { slot: 0, writes: writes.into_iter().zip([Ticket(from), Ticket(to)]).collect() }
+    Command::Write {
+        slot: 0,
+        writes: writes.into_iter().zip([WriteId(from), WriteId(to)]).collect(),
+    }
 }
 
 #[test]
@@ -359,7 +362,7 @@ fn what_finds_no_room_is_kept_in_order_and_goes_on_where_it_stopped() {
         worker.sync();
     }
     let check = |tickets: &[u64], full: &[u64]| {
-        let of = |tickets: &[u64]| tickets.iter().copied().map(Ticket).collect::<Vec<_>>();
+        let of = |tickets: &[u64]| tickets.iter().copied().map(WriteId).collect::<Vec<_>>();
         assert_eq!(heard(&ear), (of(tickets), 0, of(full)));
     };
     check(&[3, 4], &[9]);
@@ -383,7 +386,7 @@ fn a_full_disk_does_not_hold_up_a_shutdown() {
     let (mut worker, [ear, _]) = worker(&engine);
     engine.0.lock().room = Some(0);
     write(&mut worker, 0, 1);
-    assert_eq!(heard(&ear).2, [Ticket(1)]);
+    assert_eq!(heard(&ear).2, [WriteId(1)]);
     let (closed, mut done) = oneshot::channel();
     carry_out(&mut worker, Command::CloseGroup { slot: 0, closed });
     assert!(done.try_recv().is_ok() && worker.waiting.is_empty());
@@ -394,7 +397,7 @@ fn a_full_disk_does_not_hold_up_a_shutdown() {
 /// Term and vote of the term `ticket`.
 pub(super) fn save_of(slot: u64, ticket: u64) -> Command {
     let meta = RaftMeta { term: Term(ticket), voted_for: None, ..RaftMeta::default() };
-    Command::Write { slot, writes: vec![(Write::Meta(meta), Ticket(ticket))] }
+    Command::Write { slot, writes: vec![(Write::Meta(meta), WriteId(ticket))] }
 }
 
 /// Term and vote that are saved when the test says so.
@@ -434,11 +437,11 @@ fn a_save_waits_for_what_was_written_and_what_comes_later_for_the_save() {
     assert_eq!(seen(), (1, 0, vec![]), "the entry before it is not durable");
     engine.0.lock().syncs.remove(0).ok();
     assert!(run.as_mut().poll(&mut context).is_pending());
-    assert_eq!(seen(), (1, 1, vec![Ticket(1)]), "it is not saved");
+    assert_eq!(seen(), (1, 1, vec![WriteId(1)]), "it is not saved");
     let (_, saved) = meta.0.lock().remove(0);
     saved.ok();
     assert!(run.as_mut().poll(&mut context).is_pending());
-    assert_eq!(seen(), (2, 0, vec![Ticket(1), Ticket(2)]));
+    assert_eq!(seen(), (2, 0, vec![WriteId(1), WriteId(2)]));
 }
 
 #[test]
@@ -458,7 +461,7 @@ fn nothing_is_written_behind_a_save_that_failed() {
 
 #[test]
 fn terms_that_rise_while_a_disk_hangs_take_no_memory() {
-    let lane = LogLane::default();
+    let lane = LogThread::default();
     (1..=100).for_each(|ticket| hand_over(&lane, save_of(0, ticket)));
     hand_over(&lane, write_of(0, 101, 1));
     (102..=200).for_each(|ticket| hand_over(&lane, save_of(0, ticket)));
@@ -486,7 +489,7 @@ fn a_save_waits_for_a_sync_that_a_flush_has_overtaken() {
     let sync = engine.0.lock().syncs.remove(0);
     sync.ok();
     assert!(save.poll(&mut context).is_ready());
-    assert_eq!(heard(&synced).0, [Ticket(1), Ticket(2)]);
+    assert_eq!(heard(&synced).0, [WriteId(1), WriteId(2)]);
 }
 
 #[test]
@@ -500,7 +503,7 @@ fn writes_of_others_go_on_when_the_group_before_them_is_closed() {
     let (closed, _done) = oneshot::channel();
     carry_out(&mut worker, Command::CloseGroup { slot: 0, closed });
     worker.sync();
-    assert_eq!((heard(&other).0.clone(), engine.0.lock().written), (vec![Ticket(1)], 1));
+    assert_eq!((heard(&other).0.clone(), engine.0.lock().written), (vec![WriteId(1)], 1));
 }
 
 #[test]
