@@ -75,6 +75,9 @@ mod worker;
 pub use app::{App, AppHandle};
 pub use closure::{Outcome, Rejection, Task};
 pub use forwarding::RequestId;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use forwarding::fuzz::fuzz_forwarding;
 pub use fsm::{ApplyContext, ApplyError, Entries, Entry, GroupTime, StateMachine};
 #[doc(inline)]
 pub use jraft_spi::{NodeOptions, PeerId, RaftError, RaftOptions, Status};

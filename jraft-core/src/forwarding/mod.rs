@@ -10,6 +10,8 @@ mod dedup;
 mod envelope;
 mod fences;
 mod forward;
+#[cfg(fuzzing)]
+pub(crate) mod fuzz;
 mod handle;
 pub(crate) mod hash_check;
 #[cfg(feature = "sim")]

@@ -1,0 +1,8 @@
+//! Decodes the formats of a forwarding group: envelopes, forwarded requests and the dedup table.
+//!
+//! These types are private, so the checks are in `jraft-core/src/forwarding/fuzz.rs`.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|input: &[u8]| jraft_core::fuzz_forwarding(input));
