@@ -1,0 +1,61 @@
+#!/bin/bash
+# Compares durable write throughput with SOFAJRaft, dragonboat and hashicorp/raft. Prints CSV.
+#
+#   tests/bench/peers.sh >docs/benchmarks.csv && tests/bench/chart.py
+#
+# Each run starts three processes on loopback with fsync enabled. The leader's process proposes
+# 16-byte commands in a closed loop. The libraries alternate, so that all see the same conditions.
+# Takes about 8 minutes; keep the machine idle meanwhile.
+#
+# Requires Rust, Go, a JDK (11 or newer) and Maven.
+# Environment: ROUNDS (3), SECONDS_OF_LOAD (3), WARMUP of the JVMs in seconds (20),
+#              IN_FLIGHT ("1 64 1024"), OURS (a prebuilt jraft-bench)
+set -u
+cd "$(dirname "$0")/../.." || exit 2
+. tests/interop/lib.sh
+[ $# = 0 ] || { help_of tests/bench/peers.sh; exit; }
+
+rounds=${ROUNDS:-3} seconds=${SECONDS_OF_LOAD:-3} warmup=${WARMUP:-20}
+ports=(19281 19282 19283)
+peers=$(printf ',127.0.0.1:%s' "${ports[@]}"); peers=${peers:1}
+data="" pids=()
+trap 'stop -KILL; exit 130' INT TERM
+
+measure() { # LIBRARY IN_FLIGHT: runs one group and prints one row
+  local port args result
+  data=$(new_folder peers)
+  for port in "${ports[@]}"; do
+    args=(--self "127.0.0.1:$port" --peers "$peers" --data "$data/$port"
+      --seconds "$seconds" --inflight "$2" --payload 16)
+    case $1 in
+      jraft) exec "${OURS:-$programs/jraft-bench}" "${args[@]}" --warmup 2 --sync true ;;
+      SOFAJRaft) run_sofa 1.4.1 2g "${args[@]}" --warmup "$warmup" --sync true ;;
+      *) exec "$target/peers/${1%/raft}" "${args[@]}" --warmup 2 ;;
+    esac >"$data/$port.out" 2>"$data/$port.err" &
+    pids+=($!)
+  done
+  for _ in $(seq 1 $(((seconds + warmup + 30) * 5))); do
+    sleep 0.2
+    result=$(grep -h ops_per_s "$data"/*.out) && break
+  done
+  [ -n "$result" ] || { say "$1 failed: $(tail -qn 1 "$data"/*.err)"; stop -KILL; exit 1; }
+  echo "$1,$2,$(of ops_per_s "$result"),$(of p50_us "$result"),$(of p99_us "$result")"
+  stop -KILL
+}
+
+need go Go golang-go
+need_java
+[ -n "${OURS:-}" ] || build_ours
+build_sofa 1.4.1
+go build -C tests/bench/peers -o "$target/peers/" ./dragonboat ./hashicorp || exit 2
+
+echo "# $(nproc) CPUs, $(date -I)"
+echo "library,in_flight,ops_per_s,p50_us,p99_us"
+for in_flight in ${IN_FLIGHT:-1 64 1024}; do
+  for round in $(seq 1 "$rounds"); do
+    for library in jraft SOFAJRaft dragonboat hashicorp/raft; do
+      say "$in_flight in flight, round $round of $rounds: $library"
+      measure "$library" "$in_flight"
+    done
+  done
+done
