@@ -65,7 +65,9 @@ mod harness;
 pub mod memory;
 mod monitor;
 mod node;
+mod node_status;
 mod raft;
+pub mod report;
 mod service;
 mod sync;
 pub mod timer;
@@ -91,7 +93,7 @@ pub use service::{
 };
 
 #[doc(inline)]
-pub use jraft_spi::{env, message, metrics, report, stats};
+pub use jraft_spi::{env, message, metrics, stats};
 
 /// Look after groups from outside: members, leaders, and why the leader changed.
 pub mod admin {
@@ -145,8 +147,7 @@ pub mod status {
     #[cfg(feature = "http")]
     pub use crate::monitor::StatusPort;
     pub use crate::node::StatusWatch;
-    #[doc(inline)]
-    pub use jraft_spi::status::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
+    pub use crate::node_status::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
 }
 
 /// The entries of the log, and a log of your own.

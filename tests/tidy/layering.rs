@@ -16,8 +16,8 @@ const VALUES: &[&str] = &[
     "std::time::Duration",
     "bytes::Bytes",
     "jraft_spi::message::",
-    "jraft_spi::report::",
-    "jraft_spi::status::",
+    "crate::report::",
+    "crate::node_status::",
     // Time comes as a value; the clock does not.
     "jraft_spi::env::MonoTime",
     // Of the ports, what they carry.

@@ -143,7 +143,7 @@ impl Env {
     /// The wall clock in milliseconds since 1970; 0 if it shows an earlier time.
     pub fn wall_ms(&self) -> u64 {
         let since = self.clock.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        crate::report::in_millis(since)
+        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Resolves after `wait`.

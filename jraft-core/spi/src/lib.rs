@@ -15,12 +15,10 @@ pub mod metrics;
 pub mod option;
 #[doc(hidden)]
 pub mod pb;
-pub mod report;
 pub mod rpc;
 pub mod sim;
 pub mod snapshot;
 pub mod stats;
-pub mod status;
 pub mod storage;
 
 pub use cause::Cause;

@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use jraft_spi::status::NodeStatus;
 use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
@@ -12,6 +11,7 @@ use super::{App, AppHandle};
 use crate::closure::Rejection;
 use crate::forwarding::{FIRST_PAUSE, LONGEST_PAUSE};
 use crate::node::Node;
+use crate::node_status::NodeStatus;
 
 impl<A: App> AppHandle<A> {
     /// Reads the state as it is after everything that was acknowledged before the call: linearizable, on any member. Nothing is

@@ -2,11 +2,11 @@
 
 use std::future::Future;
 
-use jraft_spi::status::{NodeStatus, Role};
 use jraft_spi::{RaftError, Status, Term};
 
 use super::{App, AppHandle};
 use crate::closure::Rejection;
+use crate::node_status::{NodeStatus, Role};
 
 impl<A: App> AppHandle<A> {
     /// Resolves as soon as `f` finds something in the state of this node. It looks now, and again after each batch of commands: for long polls and

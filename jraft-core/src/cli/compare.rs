@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftClientService, UserMessage};
-use jraft_spi::status::NodeStatus;
 use jraft_spi::{Configuration, GroupId, LogIndex, PeerId, RaftError, Status};
 
 use super::service::{CliService, status_of};
 use super::together::Together;
+use crate::node_status::NodeStatus;
 
 /// So long the members may take to encode their states.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -390,7 +390,7 @@ mod tests {
         let why = why_never(&text, LogIndex(9)).unwrap();
         assert!(why.starts_with("it went past entry 9 "), "{why}");
         let why = Status::new(RaftError::ESTATEMACHINE, "no seat\nis free");
-        status.halted = Some(jraft_spi::status::Halted::new(LogIndex(5), why));
+        status.halted = Some(crate::node_status::Halted::new(LogIndex(5), why));
         let why = why_never(&write_progress(&status), LogIndex(10));
         assert_eq!(why.unwrap(), "it has halted: no seat is free");
     }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::report::NodeReport;
-use jraft_spi::status::NodeStatus;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use super::leader::PATIENCE;
 use super::service::CliService;
 use super::together::Together;
+use crate::report::NodeReport;
+use crate::node_status::NodeStatus;
 
 /// What a node says to a tool.
 #[non_exhaustive]

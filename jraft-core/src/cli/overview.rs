@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use jraft_spi::GroupId;
 use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::report::{NodeReport, PeerReport};
 use serde::Serialize;
 
 use super::members::{MemberAnswer, Standing, members_of};
+use crate::report::{NodeReport, PeerReport};
 
 /// How a group is.
 #[non_exhaustive]
@@ -222,10 +222,10 @@ pub(crate) fn in_words(time: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use jraft_spi::status::NodeStatus;
     use jraft_spi::{ClusterId, RaftError, Status};
 
     use super::*;
+    use crate::node_status::NodeStatus;
 
     fn answer(peer: &str, leader: &str, own: u64) -> MemberAnswer {
         let mut status = NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap());

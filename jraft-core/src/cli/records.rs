@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::report::in_millis;
 use jraft_spi::rpc::UserMessage;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 use serde::de::DeserializeOwned;
@@ -14,6 +13,7 @@ use super::service::CliService;
 use super::together::Together;
 use crate::explain::Record;
 use crate::service::{clock_request, read_told, records_request};
+use crate::report::in_millis;
 
 /// So often a member is asked for its clock. The quickest answer tells it best.
 const LOOKS: u32 = 5;

@@ -5,15 +5,15 @@ use std::time::Duration;
 use jraft_spi::env::Env;
 use jraft_spi::message::{CliCommand, CliRequest, CliResponse};
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RaftResponse};
-use jraft_spi::report::NodeReport;
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
-use jraft_spi::status::NodeStatus;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use crate::memory::Network;
 use crate::service::{
     REPORT, Runtime, UserClient, ask_node, read_status, read_told, status_request,
 };
+use crate::report::NodeReport;
+use crate::node_status::NodeStatus;
 
 /// How long a node may take to answer a question.
 const QUESTION: Duration = Duration::from_secs(5);

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use jraft_spi::status::NodeStatus;
 use jraft_spi::{Configuration, PeerId, RaftError, Status};
+
+use crate::node_status::NodeStatus;
 
 /// Why a call was refused. Nothing happened, so it may be repeated, where and when this says.
 ///
@@ -152,7 +153,7 @@ mod tests {
     #[test]
     fn users_read_sentences_with_the_code_behind_them() {
         let mut node = NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap());
-        node.role = jraft_spi::status::Role::Follower;
+        node.role = crate::node_status::Role::Follower;
         let say = |node: &NodeStatus| {
             Rejection::new(Status::new(RaftError::EPERM, "Is not leader."), node).to_string()
         };

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use jraft_spi::env::MonoTime;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, RpcError, UserMessage, UserProcessor, UserRequest};
-use jraft_spi::status::Role;
 use jraft_spi::{GroupId, PeerId, RaftError, Status, Term};
 use tokio::sync::oneshot;
 
@@ -21,6 +20,7 @@ use super::versions::Needs;
 use crate::closure::{Done, Rejection, Task};
 use crate::node::{Node, ProposeError};
 use crate::sync::atomic::{AtomicBool, Ordering};
+use crate::node_status::Role;
 
 /// How long to wait before a refused command is sent again. A new leader is found soon: the pause is short at first, and
 /// doubles.

@@ -3,7 +3,6 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use jraft_spi::status::LeaderChange;
 use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 
 use super::command_result::{Ending, bytes_of};
@@ -18,6 +17,7 @@ use crate::fsm::{
     ApplyContext, ApplyError, Commands, Entries, GroupTime, SaveSnapshot, Slot, SnapshotReader,
     StateMachine,
 };
+use crate::node_status::LeaderChange;
 
 /// The file of a snapshot that holds what this machine knows, beside the files of the application. Left out if that is nothing.
 const KNOWN: &str = "jraft.state";

@@ -1,12 +1,12 @@
 //! `StateMachine`: what an application is to the library.
 
-use jraft_spi::status::LeaderChange;
 use jraft_spi::{Configuration, LogId, Status, Term};
 
 use super::entries::Entries;
 use super::error::ApplyError;
 use super::snapshot::{SaveSnapshot, SnapshotReader};
 use super::time::{ApplyContext, GroupTime};
+use crate::node_status::LeaderChange;
 
 /// A deterministic machine: replicas that apply the same entries are in the same state.
 ///

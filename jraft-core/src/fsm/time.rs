@@ -5,8 +5,9 @@ use std::ops::{Add, Sub};
 use std::time::{Duration, SystemTime};
 
 use jraft_spi::LogId;
-use jraft_spi::report::in_millis;
 use serde::{Deserialize, Serialize};
+
+use crate::report::in_millis;
 
 /// A time that all members of a group agree on, in milliseconds since 1970.
 ///

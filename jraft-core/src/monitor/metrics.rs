@@ -1,7 +1,8 @@
 //! The list of all metrics: name, meaning, and where the value stands in a report.
 
 use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::report::{NodeReport, PeerReport};
+
+use crate::report::{NodeReport, PeerReport};
 
 /// A metric of nodes.
 pub(super) struct Metric {

@@ -1,4 +1,4 @@
-//! What operators look at: metrics, health, and a page. All of it shows [`NodeReport`](jraft_spi::report::NodeReport)s.
+//! What operators look at: metrics, health, and a page. All of it shows [`NodeReport`](crate::report::NodeReport)s.
 
 #[cfg(feature = "http")]
 mod http;

@@ -2,12 +2,12 @@
 
 use std::fmt::Write;
 
-use jraft_spi::report::NodeReport;
 
 use super::metrics::{METRICS, Metric, Read};
 use super::text::{escaped, head, histogram, line};
 use super::{process, traffic};
 use crate::service::Runtime;
+use crate::report::NodeReport;
 
 impl Runtime {
     /// How the nodes of this runtime are.

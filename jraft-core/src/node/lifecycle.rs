@@ -6,7 +6,6 @@ use std::time::Duration;
 use jraft_spi::env::{Env, Place};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::status::{NodeStatus, Role};
 use jraft_spi::storage::{LogReader, RaftMetaStorage, StorageError};
 use jraft_spi::{
     ApplyMode, Configuration, LogIndex, NodeId, NodeOptions, RaftError, Status, sim_point,
@@ -34,6 +33,7 @@ use crate::worker::fsm::{FsmHost, FsmWorker};
 use crate::worker::log::reader::ReadThread;
 use crate::worker::log::{LogThread, OpenGroup};
 use crate::worker::snapshot::{Fetcher, SnapshotCommand, SnapshotThread};
+use crate::node_status::{NodeStatus, Role};
 
 /// What a node is made of.
 pub(crate) struct NodeParts {

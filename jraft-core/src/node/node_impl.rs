@@ -8,7 +8,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::RaftClientService;
-use jraft_spi::status::NodeStatus;
 use jraft_spi::storage::LogReader;
 use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, Status};
 use tokio::sync::{Semaphore, oneshot};
@@ -32,6 +31,7 @@ use crate::worker::fsm::queue::FsmThread;
 use crate::worker::log::LogThread;
 use crate::worker::log::reader::ReadThread;
 use crate::worker::snapshot::SnapshotThread;
+use crate::node_status::NodeStatus;
 
 /// Extracts the application's command from the payload of a data entry. Returns `None` for an
 /// internal entry, and an error message for a payload that cannot be decoded.

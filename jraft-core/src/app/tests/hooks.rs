@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use jraft_spi::status::Role;
 use jraft_spi::{LogIndex, Term};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -16,6 +15,7 @@ use crate::cli::CliService;
 use crate::closure::Rejection;
 use crate::fsm::{ApplyContext, GroupTime};
 use crate::service::{RaftGroupBuilder, RaftGroupService};
+use crate::node_status::Role;
 
 /// Locks that end by themselves.
 #[derive(Default, Serialize, Deserialize)]

@@ -6,7 +6,6 @@ use std::future::{Future, poll_fn};
 use std::task::Poll;
 
 use bytes::Bytes;
-use jraft_spi::status::Role;
 use jraft_spi::{PeerId, RaftError, Status};
 use parking_lot::Mutex;
 use serde::ser::Error as _;
@@ -18,6 +17,7 @@ use super::{App, AppHandle};
 use crate::closure::Rejection;
 use crate::forwarding::tests::send_call;
 use crate::fsm::{ApplyError, Entries, StateMachine};
+use crate::node_status::Role;
 pub(crate) use crate::harness::within;
 use crate::harness::{block, blocking_runtime, in_real_time, runtime};
 use crate::memory::Network;

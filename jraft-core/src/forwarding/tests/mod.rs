@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use jraft_spi::env::{BoxFuture, Clock, MonoTime};
 use jraft_spi::rpc::{RaftClientService, UserMessage};
-use jraft_spi::status::Role;
 use jraft_spi::{LogIndex, Status};
 use parking_lot::Mutex;
 
@@ -21,6 +20,7 @@ use crate::cli::CliService;
 use crate::fsm::{ApplyError, Entries, SaveSnapshot, SnapshotReader, StateMachine};
 use crate::node::Node;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
+use crate::node_status::Role;
 
 /// Sends a payload to a node as another member does. Returns the reply, or why it was refused.
 pub(crate) async fn send_call(

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::report::NodeReport;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use crate::cli::{CliService, MemberAnswer, Overview, Work, work};
@@ -13,6 +12,7 @@ use crate::explain::{Diagnosis, Record, explain, explain_no_leader};
 use crate::node::Node;
 use crate::service::Runtime;
 use crate::sync::Mutex;
+use crate::report::NodeReport;
 
 /// See the [module](self).
 pub(super) struct Groups {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use jraft_spi::report::NodeReport;
 use tokio::sync::oneshot;
 
 use crate::service::Runtime;
+use crate::report::NodeReport;
 
 /// Whether all is well, and a line for each check.
 pub(super) type Health = (bool, String);

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_spi::message::{RaftRequest, RaftResponse};
-use jraft_spi::status::NodeStatus;
 use jraft_spi::{
     ApplyTaskMode, Cause, GroupId, LogId, LogIndex, NodeOptions, PeerId, RaftError, ReadOnlyOption,
     Status,
@@ -27,6 +26,7 @@ use crate::raft::handler::snapshot::job::check_install;
 use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::event::Event;
 use crate::worker::fsm::queue::FsmCommand;
+use crate::node_status::NodeStatus;
 
 /// A handle of a node: cheap to clone, any thread may use it, dropping it stops nothing.
 #[derive(Clone)]
@@ -116,7 +116,7 @@ impl Node {
 
     /// Whether this node leads, as far as it knows.
     pub fn is_leader(&self) -> bool {
-        self.inner.view.role() == jraft_spi::status::Role::Leader
+        self.inner.view.role() == crate::node_status::Role::Leader
     }
 
     /// The leader that this node knows.

@@ -1,11 +1,11 @@
 //! What a node says of how it is: its state, its view and its meters in one value.
 
 use jraft_spi::LogIndex;
-use jraft_spi::report::{NodeReport, in_millis};
 
 use super::handle::Node;
 use crate::node::node_impl::NodeImpl;
 use crate::raft::state::event::Event;
+use crate::report::{NodeReport, in_millis};
 
 impl NodeImpl {
     /// The members were compared: where they have different states, and which of them, in words.

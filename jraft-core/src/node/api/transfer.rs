@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use jraft_spi::status::{NodeStatus, Role};
 use jraft_spi::{Cause, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
 use crate::closure::Rejection;
 use crate::node::node_impl::NodeImpl;
 use crate::raft::state::event::Event;
+use crate::node_status::{NodeStatus, Role};
 
 /// For so long at most a node that shuts down tries to hand over.
 const LONGEST_LEAVE: Duration = Duration::from_secs(2);

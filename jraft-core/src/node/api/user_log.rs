@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jraft_spi::status::Role;
 use jraft_spi::{EntryType, LogEntry, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
@@ -12,6 +11,7 @@ use crate::closure::ENDED;
 use crate::node::node_impl::NodeImpl;
 use crate::worker::disk_status;
 use crate::worker::log::reader::{EntryJob, Job};
+use crate::node_status::Role;
 
 /// A command in the log, as returned by [`Node::read_committed_user_log`].
 #[non_exhaustive]

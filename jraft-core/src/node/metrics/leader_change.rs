@@ -1,10 +1,10 @@
 //! A new leader writes one line about the one before: until when it led, and why no longer. Whoever reads only logs finds it there.
 
 use jraft_spi::Term;
-use jraft_spi::status::Role;
 
 use crate::explain::explain;
 use crate::node::node_impl::NodeImpl;
+use crate::node_status::Role;
 
 /// The end of the last leadership is among so many records.
 const RECENT: usize = 128;

@@ -3,10 +3,10 @@
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::report::{LogReport, in_millis};
 
 use super::load_sample::{LoadSample, PERIOD};
 use crate::node::node_impl::NodeImpl;
+use crate::report::{LogReport, in_millis};
 
 /// What the meters had counted at the last beat.
 #[derive(Default)]

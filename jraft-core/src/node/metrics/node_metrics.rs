@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, VecDeque};
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::{Counter, Histogram, HistogramSnapshot};
-use jraft_spi::report::{NodeReport, ProposalReport};
-use jraft_spi::status::Role;
 
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
+use crate::report::{NodeReport, ProposalReport};
+use crate::node_status::Role;
 
 /// See the [module](self).
 pub(crate) struct NodeMetrics {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::report::in_millis;
-use jraft_spi::status::Role;
 
 use super::load_sample::LoadSample;
 use crate::explain::{Fact, Fall};
 use crate::raft::state::health::peer_health::PeerHealth;
 use crate::raft::state::log_event::{Level, LogEvent};
 use crate::sync::Mutex;
+use crate::report::in_millis;
+use crate::node_status::Role;
 
 /// So many notes are kept.
 pub(in crate::node) const MOST: usize = 1024;

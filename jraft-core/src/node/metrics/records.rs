@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use jraft_spi::Cause;
 use jraft_spi::env::MonoTime;
-use jraft_spi::report::in_millis;
-use jraft_spi::status::Role;
 
 use super::recorder::{MOST, fact, shorten, text};
 use crate::explain::{Date, Fact, Record};
@@ -13,6 +11,8 @@ use crate::node::node_impl::NodeImpl;
 use crate::raft::state::log_event::LogEvent;
 use crate::timer::LateRun;
 use crate::worker::snapshot::SnapshotCommand;
+use crate::report::in_millis;
+use crate::node_status::Role;
 
 /// So many bytes a file has at most.
 const LARGEST: usize = 128 << 10;

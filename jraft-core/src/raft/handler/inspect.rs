@@ -1,9 +1,9 @@
 //! A look inside a node, for the checks of a simulator (feature `sim`).
 
-use jraft_spi::status::Role;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, PeerId, Term};
 
 use crate::raft::state::node_state::NodeState;
+use crate::node_status::Role;
 
 /// What a node decides with, between two steps. Nothing here is a promise: see `Node::status` for what users may know.
 pub struct Inspector<'a>(pub(crate) &'a NodeState);

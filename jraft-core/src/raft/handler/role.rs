@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use jraft_spi::status::Role;
 use jraft_spi::{LogId, PeerId, Status, Term};
 
 use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
@@ -12,6 +11,7 @@ use crate::raft::state::health::peer_health::PeerHealthSummary;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 impl NodeState {
     pub(in crate::raft) fn change_role(

@@ -5,7 +5,6 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{AppliedHash, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::status::Halted;
 use jraft_spi::{
     Cause, Configuration, ConfigurationChange, Endpoint, LogEntry, LogIndex, PeerId, Status,
 };
@@ -14,6 +13,7 @@ use super::effect::{
     Caller, ChangeCaller, ReadCaller, ReplyTo, Sent, SnapshotCaller, SnapshotNews, TimerKind,
 };
 use super::ids::{JobNumber, Version, WriteId};
+use crate::node_status::Halted;
 
 /// See the [module](self).
 #[derive(Debug)]

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use jraft_spi::message::VoteRejection;
 use jraft_spi::rpc::RpcError;
-use jraft_spi::status::{Halted, Role};
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogId, LogIndex, PeerId, Status, Term};
 
 use super::election::no_leader::reason;
 use super::health::log_hash_check::Difference;
 use super::health::peer_health::PeerHealthSummary;
 use super::reason::{Reason, causes};
+use crate::node_status::{Halted, Role};
 
 /// See the [module](self).
 #[derive(Debug, thiserror::Error)]

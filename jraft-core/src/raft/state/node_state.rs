@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::status::{Halted, Role, SnapshotProgress};
 use jraft_spi::storage::{ForcedConfiguration, LogDivergence, RaftMeta, Recovered};
 use jraft_spi::{
     Ballot, ClusterId, Configuration, ConfigurationEntry, LogEntry, LogId, LogIndex, NodeId,
@@ -35,6 +34,7 @@ use super::reason::Reason;
 use super::replication::after_persist::AfterPersist;
 use super::setup::{Setup, Timing};
 use super::snapshot::{OpenedSnapshot, Snapshots};
+use crate::node_status::{Halted, Role, SnapshotProgress};
 
 /// A pre-vote under way.
 #[derive(Debug)]

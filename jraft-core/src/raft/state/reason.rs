@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::rpc::RpcError;
-use jraft_spi::status::Role;
 use jraft_spi::storage::LogDivergence;
 use jraft_spi::{
     Cause, Configuration, ConfigurationEntry, LogIndex, NodeId, PeerId, RaftError, Status, Term,
 };
+
+use crate::node_status::Role;
 
 /// What a node says to one that it does not hear. That one looks for it.
 pub(super) const OTHER_GROUP: &str =

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::snapshot::SnapshotTable;
-use jraft_spi::status::SnapshotProgress;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
 use super::effect::{ReplyTo, SnapshotCaller};
 use super::ids::JobNumber;
+use crate::node_status::SnapshotProgress;
 
 /// What a node learns of its snapshots before it starts.
 #[derive(Debug, Default)]

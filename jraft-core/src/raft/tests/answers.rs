@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::status::Role;
 use jraft_spi::{Endpoint, NodeOptions};
 
 use super::asks::{append_answer, vote_answer};
@@ -13,6 +12,7 @@ use super::support::{Group, peer};
 use crate::raft::state::effect::{Effect, TimerKind};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 fn is_entries(packet: &Packet) -> bool {
     packet.append_kind() == Some(AppendKind::Entries)

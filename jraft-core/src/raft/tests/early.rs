@@ -1,13 +1,13 @@
 //! A leader whose process has ended: its machine refuses connections, and the others replace it at once.
 
 use jraft_spi::message::RaftRequest;
-use jraft_spi::status::Role;
 use jraft_spi::{NodeOptions, ReadOnlyOption};
 
 use super::disk::Image;
 use super::net::Load;
 use super::support::{Group, peer, reply_to};
 use crate::raft::state::effect::TimerKind;
+use crate::node_status::Role;
 
 /// Node 0 leads, and everybody knows.
 fn led(size: usize, options: NodeOptions) -> Group {

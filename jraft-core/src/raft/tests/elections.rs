@@ -1,6 +1,5 @@
 //! Standing for election: pre-votes, candidacies, their timers and their ends.
 
-use jraft_spi::status::Role;
 use jraft_spi::{NodeOptions, RaftError, Status};
 
 use super::asks::vote_answer;
@@ -10,6 +9,7 @@ use super::random::check_timers;
 use super::support::{Group, at, data, log, peer};
 use crate::raft::state::effect::{FsmNotice, TimerKind};
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 fn impatient() -> NodeOptions {
     let mut options = NodeOptions::default();

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use jraft_spi::status::Role;
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
 use super::random::check_timers;
@@ -11,6 +10,7 @@ use crate::closure::Outcome;
 use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 pub(super) fn status() -> Status {
     Status::new(RaftError::EIO, "test")

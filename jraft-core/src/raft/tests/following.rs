@@ -1,6 +1,5 @@
 //! AppendEntries on the receiving node: whom to follow, what to take, what to commit.
 
-use jraft_spi::status::Role;
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
 use super::asks::append;
@@ -11,6 +10,7 @@ use crate::raft::handler::replication::append::check_request;
 use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
 use crate::raft::state::log_event::{Level, LogEvent};
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 /// A follower in term `term` with a log of these terms.
 fn follower(term: u64, terms: &[u64]) -> Group {

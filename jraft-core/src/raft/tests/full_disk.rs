@@ -1,6 +1,5 @@
 //! A full disk: what a node refuses meanwhile, what it goes on with, and that it needs no restart.
 
-use jraft_spi::status::Role;
 use jraft_spi::{RaftError, Status};
 
 use super::asks::append;
@@ -8,6 +7,7 @@ use super::support::{Group, at, data};
 use crate::closure::Outcome;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::ids::WriteId;
+use crate::node_status::Role;
 
 const WHY: &str = "there is no room left for /data/log: free some space there";
 

@@ -1,7 +1,6 @@
 //! Groups that go on with few survivors, and members of the old group that return.
 
 use jraft_spi::env::{Rng, SeededRng};
-use jraft_spi::status::Role;
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
 
 use super::asks::append;
@@ -11,6 +10,7 @@ use super::support::{Group, at, data, peer};
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 /// The groups of one seed.
 const SEEDS: u64 = 150;

@@ -2,7 +2,6 @@
 
 use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::status::Role;
 use jraft_spi::{EntryPeers, LogEntry, LogIndex, NodeOptions};
 
 use super::asks::append_answer;
@@ -11,6 +10,7 @@ use super::net::{Load, Packet};
 use super::support::{Group, Read, at, data, log, peer};
 use crate::raft::state::effect::{SentWhat, TimerKind};
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 fn image(term: u64, terms: &[u64]) -> Image {
     Image { meta: voted(term, None), log: log(terms) }

@@ -1,7 +1,6 @@
 //! Leases: when a leader answers reads alone, and what its voters refuse meanwhile.
 
 use jraft_spi::message::{LeaseRequest, RaftRequest, RaftResponse};
-use jraft_spi::status::Role;
 use jraft_spi::{ConfigurationChange, LogId, LogIndex, NodeOptions, ReadOnlyOption, Term};
 
 use super::asks::append;
@@ -11,6 +10,7 @@ use super::transfer::asks_to_stand;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 fn options() -> NodeOptions {
     let mut options = NodeOptions::default();

@@ -1,6 +1,5 @@
 //! Changes of members: joint configurations, new voters that catch up, leaders that go.
 
-use jraft_spi::status::Role;
 use jraft_spi::{Configuration, ConfigurationChange, NodeOptions, RaftError, Status};
 use tokio::sync::oneshot;
 
@@ -9,6 +8,7 @@ use super::net::{Packet, lost};
 use super::support::{Group, peer};
 use crate::raft::state::effect::{ChangeCaller, TimerKind, Unchanged};
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 /// The answer to who asked for a change.
 pub(super) type Answer = oneshot::Receiver<Result<Configuration, Unchanged>>;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use jraft_spi::status::Role;
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
 use super::disk::Image;
 use super::net::{Load, Packet, lost};
 use super::support::{Group, log, peer};
 use super::transfer::asks_to_stand;
+use crate::node_status::Role;
 
 /// Members with these priorities and an entry. The timers fire in the order of their times.
 fn with_priorities(priorities: &[i32], options: NodeOptions) -> Group {

@@ -1,6 +1,5 @@
 //! The gate for promises: what leaves when, with two disks that sync as they like.
 
-use jraft_spi::status::Role;
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
 use super::asks::append;
@@ -8,6 +7,7 @@ use super::disk::{Image, voted};
 use super::support::{Group, at, data, log};
 use crate::raft::state::ids::WriteId;
 use crate::raft::state::replication::after_persist::GATE_LIMIT;
+use crate::node_status::Role;
 
 /// A follower with slow disks, in term 1, with a log of these terms.
 fn follower(terms: &[u64]) -> Group {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::message::{RaftRequest, RaftResponse, ReadIndexRequest, ReadIndexResponse};
-use jraft_spi::status::Role;
 use jraft_spi::{ConfigurationChange, LogIndex, ReadOnlyOption};
 use tokio::sync::oneshot;
 
@@ -16,6 +15,7 @@ use crate::raft::state::effect::{ReadCaller, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::sync::atomic::AtomicUsize;
+use crate::node_status::Role;
 
 /// A read that waits for its index.
 pub(super) struct Waiting {

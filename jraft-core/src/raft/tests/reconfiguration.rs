@@ -1,6 +1,5 @@
 //! The membership scenarios of SOFAJRaft's `NodeTest`, step by step, and reads that depend on them.
 
-use jraft_spi::status::Role;
 use jraft_spi::{Configuration, ConfigurationChange as Change, NodeOptions, RaftError, Status};
 
 use super::disk::Image;
@@ -9,6 +8,7 @@ use super::support::{Group, peer};
 use crate::raft::state::effect::{TimerKind, Unchanged};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 /// Commits `count` commands through `leader`.
 #[track_caller]

@@ -1,7 +1,6 @@
 //! Members that lost their data and come back under their names.
 
 use jraft_spi::message::{RaftResponse, VoteRejection};
-use jraft_spi::status::Role;
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
 use super::asks::vote_answer;
@@ -9,6 +8,7 @@ use super::disk::Disk;
 use super::support::{Group, at, data, peer};
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 impl Group {
     /// Nodes with data directories. The first one leads, and has written down who they are.

@@ -6,7 +6,6 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::{AppendEntriesRequest, AppendKind, InstallSnapshotResponse};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::status::Role;
 use jraft_spi::storage::Recovered;
 use jraft_spi::{
     ConfigurationChange, ConfigurationEntry, LogIndex, NodeId, NodeOptions, RaftError, Status, Term,
@@ -24,6 +23,7 @@ use crate::raft::state::node_state::{NodeState, Opened};
 use crate::raft::state::reason::Reason;
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
+use crate::node_status::Role;
 
 /// Node 0 has just won term 2. All logs had ten entries, and the first probes are in flight.
 fn probing(size: usize) -> Group {

@@ -1,9 +1,9 @@
 //! What a node says about its own health, and a leader about that of the group.
 
-use jraft_spi::report::NodeReport;
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
 use super::support::{Group, peer};
+use crate::report::NodeReport;
 
 impl Group {
     fn report(&self, i: usize) -> NodeReport {

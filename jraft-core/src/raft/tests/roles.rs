@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::message::{RaftResponse, TimeoutNowResponse};
-use jraft_spi::status::Role;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
 use super::asks::{append_answer, vote_answer};
@@ -15,6 +14,7 @@ use super::transfer::asks_to_stand;
 use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 fn founded(size: usize) -> Group {
     Group::founded(size, NodeOptions::default())

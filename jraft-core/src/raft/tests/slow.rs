@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use jraft_spi::message::{AppendEntriesResponse, AppendKind, RaftResponse};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::status::Role;
 use jraft_spi::{LogIndex, NodeOptions, RaftError, Status};
 
 use super::net::Packet;
 use super::support::Group;
 use crate::raft::state::effect::TimerKind;
+use crate::node_status::Role;
 
 /// Lets `millis` pass, during which heartbeats are answered and the leader checks its majority.
 fn live(group: &mut Group, leader: usize, millis: u64) {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{EntryBatch, InstallSnapshotRequest, RaftResponse};
-use jraft_spi::status::{Halted, Role};
 use jraft_spi::storage::{RaftMeta, Recovered};
 use jraft_spi::{
     Configuration, ConfigurationEntry, LogIndex, NodeId, NodeOptions, RaftError, Status, Term,
@@ -20,6 +19,7 @@ use crate::raft::state::log::EntrySlice;
 use crate::raft::state::node_state::{NodeState, Opened};
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
+use crate::node_status::{Halted, Role};
 
 /// A node alone, and what it wants done.
 struct Lone {

@@ -1,7 +1,6 @@
 //! What a node asserts of itself, and what it says of its role.
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::status::Role;
 use jraft_spi::{NodeOptions, Term};
 
 use super::disk::{Image, voted};
@@ -10,6 +9,7 @@ use crate::raft::state::effect::{Effect, Step};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 /// A follower of term 3 that has voted for node 1, after `spoil`, at the end of a step.
 fn after(spoil: impl FnOnce(&mut NodeState)) {

@@ -11,7 +11,6 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::status::Role;
 use jraft_spi::storage::ReadLimit;
 use jraft_spi::{
     Configuration, LogEntry, LogId, LogIndex, NodeId, NodeOptions, PeerId, Status, Term,
@@ -32,6 +31,7 @@ use crate::raft::state::node_state::{NodeState, Opened};
 use crate::raft::state::replication::replicator::Replicator;
 use crate::raft::state::setup::Setup;
 use crate::sync::Mutex;
+use crate::node_status::Role;
 
 /// A request that a node has not answered yet.
 pub(super) struct Call {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use jraft_spi::status::Role;
 use jraft_spi::{Cause, RaftError, Status};
 use tokio::sync::oneshot;
 
@@ -11,6 +10,7 @@ use super::support::{Group, peer};
 use crate::raft::state::effect::{Caller, FsmNotice, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 /// The answer to who asked for a transfer.
 pub(super) type Answer = oneshot::Receiver<Result<(), Status>>;

@@ -1,7 +1,6 @@
 //! Answering vote requests: who gets a vote, and when the word leaves.
 
 use jraft_spi::message::RaftRequest;
-use jraft_spi::status::Role;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status};
 
 use super::asks::{append, vote_request};
@@ -9,6 +8,7 @@ use super::disk::{Image, voted};
 use super::support::{Group, at, data, log, peer};
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
+use crate::node_status::Role;
 
 /// One node of three, in term `term` with this vote and this log.
 fn voter(term: u64, vote: Option<usize>, terms: &[u64]) -> Group {

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use super::status::find_node;
 use crate::node::{Node, NodeManager};
 
-/// Asks for a [`NodeReport`](jraft_spi::report::NodeReport).
+/// Asks for a [`NodeReport`](crate::report::NodeReport).
 pub(crate) const REPORT: &str = "jraft.Report";
 
 /// Answers one question for all nodes of a runtime.

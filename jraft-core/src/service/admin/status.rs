@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
-use jraft_spi::status::{Halted, NodeStatus, Role};
 use jraft_spi::{ClusterId, GroupId, LogId, LogIndex, PeerId, RaftError, Status, Term};
 
 use crate::node::{Node, NodeManager};
+use crate::node_status::{Halted, NodeStatus, Role};
 
 /// Asks a node for its status.
 pub(crate) fn status_request(group: &GroupId, peer: &PeerId) -> UserMessage {

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use jraft_spi::status::{Halted, LeaderChange};
 use jraft_spi::storage::LogReader;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term, sim_point};
 
@@ -22,6 +21,7 @@ use crate::raft::state::event::Event;
 use crate::raft::state::health::applied_hashes::Adder;
 use crate::raft::state::reason::Reason;
 use crate::sync::panic_text;
+use crate::node_status::{Halted, LeaderChange};
 
 /// What the lane tells its node. Called on the lane.
 pub(crate) trait FsmHost: Send + Sync {

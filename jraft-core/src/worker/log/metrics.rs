@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::metrics::{Counter, Gauge, Histogram};
-use jraft_spi::report::{LogReport, in_millis};
+
+use crate::report::{LogReport, in_millis};
 
 /// See the [module](self).
 #[derive(Default)]

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use jraft_spi::message::{RaftRequest, RequestVoteRequest};
 use jraft_spi::rpc::Replier;
-use jraft_spi::status::Role;
 use jraft_spi::{LogId, NodeOptions, Term};
 use shuttle::future::block_on;
 
@@ -17,6 +16,7 @@ use crate::sync::tests::support::{Call, Count, at_once, env, explore};
 use crate::timer::Timer;
 use crate::worker::log::LogThread;
 use crate::worker::log::reader::{self, ReadThread};
+use crate::node_status::Role;
 
 struct Machine {
     shutdowns: Count,

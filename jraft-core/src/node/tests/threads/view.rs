@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::status::NodeStatus;
 use jraft_spi::storage::{RaftMeta, Recovered};
 use jraft_spi::{LogIndex, NodeOptions, Term};
 use shuttle::future::block_on;
@@ -14,6 +13,7 @@ use crate::node::view::ViewCell;
 use crate::raft::state::node_state::{NodeState, Opened};
 use crate::raft::state::setup::Setup;
 use crate::sync::tests::support::{Call, at_once, explore};
+use crate::node_status::NodeStatus;
 
 fn state(term: u64) -> NodeState {
     let opened = Opened {

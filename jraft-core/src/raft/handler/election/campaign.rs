@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RequestVoteRequest, RequestVoteResponse};
-use jraft_spi::status::Role;
 use jraft_spi::{ConfigurationEntry, LogId, Term};
 
 use crate::raft::state::effect::{Effect, Sent, SentWhat, Step, TimerAction, TimerKind};
@@ -15,6 +14,7 @@ use crate::raft::state::membership::peer_reports::Reports;
 use crate::raft::state::node_state::{Candidacy, NodeState, PreVoteRound};
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
+use crate::node_status::Role;
 
 impl NodeState {
     /// Followers: nothing was heard of a leader for an election timeout.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::status::Halted;
 use jraft_spi::{Cause, PeerId};
 
 use crate::raft::state::effect::Step;
@@ -12,6 +11,7 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
+use crate::node_status::Halted;
 
 /// For so many election timeouts the group may stand still before a leader whose disk hangs resigns.
 const STANDSTILL: u32 = 5;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::RaftResponse;
 use jraft_spi::rpc::RpcError;
-use jraft_spi::status::Role;
 use jraft_spi::{Cause, PeerId};
 
 use crate::raft::state::effect::{Caller, Effect, FsmNotice, Sent, Step};
@@ -16,6 +15,7 @@ use crate::raft::state::leadership::{Transfer, TransferStage};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
+use crate::node_status::Role;
 
 impl NodeState {
     /// Transfers leadership to `to`, or to the best follower, until `within` has passed. Then this node serves as before.

@@ -5,7 +5,6 @@ use jraft_spi::message::{
     RaftResponse, RequestVoteRequest, RequestVoteResponse, TimeoutNowRequest, TimeoutNowResponse,
     VoteRejection,
 };
-use jraft_spi::status::Role;
 use jraft_spi::{LogId, PeerId, Term};
 
 use crate::raft::state::effect::{ReplyTo, Step};
@@ -13,6 +12,7 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
+use crate::node_status::Role;
 
 impl NodeState {
     /// A vote request, or a pre-vote.

@@ -10,7 +10,6 @@
 //! machine is suspended (`service/runtime/os_env.rs`).
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::status::Role;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId};
 
 use crate::raft::state::effect::Step;
@@ -19,6 +18,7 @@ use crate::raft::state::log::Log;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
+use crate::node_status::Role;
 
 /// A leader that has looked so often, and had no lease, says so. It looks every half election timeout.
 const LOOKS: u32 = 3;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use jraft_spi::PeerId;
 use jraft_spi::env::MonoTime;
-use jraft_spi::status::Halted;
+
+use crate::node_status::Halted;
 
 /// If no other member leads, the leader tries again after so many election timeouts.
 const PAUSE: u32 = 10;

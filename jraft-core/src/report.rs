@@ -5,9 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use jraft_spi::metrics::HistogramSnapshot;
 use serde::{Deserialize, Serialize};
-
-use crate::metrics::HistogramSnapshot;
 
 /// Whole milliseconds of a time, as reports hold them.
 pub fn in_millis(time: Duration) -> u64 {

@@ -2,9 +2,7 @@
 
 use std::fmt;
 
-use crate::conf::{ClusterId, Configuration};
-use crate::entity::{GroupId, LogId, LogIndex, PeerId, Term};
-use crate::error::Status;
+use jraft_spi::{ClusterId, Configuration, GroupId, LogId, LogIndex, PeerId, Status, Term};
 
 /// What a node is at the moment. The order is the reference's: leader-like first, active before `Error`.
 #[non_exhaustive]
