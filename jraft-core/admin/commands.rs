@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use jraft_core::admin::{CliService, MemberAnswer};
+use jraft_core::admin::{CliService, MemberStatus};
 use jraft_core::members::{Configuration, GroupId};
 use jraft_core::storage::LogIndex;
 use jraft_core::{PeerId, RaftError, Runtime, Status};
@@ -238,23 +238,23 @@ impl Tool {
     }
 
     /// The leader of the group of `survivor`, if a majority follows it. Such a group needs no reset, and one would split it.
-    async fn leader_of_majority(&self, survivor: &PeerId) -> Option<MemberAnswer> {
+    async fn leader_of_majority(&self, survivor: &PeerId) -> Option<MemberStatus> {
         let status = self.cli.node_status(&self.group, survivor).await.ok();
         let members = status.as_ref().map_or(&self.peers, |status| &status.conf);
-        let answers = self.cli.ask_members(&self.group, members).await;
+        let answers = self.cli.get_member_statuses(&self.group, members).await;
         // Another group may live at the addresses of the lost members.
-        let is_foreign = |leader: &MemberAnswer| match (&leader.status, &status) {
+        let is_foreign = |leader: &MemberStatus| match (&leader.status, &status) {
             (Some(leader), Some(survivor)) => !leader.cluster_id.admits(survivor.cluster_id),
             _ => false,
         };
-        let has_majority = |leader: &MemberAnswer| {
+        let has_majority = |leader: &MemberStatus| {
             let Some(members) = &leader.members else { return false };
-            let follows = |answer: &&MemberAnswer| {
+            let follows = |answer: &&MemberStatus| {
                 members.contains(&answer.peer) && answer.leader.as_ref() == Ok(&leader.peer)
             };
             answers.iter().filter(follows).count() >= members.quorum()
         };
-        let leads = |answer: &&MemberAnswer| has_majority(answer) && !is_foreign(answer);
+        let leads = |answer: &&MemberStatus| has_majority(answer) && !is_foreign(answer);
         answers.iter().find(leads).cloned()
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jraft_core::PeerId;
-use jraft_core::admin::MemberAnswer;
+use jraft_core::admin::MemberStatus;
 use jraft_core::members::Configuration;
 use serde_json::json;
 
@@ -19,7 +19,7 @@ impl Tool {
         }
         self.cli.snapshot(&self.group, peer).await.map_err(Failure::change)?;
         let only = Configuration::new(vec![peer.clone()], Vec::new());
-        let answers = self.cli.ask_members(&self.group, &only).await;
+        let answers = self.cli.get_member_statuses(&self.group, &only).await;
         let saved =
             of(&answers, peer).and_then(|answer| Some(answer.report.as_ref()?.log.snapshot));
         let Some(saved) = saved else {
@@ -46,7 +46,7 @@ impl Tool {
             named.push(peer.clone());
         }
         let named = Configuration::new(named, Vec::new());
-        let answers = self.cli.ask_members(&self.group, &named).await;
+        let answers = self.cli.get_member_statuses(&self.group, &named).await;
         let leader = of(&answers, peer)?.leader.as_ref().ok()?;
         Some(of(&answers, leader)?.report.as_ref()?.log.committed)
     }
@@ -62,7 +62,7 @@ impl Tool {
     }
 }
 
-fn of<'a>(answers: &'a [MemberAnswer], peer: &PeerId) -> Option<&'a MemberAnswer> {
+fn of<'a>(answers: &'a [MemberStatus], peer: &PeerId) -> Option<&'a MemberStatus> {
     answers.iter().find(|answer| answer.peer == *peer)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jraft_core::PeerId;
-use jraft_core::admin::{MemberAnswer, Standing};
+use jraft_core::admin::{MemberStatus, MemberState};
 use jraft_core::members::{ClusterId, Configuration};
 use jraft_core::status::NodeStatus;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use super::report::Report;
 impl Tool {
     /// Asks every member that is named or known, whether or not there is a leader.
     pub(crate) async fn status(&self) -> Report {
-        let answers = self.cli.ask_members(&self.group, &self.peers).await;
+        let answers = self.cli.get_member_statuses(&self.group, &self.peers).await;
         let group = Group::of(&self.peers, &answers);
         let all = all(&self.peers, group.members.as_ref());
         let place = |seen: &Seen| all.iter().position(|peer| *peer == seen.peer);
@@ -113,7 +113,7 @@ struct Group {
 
 impl Group {
     /// Named members may belong to several groups: then it is that of the first one that knows a leader.
-    fn of(named: &Configuration, answers: &[MemberAnswer]) -> Self {
+    fn of(named: &Configuration, answers: &[MemberStatus]) -> Self {
         let of = |peer: &PeerId| answers.iter().find(|answer| answer.peer == *peer);
         let known = named.peers().iter().filter_map(|peer| of(peer)?.leader.as_ref().ok());
         let leader = known.filter_map(of).find(|answer| answer.leads());
@@ -208,20 +208,20 @@ struct Seen {
 }
 
 impl Seen {
-    fn of(answer: MemberAnswer) -> Self {
+    fn of(answer: MemberStatus) -> Self {
         let (answers, has_node, mut says) = match answer.standing() {
-            Standing::Leads => (true, true, "leads".to_owned()),
-            Standing::Follows(leader) => (true, true, format!("follows {leader}")),
-            Standing::KnowsNoLeader => (true, true, "knows no leader".to_owned()),
-            Standing::NoNode(why) => {
+            MemberState::Leads => (true, true, "leads".to_owned()),
+            MemberState::Follows(leader) => (true, true, format!("follows {leader}")),
+            MemberState::KnowsNoLeader => (true, true, "knows no leader".to_owned()),
+            MemberState::NoNode(why) => {
                 let others = why.split_once("; ").map(|(_, others)| format!("; {others}"));
                 let says = format!("has no node of this group{}", others.unwrap_or_default());
                 (true, false, says)
             }
-            Standing::Silent(why) => (false, true, format!("does not answer: {why}")),
-            Standing::Refuses(why) => (true, true, format!("answers: {why}")),
+            MemberState::Silent(why) => (false, true, format!("does not answer: {why}")),
+            MemberState::Refuses(why) => (true, true, format!("answers: {why}")),
         };
-        let MemberAnswer { peer, leader, status, report, denied, .. } = answer;
+        let MemberStatus { peer, leader, status, report, denied, .. } = answer;
         let version = report.as_ref().map(|report| report.app_version).filter(|known| *known > 0);
         let clock = report.as_ref().map(|report| report.wall_ms).filter(|known| *known > 0);
         let states_differ = report.and_then(|report| report.states_differ);

@@ -23,7 +23,7 @@ impl Tool {
             self.runtime.env().sleep(PAUSE).await;
             let now = self.look(Some(&before)).await;
             let json = serde_json::to_value(&now).unwrap_or_else(|error| json!(error.to_string()));
-            return Ok(Report::new(table(&now), json).with_trouble(now.has_trouble));
+            return Ok(Report::new(table(&now), json).with_trouble(now.unhealthy));
         }
         loop {
             // The terminal may be gone, and then this ends.
@@ -51,7 +51,7 @@ impl Tool {
     }
 
     async fn look(&self, before: Option<&Overview>) -> Overview {
-        let answers = self.cli.ask_members(&self.group, &self.peers).await;
+        let answers = self.cli.get_member_statuses(&self.group, &self.peers).await;
         Overview::new(&self.group, &answers, before)
     }
 }
@@ -89,7 +89,7 @@ fn table(group: &Overview) -> String {
 
 fn cells(member: &MemberRow) -> [String; 7] {
     let time = |micros: Option<u64>| micros.map_or_else(|| "-".to_owned(), millis);
-    let heard = member.silent_ms.map(|silent| silent.saturating_mul(1000));
+    let heard = member.last_contact_ms.map(|silent| silent.saturating_mul(1000));
     [
         member.peer.clone(),
         member.role.clone(),

@@ -17,7 +17,7 @@ use super::report::{Failure, Report};
 impl Tool {
     pub(crate) async fn why(&self, args: &WhyArgs) -> Result<Report, Failure> {
         let told = match &args.file[..] {
-            [] => Told::new(self.cli.ask_records(&self.group, &self.peers).await),
+            [] => Told::new(self.cli.get_records(&self.group, &self.peers).await),
             files => Told::read(files)?,
         };
         if told.records.is_empty() {

@@ -83,7 +83,7 @@ pub struct NodeStatus {
     /// The last entry of its newest snapshot.
     pub snapshot: LogId,
     /// The snapshot that is under way.
-    pub snapshot_work: Option<SnapshotProgress>,
+    pub snapshot_progress: Option<SnapshotProgress>,
     /// Why it failed, in the role `Error`.
     pub error: Option<Status>,
     /// Set while its state machine is halted: it applies nothing and answers no reads, but stores entries and votes.
@@ -113,7 +113,7 @@ impl NodeStatus {
             committed: LogIndex::ZERO,
             applied: LogIndex::ZERO,
             snapshot: LogId::NONE,
-            snapshot_work: None,
+            snapshot_progress: None,
             error: None,
             halted: None,
             disk_full: None,

@@ -29,7 +29,7 @@ pub struct NodeReport {
     /// Milliseconds since 1970 by its clock.
     pub wall_ms: u64,
     /// Since the node was opened.
-    pub up_ms: u64,
+    pub uptime_ms: u64,
     /// What it is: the words of [`Role`](crate::status::Role).
     pub role: String,
     /// Its term.
@@ -37,9 +37,9 @@ pub struct NodeReport {
     /// The leader that it knows.
     pub leader: Option<String>,
     /// For so long it has known this leader, or none.
-    pub leader_known_ms: u64,
+    pub leader_age_ms: u64,
     /// Followers: for so long the leader has said nothing.
-    pub leader_silent_ms: Option<u64>,
+    pub leader_last_contact_ms: Option<u64>,
     /// How often it has learnt of another leader than the last one.
     pub leader_changes: u64,
     /// The voters.
@@ -116,7 +116,7 @@ pub struct LogReport {
     /// About how many bytes of entries are on the disk.
     pub disk_bytes: u64,
     /// Since the oldest entry was written; a recovered log is as old as its node.
-    pub oldest_ms: u64,
+    pub oldest_entry_age_ms: u64,
     /// Entries that were written since the start. Groups that share a log engine share this number, and those below.
     pub written_entries: u64,
     /// Their payloads.
@@ -126,7 +126,7 @@ pub struct LogReport {
     /// How long it took to save term and vote.
     pub vote_save: HistogramSnapshot,
     /// The age of the oldest write that has not ended: a disk that hangs ends none.
-    pub waits_ms: u64,
+    pub disk_stall_ms: u64,
     /// Whether there is no room on the disk.
     pub disk_full: bool,
 }
@@ -194,7 +194,7 @@ pub struct PeerReport {
     /// Entries that it lacks.
     pub lag: u64,
     /// Since its last answer.
-    pub silent_ms: u64,
+    pub last_contact_ms: u64,
     /// Whether it has answered within an election timeout.
     pub answers: bool,
     /// The shortest recent round trip of a heartbeat.

@@ -221,7 +221,7 @@ fn a_node_that_saves_a_snapshot_installs_none() {
         follower.service.node().watch().until(|status| status.applied == next.index).await;
         let (held, new) = (follower.machine.saves.close(), Offer::of(20, "twenty"));
         let meanwhile = async {
-            while follower.service.node().status().snapshot_work.is_none() {
+            while follower.service.node().status().snapshot_progress.is_none() {
                 tick(1).await;
             }
             let busy = follower.install(&new, 1).await;

@@ -53,8 +53,8 @@ fn every_public_future_can_be_sent_to_another_thread() {
         CliService::get_alive_peers(any(), any(), any());
         CliService::get_leader(any(), any(), any());
         CliService::wait_for_leader(any(), any(), any(), any());
-        CliService::ask_members(any(), any(), any());
-        CliService::ask_records(any(), any(), any());
+        CliService::get_member_statuses(any(), any(), any());
+        CliService::get_records(any(), any(), any());
         CliService::get_learners(any(), any(), any());
         CliService::get_members(any(), any(), any());
         CliService::get_peers(any(), any(), any());

@@ -277,7 +277,7 @@ fn members_that_hang_delay_an_admin_client_by_two_seconds_at_most() {
     };
     let limit = Duration::from_millis(2010);
     let responding = || {
-        let answers = world.timeout(limit, cli.ask_members(&group, &conf)).unwrap();
+        let answers = world.timeout(limit, cli.get_member_statuses(&group, &conf)).unwrap();
         answers.iter().filter(|answer| answer.status.is_some()).count()
     };
 
@@ -337,6 +337,6 @@ fn a_leader_that_falls_keeps_what_it_remembers() {
     });
     assert!(records[0].text.starts_with("jraft "), "{}", records[0]);
     let last = explain(&records).pop().unwrap();
-    assert_eq!(last.code, Cause::MajorityGone, "{}", last.text);
+    assert_eq!(last.code, Cause::QuorumLost, "{}", last.text);
     cluster.shutdown();
 }

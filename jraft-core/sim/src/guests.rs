@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jraft_core::admin::StateDigest;
+use jraft_core::admin::StateHash;
 use jraft_core::env::BoxFuture;
 use jraft_core::sim::{AppAlone, command_of, state_alone};
 use jraft_core::{App, AppHandle, GroupTime, StateMachine};
@@ -157,11 +157,11 @@ impl<M: StateMachine> Guest for MachineGuest<M> {
     fn look(&mut self) -> Result<Sight, String> {
         broken(&self.rules, &self.machine)?;
         let hash = match state_alone(&mut self.machine) {
-            Some(StateDigest::Is(digest)) => hash_of(digest.as_bytes()),
-            Some(StateDigest::Missing(why)) => {
+            Some(StateHash::Is(digest)) => hash_of(digest.as_bytes()),
+            Some(StateHash::Missing(why)) => {
                 return Err(format!("the state can be saved ({why})"));
             }
-            Some(StateDigest::Busy) | None => 0,
+            Some(StateHash::Busy) | None => 0,
         };
         Ok(Sight { exact: hash, without_order: hash })
     }

@@ -28,7 +28,7 @@ macro_rules! causes {
 
 causes! {
     /// The leader broke an invariant: a bug in this library.
-    Broken = "broken",
+    InternalError = "broken",
     /// Its disk failed.
     StorageFailed = "storage_failed",
     /// Its state machine failed, or does not return.
@@ -44,7 +44,7 @@ causes! {
     /// Its process did not run for a while.
     Paused = "paused",
     /// Somebody asked it to hand over.
-    Asked = "asked",
+    Transfer = "asked",
     /// A member of higher priority took over.
     Priority = "priority",
     /// It was shut down.
@@ -58,25 +58,25 @@ causes! {
     /// Others refused its certificate, or it refused theirs.
     Tls = "tls",
     /// Messages went through in one direction only.
-    OneWay = "one_way",
+    AsymmetricPartition = "one_way",
     /// The network between it and the others was broken.
-    CutOff = "cut_off",
+    Partitioned = "cut_off",
     /// Too few others answered.
-    MajorityGone = "majority_gone",
+    QuorumLost = "majority_gone",
     /// A member came with a higher term.
     HigherTerm = "higher_term",
     /// It stopped answering, and nobody knows why.
-    Silent = "silent",
+    Unresponsive = "silent",
     /// Two members led the same term.
     TwoLeaders = "two_leaders",
     /// Nobody leads: too few voters answer.
-    NoMajority = "no_majority",
+    NoQuorum = "no_majority",
     /// Nobody leads: a voter that is needed has lost its data.
-    LostData = "lost_data",
+    DataLoss = "lost_data",
     /// Nobody leads: those that stand for election lack entries that others have.
-    OldLog = "old_log",
+    StaleLog = "old_log",
     /// Nobody leads: voters wait until a lease ends that they may have granted.
-    WaitsForLease = "waits_for_lease",
+    WaitingForLease = "waits_for_lease",
     /// Nobody leads: candidates take votes from each other.
     SplitVote = "split_vote",
     /// Nothing that is known explains it. Words of later versions are read as this one.

@@ -16,7 +16,7 @@ use crate::node_status::NodeStatus;
 /// What a node says to a tool.
 #[non_exhaustive]
 #[derive(Clone, Debug)]
-pub struct MemberAnswer {
+pub struct MemberStatus {
     /// The node.
     pub peer: PeerId,
     /// The leader that it knows, or why it names none: see [`CliService::leader_known_to`].
@@ -34,7 +34,7 @@ pub struct MemberAnswer {
 
 /// What the answer of a node tells of its place in the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing<'a> {
+pub enum MemberState<'a> {
     /// It leads.
     Leads,
     /// It has this leader.
@@ -49,17 +49,17 @@ pub enum Standing<'a> {
     Refuses(&'a str),
 }
 
-impl MemberAnswer {
+impl MemberStatus {
     /// What the node is to the group.
-    pub fn standing(&self) -> Standing<'_> {
+    pub fn standing(&self) -> MemberState<'_> {
         match &self.leader {
-            Ok(leader) if *leader == self.peer => Standing::Leads,
-            Ok(leader) => Standing::Follows(leader),
+            Ok(leader) if *leader == self.peer => MemberState::Leads,
+            Ok(leader) => MemberState::Follows(leader),
             Err(why) => match why.error() {
-                RaftError::EHOSTDOWN | RaftError::ETIMEDOUT => Standing::Silent(why.message()),
-                RaftError::ENOENT => Standing::NoNode(why.message()),
-                RaftError::EAGAIN => Standing::KnowsNoLeader,
-                _ => Standing::Refuses(why.message()),
+                RaftError::EHOSTDOWN | RaftError::ETIMEDOUT => MemberState::Silent(why.message()),
+                RaftError::ENOENT => MemberState::NoNode(why.message()),
+                RaftError::EAGAIN => MemberState::KnowsNoLeader,
+                _ => MemberState::Refuses(why.message()),
             },
         }
     }
@@ -81,7 +81,7 @@ impl CliService {
     /// Asks the nodes of `conf`, the leaders that they name, and the members that those have. Nodes without a leader name the members that they
     /// know: perhaps the group has moved on without them. Takes 2 s at most, also if some of them hang. There is an answer for each node; its
     /// `leader` says if none came.
-    pub async fn ask_members(&self, group: &GroupId, conf: &Configuration) -> Vec<MemberAnswer> {
+    pub async fn get_member_statuses(&self, group: &GroupId, conf: &Configuration) -> Vec<MemberStatus> {
         let end = self.env.clock.now() + PATIENCE;
         let mut asked = Together::new();
         let mut known = BTreeSet::new();
@@ -104,12 +104,12 @@ impl CliService {
 
     /// Asks these nodes, and no others.
     #[cfg(feature = "http")]
-    pub(crate) async fn ask_these(
+    pub(crate) async fn get_statuses_of(
         &self,
         group: &GroupId,
         peers: Vec<PeerId>,
         within: Duration,
-    ) -> Vec<MemberAnswer> {
+    ) -> Vec<MemberStatus> {
         let end = self.env.clock.now() + within;
         let mut asked = Together::new();
         peers.into_iter().for_each(|peer| asked.add(self.ask_member(group, peer, end)));
@@ -120,7 +120,7 @@ impl CliService {
         answers
     }
 
-    async fn ask_member(&self, group: &GroupId, peer: PeerId, end: MonoTime) -> MemberAnswer {
+    async fn ask_member(&self, group: &GroupId, peer: PeerId, end: MonoTime) -> MemberStatus {
         let left = || end.since(self.env.clock.now());
         let (leader, status, report) = tokio::join!(
             self.ask_for_leader(group, &peer, left()),
@@ -130,7 +130,7 @@ impl CliService {
         let report = report.ok().map(Box::new);
         let denied = status.as_ref().err().filter(|why| why.is(RaftError::EACCES)).cloned();
         let mut answer =
-            MemberAnswer { peer, leader, status: status.ok(), report, members: None, denied };
+            MemberStatus { peer, leader, status: status.ok(), report, members: None, denied };
         if answer.leads() {
             let members = self.ask_for_members(group, &answer.peer, false, left()).await;
             answer.members = members.ok();

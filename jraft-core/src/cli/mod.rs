@@ -1,6 +1,6 @@
 //! Administers groups from outside, over the network (`com.alipay.sofa.jraft.CliService`, `RouteTable`).
 
-mod compare;
+mod hash_check;
 mod leader;
 mod members;
 mod overview;
@@ -10,13 +10,10 @@ mod route;
 mod service;
 mod together;
 
-pub(crate) use compare::{
-    BEGIN, Comparer, Digests, SHOW, compare_request_name, read_difference, write_digests,
-    write_progress,
-};
-pub use compare::{Comparison, StateDigest};
-pub use members::{MemberAnswer, Standing};
-pub use overview::{MemberRow, Overview, Work};
+pub(crate) use hash_check::{BEGIN, HashChecker, Digests, SHOW, compare_request_name, read_difference, write_digests, write_progress};
+pub use hash_check::{HashCheck, StateHash};
+pub use members::{MemberStatus, MemberState};
+pub use overview::{MemberRow, Overview, LeaderLoad};
 #[cfg(feature = "http")]
 pub(crate) use overview::{in_words, work};
 pub use records::MemberRecords;

@@ -6,7 +6,7 @@ use jraft_spi::GroupId;
 use jraft_spi::metrics::HistogramSnapshot;
 use serde::Serialize;
 
-use super::members::{MemberAnswer, Standing, members_of};
+use super::members::{MemberStatus, MemberState, members_of};
 use crate::report::{NodeReport, PeerReport};
 
 /// How a group is.
@@ -18,7 +18,7 @@ pub struct Overview {
     /// In a sentence or two: who leads, and what may fail.
     pub summary: String,
     /// Whether a person should do something.
-    pub has_trouble: bool,
+    pub unhealthy: bool,
     /// The leader, if there is one.
     pub leader: Option<String>,
     /// Its term.
@@ -26,7 +26,7 @@ pub struct Overview {
     /// The members, and those that were asked and are none.
     pub members: Vec<MemberRow>,
     /// What the leader did since the last look, or since it was started.
-    pub work: Work,
+    pub work: LeaderLoad,
     /// What the leader said, for the next look.
     #[serde(skip)]
     pub report: Option<Box<NodeReport>>,
@@ -41,11 +41,11 @@ pub struct MemberRow {
     /// `leads`, `follows`, `learns`, or what it is otherwise.
     pub role: String,
     /// Whether a person should look after it.
-    pub has_trouble: bool,
+    pub unhealthy: bool,
     /// Entries that it lacks, as the leader says.
     pub lag: Option<u64>,
     /// Since the leader heard it last.
-    pub silent_ms: Option<u64>,
+    pub last_contact_ms: Option<u64>,
     /// The shortest recent way from the leader and back.
     pub round_trip_us: Option<u64>,
     /// 99 of 100 syncs took no longer.
@@ -63,7 +63,7 @@ pub struct MemberRow {
 /// What a leader does.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct Work {
+pub struct LeaderLoad {
     /// Entries committed each second.
     pub commits_per_s: Option<f64>,
     /// 99 of 100 commands were answered within this time.
@@ -76,12 +76,12 @@ pub struct Work {
 
 impl Overview {
     /// Sums up what the members have answered. With `before`, rates are those since that look.
-    pub fn new(group: &GroupId, answers: &[MemberAnswer], before: Option<&Self>) -> Self {
+    pub fn new(group: &GroupId, answers: &[MemberStatus], before: Option<&Self>) -> Self {
         let leader = answers.iter().find(|answer| answer.leads());
         // The caller may still name a node that was replaced and is gone. The group does not need it.
         let now = leader.and_then(|leader| leader.members.as_ref());
-        let is_gone = |answer: &MemberAnswer| {
-            matches!(answer.standing(), Standing::Silent(_))
+        let is_gone = |answer: &MemberStatus| {
+            matches!(answer.standing(), MemberState::Silent(_))
                 && now.is_some_and(|now| members_of(now).all(|peer| *peer != answer.peer))
         };
         let answers: Vec<_> = answers.iter().filter(|answer| !is_gone(answer)).collect();
@@ -92,7 +92,7 @@ impl Overview {
         for (member, answer) in members.iter_mut().zip(&answers) {
             if leader.is_some_and(|leader| answer.is_apart_from(leader)) {
                 member.role = OTHER_GROUP.to_owned();
-                member.has_trouble = true;
+                member.unhealthy = true;
                 member.troubles.push(OTHER_GROUP_ADVICE.to_owned());
             }
         }
@@ -102,7 +102,7 @@ impl Overview {
             leader: leader.map(|leader| leader.peer.to_string()),
             term: report.as_ref().map_or(0, |report| report.term),
             work: report.as_deref().map(|now| work(now, earlier)).unwrap_or_default(),
-            has_trouble: leader.is_none() || members.iter().any(|member| member.has_trouble),
+            unhealthy: leader.is_none() || members.iter().any(|member| member.unhealthy),
             members,
             report,
             ..Self::default()
@@ -125,7 +125,7 @@ impl Overview {
             return format!("Nobody leads. {answer}.{why}");
         };
         let Some(report) = &self.report else { return format!("{leader} leads. {answer}.") };
-        let since = in_words(Duration::from_millis(report.leader_known_ms));
+        let since = in_words(Duration::from_millis(report.leader_age_ms));
         let leads = format!("{leader} has led term {} for {since}.", report.term);
         let others = self.members.iter().filter(|member| member.role == OTHER_GROUP);
         let others: Vec<&str> = others.map(|member| member.peer.as_str()).collect();
@@ -149,29 +149,29 @@ const SILENT: &str = "does not answer";
 const OTHER_GROUP: &str = "belongs to another group of this name";
 const OTHER_GROUP_ADVICE: &str = "What clients write there is missing here, and the reverse: see \"Two groups of one name\" in docs/operations.md";
 
-fn row(answer: &MemberAnswer, leader: Option<&NodeReport>) -> MemberRow {
+fn row(answer: &MemberStatus, leader: Option<&NodeReport>) -> MemberRow {
     let peer = answer.peer.to_string();
     let report = answer.report.as_deref();
     let known = leader.and_then(|leader| leader.peers.iter().find(|known| known.peer == peer));
     let learns = leader.is_some_and(|leader| leader.learners.contains(&peer));
     let (role, trouble) = match answer.standing() {
-        Standing::Leads => ("leads", None),
-        Standing::Follows(_) if learns => ("learns", None),
-        Standing::Follows(_) => ("follows", None),
-        Standing::KnowsNoLeader => ("knows no leader", None),
-        Standing::NoNode(_) => ("has no node of this group", None),
-        Standing::Silent(why) => (SILENT, Some(why.to_owned())),
-        Standing::Refuses(why) => ("refuses to answer", Some(why.to_owned())),
+        MemberState::Leads => ("leads", None),
+        MemberState::Follows(_) if learns => ("learns", None),
+        MemberState::Follows(_) => ("follows", None),
+        MemberState::KnowsNoLeader => ("knows no leader", None),
+        MemberState::NoNode(_) => ("has no node of this group", None),
+        MemberState::Silent(why) => (SILENT, Some(why.to_owned())),
+        MemberState::Refuses(why) => ("refuses to answer", Some(why.to_owned())),
     };
     let told = report.map(|report| report.troubles.clone()).unwrap_or_default();
     let denied = answer.denied.as_ref().map(|why| format!("status denied: {}", why.message()));
     let troubles: Vec<String> = trouble.into_iter().chain(denied).chain(told).collect();
     let p99 = |times: &HistogramSnapshot| times.quantile(0.99).map(micros);
     MemberRow {
-        has_trouble: answer.leader.is_err() || !troubles.is_empty(),
+        unhealthy: answer.leader.is_err() || !troubles.is_empty(),
         role: role.to_owned(),
         lag: known.map(|known: &PeerReport| known.lag),
-        silent_ms: known.map(|known| known.silent_ms),
+        last_contact_ms: known.map(|known| known.last_contact_ms),
         round_trip_us: known.and_then(|known| known.round_trip_us),
         sync_p99_us: report.and_then(|report| p99(&report.log.sync)),
         apply_p99_us: report.and_then(|report| p99(&report.proposals.apply)),
@@ -183,17 +183,17 @@ fn row(answer: &MemberAnswer, leader: Option<&NodeReport>) -> MemberRow {
 }
 
 /// What a node did between two of its reports. Without an earlier one: since its start.
-pub(crate) fn work(now: &NodeReport, earlier: Option<&NodeReport>) -> Work {
+pub(crate) fn work(now: &NodeReport, earlier: Option<&NodeReport>) -> LeaderLoad {
     let since_start = NodeReport::default();
-    let is_same = |earlier: &&NodeReport| earlier.node == now.node && earlier.up_ms < now.up_ms;
+    let is_same = |earlier: &&NodeReport| earlier.node == now.node && earlier.uptime_ms < now.uptime_ms;
     let earlier = earlier.filter(is_same);
     let then = earlier.unwrap_or(&since_start);
-    let seconds = (now.up_ms - then.up_ms) as f64 / 1000.0;
+    let seconds = (now.uptime_ms - then.uptime_ms) as f64 / 1000.0;
     let commits = now.log.committed.saturating_sub(then.log.committed) as f64;
     let p99 = |now: &HistogramSnapshot, then: &HistogramSnapshot| {
         now.since(then).quantile(0.99).map(micros)
     };
-    Work {
+    LeaderLoad {
         // The log may be older than the node.
         commits_per_s: earlier.map(|_| commits / seconds),
         proposal_p99_us: p99(&now.proposals.total, &then.proposals.total),
@@ -227,10 +227,10 @@ mod tests {
     use super::*;
     use crate::node_status::NodeStatus;
 
-    fn answer(peer: &str, leader: &str, own: u64) -> MemberAnswer {
+    fn answer(peer: &str, leader: &str, own: u64) -> MemberStatus {
         let mut status = NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap());
         status.cluster_id = ClusterId { own, parent: 0 };
-        MemberAnswer {
+        MemberStatus {
             peer: peer.parse().unwrap(),
             leader: Ok(leader.parse().unwrap()),
             status: Some(status),
@@ -245,24 +245,24 @@ mod tests {
         let answers = [answer("a:1", "a:1", 1), answer("b:1", "a:1", 1), answer("c:1", "c:1", 2)];
         let group = "g".parse().unwrap();
         let overview = Overview::new(&group, &answers, None);
-        assert!(overview.has_trouble && overview.summary.contains("c:1 does not belong"));
+        assert!(overview.unhealthy && overview.summary.contains("c:1 does not belong"));
         let roles: Vec<&str> = overview.members.iter().map(|member| member.role.as_str()).collect();
         assert_eq!(roles, ["leads", "follows", OTHER_GROUP]);
         let one = Overview::new(&group, &answers[..2], None);
-        assert!(!one.has_trouble, "{one:?}");
+        assert!(!one.unhealthy, "{one:?}");
     }
 
     #[test]
     fn a_silent_node_counts_only_while_it_is_a_member() {
         let mut answers = [answer("a:1", "a:1", 1), answer("b:1", "a:1", 1)];
         answers[1].leader = Err(Status::new(RaftError::EHOSTDOWN, "nobody listens"));
-        let look = |members: &str, mut answers: [MemberAnswer; 2]| {
+        let look = |members: &str, mut answers: [MemberStatus; 2]| {
             answers[0].members = Some(members.parse().unwrap());
             Overview::new(&"g".parse().unwrap(), &answers, None)
         };
         let missed = look("a:1,b:1", answers.clone());
-        assert!(missed.has_trouble && missed.members.len() == 2, "{missed:?}");
+        assert!(missed.unhealthy && missed.members.len() == 2, "{missed:?}");
         let replaced = look("a:1,c:1", answers);
-        assert!(!replaced.has_trouble && replaced.members.len() == 1, "{replaced:?}");
+        assert!(!replaced.unhealthy && replaced.members.len() == 1, "{replaced:?}");
     }
 }

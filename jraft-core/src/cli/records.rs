@@ -36,8 +36,8 @@ pub struct MemberRecords {
 impl CliService {
     /// Asks the nodes of `conf`, and the members that they know, what they remember: see [`explain`](crate::admin::explain). Takes 4 s at most if some of
     /// them hang, and 5 s more over slow links.
-    pub async fn ask_records(&self, group: &GroupId, conf: &Configuration) -> Vec<MemberRecords> {
-        let members = self.ask_members(group, conf).await;
+    pub async fn get_records(&self, group: &GroupId, conf: &Configuration) -> Vec<MemberRecords> {
+        let members = self.get_member_statuses(group, conf).await;
         let end = self.env.clock.now() + PATIENCE;
         let mut asked = Together::new();
         let of = |peer: &PeerId| members.iter().find(|member| member.peer == *peer);

@@ -34,7 +34,7 @@ pub struct Diagnosis {
 
 /// Tells for each leader that `records` know why it leads no longer; the oldest one first. The more members have told what they remember, the more
 /// is known. Take their records from [`Node::recorder`](crate::Node::recorder), or let
-/// [`CliService::ask_records`](crate::admin::CliService::ask_records) collect them.
+/// [`CliService::get_records`](crate::admin::CliService::get_records) collect them.
 pub fn explain(records: &[Record]) -> Vec<Diagnosis> {
     let records = order::in_order(records);
     let reigns = reigns(&records);

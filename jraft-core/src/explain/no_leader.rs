@@ -50,11 +50,11 @@ fn rank(code: Cause) -> usize {
     const ORDER: [Cause; 8] = [
         Cause::DiskHung,
         Cause::DiskFull,
-        Cause::NoMajority,
-        Cause::LostData,
+        Cause::NoQuorum,
+        Cause::DataLoss,
         Cause::StateMachineFailed,
-        Cause::OldLog,
-        Cause::WaitsForLease,
+        Cause::StaleLog,
+        Cause::WaitingForLease,
         Cause::SplitVote,
     ];
     ORDER.iter().position(|known| *known == code).unwrap_or(ORDER.len())
@@ -65,13 +65,13 @@ fn sentence(code: Cause, record: &Record) -> String {
     match code {
         Cause::DiskHung => format!("{by} cannot stand for election, since its disk hangs"),
         Cause::DiskFull => format!("{by} cannot stand for election, since its disk is full"),
-        Cause::NoMajority => format!("too few voters answer {by}"),
-        Cause::LostData => "a voter that is needed has lost its data".to_owned(),
+        Cause::NoQuorum => format!("too few voters answer {by}"),
+        Cause::DataLoss => "a voter that is needed has lost its data".to_owned(),
         Cause::StateMachineFailed => format!("the state machine of {by} has halted"),
-        Cause::OldLog => format!(
+        Cause::StaleLog => format!(
             "{by} lacks entries that other voters have, and these do not stand for election"
         ),
-        Cause::WaitsForLease => {
+        Cause::WaitingForLease => {
             "voters have just started, or have granted a lease to a leader, and wait until it ends"
                 .to_owned()
         }

@@ -30,7 +30,7 @@ pub(super) fn cause(case: &Case<'_>) -> Found {
 /// The leader, its disk or its state machine failed. It says so itself, or has said so to its successor.
 fn failed(case: &Case<'_>) -> Option<Found> {
     const FAILURES: [Cause; 5] = [
-        Cause::Broken,
+        Cause::InternalError,
         Cause::StorageFailed,
         Cause::StateMachineFailed,
         Cause::DiskFull,
@@ -40,7 +40,7 @@ fn failed(case: &Case<'_>) -> Option<Found> {
     let own = fall.filter(|fall| FAILURES.contains(&fall.cause));
     let cause = own.map(|fall| fall.cause).or_else(|| case.handed_over())?;
     let what = match cause {
-        Cause::Broken => "it broke an invariant",
+        Cause::InternalError => "it broke an invariant",
         Cause::StorageFailed => "its disk failed",
         Cause::StateMachineFailed => "its state machine failed",
         Cause::DiskFull => "its disk is full",
@@ -101,7 +101,7 @@ fn handed_over(case: &Case<'_>) -> Option<Found> {
     let cause = case.handed_over()?;
     let to = case.next.map_or_else(String::new, |next| format!(" to {}", next.leader));
     let text = match cause {
-        Cause::Asked => match case.asked_by(cause) {
+        Cause::Transfer => match case.asked_by(cause) {
             Some(by) => format!("{by} asked it to hand over{to}"),
             None => format!("it was asked to hand over{to}"),
         },
@@ -171,12 +171,12 @@ fn one_way(case: &Case<'_>) -> Option<Found> {
         let text = format!(
             "it did not hear {who} for {span}, though they heard it: the way back is broken or slow"
         );
-        return Some((Cause::OneWay, text));
+        return Some((Cause::AsymmetricPartition, text));
     }
     let who = silent.iter().find(|peer| is_heard_only(case, peer, at, fall))?;
     let text =
         format!("{who} did not hear it, though it heard {who}: the way there is broken or slow");
-    Some((Cause::OneWay, text))
+    Some((Cause::AsymmetricPartition, text))
 }
 
 /// Whether messages of `peer` reached the old leader while those of the old leader did not reach `peer`: before the end, or afterwards, when
@@ -205,7 +205,7 @@ fn is_heard_only(case: &Case<'_>, peer: &PeerId, end: u64, fall: &Fall) -> bool 
 /// Too few members answered.
 fn not_answered(case: &Case<'_>) -> Option<Found> {
     let (at, fall) = case.fall()?;
-    if !matches!(fall.cause, Cause::MajorityGone | Cause::HigherTerm) {
+    if !matches!(fall.cause, Cause::QuorumLost | Cause::HigherTerm) {
         return None;
     }
     let Some(silent) = silent_ones(fall) else {
@@ -216,17 +216,17 @@ fn not_answered(case: &Case<'_>) -> Option<Found> {
     let text = format!("no answer from {who} for {} (limit {})", Span(silence), Span(fall.limit));
     if silent.iter().all(|peer| case.lived(peer, at.saturating_sub(silence), at)) {
         let text = format!("{text}, though they lived: the network between them was broken");
-        return Some((Cause::CutOff, text));
+        return Some((Cause::Partitioned, text));
     }
-    Some((Cause::MajorityGone, text))
+    Some((Cause::QuorumLost, text))
 }
 
 /// Its followers heard it no more, and it says nothing.
 fn silent(case: &Case<'_>) -> Option<Found> {
-    let is_lost = |witness: Witness<'_>| witness.cause == Cause::Silent;
+    let is_lost = |witness: Witness<'_>| witness.cause == Cause::Unresponsive;
     (case.fall().is_none() && case.witnesses().any(is_lost)).then(|| {
         let text = "it stopped answering, and has not told why so far: its process, its machine or the way to it is gone";
-        (Cause::Silent, text.to_owned())
+        (Cause::Unresponsive, text.to_owned())
     })
 }
 

@@ -10,7 +10,7 @@ use super::clock::LeaderClock;
 use super::hash_check::digests::{OwnDigests, digest};
 use super::request_id::RequestId;
 use super::tracker::Fates;
-use crate::cli::StateDigest;
+use crate::cli::StateHash;
 use crate::fsm::{GroupTime, SaveSnapshot};
 use crate::node::Node;
 use crate::sync::Mutex;
@@ -142,7 +142,7 @@ impl Routing {
         let node = self.node.lock().clone();
         let Some(node) = node else { return };
         let digests = Arc::clone(&self.digests);
-        digests.put(at, StateDigest::Busy);
+        digests.put(at, StateHash::Busy);
         let own_version = self.program.version;
         let lane = format!("compare {}", node.id());
         node.inner().env.on_lane("comparison", lane, async move {

@@ -7,7 +7,7 @@ use super::command_result::bytes_of;
 use super::handle::RawHandle;
 use super::hash_check::digests::digest;
 use super::member::Program;
-use crate::cli::StateDigest;
+use crate::cli::StateHash;
 use crate::closure::Reply;
 use crate::fsm::{ApplyContext, ApplyError, Commands, Entries, Slot, StateMachine};
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
@@ -31,7 +31,7 @@ pub fn apply_alone(
 }
 
 /// What tells the state from others; nothing if the state machine has no snapshots.
-pub fn state_alone(machine: &mut dyn StateMachine) -> Option<StateDigest> {
+pub fn state_alone(machine: &mut dyn StateMachine) -> Option<StateHash> {
     Some(digest(machine.on_snapshot_save()?, 1, &[]))
 }
 

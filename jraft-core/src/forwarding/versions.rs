@@ -108,7 +108,7 @@ fn version_to_record(leader: &Member) -> u32 {
     let recorded = leader.routing.version();
     let common = node.inner().common_app_version();
     let timeout_ms = node.inner().options.election_timeout_ms;
-    let all_respond = || node.report().peers.iter().all(|peer| peer.silent_ms <= timeout_ms);
+    let all_respond = || node.report().peers.iter().all(|peer| peer.last_contact_ms <= timeout_ms);
     if common > recorded && all_respond() { common } else { recorded }
 }
 

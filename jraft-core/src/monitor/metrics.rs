@@ -79,7 +79,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "leader_silent_seconds",
         "Followers: since the last word of the leader",
-        Gauge(|node| node.leader_silent_ms.map_or(0.0, seconds)),
+        Gauge(|node| node.leader_last_contact_ms.map_or(0.0, seconds)),
     ),
     metric(
         "elections_total",
@@ -146,7 +146,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "disk_waits_seconds",
         "The age of the oldest write that has not ended. A disk that hangs shows here, and in no histogram",
-        Gauge(|node| seconds(node.log.waits_ms)),
+        Gauge(|node| seconds(node.log.disk_stall_ms)),
     ),
     metric("disk_full", "1 if there is no room", Gauge(|node| flag(node.log.disk_full))),
     metric(
@@ -173,7 +173,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "log_oldest_seconds",
         "The age of the oldest entry, or of this process if that is younger",
-        Gauge(|node| seconds(node.log.oldest_ms)),
+        Gauge(|node| seconds(node.log.oldest_entry_age_ms)),
     ),
     metric(
         "snapshots_total",
@@ -200,7 +200,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "peer_silent_seconds",
         "Since the last answer of a peer",
-        Peers(|peer| seconds(peer.silent_ms)),
+        Peers(|peer| seconds(peer.last_contact_ms)),
     ),
     metric(
         "peer_round_trip_seconds",

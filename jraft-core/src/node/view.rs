@@ -102,7 +102,7 @@ impl ViewCell {
             | set(&mut view.committed, state.committed())
             | set(&mut view.snapshot, state.snapshot())
             | set(&mut view.target_priority, state.target_priority())
-            | set(&mut view.snapshot_work, state.snapshot_work())
+            | set(&mut view.snapshot_progress, state.snapshot_progress())
             | copy(&mut view.error, state.error())
             | copy(&mut view.halted, state.halted())
             | copy(&mut view.disk_full, state.disk_is_full())
@@ -173,7 +173,7 @@ impl ViewCell {
     fn fill(&self, cell: &Cell) -> NodeStatus {
         let mut status = cell.status.clone();
         status.applied = self.applied();
-        if let Some(work) = &mut status.snapshot_work {
+        if let Some(work) = &mut status.snapshot_progress {
             work.bytes = self.written.load(Ordering::Relaxed);
         }
         status

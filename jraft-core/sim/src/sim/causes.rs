@@ -57,16 +57,16 @@ pub const FAULTS: [(Fault, Cause); 16] = [
     (Fault::HangDisk, Cause::DiskHung),
     (Fault::Jump, Cause::ClockJumped),
     (Fault::Pause, Cause::Paused),
-    (Fault::Transfer, Cause::Asked),
+    (Fault::Transfer, Cause::Transfer),
     (Fault::Outrank, Cause::Priority),
     (Fault::Stop, Cause::ShutDown),
     (Fault::Remove, Cause::Removed),
     (Fault::Kill, Cause::Killed),
-    (Fault::Deafen, Cause::OneWay),
-    (Fault::Mute, Cause::OneWay),
-    (Fault::Isolate, Cause::CutOff),
-    (Fault::KillOthers, Cause::MajorityGone),
-    (Fault::PowerOff, Cause::Silent),
+    (Fault::Deafen, Cause::AsymmetricPartition),
+    (Fault::Mute, Cause::AsymmetricPartition),
+    (Fault::Isolate, Cause::Partitioned),
+    (Fault::KillOthers, Cause::QuorumLost),
+    (Fault::PowerOff, Cause::Unresponsive),
 ];
 
 /// What came of a seed.
@@ -176,7 +176,7 @@ fn depose(world: &Arc<World>, fault: Fault, dice: &mut Dice) -> Result<Told, Str
     world.run_until(world.hub.now() + 15 * timeout, changes);
     // Others notice some things later, such as a member that answers nothing.
     world.run_until(world.hub.now() + 2 * timeout, |_| false);
-    let true_now = (fault == Fault::KillOthers).then_some(Cause::NoMajority);
+    let true_now = (fault == Fault::KillOthers).then_some(Cause::NoQuorum);
     let told_now = explain_no_leader(&records(world)).map(|story| story.code);
     world.heal();
     world.run_until(world.hub.now() + 3 * timeout, |_| false);

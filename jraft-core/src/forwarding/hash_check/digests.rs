@@ -7,7 +7,7 @@ use jraft_spi::LogIndex;
 use jraft_spi::snapshot::{SnapshotDraft, SnapshotTable};
 use jraft_spi::storage::StorageError;
 
-use crate::cli::{Digests, StateDigest, write_digests};
+use crate::cli::{Digests, StateHash, write_digests};
 use crate::fsm::{SaveSnapshot, SnapshotWriter};
 use crate::sync::Mutex;
 
@@ -19,7 +19,7 @@ const MOST: usize = 16;
 pub(in crate::forwarding) struct OwnDigests(Mutex<Digests>);
 
 impl OwnDigests {
-    pub(in crate::forwarding) fn put(&self, at: LogIndex, digest: StateDigest) {
+    pub(in crate::forwarding) fn put(&self, at: LogIndex, digest: StateHash) {
         let mut digests = self.0.lock();
         digests.insert(at, digest);
         if digests.len() > MOST {
@@ -33,7 +33,7 @@ impl OwnDigests {
 }
 
 /// Writes a state down, and keeps only what tells it from others. `more` is what the library knows beside it.
-pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, more: &[u8]) -> StateDigest {
+pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, more: &[u8]) -> StateHash {
     let mut nowhere = Nowhere;
     let account = |_: usize| Ok(());
     let mut writer = SnapshotWriter::to_compare(&mut nowhere, &account);
@@ -45,9 +45,9 @@ pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, more: &[u8
                 Some((len, crc)) => format!("{}:{len}:{crc:08x}", file.name),
                 None => file.name.clone(),
             });
-            StateDigest::Is(format!("{version} {}", each.collect::<Vec<_>>().join(",")))
+            StateHash::Is(format!("{version} {}", each.collect::<Vec<_>>().join(",")))
         }
-        Err(why) => StateDigest::Missing(why),
+        Err(why) => StateHash::Missing(why),
     }
 }
 

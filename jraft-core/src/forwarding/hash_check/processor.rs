@@ -7,7 +7,7 @@ use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::{LogIndex, RaftError, Status, Term};
 
-use crate::cli::{BEGIN, Comparer, SHOW, compare_request_name, read_difference, write_progress};
+use crate::cli::{BEGIN, HashChecker, SHOW, compare_request_name, read_difference, write_progress};
 use crate::closure::Outcome;
 use crate::forwarding::envelope;
 use crate::forwarding::member::Member;
@@ -82,7 +82,7 @@ async fn compare(leader: &Member) -> bool {
 async fn report(leader: &Member, at: LogIndex) -> bool {
     let node = &leader.node;
     let shared = node.inner();
-    let comparer = Comparer { env: &shared.env, client: &*shared.client, group: node.group() };
+    let comparer = HashChecker { env: &shared.env, client: &*shared.client, group: node.group() };
     let members = node.status().conf;
     let found = comparer.collect(&members, at).await;
     if found.differs() {

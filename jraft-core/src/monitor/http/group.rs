@@ -7,7 +7,7 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
-use crate::cli::{CliService, MemberAnswer, Overview, Work, work};
+use crate::cli::{CliService, MemberStatus, Overview, LeaderLoad, work};
 use crate::explain::{Diagnosis, Record, explain, explain_no_leader};
 use crate::node::Node;
 use crate::service::Runtime;
@@ -31,7 +31,7 @@ pub(super) struct Groups {
 #[derive(Clone, Default)]
 pub(super) struct History {
     last: Option<Box<NodeReport>>,
-    pub(super) points: VecDeque<Work>,
+    pub(super) points: VecDeque<LeaderLoad>,
 }
 
 /// Points of five minutes.
@@ -87,20 +87,20 @@ impl Groups {
     }
 
     /// Nodes of this process answer without the network, which may be one in memory.
-    async fn ask(&self, group: &GroupId) -> Vec<MemberAnswer> {
+    async fn ask(&self, group: &GroupId) -> Vec<MemberStatus> {
         let nodes = self.runtime.node_manager().nodes_of(group);
         let watched = self.watched.lock().get(group).cloned();
         if let Some(members) = watched.filter(|_| nodes.is_empty()) {
-            return self.cli.ask_members(group, &members).await;
+            return self.cli.get_member_statuses(group, &members).await;
         }
-        let mut answers: Vec<MemberAnswer> = nodes.iter().map(answer_of).collect();
+        let mut answers: Vec<MemberStatus> = nodes.iter().map(answer_of).collect();
         let confs = answers.iter().filter_map(|answer| answer.members.as_ref());
         let mut others: Vec<PeerId> =
             confs.flat_map(|conf| conf.peers().iter().chain(conf.learners())).cloned().collect();
         others.sort();
         others.dedup();
         others.retain(|peer| answers.iter().all(|answer| answer.peer != *peer));
-        answers.extend(self.cli.ask_these(group, others, PATIENCE).await);
+        answers.extend(self.cli.get_statuses_of(group, others, PATIENCE).await);
         answers
     }
 
@@ -126,7 +126,7 @@ impl Groups {
         let here = self.runtime.node_manager().nodes_of(&group);
         let watched = self.watched.lock().get(&group).cloned();
         let conf = here.first().map(|node| node.status().conf).or(watched).unwrap_or_default();
-        let told = self.cli.ask_records(&group, &conf).await;
+        let told = self.cli.get_records(&group, &conf).await;
         let others =
             told.into_iter().filter(|told| here.iter().all(|node| *node.id() != told.peer));
         let others = others.flat_map(|told| told.records.unwrap_or_default());
@@ -172,10 +172,10 @@ fn tell(records: &[Record]) -> Vec<Diagnosis> {
     explain(records).into_iter().chain(explain_no_leader(records)).collect()
 }
 
-fn answer_of(node: &Node) -> MemberAnswer {
+fn answer_of(node: &Node) -> MemberStatus {
     let status = node.status();
     let unknown = || Status::new(RaftError::EAGAIN, "Unknown leader");
-    MemberAnswer {
+    MemberStatus {
         peer: node.id().clone(),
         leader: status.leader.clone().ok_or_else(unknown),
         members: Some(status.conf.clone()),

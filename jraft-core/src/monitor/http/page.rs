@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::group::History;
-use crate::cli::{MemberRow, Overview, Work, in_words};
+use crate::cli::{MemberRow, Overview, LeaderLoad, in_words};
 use crate::explain::Diagnosis;
 
 pub(super) const STYLE: &str = include_str!("page.css");
@@ -23,8 +23,8 @@ pub(super) fn nothing(group: Option<&str>, live: bool) -> String {
 /// Several groups: those with trouble first.
 pub(super) fn of_groups(groups: &[Overview], live: bool) -> String {
     let mut sorted: Vec<&Overview> = groups.iter().collect();
-    sorted.sort_by_key(|group| !group.has_trouble);
-    let troubled = groups.iter().filter(|group| group.has_trouble).count();
+    sorted.sort_by_key(|group| !group.unhealthy);
+    let troubled = groups.iter().filter(|group| group.unhealthy).count();
     let summary = match troubled {
         0 => format!("All {} groups are well.", groups.len()),
         _ => format!("{troubled} of {} groups need somebody to look at them.", groups.len()),
@@ -32,7 +32,7 @@ pub(super) fn of_groups(groups: &[Overview], live: bool) -> String {
     let mut rows = String::new();
     for group in sorted {
         let name = escaped(&group.group);
-        let class = if group.has_trouble { " class=\"bad\"" } else { "" };
+        let class = if group.unhealthy { " class=\"bad\"" } else { "" };
         put(
             &mut rows,
             &format!(
@@ -57,7 +57,7 @@ pub(super) fn of_group(
     live: bool,
 ) -> String {
     let name = escaped(&group.group);
-    let class = if group.has_trouble { " class=\"bad\"" } else { "" };
+    let class = if group.unhealthy { " class=\"bad\"" } else { "" };
     let mut body = format!(
         "<h1>{name}</h1><p id=\"summary\" aria-live=\"polite\"{class}>{}</p>",
         escaped(&group.summary)
@@ -94,15 +94,15 @@ const HEADS: &str = "<table aria-label=\"Members\"><thead><tr><th scope=\"col\">
 fn members(members: &[MemberRow]) -> String {
     let mut rows = String::new();
     for member in members {
-        let class = if member.has_trouble { " class=\"bad\"" } else { "" };
+        let class = if member.unhealthy { " class=\"bad\"" } else { "" };
         // The shape of the sign says the same as the word: nobody needs to see colours.
         let sign = match &member.role[..] {
-            _ if member.has_trouble => "✕",
+            _ if member.unhealthy => "✕",
             "leads" => "●",
             _ => "○",
         };
         let heard =
-            member.silent_ms.map(|ms| format!("{} ago", in_words(Duration::from_millis(ms))));
+            member.last_contact_ms.map(|ms| format!("{} ago", in_words(Duration::from_millis(ms))));
         let cells = [
             ("number", member.lag.map(grouped)),
             ("number", heard),
@@ -128,9 +128,9 @@ fn members(members: &[MemberRow]) -> String {
 }
 
 /// What the leader does now, and what this process did in the last five minutes.
-fn numbers(work: &Work, history: &History) -> String {
+fn numbers(work: &LeaderLoad, history: &History) -> String {
     let count = |number: f64| grouped(number.round() as u64);
-    let line = |value: fn(&Work) -> Option<f64>| {
+    let line = |value: fn(&LeaderLoad) -> Option<f64>| {
         line(&history.points.iter().map(value).collect::<Vec<_>>())
     };
     let cards = [

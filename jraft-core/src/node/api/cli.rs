@@ -45,7 +45,7 @@ impl Node {
             }
             CliCommand::TransferLeader(to) => {
                 let within = Duration::from_millis(self.inner().options.election_timeout_ms);
-                self.inner().transfer_leadership(to, within, Cause::Asked).await?;
+                self.inner().transfer_leadership(to, within, Cause::Transfer).await?;
                 Ok(CliResponse::Done)
             }
             CliCommand::ResetPeer(peers) => {
@@ -72,7 +72,7 @@ impl Node {
     fn would_end_its_lead(&self, command: &CliCommand) -> Option<Cause> {
         let me = &self.inner().id.peer;
         match command {
-            CliCommand::TransferLeader(_) => Some(Cause::Asked),
+            CliCommand::TransferLeader(_) => Some(Cause::Transfer),
             CliCommand::ResetPeer(_) => Some(Cause::ResetPeers),
             CliCommand::RemovePeer(peer) if peer == me => Some(Cause::Removed),
             CliCommand::ChangePeers(peers) if !peers.contains(me) => Some(Cause::Removed),

@@ -203,7 +203,7 @@ impl Node {
         within: Duration,
     ) -> Result<PeerId, Rejection> {
         let node = Arc::clone(&self.inner);
-        let transfer = async move { node.transfer_leadership(to, within, Cause::Asked).await };
+        let transfer = async move { node.transfer_leadership(to, within, Cause::Transfer).await };
         self.inner.wait_on_loop(transfer).await
     }
 

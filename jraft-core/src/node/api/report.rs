@@ -27,11 +27,11 @@ impl Node {
         report.group = node.id.group.to_string();
         report.node = node.id.peer.to_string();
         report.wall_ms = node.env.wall_ms();
-        report.up_ms = in_millis(now.since(node.meters.began));
+        report.uptime_ms = in_millis(now.since(node.meters.began));
         let applied = node.view.applied();
         node.peek(|state| state.add_to_report(now, applied, &mut report));
         let (leader_known, changes) = node.view.leader_changes();
-        report.leader_known_ms = in_millis(now.since(leader_known));
+        report.leader_age_ms = in_millis(now.since(leader_known));
         report.leader_changes = changes;
         report.proposals.waiting = node.proposals.len() as u64;
         node.meters.add_to_report(&mut report);

@@ -34,7 +34,7 @@ impl LoadSampler {
         };
         let beat = LoadSample {
             written: log.written_entries - self.written,
-            sync: longest(&log.sync, &self.sync).max(log.waits_ms),
+            sync: longest(&log.sync, &self.sync).max(log.disk_stall_ms),
             apply: longest(&apply, &self.apply),
             waiting: node.proposals.len() as u64,
         };

@@ -319,7 +319,7 @@ impl NodeState {
     }
 
     /// The snapshot that is under way.
-    pub(crate) fn snapshot_work(&self) -> Option<SnapshotProgress> {
+    pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
         self.snapshots.progress()
     }
 

@@ -254,7 +254,7 @@ impl Reason {
     /// The same in one word, if this is why a node leads no longer.
     pub(crate) fn cause(&self) -> Cause {
         match self {
-            Self::Broken(_) => Cause::Broken,
+            Self::Broken(_) => Cause::InternalError,
             Self::Failed(status) | Self::Halted(status) => match status.error() {
                 RaftError::ESTATEMACHINE => Cause::StateMachineFailed,
                 _ => Cause::StorageFailed,
@@ -266,8 +266,8 @@ impl Reason {
             Self::Removed => Cause::Removed,
             Self::ResetPeers => Cause::ResetPeers,
             Self::LeaderGone(_) => Cause::Killed,
-            Self::LeaderLost(_) => Cause::Silent,
-            Self::MajorityGone { .. } => Cause::MajorityGone,
+            Self::LeaderLost(_) => Cause::Unresponsive,
+            Self::MajorityGone { .. } => Cause::QuorumLost,
             Self::HigherTermVote(_)
             | Self::HigherTermAsked(_)
             | Self::HigherTermAnswered(_)

@@ -22,7 +22,7 @@ impl Group {
         let (sender, answer) = oneshot::channel();
         let caller = Caller(sender);
         self.act(i, |state, step| {
-            state.on_transfer(to.map(peer), WITHIN, Cause::Asked, caller, step)
+            state.on_transfer(to.map(peer), WITHIN, Cause::Transfer, caller, step)
         });
         answer
     }

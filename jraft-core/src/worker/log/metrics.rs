@@ -61,7 +61,7 @@ impl LogMetrics {
         let since = [&self.writing, &self.syncing].map(Gauge::get).into_iter();
         let oldest = since.filter(|since| *since > 0).min().map(MonoTime::from_nanos);
         let waits = oldest.map_or(Duration::ZERO, |oldest| now.since(oldest));
-        report.waits_ms = in_millis(waits);
+        report.disk_stall_ms = in_millis(waits);
         report.sync = self.sync.distribution();
         report.vote_save = self.vote_save.distribution();
         report.written_entries = self.entries.get();

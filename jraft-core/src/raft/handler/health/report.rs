@@ -22,7 +22,7 @@ impl NodeState {
         report.learners = names(self.conf.conf.learners());
         report.failed = self.role == Role::Error;
         if self.leader.is_some() && self.leadership.is_none() {
-            report.leader_silent_ms = Some(millis(now, self.last_leader_contact));
+            report.leader_last_contact_ms = Some(millis(now, self.last_leader_contact));
         }
         let halted = self.halted().map(|halted| &halted.why);
         let troubles = [self.error(), halted, self.disk_is_full(), self.no_leader()];
@@ -50,7 +50,7 @@ impl NodeState {
         report.snapshot_install_ms = self.snapshots.install_took.map(in_millis);
         report.memory_bytes = self.log.bytes_in_memory() as u64;
         report.disk_bytes = self.retention.bytes_after(self.log.first().prev());
-        report.oldest_ms = millis(now, self.retention.oldest().unwrap_or(now));
+        report.oldest_entry_age_ms = millis(now, self.retention.oldest().unwrap_or(now));
         report.disk_full = self.disk_is_full().is_some();
     }
 
@@ -114,7 +114,7 @@ fn peer_report(peer: &Replicator, last: u64, limit: Duration, now: MonoTime) -> 
     report.peer = peer.peer.to_string();
     report.state = peer.state_name().to_owned();
     report.lag = last.saturating_sub(peer.matched().0);
-    report.silent_ms = millis(now, peer.contact.last_answer());
+    report.last_contact_ms = millis(now, peer.contact.last_answer());
     report.answers = peer.contact.has_answered_within(limit, now);
     report.round_trip_us = peer.pace().round_trip().map(|nanos| nanos / 1000);
     report.inflight_bytes = peer.inflight_bytes() as u64;

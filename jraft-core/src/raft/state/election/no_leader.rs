@@ -134,7 +134,7 @@ impl NoLeader {
         let needs_all = !seeker.has_log || seeker.is_reset;
         let needed = if needs_all { voters } else { voters / 2 + 1 };
         if voters - silent - lost < needed {
-            return if silent > 0 { Cause::NoMajority } else { Cause::LostData };
+            return if silent > 0 { Cause::NoQuorum } else { Cause::DataLoss };
         }
         let is_refused = |wanted: &[VoteRejection]| {
             let heard = seeker.others.iter().filter_map(|peer| self.heard.get(peer));
@@ -144,8 +144,8 @@ impl NoLeader {
             })
         };
         match () {
-            () if is_refused(&[VoteRejection::NewerLog, VoteRejection::Founds]) => Cause::OldLog,
-            () if is_refused(&[VoteRejection::Bound]) => Cause::WaitsForLease,
+            () if is_refused(&[VoteRejection::NewerLog, VoteRejection::Founds]) => Cause::StaleLog,
+            () if is_refused(&[VoteRejection::Bound]) => Cause::WaitingForLease,
             () if is_refused(&[VoteRejection::Voted]) => Cause::SplitVote,
             () => Cause::Unknown,
         }
@@ -240,11 +240,11 @@ impl NoLeader {
 impl Obstacle {
     const fn cause(self) -> Cause {
         match self {
-            Self::LostData | Self::KnowsOfLog => Cause::LostData,
+            Self::LostData | Self::KnowsOfLog => Cause::DataLoss,
             Self::DiskHangs => Cause::DiskHung,
             Self::DiskFull => Cause::DiskFull,
             Self::Halted => Cause::StateMachineFailed,
-            Self::Bound => Cause::WaitsForLease,
+            Self::Bound => Cause::WaitingForLease,
             Self::NoVoter | Self::TwoHistories | Self::Defers => Cause::Unknown,
         }
     }

@@ -139,7 +139,7 @@ impl Seen {
     pub(crate) async fn follow_snapshots(&self, node: &Node) {
         loop {
             self.save_begins.notified().await;
-            while node.status().snapshot_work.is_some() {
+            while node.status().snapshot_progress.is_some() {
                 real_time::sleep(LOOK_AGAIN).await;
             }
             self.saves.store(false, Ordering::Relaxed);

@@ -40,7 +40,7 @@ pub(crate) fn read_difference(body: &[u8]) -> Option<(LogIndex, String)> {
 
 /// What a member found out about its state at one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StateDigest {
+pub enum StateHash {
     /// It is still at work.
     Busy,
     /// The version of the application, and the lengths and checksums of the files of the encoded state.
@@ -52,23 +52,23 @@ pub enum StateDigest {
 /// The states of all members at one entry of the log.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Comparison {
+pub struct HashCheck {
     /// The entry.
     pub at: LogIndex,
     /// The voters and learners, and what each has found.
-    pub members: BTreeMap<PeerId, StateDigest>,
+    pub members: BTreeMap<PeerId, StateHash>,
     /// The newest earlier entry at which all of them were compared and equal.
     pub equal_at: Option<LogIndex>,
 }
 
 /// What one member knows, by entry.
-pub(crate) type Digests = BTreeMap<LogIndex, StateDigest>;
+pub(crate) type Digests = BTreeMap<LogIndex, StateHash>;
 
 pub(crate) fn write_digests(digests: &Digests) -> String {
-    let line = |(at, digest): (&LogIndex, &StateDigest)| match digest {
-        StateDigest::Busy => format!("{at} busy\n"),
-        StateDigest::Is(digest) => format!("{at} is {digest}\n"),
-        StateDigest::Missing(why) => format!("{at} missing {}\n", why.replace('\n', " ")),
+    let line = |(at, digest): (&LogIndex, &StateHash)| match digest {
+        StateHash::Busy => format!("{at} busy\n"),
+        StateHash::Is(digest) => format!("{at} is {digest}\n"),
+        StateHash::Missing(why) => format!("{at} missing {}\n", why.replace('\n', " ")),
     };
     digests.iter().map(line).collect()
 }
@@ -99,9 +99,9 @@ fn read_digests(text: &str) -> Digests {
         let (at, digest) = line.split_once(' ')?;
         let (kind, rest) = digest.split_once(' ').unwrap_or((digest, ""));
         let digest = match kind {
-            "busy" => StateDigest::Busy,
-            "is" => StateDigest::Is(rest.to_owned()),
-            "missing" => StateDigest::Missing(rest.to_owned()),
+            "busy" => StateHash::Busy,
+            "is" => StateHash::Is(rest.to_owned()),
+            "missing" => StateHash::Missing(rest.to_owned()),
             _ => return None,
         };
         Some((LogIndex(at.parse().ok()?), digest))
@@ -119,7 +119,7 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-    ) -> Result<Comparison, Status> {
+    ) -> Result<HashCheck, Status> {
         let members = self.get_members(group, conf).await?;
         let at = self.begin_to_compare(group, conf).await?;
         let comparer = self.comparer(group);
@@ -131,8 +131,8 @@ impl CliService {
         Ok(found)
     }
 
-    fn comparer<'a>(&'a self, group: &'a GroupId) -> Comparer<'a> {
-        Comparer { env: &self.env, client: self.transport(), group }
+    fn comparer<'a>(&'a self, group: &'a GroupId) -> HashChecker<'a> {
+        HashChecker { env: &self.env, client: self.transport(), group }
     }
 
     /// A new leader has to hear of all members first.
@@ -159,15 +159,15 @@ impl CliService {
 }
 
 /// Asks the members of a group for their states.
-pub(crate) struct Comparer<'a> {
+pub(crate) struct HashChecker<'a> {
     pub(crate) env: &'a Env,
     pub(crate) client: &'a dyn RaftClientService,
     pub(crate) group: &'a GroupId,
 }
 
-impl Comparer<'_> {
+impl HashChecker<'_> {
     /// Waits until the members have looked at their states at this entry.
-    pub(crate) async fn collect(&self, members: &Configuration, at: LogIndex) -> Comparison {
+    pub(crate) async fn collect(&self, members: &Configuration, at: LogIndex) -> HashCheck {
         let mut asked = Together::new();
         for peer in members.peers().iter().chain(members.learners()) {
             asked.add(async move { (peer.clone(), self.await_digest(peer, at).await) });
@@ -176,11 +176,11 @@ impl Comparer<'_> {
         while let Some((peer, digests)) = asked.next().await {
             found.insert(peer, digests);
         }
-        Comparison::of(at, found)
+        HashCheck::of(at, found)
     }
 
     /// Lets all members know what was found: another one may lead tomorrow. Those that do not answer are asked again with the next comparison.
-    pub(crate) async fn tell(&self, members: &Configuration, found: &Comparison) {
+    pub(crate) async fn tell(&self, members: &Configuration, found: &HashCheck) {
         let body = Bytes::from(format!("{DIFFER}{} {found}", found.at));
         let mut told = Together::new();
         for peer in members.peers().iter().chain(members.learners()) {
@@ -207,7 +207,7 @@ impl Comparer<'_> {
     async fn await_digest(&self, peer: &PeerId, at: LogIndex) -> Digests {
         let end = self.env.clock.now() + PATIENCE;
         loop {
-            let missing = |why: String| BTreeMap::from([(at, StateDigest::Missing(why))]);
+            let missing = |why: String| BTreeMap::from([(at, StateHash::Missing(why))]);
             let shown = match self.ask(peer, SHOW).await {
                 Ok(text) => String::from_utf8_lossy(&text).into_owned(),
                 Err(why) => return missing(why.to_string()),
@@ -218,7 +218,7 @@ impl Comparer<'_> {
             {
                 return missing(why);
             }
-            if digests.get(&at).is_some_and(|digest| *digest != StateDigest::Busy) {
+            if digests.get(&at).is_some_and(|digest| *digest != StateHash::Busy) {
                 return digests;
             }
             if self.env.clock.now() >= end {
@@ -229,15 +229,15 @@ impl Comparer<'_> {
     }
 }
 
-impl Comparison {
+impl HashCheck {
     fn of(at: LogIndex, found: BTreeMap<PeerId, Digests>) -> Self {
         let first = found.values().next().cloned().unwrap_or_default();
-        let is_equal = |(at, digest): &(&LogIndex, &StateDigest)| {
-            matches!(digest, StateDigest::Is(_))
+        let is_equal = |(at, digest): &(&LogIndex, &StateHash)| {
+            matches!(digest, StateHash::Is(_))
                 && found.values().all(|digests| digests.get(at) == Some(digest))
         };
         let equal_at = first.range(..at).rev().find(is_equal).map(|(at, _)| *at);
-        let digest = |mut digests: Digests| digests.remove(&at).unwrap_or(StateDigest::Busy);
+        let digest = |mut digests: Digests| digests.remove(&at).unwrap_or(StateHash::Busy);
         let members = found.into_iter().map(|(peer, digests)| (peer, digest(digests))).collect();
         Self { at, members, equal_at }
     }
@@ -246,7 +246,7 @@ impl Comparison {
     pub fn states(&self) -> Vec<Vec<&PeerId>> {
         let mut states: BTreeMap<&str, Vec<&PeerId>> = BTreeMap::new();
         for (peer, digest) in &self.members {
-            if let StateDigest::Is(digest) = digest {
+            if let StateHash::Is(digest) = digest {
                 states.entry(digest).or_default().push(peer);
             }
         }
@@ -263,7 +263,7 @@ impl Comparison {
     /// The versions of the application that the members run, each with one that runs it.
     fn versions(&self) -> BTreeMap<&str, &PeerId> {
         let versions = self.members.iter().filter_map(|(peer, digest)| match digest {
-            StateDigest::Is(digest) => Some((digest.split_once(' ')?.0, peer)),
+            StateHash::Is(digest) => Some((digest.split_once(' ')?.0, peer)),
             _ => None,
         });
         versions.collect()
@@ -272,11 +272,11 @@ impl Comparison {
     /// Whether every member has told its state, and all of them are equal.
     pub fn is_equal(&self) -> bool {
         self.states().len() == 1
-            && self.members.values().all(|digest| matches!(digest, StateDigest::Is(_)))
+            && self.members.values().all(|digest| matches!(digest, StateHash::Is(_)))
     }
 }
 
-impl fmt::Display for Comparison {
+impl fmt::Display for HashCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = self.at;
         match &self.states()[..] {
@@ -310,7 +310,7 @@ impl fmt::Display for Comparison {
             }
         }
         for (peer, digest) in &self.members {
-            if let StateDigest::Missing(why) = digest {
+            if let StateHash::Missing(why) = digest {
                 write!(f, "\n{peer}: {why}")?;
             }
         }
@@ -336,9 +336,9 @@ fn list(peers: &[&PeerId]) -> String {
 mod tests {
     use super::*;
 
-    fn comparison(digests: &[(&str, &str)]) -> Comparison {
+    fn comparison(digests: &[(&str, &str)]) -> HashCheck {
         let read = |(peer, text): &(&str, &str)| (peer.parse().unwrap(), read_digests(text));
-        Comparison::of(LogIndex(9), digests.iter().map(read).collect())
+        HashCheck::of(LogIndex(9), digests.iter().map(read).collect())
     }
 
     #[test]
@@ -374,9 +374,9 @@ mod tests {
     #[test]
     fn digests_survive_the_wire() {
         let digests = BTreeMap::from([
-            (LogIndex(1), StateDigest::Busy),
-            (LogIndex(2), StateDigest::Is("12 bytes".to_owned())),
-            (LogIndex(3), StateDigest::Missing("why not".to_owned())),
+            (LogIndex(1), StateHash::Busy),
+            (LogIndex(2), StateHash::Is("12 bytes".to_owned())),
+            (LogIndex(3), StateHash::Missing("why not".to_owned())),
         ]);
         assert_eq!(read_digests(&write_digests(&digests)), digests);
     }
