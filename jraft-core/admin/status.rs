@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jraft_core::PeerId;
-use jraft_core::admin::{MemberStatus, MemberState};
+use jraft_core::admin::{MemberState, MemberStatus};
 use jraft_core::members::{ClusterId, Configuration};
 use jraft_core::status::NodeStatus;
 use serde_json::{Value, json};

@@ -98,8 +98,8 @@ pub use jraft_spi::{env, message, metrics, stats};
 /// Look after groups from outside: members, leaders, and why the leader changed.
 pub mod admin {
     pub use crate::cli::{
-        CliService, HashCheck, MemberStatus, MemberRecords, MemberRow, Overview, RouteTable,
-        MemberState, StateHash, LeaderLoad,
+        CliService, HashCheck, LeaderLoad, MemberRecords, MemberRow, MemberState, MemberStatus,
+        Overview, RouteTable, StateHash,
     };
     pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
     pub use crate::node::NodeManager;

@@ -10,8 +10,8 @@ use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 use super::leader::PATIENCE;
 use super::service::CliService;
 use super::together::Together;
-use crate::report::NodeReport;
 use crate::node_status::NodeStatus;
+use crate::report::NodeReport;
 
 /// What a node says to a tool.
 #[non_exhaustive]
@@ -81,7 +81,11 @@ impl CliService {
     /// Asks the nodes of `conf`, the leaders that they name, and the members that those have. Nodes without a leader name the members that they
     /// know: perhaps the group has moved on without them. Takes 2 s at most, also if some of them hang. There is an answer for each node; its
     /// `leader` says if none came.
-    pub async fn get_member_statuses(&self, group: &GroupId, conf: &Configuration) -> Vec<MemberStatus> {
+    pub async fn get_member_statuses(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+    ) -> Vec<MemberStatus> {
         let end = self.env.clock.now() + PATIENCE;
         let mut asked = Together::new();
         let mut known = BTreeSet::new();

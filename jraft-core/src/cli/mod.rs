@@ -10,10 +10,13 @@ mod route;
 mod service;
 mod together;
 
-pub(crate) use hash_check::{BEGIN, HashChecker, Digests, SHOW, compare_request_name, read_difference, write_digests, write_progress};
+pub(crate) use hash_check::{
+    BEGIN, Digests, HashChecker, SHOW, compare_request_name, read_difference, write_digests,
+    write_progress,
+};
 pub use hash_check::{HashCheck, StateHash};
-pub use members::{MemberStatus, MemberState};
-pub use overview::{MemberRow, Overview, LeaderLoad};
+pub use members::{MemberState, MemberStatus};
+pub use overview::{LeaderLoad, MemberRow, Overview};
 #[cfg(feature = "http")]
 pub(crate) use overview::{in_words, work};
 pub use records::MemberRecords;

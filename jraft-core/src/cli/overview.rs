@@ -6,7 +6,7 @@ use jraft_spi::GroupId;
 use jraft_spi::metrics::HistogramSnapshot;
 use serde::Serialize;
 
-use super::members::{MemberStatus, MemberState, members_of};
+use super::members::{MemberState, MemberStatus, members_of};
 use crate::report::{NodeReport, PeerReport};
 
 /// How a group is.
@@ -185,7 +185,8 @@ fn row(answer: &MemberStatus, leader: Option<&NodeReport>) -> MemberRow {
 /// What a node did between two of its reports. Without an earlier one: since its start.
 pub(crate) fn work(now: &NodeReport, earlier: Option<&NodeReport>) -> LeaderLoad {
     let since_start = NodeReport::default();
-    let is_same = |earlier: &&NodeReport| earlier.node == now.node && earlier.uptime_ms < now.uptime_ms;
+    let is_same =
+        |earlier: &&NodeReport| earlier.node == now.node && earlier.uptime_ms < now.uptime_ms;
     let earlier = earlier.filter(is_same);
     let then = earlier.unwrap_or(&since_start);
     let seconds = (now.uptime_ms - then.uptime_ms) as f64 / 1000.0;

@@ -12,8 +12,8 @@ use super::members::members_of;
 use super::service::CliService;
 use super::together::Together;
 use crate::explain::Record;
-use crate::service::{clock_request, read_told, records_request};
 use crate::report::in_millis;
+use crate::service::{clock_request, read_told, records_request};
 
 /// So often a member is asked for its clock. The quickest answer tells it best.
 const LOOKS: u32 = 5;

@@ -9,11 +9,11 @@ use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use crate::memory::Network;
+use crate::node_status::NodeStatus;
+use crate::report::NodeReport;
 use crate::service::{
     REPORT, Runtime, UserClient, ask_node, read_status, read_told, status_request,
 };
-use crate::report::NodeReport;
-use crate::node_status::NodeStatus;
 
 /// How long a node may take to answer a question.
 const QUESTION: Duration = Duration::from_secs(5);

@@ -191,7 +191,9 @@ impl<'a> Case<'a> {
                     // The last one tells under which load it fell.
                     Fact::LoadSampler => record.by == self.old.leader && record.at <= end,
                     // Others only follow those that have noticed it.
-                    Fact::Leaves { cause, .. } => matches!(cause, Cause::Unresponsive | Cause::Killed),
+                    Fact::Leaves { cause, .. } => {
+                        matches!(cause, Cause::Unresponsive | Cause::Killed)
+                    }
                     Fact::Follows { term, .. }
                     | Fact::Leads { term }
                     | Fact::Stands { term }

@@ -111,7 +111,9 @@ fn what_a_leader_says_comes_before_the_refusal_of_its_machine() {
 
 #[test]
 fn a_successor_knows_why_the_leader_handed_over() {
-    for cause in [Cause::Transfer, Cause::Priority, Cause::ShutDown, Cause::Removed, Cause::DiskHung] {
+    for cause in
+        [Cause::Transfer, Cause::Priority, Cause::ShutDown, Cause::Removed, Cause::DiskHung]
+    {
         let told = |story: Diagnosis| {
             let leader = "a:1".parse().unwrap();
             story.with("b:1", END + 590, Fact::AskedToLead { leader, cause })
@@ -171,7 +173,8 @@ fn who_has_asked_for_the_end_is_named() {
 fn the_last_word_of_a_leader_tells_a_pause_from_a_clock_that_jumped() {
     let late = |suspended| Fact::Late { by: 5000, suspended };
     let story = |before| {
-        let story = Diagnosis::new().falls(Cause::QuorumLost, 5050).lost(Cause::Unresponsive, before);
+        let story =
+            Diagnosis::new().falls(Cause::QuorumLost, 5050).lost(Cause::Unresponsive, before);
         story.with("a:1", END, late(false))
     };
     assert_eq!(story(5000).cause(), Cause::Paused);

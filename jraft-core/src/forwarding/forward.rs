@@ -19,8 +19,8 @@ use super::tracker::{FENCE_PAUSE, Fate, Sent};
 use super::versions::Needs;
 use crate::closure::{Done, Rejection, Task};
 use crate::node::{Node, ProposeError};
-use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::node_status::Role;
+use crate::sync::atomic::{AtomicBool, Ordering};
 
 /// How long to wait before a refused command is sent again. A new leader is found soon: the pause is short at first, and
 /// doubles.

@@ -2,12 +2,11 @@
 
 use std::fmt::Write;
 
-
 use super::metrics::{METRICS, Metric, Read};
 use super::text::{escaped, head, histogram, line};
 use super::{process, traffic};
-use crate::service::Runtime;
 use crate::report::NodeReport;
+use crate::service::Runtime;
 
 impl Runtime {
     /// How the nodes of this runtime are.

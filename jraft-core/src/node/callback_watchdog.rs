@@ -3,13 +3,12 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-
 use super::metrics::leader_change::Succession;
 use super::metrics::load_sampler::LoadSampler;
 use super::node_impl::NodeImpl;
+use crate::node_status::Role;
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL;
-use crate::node_status::Role;
 
 /// How often the node looks.
 const LOOK: Duration = Duration::from_secs(1);

@@ -19,6 +19,7 @@ use super::recovery::checked_meta;
 use super::view::StatusWatch;
 use crate::closure::Rejection;
 use crate::fsm::StateMachine;
+use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobNumber;
 use crate::raft::state::log_event::LogEvent;
@@ -33,7 +34,6 @@ use crate::worker::fsm::{FsmHost, FsmWorker};
 use crate::worker::log::reader::ReadThread;
 use crate::worker::log::{LogThread, OpenGroup};
 use crate::worker::snapshot::{Fetcher, SnapshotCommand, SnapshotThread};
-use crate::node_status::{NodeStatus, Role};
 
 /// What a node is made of.
 pub(crate) struct NodeParts {

@@ -14,8 +14,8 @@ use crate::app::{App, AppHandle};
 use crate::cli::CliService;
 use crate::closure::Rejection;
 use crate::fsm::{ApplyContext, GroupTime};
-use crate::service::{RaftGroupBuilder, RaftGroupService};
 use crate::node_status::Role;
+use crate::service::{RaftGroupBuilder, RaftGroupService};
 
 /// Locks that end by themselves.
 #[derive(Default, Serialize, Deserialize)]

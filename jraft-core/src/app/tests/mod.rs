@@ -17,11 +17,11 @@ use super::{App, AppHandle};
 use crate::closure::Rejection;
 use crate::forwarding::tests::send_call;
 use crate::fsm::{ApplyError, Entries, StateMachine};
-use crate::node_status::Role;
 pub(crate) use crate::harness::within;
 use crate::harness::{block, blocking_runtime, in_real_time, runtime};
 use crate::memory::Network;
 use crate::node::{Node, ProposeError};
+use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime, block_on};
 
 pub(crate) struct Host {

@@ -19,8 +19,8 @@ use crate::app::tests::{Count, Host, within};
 use crate::cli::CliService;
 use crate::fsm::{ApplyError, Entries, SaveSnapshot, SnapshotReader, StateMachine};
 use crate::node::Node;
-use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
 use crate::node_status::Role;
+use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
 
 /// Sends a payload to a node as another member does. Returns the reply, or why it was refused.
 pub(crate) async fn send_call(

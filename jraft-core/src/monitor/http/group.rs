@@ -7,12 +7,12 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
-use crate::cli::{CliService, MemberStatus, Overview, LeaderLoad, work};
+use crate::cli::{CliService, LeaderLoad, MemberStatus, Overview, work};
 use crate::explain::{Diagnosis, Record, explain, explain_no_leader};
 use crate::node::Node;
+use crate::report::NodeReport;
 use crate::service::Runtime;
 use crate::sync::Mutex;
-use crate::report::NodeReport;
 
 /// See the [module](self).
 pub(super) struct Groups {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::service::Runtime;
 use crate::report::NodeReport;
+use crate::service::Runtime;
 
 /// Whether all is well, and a line for each check.
 pub(super) type Health = (bool, String);

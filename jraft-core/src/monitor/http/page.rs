@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::group::History;
-use crate::cli::{MemberRow, Overview, LeaderLoad, in_words};
+use crate::cli::{LeaderLoad, MemberRow, Overview, in_words};
 use crate::explain::Diagnosis;
 
 pub(super) const STYLE: &str = include_str!("page.css");

@@ -19,6 +19,7 @@ use crate::explain::Record;
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
 use crate::node::view::StatusWatch;
+use crate::node_status::NodeStatus;
 #[cfg(feature = "sim")]
 use crate::raft::handler::inspect::Inspector;
 use crate::raft::handler::replication::append::check_request;
@@ -26,7 +27,6 @@ use crate::raft::handler::snapshot::job::check_install;
 use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::event::Event;
 use crate::worker::fsm::queue::FsmCommand;
-use crate::node_status::NodeStatus;
 
 /// A handle of a node: cheap to clone, any thread may use it, dropping it stops nothing.
 #[derive(Clone)]

@@ -7,8 +7,8 @@ use tokio::sync::oneshot;
 
 use crate::closure::Rejection;
 use crate::node::node_impl::NodeImpl;
-use crate::raft::state::event::Event;
 use crate::node_status::{NodeStatus, Role};
+use crate::raft::state::event::Event;
 
 /// For so long at most a node that shuts down tries to hand over.
 const LONGEST_LEAVE: Duration = Duration::from_secs(2);

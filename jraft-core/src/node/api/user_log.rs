@@ -9,9 +9,9 @@ use tokio::sync::oneshot;
 use super::handle::Node;
 use crate::closure::ENDED;
 use crate::node::node_impl::NodeImpl;
+use crate::node_status::Role;
 use crate::worker::disk_status;
 use crate::worker::log::reader::{EntryJob, Job};
-use crate::node_status::Role;
 
 /// A command in the log, as returned by [`Node::read_committed_user_log`].
 #[non_exhaustive]

@@ -8,12 +8,12 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::{Counter, Histogram, HistogramSnapshot};
 
+use crate::node_status::Role;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;
+use crate::report::{NodeReport, ProposalReport};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
-use crate::report::{NodeReport, ProposalReport};
-use crate::node_status::Role;
 
 /// See the [module](self).
 pub(crate) struct NodeMetrics {

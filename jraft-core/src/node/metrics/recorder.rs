@@ -8,11 +8,11 @@ use jraft_spi::env::MonoTime;
 
 use super::load_sample::LoadSample;
 use crate::explain::{Fact, Fall};
+use crate::node_status::Role;
 use crate::raft::state::health::peer_health::PeerHealth;
 use crate::raft::state::log_event::{Level, LogEvent};
-use crate::sync::Mutex;
 use crate::report::in_millis;
-use crate::node_status::Role;
+use crate::sync::Mutex;
 
 /// So many notes are kept.
 pub(in crate::node) const MOST: usize = 1024;

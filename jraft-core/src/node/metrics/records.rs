@@ -8,11 +8,11 @@ use jraft_spi::env::MonoTime;
 use super::recorder::{MOST, fact, shorten, text};
 use crate::explain::{Date, Fact, Record};
 use crate::node::node_impl::NodeImpl;
+use crate::node_status::Role;
 use crate::raft::state::log_event::LogEvent;
+use crate::report::in_millis;
 use crate::timer::LateRun;
 use crate::worker::snapshot::SnapshotCommand;
-use crate::report::in_millis;
-use crate::node_status::Role;
 
 /// So many bytes a file has at most.
 const LARGEST: usize = 128 << 10;

@@ -2,8 +2,8 @@
 
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, PeerId, Term};
 
-use crate::raft::state::node_state::NodeState;
 use crate::node_status::Role;
+use crate::raft::state::node_state::NodeState;
 
 /// What a node decides with, between two steps. Nothing here is a promise: see `Node::status` for what users may know.
 pub struct Inspector<'a>(pub(crate) &'a NodeState);

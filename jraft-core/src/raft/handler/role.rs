@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jraft_spi::{LogId, PeerId, Status, Term};
 
+use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use crate::raft::state::election::no_leader::NoLeader;
 use crate::raft::state::election::priority::Priority;
@@ -11,7 +12,6 @@ use crate::raft::state::health::peer_health::PeerHealthSummary;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 impl NodeState {
     pub(in crate::raft) fn change_role(

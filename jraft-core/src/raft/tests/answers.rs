@@ -9,10 +9,10 @@ use jraft_spi::{Endpoint, NodeOptions};
 use super::asks::{append_answer, vote_answer};
 use super::net::Packet;
 use super::support::{Group, peer};
+use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, TimerKind};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 fn is_entries(packet: &Packet) -> bool {
     packet.append_kind() == Some(AppendKind::Entries)

@@ -6,8 +6,8 @@ use jraft_spi::{NodeOptions, ReadOnlyOption};
 use super::disk::Image;
 use super::net::Load;
 use super::support::{Group, peer, reply_to};
-use crate::raft::state::effect::TimerKind;
 use crate::node_status::Role;
+use crate::raft::state::effect::TimerKind;
 
 /// Node 0 leads, and everybody knows.
 fn led(size: usize, options: NodeOptions) -> Group {

@@ -7,9 +7,9 @@ use super::disk::Image;
 use super::net::{Load, Packet};
 use super::random::check_timers;
 use super::support::{Group, at, data, log, peer};
+use crate::node_status::Role;
 use crate::raft::state::effect::{FsmNotice, TimerKind};
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 fn impatient() -> NodeOptions {
     let mut options = NodeOptions::default();

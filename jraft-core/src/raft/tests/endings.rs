@@ -7,10 +7,10 @@ use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 use super::random::check_timers;
 use super::support::Group;
 use crate::closure::Outcome;
+use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 pub(super) fn status() -> Status {
     Status::new(RaftError::EIO, "test")

@@ -6,11 +6,11 @@ use super::asks::append;
 use super::disk::{Image, voted};
 use super::random::check_timers;
 use super::support::{Group, at, data, log, peer, reply_to};
+use crate::node_status::Role;
 use crate::raft::handler::replication::append::check_request;
 use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
 use crate::raft::state::log_event::{Level, LogEvent};
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 /// A follower in term `term` with a log of these terms.
 fn follower(term: u64, terms: &[u64]) -> Group {

@@ -5,9 +5,9 @@ use jraft_spi::{RaftError, Status};
 use super::asks::append;
 use super::support::{Group, at, data};
 use crate::closure::Outcome;
+use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::ids::WriteId;
-use crate::node_status::Role;
 
 const WHY: &str = "there is no room left for /data/log: free some space there";
 

@@ -7,9 +7,9 @@ use jraft_spi::{LogId, LogIndex, RaftError, Status};
 
 use super::support::{Group, at, peer};
 use crate::closure::Outcome;
+use crate::node_status::Halted;
 use crate::raft::state::effect::{Effect, Sent, TimerKind};
 use crate::raft::state::event::Event;
-use crate::node_status::Halted;
 
 impl Group {
     /// The state machine of `i` has halted at this entry.

@@ -7,10 +7,10 @@ use super::asks::append;
 use super::disk::{Disk, Image, voted};
 use super::random::{Dice, Loses, Swarm, act, give_directories, heal, leader_of_all, schedule};
 use super::support::{Group, at, data, peer};
+use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 /// The groups of one seed.
 const SEEDS: u64 = 150;

@@ -8,9 +8,9 @@ use super::asks::append_answer;
 use super::disk::{Image, voted};
 use super::net::{Load, Packet};
 use super::support::{Group, Read, at, data, log, peer};
+use crate::node_status::Role;
 use crate::raft::state::effect::{SentWhat, TimerKind};
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 fn image(term: u64, terms: &[u64]) -> Image {
     Image { meta: voted(term, None), log: log(terms) }

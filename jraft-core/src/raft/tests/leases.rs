@@ -7,10 +7,10 @@ use super::asks::append;
 use super::net::{Load, Packet};
 use super::support::{Group, peer};
 use super::transfer::asks_to_stand;
+use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 fn options() -> NodeOptions {
     let mut options = NodeOptions::default();

@@ -6,9 +6,9 @@ use tokio::sync::oneshot;
 use super::disk::Image;
 use super::net::{Packet, lost};
 use super::support::{Group, peer};
+use crate::node_status::Role;
 use crate::raft::state::effect::{ChangeCaller, TimerKind, Unchanged};
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 /// The answer to who asked for a change.
 pub(super) type Answer = oneshot::Receiver<Result<Configuration, Unchanged>>;

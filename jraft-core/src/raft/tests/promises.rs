@@ -5,9 +5,9 @@ use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 use super::asks::append;
 use super::disk::{Image, voted};
 use super::support::{Group, at, data, log};
+use crate::node_status::Role;
 use crate::raft::state::ids::WriteId;
 use crate::raft::state::replication::after_persist::GATE_LIMIT;
-use crate::node_status::Role;
 
 /// A follower with slow disks, in term 1, with a log of these terms.
 fn follower(terms: &[u64]) -> Group {

@@ -11,11 +11,11 @@ use super::disk::{Image, voted};
 use super::net::{Load, Packet};
 use super::support::{Group, NAMES, log, peer};
 use crate::closure::{ReadAnswer, Reader};
+use crate::node_status::Role;
 use crate::raft::state::effect::{ReadCaller, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::sync::atomic::AtomicUsize;
-use crate::node_status::Role;
 
 /// A read that waits for its index.
 pub(super) struct Waiting {

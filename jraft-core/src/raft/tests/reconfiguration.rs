@@ -5,10 +5,10 @@ use jraft_spi::{Configuration, ConfigurationChange as Change, NodeOptions, RaftE
 use super::disk::Image;
 use super::members::{Answer, conf, error_of, refusal_of};
 use super::support::{Group, peer};
+use crate::node_status::Role;
 use crate::raft::state::effect::{TimerKind, Unchanged};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 /// Commits `count` commands through `leader`.
 #[track_caller]

@@ -6,9 +6,9 @@ use jraft_spi::{ConfigurationChange, NodeOptions};
 use super::asks::vote_answer;
 use super::disk::Disk;
 use super::support::{Group, at, data, peer};
+use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 impl Group {
     /// Nodes with data directories. The first one leads, and has written down who they are.

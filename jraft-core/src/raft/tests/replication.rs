@@ -17,13 +17,13 @@ use super::net::{Load, Packet, lost};
 use super::random::check_timers;
 use super::support::{Group, at, log, peer};
 use super::transfer::asks_to_stand;
+use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, Sent, SentWhat, Step, TimerKind};
 use crate::raft::state::ids::WriteId;
 use crate::raft::state::node_state::{NodeState, Opened};
 use crate::raft::state::reason::Reason;
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
-use crate::node_status::Role;
 
 /// Node 0 has just won term 2. All logs had ten entries, and the first probes are in flight.
 fn probing(size: usize) -> Group {

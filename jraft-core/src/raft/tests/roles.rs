@@ -11,10 +11,10 @@ use super::disk::{Image, voted};
 use super::random::check_timers;
 use super::support::{Group, at, log, peer};
 use super::transfer::asks_to_stand;
+use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 fn founded(size: usize) -> Group {
     Group::founded(size, NodeOptions::default())

@@ -8,8 +8,8 @@ use jraft_spi::{LogIndex, NodeOptions, RaftError, Status};
 
 use super::net::Packet;
 use super::support::Group;
-use crate::raft::state::effect::TimerKind;
 use crate::node_status::Role;
+use crate::raft::state::effect::TimerKind;
 
 /// Lets `millis` pass, during which heartbeats are answered and the leader checks its majority.
 fn live(group: &mut Group, leader: usize, millis: u64) {

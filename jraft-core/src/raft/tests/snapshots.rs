@@ -11,6 +11,7 @@ use jraft_spi::{
 use tokio::sync::oneshot;
 
 use super::support::{at, data, peer, reply_to};
+use crate::node_status::{Halted, Role};
 use crate::raft::state::effect::{
     Effect, LogChange, SnapshotCaller, SnapshotNews, SnapshotWork, Step, Write,
 };
@@ -19,7 +20,6 @@ use crate::raft::state::log::EntrySlice;
 use crate::raft::state::node_state::{NodeState, Opened};
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
-use crate::node_status::{Halted, Role};
 
 /// A node alone, and what it wants done.
 struct Lone {

@@ -5,11 +5,11 @@ use jraft_spi::{NodeOptions, Term};
 
 use super::disk::{Image, voted};
 use super::support::{Group, log, peer};
+use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, Step};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 /// A follower of term 3 that has voted for node 1, after `spoil`, at the end of a step.
 fn after(spoil: impl FnOnce(&mut NodeState)) {

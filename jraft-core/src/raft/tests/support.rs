@@ -22,6 +22,7 @@ use super::net::{Load, Packet, hear, lost};
 use super::reads::Waiting;
 use super::truth::{Before, Truth};
 use crate::closure::{AcceptedTask, Committed, Done, Outcome, Rejection, Reply, Task};
+use crate::node_status::Role;
 use crate::raft::state::effect::{
     Effect, FsmNotice, LogChange, ReplyTo, Sent, Step, TimerAction, TimerKind, Write,
 };
@@ -31,7 +32,6 @@ use crate::raft::state::node_state::{NodeState, Opened};
 use crate::raft::state::replication::replicator::Replicator;
 use crate::raft::state::setup::Setup;
 use crate::sync::Mutex;
-use crate::node_status::Role;
 
 /// A request that a node has not answered yet.
 pub(super) struct Call {

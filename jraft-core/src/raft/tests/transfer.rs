@@ -7,10 +7,10 @@ use tokio::sync::oneshot;
 
 use super::net::{Packet, lost};
 use super::support::{Group, peer};
+use crate::node_status::Role;
 use crate::raft::state::effect::{Caller, FsmNotice, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 /// The answer to who asked for a transfer.
 pub(super) type Answer = oneshot::Receiver<Result<(), Status>>;

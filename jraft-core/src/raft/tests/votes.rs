@@ -6,9 +6,9 @@ use jraft_spi::{LogId, NodeOptions, RaftError, Status};
 use super::asks::{append, vote_request};
 use super::disk::{Image, voted};
 use super::support::{Group, at, data, log, peer};
+use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 /// One node of three, in term `term` with this vote and this log.
 fn voter(term: u64, vote: Option<usize>, terms: &[u64]) -> Group {

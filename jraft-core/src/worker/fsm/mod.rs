@@ -16,12 +16,12 @@ use super::snapshot::SnapshotThread;
 use super::thread::Worker;
 use crate::closure::{Context, Done, Outcome, Rejection};
 use crate::fsm::StateMachine;
+use crate::node_status::{Halted, LeaderChange};
 use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::event::Event;
 use crate::raft::state::health::applied_hashes::Adder;
 use crate::raft::state::reason::Reason;
 use crate::sync::panic_text;
-use crate::node_status::{Halted, LeaderChange};
 
 /// What the lane tells its node. Called on the lane.
 pub(crate) trait FsmHost: Send + Sync {

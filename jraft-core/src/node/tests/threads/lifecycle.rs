@@ -12,11 +12,11 @@ use crate::closure::Task;
 use crate::fsm::{ApplyError, Entries, StateMachine};
 use crate::memory::{MemoryLogEngine, MemoryMetaStorage};
 use crate::node::{Node, NodeImpl, NodeParts};
+use crate::node_status::Role;
 use crate::sync::tests::support::{Call, Count, at_once, env, explore};
 use crate::timer::Timer;
 use crate::worker::log::LogThread;
 use crate::worker::log::reader::{self, ReadThread};
-use crate::node_status::Role;
 
 struct Machine {
     shutdowns: Count,

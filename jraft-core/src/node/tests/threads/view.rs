@@ -10,10 +10,10 @@ use shuttle::future::block_on;
 use super::id;
 use crate::node::StatusWatch;
 use crate::node::view::ViewCell;
+use crate::node_status::NodeStatus;
 use crate::raft::state::node_state::{NodeState, Opened};
 use crate::raft::state::setup::Setup;
 use crate::sync::tests::support::{Call, at_once, explore};
-use crate::node_status::NodeStatus;
 
 fn state(term: u64) -> NodeState {
     let opened = Opened {

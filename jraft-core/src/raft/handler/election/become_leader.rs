@@ -5,6 +5,7 @@ use std::sync::Arc;
 use jraft_spi::message::EntryBatch;
 use jraft_spi::{LogEntry, LogIndex};
 
+use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use crate::raft::state::election::no_leader::NoLeader;
 use crate::raft::state::leadership::Leadership;
@@ -12,7 +13,6 @@ use crate::raft::state::log::EntrySlice;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
-use crate::node_status::Role;
 
 impl NodeState {
     /// A majority voted for this node. Its first act is an entry of its own term, the configuration: only that commits what earlier

@@ -6,6 +6,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RequestVoteRequest, RequestVoteResponse};
 use jraft_spi::{ConfigurationEntry, LogId, Term};
 
+use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, Sent, SentWhat, Step, TimerAction, TimerKind};
 use crate::raft::state::election::no_leader::{Heard, Obstacle, Seeker};
 use crate::raft::state::log_event::LogEvent;
@@ -14,7 +15,6 @@ use crate::raft::state::membership::peer_reports::Reports;
 use crate::raft::state::node_state::{Candidacy, NodeState, PreVoteRound};
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
-use crate::node_status::Role;
 
 impl NodeState {
     /// Followers: nothing was heard of a leader for an election timeout.

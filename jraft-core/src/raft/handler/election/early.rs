@@ -3,10 +3,10 @@
 use jraft_spi::Endpoint;
 use jraft_spi::env::MonoTime;
 
+use crate::node_status::Role;
 use crate::raft::state::effect::Step;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 impl NodeState {
     /// The machine of the leader has refused a connection at `tried`: its process has ended. Says how many turns others have to stand before

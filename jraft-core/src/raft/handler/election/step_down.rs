@@ -5,13 +5,13 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Cause, PeerId};
 
+use crate::node_status::Halted;
 use crate::raft::state::effect::Step;
 use crate::raft::state::health::halt::Halt;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
-use crate::node_status::Halted;
 
 /// For so many election timeouts the group may stand still before a leader whose disk hangs resigns.
 const STANDSTILL: u32 = 5;

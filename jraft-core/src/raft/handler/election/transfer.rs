@@ -10,12 +10,12 @@ use jraft_spi::message::RaftResponse;
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, PeerId};
 
+use crate::node_status::Role;
 use crate::raft::state::effect::{Caller, Effect, FsmNotice, Sent, Step};
 use crate::raft::state::leadership::{Transfer, TransferStage};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
-use crate::node_status::Role;
 
 impl NodeState {
     /// Transfers leadership to `to`, or to the best follower, until `within` has passed. Then this node serves as before.

@@ -7,12 +7,12 @@ use jraft_spi::message::{
 };
 use jraft_spi::{LogId, PeerId, Term};
 
+use crate::node_status::Role;
 use crate::raft::state::effect::{ReplyTo, Step};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
-use crate::node_status::Role;
 
 impl NodeState {
     /// A vote request, or a pre-vote.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, LogIndex, PeerId};
 
+use crate::node_status::Role;
 use crate::raft::state::leadership::Leadership;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 use crate::report::{Check, LogReport, NodeReport, PeerReport, in_millis};
-use crate::node_status::Role;
 
 impl NodeState {
     pub(crate) fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {

@@ -12,13 +12,13 @@
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId};
 
+use crate::node_status::Role;
 use crate::raft::state::effect::Step;
 use crate::raft::state::leadership::Leadership;
 use crate::raft::state::log::Log;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
-use crate::node_status::Role;
 
 /// A leader that has looked so often, and had no lease, says so. It looks every half election timeout.
 const LOOKS: u32 = 3;

@@ -6,10 +6,10 @@ use jraft_spi::message::{RaftRequest, RaftResponse, ReadIndexRequest};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogIndex, ReadOnlyOption};
 
+use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, ReadCaller, ReplyTo, Sent, SentWhat, Step};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 /// So many questions may be on their way to the leader. Reads that come then share the next one.
 const MOST_QUESTIONS: usize = 4;

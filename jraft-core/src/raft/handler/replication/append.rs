@@ -4,13 +4,13 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::{AppendEntriesRequest, AppendEntriesResponse, AppendKind, MemberReport};
 use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, RaftError, Status, Term};
 
+use crate::node_status::Role;
 use crate::raft::state::effect::{LogChange, ReplyTo, Step, Write};
 use crate::raft::state::log::EntrySlice;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::{Accept, Deferred};
-use crate::node_status::Role;
 
 /// What can be said of a request without the node: done before the door, since checksums cost.
 pub(crate) fn check_request(request: &AppendEntriesRequest, checksums: bool) -> Result<(), Status> {

@@ -3,11 +3,11 @@
 use jraft_spi::{LogEntry, LogId};
 
 use crate::closure::{AcceptedTask, Task};
+use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, Step};
 use crate::raft::state::log::Filling;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::node_status::Role;
 
 impl NodeState {
     /// One batch of tasks, in the order in which they were given. They are on their way to the disk and to the peers
