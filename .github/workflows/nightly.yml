@@ -1,0 +1,22 @@
+# The checks that take too long for a merge, or that look for new failures with random input.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  nightly:
+    strategy:
+      fail-fast: false
+      matrix:
+        # `deny` is repeated here because advisories appear without a change to this repository.
+        stage: [seeds, mutants, interop, faults, fuzz, coverage, deny]
+    uses: ./.github/workflows/stage.yml
+    with:
+      stage: ${{ matrix.stage }}
+      timeout-minutes: 120

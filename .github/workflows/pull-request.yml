@@ -1,0 +1,47 @@
+# The quick checks, for every change.
+name: Pull request
+
+on:
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: quick-${{ github.event.pull_request.number || github.run_id }}
+  cancel-in-progress: true
+
+jobs:
+  linux:
+    strategy:
+      fail-fast: false
+      matrix:
+        stage:
+          - fmt
+          - clippy
+          - doc
+          - test
+          - features
+          - msrv
+          - deny
+          - promtool
+          - actionlint
+          - links
+          - public-api
+    uses: ./.github/workflows/stage.yml
+    with:
+      stage: ${{ matrix.stage }}
+
+  macos:
+    uses: ./.github/workflows/stage.yml
+    with:
+      stage: test
+      os: macos-15
+
+  mutants-diff:
+    if: github.event_name == 'pull_request'
+    uses: ./.github/workflows/stage.yml
+    with:
+      stage: mutants-diff
+      timeout-minutes: 120

@@ -1,0 +1,114 @@
+# Installs the tools that one stage of `.ci/run` needs, and runs it. Called by the other workflows.
+name: Stage
+
+on:
+  workflow_call:
+    inputs:
+      stage:
+        description: A stage that `.ci/run --help` lists.
+        type: string
+        required: true
+      os:
+        type: string
+        default: ubuntu-24.04
+      timeout-minutes:
+        type: number
+        default: 45
+      fuzz-seconds:
+        description: How long the `fuzz` stage runs each target.
+        type: number
+        default: 600
+
+permissions:
+  contents: read
+
+env:
+  CARGO_TERM_COLOR: always
+  # Pinned, so that a Rust release with new lints does not fail unrelated changes.
+  RUSTUP_TOOLCHAIN: "1.95"
+  # Must emit a rustdoc JSON format that the pinned cargo-public-api can read.
+  JRAFT_NIGHTLY_TOOLCHAIN: nightly-2026-05-20
+  JRAFT_FUZZ_SECONDS: ${{ inputs.fuzz-seconds }}
+  JRAFT_BASE: origin/${{ github.base_ref || 'main' }}
+  STAGE: ${{ inputs.stage }}
+
+jobs:
+  run:
+    runs-on: ${{ inputs.os }}
+    timeout-minutes: ${{ inputs.timeout-minutes }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # `mutants-diff` needs the history to find the merge base.
+          fetch-depth: ${{ inputs.stage == 'mutants-diff' && '0' || '1' }}
+
+      - name: Install toolchains and system packages
+        id: tools
+        run: |
+          toolchain() { rustup toolchain install --no-self-update --profile minimal "$@"; }
+          packages() { sudo apt-get update && sudo apt-get install --yes "$@"; }
+          crate() { echo "crate=$1" >>"$GITHUB_OUTPUT"; }
+          toolchain "$RUSTUP_TOOLCHAIN" --component clippy,rustfmt,llvm-tools
+          case $STAGE in
+            actionlint)
+              GOBIN=~/.cargo/bin go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
+            coverage) crate cargo-llvm-cov ;;
+            deny) crate cargo-deny ;;
+            faults) packages e2fsprogs iproute2 iputils-ping nftables util-linux ;;
+            features) crate cargo-hack ;;
+            fuzz) crate cargo-fuzz ;;
+            links) crate lychee ;;
+            msrv) toolchain "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" ;;
+            mutants-diff) crate cargo-mutants ;;
+            promtool) packages prometheus ;;
+            public-api)
+              toolchain "$JRAFT_NIGHTLY_TOOLCHAIN"
+              crate cargo-public-api@0.52.0 ;;
+          esac
+
+      - if: steps.tools.outputs.crate
+        uses: taiki-e/install-action@v2
+        with:
+          tool: ${{ steps.tools.outputs.crate }}
+
+      - if: inputs.stage == 'interop'
+        uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "17"
+          cache: maven
+
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ inputs.stage }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+
+      - name: Restore the fuzz corpus
+        if: inputs.stage == 'fuzz'
+        uses: actions/cache@v4
+        with:
+          path: tests/fuzz/corpus
+          key: fuzz-corpus-${{ github.run_id }}
+          restore-keys: fuzz-corpus-
+
+      - name: Run ${{ inputs.stage }}
+        run: .ci/run "$STAGE"
+        # A surviving mutant may be equivalent to the original code, so it does not block a merge.
+        continue-on-error: ${{ inputs.stage == 'mutants-diff' }}
+
+      - name: Upload reports and failing inputs
+        if: failure() || inputs.stage == 'coverage' || inputs.stage == 'mutants-diff'
+        uses: actions/upload-artifact@v4
+        with:
+          name: ${{ inputs.stage }}-${{ inputs.os }}
+          if-no-files-found: ignore
+          path: |
+            target/coverage
+            target/faults
+            target/interop/*/*.out
+            target/interop/*/*.err
+            target/interop/*/*.stacks
+            target/mutants.out
+            target/sim
+            tests/fuzz/artifacts
