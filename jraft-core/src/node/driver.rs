@@ -132,8 +132,10 @@ impl NodeDriver {
         for effect in effects.drain(..) {
             #[cfg(feature = "sim")]
             let (before, after) = effect.points();
+            #[cfg(feature = "sim")]
             sim_point!(before);
             self.carry_out(effect);
+            #[cfg(feature = "sim")]
             sim_point!(after);
         }
         self.effects = effects;
