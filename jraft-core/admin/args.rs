@@ -207,11 +207,11 @@ pub(crate) const QUESTION: Duration = Duration::from_secs(2);
 const CHANGE: Duration = Duration::from_secs(5);
 
 fn member(text: &str) -> Result<PeerId, ParseError> {
-    text.parse().and_then(PeerId::reachable)
+    text.parse().and_then(PeerId::validate_port)
 }
 
 fn members(text: &str) -> Result<Configuration, ParseError> {
-    text.parse().and_then(Configuration::reachable)
+    text.parse().and_then(Configuration::validate_ports)
 }
 
 fn span(text: &str) -> Result<Duration, String> {

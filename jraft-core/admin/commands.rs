@@ -244,7 +244,7 @@ impl Tool {
         let answers = self.cli.get_member_statuses(&self.group, members).await;
         // Another group may live at the addresses of the lost members.
         let is_foreign = |leader: &MemberStatus| match (&leader.status, &status) {
-            (Some(leader), Some(survivor)) => !leader.cluster_id.admits(survivor.cluster_id),
+            (Some(leader), Some(survivor)) => !leader.cluster_id.accepts(survivor.cluster_id),
             _ => false,
         };
         let has_majority = |leader: &MemberStatus| {

@@ -147,8 +147,8 @@ impl Group {
         }
         let cluster_id =
             seen.status.as_ref().map_or(ClusterId::UNKNOWN, |status| status.cluster_id);
-        if self.cluster_id.own != 0 && cluster_id.own != 0 {
-            return self.cluster_id.is_apart_from(cluster_id);
+        if self.cluster_id.current != 0 && cluster_id.current != 0 {
+            return self.cluster_id.conflicts_with(cluster_id);
         }
         // Nodes of SOFAJRaft have no number.
         !is_member(&seen.peer) && seen.leader.as_ref().is_some_and(|one| !is_member(one))

@@ -54,7 +54,7 @@ impl UserProcessor for Add {
 
     fn handle(&self, request: UserRequest, reply: Replier) {
         let task = Task::new(request.body).done(move |outcome| {
-            reply.answer(match outcome {
+            reply.send(match outcome {
                 Outcome::Committed(committed) => {
                     Ok(UserMessage::new("demo.Added", committed.id.index.to_string()))
                 }

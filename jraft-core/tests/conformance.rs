@@ -9,7 +9,7 @@ use jraft_core::env::ready;
 use jraft_core::members::GroupId;
 use jraft_core::memory::Network;
 use jraft_core::message::{
-    AppendEntriesResponse, BeforeAndAfter, CliCommand, CliRequest, CliResponse, RaftRequest,
+    AppendEntriesResponse, CliCommand, CliRequest, CliResponse, PeerListChange, RaftRequest,
     RaftResponse, RequestVoteRequest, RequestVoteResponse,
 };
 use jraft_core::rpc::RaftServerService;
@@ -137,7 +137,7 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
         term: Term(term),
         last_log: LogId::new(LogIndex(99), Term(term)),
         pre_vote: false,
-        needs_all: false,
+        needs_all_votes: false,
         cluster_id: Default::default(),
     })
 }
@@ -148,7 +148,8 @@ fn t_sto_21_t_vote_2_a_failed_metadata_write_grants_no_vote_and_calls_on_error_o
         let cluster = Cluster::start(|_| {}).await;
         cluster.disks[2].faults.fail_meta.store(true, Ordering::SeqCst);
         for term in [5, 6] {
-            let response = cluster.runtime.node_manager().ask(vote_request("c:1", term)).await;
+            let response =
+                cluster.runtime.node_manager().handle_async(vote_request("c:1", term)).await;
             assert!(response.is_err(), "{response:?}");
         }
         tick(10_000).await;
@@ -163,8 +164,13 @@ fn follower_response(request: &RaftRequest) -> (&'static str, Option<Answer>) {
     match request {
         RaftRequest::RequestVote(vote) => {
             let term = Term(vote.term.0 - u64::from(vote.pre_vote));
-            let grant =
-                RequestVoteResponse { term, granted: true, incarnation: 0, refusal: None, report };
+            let grant = RequestVoteResponse {
+                term,
+                granted: true,
+                incarnation: 0,
+                rejection: None,
+                report,
+            };
             let name = if vote.pre_vote { "pre-vote" } else { "vote" };
             (name, Some(Ok(RaftResponse::RequestVote(grant))))
         }
@@ -210,7 +216,7 @@ fn s0_01_a_node_responds_at_once_while_any_of_its_requests_is_in_flight() {
                 node.wait_for_leader(LIMIT).await.unwrap();
                 #[allow(clippy::disallowed_methods, reason = "a test has tasks of its own")]
                 let transfer = async move { drop(node.transfer_leadership(None, LIMIT).await) };
-                runtime.env().on_loop("transfer", transfer);
+                runtime.env().spawn_on_loop("transfer", transfer);
             }
             in_flight.recv().await.unwrap();
 
@@ -230,14 +236,15 @@ fn t_rpc_23_membership_commands_respond_with_the_old_and_the_new_list() {
         let cluster = Cluster::start(|_| {}).await;
         let run = async |command| {
             let (peer, by) = (Some(peer("a:1")), String::new());
-            let request = RaftRequest::Cli(CliRequest { group: group(), peer, command, by });
-            match cluster.runtime.node_manager().ask(request).await.unwrap() {
+            let request =
+                RaftRequest::Cli(CliRequest { group: group(), peer, command, caller: by });
+            match cluster.runtime.node_manager().handle_async(request).await.unwrap() {
                 RaftResponse::Cli(response) => response,
                 other => panic!("{other:?}"),
             }
         };
         let list = |names: &str| names.chars().map(|c| peer(&format!("{c}:1"))).collect::<Vec<_>>();
-        let lists = |old, new| BeforeAndAfter { old: list(old), new: list(new) };
+        let lists = |old, new| PeerListChange { old: list(old), new: list(new) };
         for (command, expected) in [
             (CliCommand::RemovePeer(peer("c:1")), CliResponse::RemovePeer(lists("abc", "ab"))),
             (CliCommand::AddPeer(peer("c:1")), CliResponse::AddPeer(lists("ab", "abc"))),

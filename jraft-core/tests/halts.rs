@@ -122,11 +122,11 @@ impl SnapshotStorage for NoRoom {
         unreachable!("there is no draft")
     }
 
-    fn settle(&mut self) -> Result<(), StorageError> {
+    fn finish_install(&mut self) -> Result<(), StorageError> {
         Ok(())
     }
 
-    fn tidy(&mut self, _: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
+    fn prune(&mut self, _: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         Ok(())
     }
 }

@@ -125,7 +125,7 @@ fn files_that_are_not_what_the_table_says_are_refused() {
         };
         let size = |size: u64| {
             let mut offer = Offer::of(20, &"size".repeat(1000));
-            offer.table.files[0].content = Some((size, 0));
+            offer.table.files[0].size_and_crc = Some((size, 0));
             offer
         };
         let sent =
@@ -316,7 +316,7 @@ fn answer_of(to: &Endpoint, request: &RaftRequest) -> Answer {
                 term,
                 granted: true,
                 incarnation: 0,
-                refusal: None,
+                rejection: None,
                 report: Default::default(),
             }))
         }

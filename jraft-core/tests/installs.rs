@@ -91,7 +91,7 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
         kind,
         entries: EntryBatch::new(text.map(entry).into_iter().collect()),
         lease: None,
-        readable: Default::default(),
+        versions: Default::default(),
     })
 }
 
@@ -308,7 +308,7 @@ fn files_that_the_node_has_are_not_fetched_unless_they_were_damaged() {
             offer.add("common", &[7; 500]);
             // All files that end with their own CRC-32 have the same one.
             let (body, mut summed) = (index.to_be_bytes(), index.to_be_bytes().to_vec());
-            summed.extend(FileChecksum::of(&body[..]).unwrap().1.to_le_bytes());
+            summed.extend(FileChecksum::from_reader(&body[..]).unwrap().1.to_le_bytes());
             offer.add("summed", &summed);
             offer
         };
@@ -417,7 +417,7 @@ fn a_leader_need_not_tell_how_long_a_file_is() {
         for (index, len) in [(10, 0), (20, 1024), (30, 65_536), (40, 65_537)] {
             let text: String = ('a'..='z').cycle().take(len).collect();
             let mut offer = Offer::of(index, &text);
-            offer.table.files[0].content = None;
+            offer.table.files[0].size_and_crc = None;
             let (files, answers) = (offer.clone(), AtomicU32::new(0));
             follower.leader.play(move |to, request| {
                 let RaftRequest::GetFile(mut get) = request else { return ready(Err(gone(to))) };

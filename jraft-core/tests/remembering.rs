@@ -28,9 +28,9 @@ fn who_asked_for_another_leader_is_told() {
             group: "trio".parse().unwrap(),
             peer: Some(node.id().clone()),
             command: CliCommand::TransferLeader(None),
-            by: "10.0.0.7 (alice)".to_owned(),
+            caller: "10.0.0.7 (alice)".to_owned(),
         });
-        cluster.runtime.node_manager().ask(request).await.unwrap();
+        cluster.runtime.node_manager().handle_async(request).await.unwrap();
         remembers(&node, "10.0.0.7 (alice) asks: hand over to the best follower").await;
         node.watch()
             .until(|status| status.leader.as_ref().is_some_and(|new| new != node.id()))

@@ -101,8 +101,8 @@ impl Stage {
     ) -> Result<CliResponse, Status> {
         let peer = peer.map(|text| text.parse().unwrap());
         let (group, by) = (id(group), String::new());
-        let request = RaftRequest::Cli(CliRequest { group, peer, command, by });
-        match self.runtime.node_manager().ask(request).await? {
+        let request = RaftRequest::Cli(CliRequest { group, peer, command, caller: by });
+        match self.runtime.node_manager().handle_async(request).await? {
             RaftResponse::Cli(response) => Ok(response),
             other => panic!("{other:?}"),
         }

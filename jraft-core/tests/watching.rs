@@ -21,7 +21,7 @@ use jraft_core::{Node, PeerId, RaftGroupService, memory};
 
 /// Asks the node itself, as a peer would.
 async fn ask(manager: &NodeManager, request: RaftRequest) -> RaftResponse {
-    let answer = manager.ask(request);
+    let answer = manager.handle_async(request);
     within_millis(500, answer).await.expect("an answer, not an error")
 }
 
@@ -43,7 +43,7 @@ fn vote(pre_vote: bool, term: u64) -> RaftRequest {
         term: Term(term),
         last_log: LogId::NONE,
         pre_vote,
-        needs_all: true,
+        needs_all_votes: true,
     })
 }
 
@@ -59,7 +59,7 @@ fn heartbeat(term: u64) -> RaftRequest {
         kind: AppendKind::Heartbeat,
         entries: EntryBatch::default(),
         lease: None,
-        readable: Default::default(),
+        versions: Default::default(),
     })
 }
 

@@ -36,7 +36,7 @@ pub struct ServerArgs {
     #[arg(value_parser = peers_or_none, allow_hyphen_values = true)]
     pub peers: Configuration,
     /// Open the port here, for example at 0.0.0.0:8081 behind NAT or in a container, if not at SELF
-    #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| text.parse().and_then(Endpoint::reachable))]
+    #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| text.parse().and_then(Endpoint::validate_port))]
     pub listen: Option<Endpoint>,
     /// The options of the node.
     #[command(flatten)]

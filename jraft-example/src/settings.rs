@@ -10,12 +10,12 @@ use jraft_core::{NodeOptions, PeerId};
 
 /// One node: host:port.
 pub fn member(text: &str) -> Result<PeerId, ParseError> {
-    text.parse().and_then(PeerId::reachable)
+    text.parse().and_then(PeerId::validate_port)
 }
 
 /// Several nodes: host:port,host:port,host:port.
 pub fn members(text: &str) -> Result<Configuration, ParseError> {
-    text.parse().and_then(Configuration::reachable)
+    text.parse().and_then(Configuration::validate_ports)
 }
 
 /// The arguments that change options.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::rpc::{
-    Listening, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, UserProcessors,
+    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserProcessors,
 };
 use jraft_spi::{Endpoint, RpcOptions};
 use slog::{Logger, info, warn};
@@ -52,7 +52,7 @@ impl RaftRpcFactory for BoltRpcFactory {
         at: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         let env = self.env.clone();
         let options = self.options.clone();
         let at = at.clone();
@@ -73,7 +73,7 @@ impl RaftRpcFactory for BoltRpcFactory {
                 meters: Meters::default(),
                 log_limit: LogLimit::default(),
             };
-            Ok(Box::new(Listener::start(&at, accept, context)) as Box<dyn Listening>)
+            Ok(Box::new(Listener::start(&at, accept, context)) as Box<dyn RpcListener>)
         })
     }
 }

@@ -24,7 +24,7 @@ fn t_rpc_9_and_12_and_15_and_16_every_message_comes_back() {
                 term: Term(7),
                 granted: true,
                 incarnation: 0,
-                refusal: None,
+                rejection: None,
                 report: Default::default(),
             };
             assert_eq!(call(vote("counter", 7)).await, Ok(RaftResponse::RequestVote(granted)));

@@ -68,7 +68,7 @@ fn t_rpc_14_a_lost_connection_fails_its_calls_and_is_made_anew_at_once() {
         assert_eq!(first.await, Ok(RaftResponse::Ping));
         drop(other);
         let lost = second.await.unwrap_err();
-        assert!(matches!(lost, RpcError::Lost { .. }) && !lost.is_not_sent(), "{lost}");
+        assert!(matches!(lost, RpcError::ConnectionLost { .. }) && !lost.is_not_sent(), "{lost}");
         // Calls wait for the new connection.
         let third = setup.ping();
         let mut other = Other::accept(&mut *accept).await;
@@ -294,7 +294,7 @@ fn a_reader_that_stops_makes_calls_fail_instead_of_filling_the_memory() {
         let (mut overflows, mut others) = (0, 0);
         for call in calls {
             match call.await.unwrap_err() {
-                RpcError::NotConnected { why, .. } if why.contains("write overflow") => {
+                RpcError::NotConnected { reason: why, .. } if why.contains("write overflow") => {
                     overflows += 1
                 }
                 RpcError::TimedOut { .. } => others += 1,
@@ -343,7 +343,7 @@ fn answers_that_are_none_close_the_connection() {
             let mut other = Other::accept(&mut *accept).await;
             other.request_id().await;
             other.send(bytes).await;
-            assert!(matches!(call.await, Err(RpcError::Lost { .. })), "{bytes:?}");
+            assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })), "{bytes:?}");
         }
     });
 }
@@ -357,7 +357,7 @@ fn t_rpc_7_the_end_of_the_client_closes_its_connections_and_fails_its_calls() {
         let mut other = Other::accept(&mut *accept).await;
         other.request_id().await;
         drop(setup.client);
-        assert!(matches!(call.await, Err(RpcError::Lost { .. })));
+        assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
         assert_eq!(other.frame().await, None);
     });
 }
@@ -403,7 +403,7 @@ fn the_end_of_the_loop_fails_the_calls_of_its_client() {
     });
     drop(its_loop);
     run(async {
-        assert!(matches!(call.await, Err(RpcError::Lost { .. })));
+        assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
         drop(other);
         for _ in 0..2 {
             let error = setup.ping().await.unwrap_err();
@@ -433,7 +433,7 @@ fn a_closed_port_closes_its_connections_and_can_be_opened_again() {
             let text = format!("cannot listen on {at}: the address is in use, by another process");
             assert!(error.starts_with(&text), "{error}");
             server.listening.close().await;
-            assert!(matches!(call.await, Err(RpcError::Lost { .. })));
+            assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
             assert!(client.call(&server.at, RaftRequest::Ping, LONG).await.is_err());
             let again = Server::start_at(&at, net, Arc::default(), RpcOptions::default()).await;
             while let Err(error) = client.call(&again.at, RaftRequest::Ping, LONG).await {

@@ -21,23 +21,23 @@ struct JavaResponse {
 }
 
 const MEMBER: MemberReport = MemberReport {
-    readable: SupportedVersions { level: 2, app_version: 300 },
+    versions: SupportedVersions { protocol_version: 2, app_version: 300 },
     wall_ms: 1_800_000_000_000,
     halted_at: Some(LogIndex(4711)),
-    applied: Some(AppliedHash { after: LogIndex(3), upto: LogIndex(4096), sum: u64::MAX }),
+    applied: Some(AppliedHash { after: LogIndex(3), last: LogIndex(4096), hash: u64::MAX }),
 };
 
 /// The content of a request with this claim, and what a server reads there.
 fn told(entries: u64, readable: SupportedVersions) -> (Vec<u8>, SupportedVersions) {
     let RaftRequest::AppendEntries(mut request) = append(5, entries) else { unreachable!() };
-    request.readable = readable;
+    request.versions = readable;
     let bytes = encode_request(&RaftRequest::AppendEntries(request), 0).to_frame(1, 1);
     let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1000, &bytes) else {
         panic!("no request")
     };
     let read = decode_request(Class::AppendEntriesRequest, &frame.header, &frame.content);
     let Ok(RaftRequest::AppendEntries(read)) = read else { panic!("{read:?}") };
-    (frame.content.to_vec(), read.readable)
+    (frame.content.to_vec(), read.versions)
 }
 
 /// The content of an answer with this report, and what a leader reads there.
@@ -63,16 +63,16 @@ fn reported(report: MemberReport) -> (Vec<u8>, MemberReport) {
 
 #[test]
 fn heartbeats_say_what_all_members_read() {
-    let (plain, nothing) = told(0, SupportedVersions::LEAST);
-    let (content, read) = told(0, MEMBER.readable);
-    assert_eq!((nothing, read), (SupportedVersions::LEAST, MEMBER.readable));
+    let (plain, nothing) = told(0, SupportedVersions::MIN);
+    let (content, read) = told(0, MEMBER.versions);
+    assert_eq!((nothing, read), (SupportedVersions::MIN, MEMBER.versions));
     // Fields 103 and 104, behind what an older member and SOFAJRaft read.
     assert_eq!(content, [&plain[..], &[0xb8, 6, 2, 0xc0, 6, 0xac, 2]].concat());
 }
 
 #[test]
 fn requests_with_entries_are_as_short_as_before() {
-    assert_eq!(told(2, MEMBER.readable), told(2, SupportedVersions::LEAST));
+    assert_eq!(told(2, MEMBER.versions), told(2, SupportedVersions::MIN));
 }
 
 #[test]
@@ -89,13 +89,13 @@ fn answers_to_heartbeats_say_what_the_member_is() {
 #[test]
 fn strange_numbers_do_no_harm() {
     let odd = MemberReport {
-        readable: SupportedVersions { level: 0, app_version: u32::MAX },
+        versions: SupportedVersions { protocol_version: 0, app_version: u32::MAX },
         wall_ms: u64::MAX,
         halted_at: Some(LogIndex(u64::MAX)),
         applied: None,
     };
     let (_, read) = reported(odd);
-    assert_eq!(read.readable, SupportedVersions { level: 1, app_version: u32::MAX });
+    assert_eq!(read.versions, SupportedVersions { protocol_version: 1, app_version: u32::MAX });
     assert_eq!((read.wall_ms, read.halted_at), (u64::MAX, Some(LogIndex(i64::MAX as u64))));
-    assert_eq!(told(0, odd.readable).1, read.readable);
+    assert_eq!(told(0, odd.versions).1, read.versions);
 }

@@ -89,7 +89,7 @@ fn a_frame_that_waits_for_room_is_not_late() {
         raw.send(&second[..30]).await;
         wait_ms(10).await;
         let reply = later.0.lock().take().unwrap();
-        reply.answer(Ok(UserMessage::new("x", vec![0; 6 << 20])));
+        reply.send(Ok(UserMessage::new("x", vec![0; 6 << 20])));
         raw.send(&second[30..]).await;
         wait_ms(60_000).await;
         assert_eq!((raw.response().await.id, raw.response().await.id), (1, 2));

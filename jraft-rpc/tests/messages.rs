@@ -188,7 +188,7 @@ fn bad_numbers_and_names_are_refused_with_a_reason() {
 /// A node that adopts such a term has no higher term for an election, and keeps it for ever.
 #[test]
 fn terms_that_no_election_made_are_refused_in_every_message() {
-    let last = Term::LAST.0;
+    let last = Term::MAX.0;
     let ids = || Proto::default().ids();
     let vote = |term, of_log| ids().number(4, term).number(5, of_log).number(6, 0).number(7, 0);
     let entry = |term| Proto::default().number(1, term).number(2, 1);
@@ -366,7 +366,7 @@ proptest! {
     #[test]
     fn appends_come_back(
         mut entries in proptest::collection::vec(entry(), 0..20),
-        prev in 0..u64::from(u32::MAX), term in 0..=Term::LAST.0, probe in any::<bool>(),
+        prev in 0..u64::from(u32::MAX), term in 0..=Term::MAX.0, probe in any::<bool>(),
     ) {
         let RaftRequest::AppendEntries(mut append) = append(5, 0) else { unreachable!() };
         for (at, entry) in entries.iter_mut().enumerate() {
@@ -384,11 +384,11 @@ proptest! {
     }
 
     #[test]
-    fn responses_come_back(term in 0..=Term::LAST.0, yes: bool, incarnation: u64, lease: u64, last in proptest::option::of(0..u64::MAX / 2)) {
+    fn responses_come_back(term in 0..=Term::MAX.0, yes: bool, incarnation: u64, lease: u64, last in proptest::option::of(0..u64::MAX / 2)) {
         let last = last.map(LogIndex);
         let term = Term(term);
         for response in [
-            RaftResponse::RequestVote(RequestVoteResponse { term, granted: yes, incarnation, refusal: None, report: Default::default() }),
+            RaftResponse::RequestVote(RequestVoteResponse { term, granted: yes, incarnation, rejection: None, report: Default::default() }),
             RaftResponse::AppendEntries(AppendEntriesResponse { term, success: yes, last_log_index: last, incarnation, lease, report: Default::default() }),
             RaftResponse::TimeoutNow(TimeoutNowResponse { term, success: yes }),
         ] {

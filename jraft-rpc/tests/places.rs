@@ -62,7 +62,7 @@ fn idle_clients_make_room_and_silent_connections_take_none() {
             assert!(is_open(&mut newcomer).await);
             std::mem::forget(newcomer);
         }
-        assert_eq!(server.listening.traffic().connections.strangers, 3);
+        assert_eq!(server.listening.stats().connections.unidentified, 3);
         let [oldest, others @ ..] = &mut clients;
         assert!(!is_open(oldest).await);
         for client in others {

@@ -24,11 +24,11 @@ fn both_sides_count_the_same_bytes_and_each_refusal_has_its_reason() {
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let client = server.factory.client();
         client.call(&server.at, append(1, 1), LONG).await.unwrap();
-        let port = server.listening.traffic();
-        let peer = client.traffic().remove(0);
+        let port = server.listening.stats();
+        let peer = client.stats().remove(0);
         assert!(port.received_bytes > 100 && port.sent_bytes > 50, "{port:?}");
         assert_eq!((peer.sent_bytes, peer.received_bytes), (port.received_bytes, port.sent_bytes));
-        assert_eq!((port.connections.members, port.connections.strangers), (1, 0));
+        assert_eq!((port.connections.members, port.connections.unidentified), (1, 0));
 
         let mut stranger = server.raw().await;
         stranger.send(&request(b"nobody.Knows", Vec::new())).await;
@@ -38,8 +38,8 @@ fn both_sides_count_the_same_bytes_and_each_refusal_has_its_reason() {
         let mut other = server.raw().await;
         other.send(b"GET / HTTP/1.1\r\n\r\n").await;
         assert_eq!(other.frame().await, None);
-        let bad = server.listening.traffic().bad_requests;
-        assert_eq!((bad.unknown, bad.too_large, bad.frame, bad.stuck), (1, 1, 1, 0));
+        let bad = server.listening.stats().bad_requests;
+        assert_eq!((bad.unknown, bad.too_large, bad.frame, bad.stalled), (1, 1, 1, 0));
     });
 }
 
@@ -54,9 +54,9 @@ fn calls_that_bring_no_answer_are_counted_by_reason() {
         let lost = client.call(&server.at, append(2, 1), LONG);
         until("it arrives", || server.node.held.lock().len() == 2).await;
         server.listening.close().await;
-        assert!(matches!(lost.await, Err(RpcError::Lost { .. })));
+        assert!(matches!(lost.await, Err(RpcError::ConnectionLost { .. })));
         client.call(&server.at, append(3, 1), LONG).await.unwrap_err();
-        let peer = client.traffic().remove(0);
-        assert_eq!((peer.timed_out, peer.lost, peer.refused), (1, 1, 1), "{peer:?}");
+        let peer = client.stats().remove(0);
+        assert_eq!((peer.timed_out, peer.lost, peer.not_connected), (1, 1, 1), "{peer:?}");
     });
 }

@@ -97,7 +97,7 @@ fn silence_on_one_connection_makes_the_client_ask_on_the_other() {
             if !dies {
                 other.ack(id).await;
             }
-            assert!(matches!(call.await, Err(RpcError::Lost { .. })));
+            assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
             assert_eq!(began.elapsed().as_millis(), 4000);
             wait_ms(1).await;
             // The one that had nothing to do is made anew by its next call.
@@ -151,7 +151,7 @@ fn a_partition_ends_a_connection_with_megabytes_under_way_as_soon_as_the_other()
                     }
                 }
             });
-            assert!(matches!(entries.await, Err(RpcError::Lost { .. })));
+            assert!(matches!(entries.await, Err(RpcError::ConnectionLost { .. })));
             // If the other one answers, the line may just be slow.
             let expected = if other_answers { 8000..=10_000 } else { 4000..=4000 };
             assert!(expected.contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());

@@ -248,7 +248,7 @@ impl Clock for Threads {
     fn sleep_until(&self, _: MonoTime) -> BoxFuture<'static, ()> {
         unreachable!("a lane pauses")
     }
-    fn pause(&self, time: Duration) {
+    fn sleep_blocking(&self, time: Duration) {
         std::thread::sleep(time);
     }
 }

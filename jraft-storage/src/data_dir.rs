@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jraft_spi::entity::GroupId;
 use jraft_spi::env::Env;
-use jraft_spi::storage::{Durable, LOST_MEMBER, LogEngine, OpenedLog, StorageError};
+use jraft_spi::storage::{DATA_LOSS_REMEDY, Durable, LogEngine, OpenedLog, StorageError};
 use slog::Logger;
 
 use crate::disk::{Context, Disk, DiskLock, make_dir, read_small, replace_small};
@@ -71,7 +71,7 @@ impl DataDir {
         }
         Err(StorageError::Other(format!(
             "{} holds no log, but {} says that this node has taken part in its group: the log was lost, or its file system \
-             is not mounted. If it is lost, {LOST_MEMBER}",
+             is not mounted. If it is lost, {DATA_LOSS_REMEDY}",
             log.display(),
             meta.path().display()
         )))
@@ -154,8 +154,8 @@ impl LogEngine for DataDirEngine {
         })
     }
 
-    fn syncs(&self) -> u64 {
-        self.opened.as_ref().map_or(0, |(wal, _)| wal.syncs())
+    fn sync_count(&self) -> u64 {
+        self.opened.as_ref().map_or(0, |(wal, _)| wal.sync_count())
     }
 
     fn close(&mut self) -> Result<(), StorageError> {
@@ -173,7 +173,7 @@ fn identify(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
     if !is_known || is_empty {
         if !is_known && disk.exists(&path.join(LOG)).context("look for", path)? {
             return Err(StorageError::Other(format!(
-                "{} is missing, but a log is there: this is not a data directory of jraft, or it lost files. If it is one, {LOST_MEMBER}",
+                "{} is missing, but a log is there: this is not a data directory of jraft, or it lost files. If it is one, {DATA_LOSS_REMEDY}",
                 file.display()
             )));
         }

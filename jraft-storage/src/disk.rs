@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use jraft_spi::storage::{LOST_MEMBER, StorageError};
+use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 
 /// A file system. Names of new, renamed and removed files are durable after [`Disk::sync_dir`] of their directory only.
 pub trait Disk: Send + Sync + 'static {
@@ -288,7 +288,7 @@ impl<T> Context<T> for io::Result<T> {
             Err(error) if is_full(&error) => {
                 let dir = above(path).to_path_buf();
                 let source = Arc::new(error);
-                Err(StorageError::Full { dir, source, taken: 0 })
+                Err(StorageError::Full { dir, source, appended: 0 })
             }
             other => other.context(what, path),
         }
@@ -342,7 +342,7 @@ pub(crate) fn check_name(disk: &dyn Disk, path: &Path) -> Result<(), StorageErro
 pub(crate) fn removed(path: &Path) -> StorageError {
     StorageError::Other(format!(
         "{} was removed or moved while this node used it, so what it writes would be lost. If the files are elsewhere, move them \
-         back, and start the node again. If they are lost, {LOST_MEMBER}",
+         back, and start the node again. If they are lost, {DATA_LOSS_REMEDY}",
         path.display()
     ))
 }

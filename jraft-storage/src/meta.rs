@@ -46,7 +46,7 @@ impl FileMetaStorage {
         }
         let bytes = read_small(&*self.disk, &self.path, MAX_BYTES)?;
         let meta = decode(&bytes).map_err(|what| self.damaged(what))?;
-        if meta.term > Term::LAST {
+        if meta.term > Term::MAX {
             // Peers refuse such a term, so this node could not take part: it must not start.
             return Err(self.damaged(beyond_last(meta.term)));
         }
@@ -68,7 +68,7 @@ impl FileMetaStorage {
     }
 
     fn try_save(&self, meta: &RaftMeta) -> Result<(), StorageError> {
-        if meta.term > Term::LAST {
+        if meta.term > Term::MAX {
             return Err(StorageError::Other(beyond_last(meta.term)));
         }
         replace_small(&*self.disk, &self.path, &encode(meta)?)
@@ -78,7 +78,7 @@ impl FileMetaStorage {
         let file = self.path.clone();
         let group = String::new();
         let index = 0.into();
-        StorageError::Damaged { file, offset: 0, group, index, what }
+        StorageError::Corrupt { file, offset: 0, group, index, reason: what }
     }
 
     /// Runs `call` unless an earlier one failed: after a failure the storage is not used again. A full disk is no such failure.
@@ -115,12 +115,12 @@ fn encode(meta: &RaftMeta) -> Result<Vec<u8>, StorageError> {
         term: Some(term),
         votedfor: Some(vote.to_string()),
         longest_lease_ms: Some(meta.longest_lease_ms).filter(|longest| *longest != 0),
-        cluster_id: meta.cluster_id.numbers().collect(),
+        cluster_id: meta.cluster_id.to_wire().collect(),
         incarnation: Some(meta.incarnation).filter(|number| *number != 0),
-        reset_members: meta.reset.as_ref().map(|reset| reset.members.to_string()),
-        reset_instead_of: meta.reset.as_ref().map(|reset| reset.instead_of.0),
-        contradicted_by: meta.divergence.as_ref().map(|other| other.leader.to_string()),
-        contradicted_at: meta.divergence.as_ref().map(|other| other.index.0),
+        forced_conf: meta.forced_conf.as_ref().map(|reset| reset.members.to_string()),
+        forced_conf_term: meta.forced_conf.as_ref().map(|reset| reset.up_to_term.0),
+        diverged_leader: meta.divergence.as_ref().map(|other| other.leader.to_string()),
+        diverged_index: meta.divergence.as_ref().map(|other| other.index.0),
         ..Default::default()
     };
     let mut bytes = message.encode_to_vec();
@@ -138,7 +138,7 @@ fn checksum_field(checksum: u32) -> Vec<u8> {
 }
 
 fn beyond_last(term: Term) -> String {
-    format!("term {term} is beyond the last term, {}", Term::LAST)
+    format!("term {term} is beyond the last term, {}", Term::MAX)
 }
 
 fn decode(bytes: &[u8]) -> Result<RaftMeta, String> {
@@ -157,15 +157,15 @@ fn decode(bytes: &[u8]) -> Result<RaftMeta, String> {
     let vote: PeerId = vote.parse().map_err(|error| format!("its vote: {error}"))?;
     let voted_for = Some(vote).filter(|vote| !vote.is_empty());
     let longest_lease_ms = meta.longest_lease_ms.unwrap_or_default();
-    let cluster_id = ClusterId::of_numbers(&meta.cluster_id);
-    let reset = match meta.reset_members.as_deref().zip(meta.reset_instead_of) {
+    let cluster_id = ClusterId::from_wire(&meta.cluster_id);
+    let reset = match meta.forced_conf.as_deref().zip(meta.forced_conf_term) {
         Some((members, at)) => {
             let members = members.parse().map_err(|error| format!("its members: {error}"))?;
-            Some(ForcedConfiguration { members, instead_of: Term(at) })
+            Some(ForcedConfiguration { members, up_to_term: Term(at) })
         }
         None => None,
     };
-    let divergence = match meta.contradicted_by.as_deref().zip(meta.contradicted_at) {
+    let divergence = match meta.diverged_leader.as_deref().zip(meta.diverged_index) {
         Some((leader, index)) => {
             let leader = leader.parse().map_err(|error| format!("another leader: {error}"))?;
             Some(LogDivergence { leader, index: index.into() })
@@ -174,7 +174,15 @@ fn decode(bytes: &[u8]) -> Result<RaftMeta, String> {
     };
     let term = Term(term);
     let incarnation = meta.incarnation.unwrap_or_default();
-    Ok(RaftMeta { term, voted_for, longest_lease_ms, cluster_id, reset, incarnation, divergence })
+    Ok(RaftMeta {
+        term,
+        voted_for,
+        longest_lease_ms,
+        cluster_id,
+        forced_conf: reset,
+        incarnation,
+        divergence,
+    })
 }
 
 /// The first entry that an earlier version has skipped, or was about to skip.
@@ -183,7 +191,7 @@ fn decode(bytes: &[u8]) -> Result<RaftMeta, String> {
 /// an unfinished `skip`, which may have reached other members.
 fn skipped_entry(bytes: &[u8]) -> Option<u64> {
     let meta = pb::StablePbMeta::decode(proto_file::read(MESSAGE_NAME, bytes).ok()?).ok()?;
-    meta.skipped.first().or_else(|| meta.barred.first()).copied()
+    meta.skipped.first().or_else(|| meta.skip_pending.first()).copied()
 }
 
 const FILE_NAME: &str = "raft_meta";

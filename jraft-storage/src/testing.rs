@@ -184,7 +184,7 @@ impl Clock for Lanes {
         unreachable!("a lane pauses")
     }
 
-    fn pause(&self, time: Duration) {
+    fn sleep_blocking(&self, time: Duration) {
         self.0.lock().paused += time;
     }
 }

@@ -13,8 +13,8 @@ use jraft_core::members::Endpoint;
 use jraft_core::memory::Network;
 use jraft_core::option::RpcOptions;
 use jraft_core::rpc::{
-    Access, Listening, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, UserMessage,
-    UserProcessors,
+    Access, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener,
+    UserMessage, UserProcessors,
 };
 use jraft_core::{App, AppHandle, RaftError, RaftGroupService, Rejection, Runtime, Task, TlsFiles};
 use jraft_rpc::BoltRpcFactory;
@@ -89,7 +89,7 @@ fn documented_access() -> BTreeMap<String, [bool; 4]> {
 async fn is_allowed(client: &dyn RaftClientService, name: &str) -> bool {
     match client.invoke(&endpoint(0), UserMessage::new(name, ""), TIMEOUT).await {
         Err(RpcError::Remote(status)) => !status.is(RaftError::EACCES),
-        Err(RpcError::NotConnected { .. } | RpcError::Lost { .. }) => false,
+        Err(RpcError::NotConnected { .. } | RpcError::ConnectionLost { .. }) => false,
         // Like SOFAJRaft, the server ignores this request if it has no bolt header.
         Err(RpcError::TimedOut { .. }) => name == Class::AppendEntriesRequest.name(),
         _ => true,
@@ -239,7 +239,7 @@ impl World {
             .runtime(&Runtime::builder().env(self.env.clone()).build().unwrap())
             .in_memory(&Network::new())
             .rpc(Arc::clone(&transport) as _);
-        for access in [Access::Anyone, Access::Insider, Access::Member, Access::Admin] {
+        for access in [Access::Anyone, Access::MemberOrAdmin, Access::Member, Access::Admin] {
             let respond = |_, _| ready(Ok(UserMessage::new("done", "")));
             builder = builder.on_request(format!("Access::{access:?}"), access, respond);
         }
@@ -274,7 +274,7 @@ impl RaftRpcFactory for Transport {
         at: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         self.processors.get_or_init(|| Arc::clone(&user));
         self.bolt.listen(at, raft, user)
     }

@@ -9,7 +9,7 @@ use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 use jraft_core::message::{RaftRequest, RaftResponse, RequestVoteResponse};
 use jraft_core::rpc::{
-    Listening, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, UserMessage,
+    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,
 };
 use jraft_core::storage::Term;
@@ -41,15 +41,15 @@ impl RaftRpcFactory for Factory {
         at: &Endpoint,
         _raft: Arc<dyn RaftServerService>,
         _user: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
-        let port: Box<dyn Listening> = Box::new(Port(at.clone()));
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
+        let port: Box<dyn RpcListener> = Box::new(Port(at.clone()));
         Box::pin(async { Ok(port) })
     }
 }
 
 struct Port(Endpoint);
 
-impl Listening for Port {
+impl RpcListener for Port {
     fn endpoint(&self) -> &Endpoint {
         &self.0
     }
@@ -80,12 +80,12 @@ impl RaftClientService for Tease {
                     term,
                     granted,
                     incarnation: 0,
-                    refusal: None,
+                    rejection: None,
                     report: Default::default(),
                 }))
             }
             RaftRequest::Ping => Ok(RaftResponse::Ping),
-            _ => Err(RpcError::NotConnected { to: to.clone(), why: "never".to_owned() }),
+            _ => Err(RpcError::NotConnected { to: to.clone(), reason: "never".to_owned() }),
         };
         Box::pin(async { answer })
     }
@@ -96,7 +96,7 @@ impl RaftClientService for Tease {
         _request: UserMessage,
         _timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let error = RpcError::NotConnected { to: to.clone(), why: "never".to_owned() };
+        let error = RpcError::NotConnected { to: to.clone(), reason: "never".to_owned() };
         Box::pin(async { Err(error) })
     }
 }

@@ -280,7 +280,7 @@ fn t_node_63_and_64_change_peers_at_random_under_load() {
         // The clients run while the test waits for the change.
         for client in 0..3 {
             let (leader, acked) = (crowd.leader().clone(), Arc::clone(&acked));
-            crowd.world.env().on_loop("client", async move {
+            crowd.world.env().spawn_on_loop("client", async move {
                 for number in 0..3 {
                     let data = (round << 32 | client << 16 | number).to_be_bytes().to_vec();
                     let added = leader.propose::<usize>(data).await;

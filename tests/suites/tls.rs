@@ -262,7 +262,7 @@ fn flood(
     for (at, client) in (0..3).flat_map(|at| (0..320).map(move |client| (at, client))) {
         let to: Endpoint = cluster.address(at).parse().unwrap();
         let (net, clock, handshakes) = (net.clone(), env.clone(), Arc::clone(&handshakes));
-        env.on_loop("flood", async move {
+        env.spawn_on_loop("flood", async move {
             loop {
                 let Ok(mut stream) = net.connect(&to).await else {
                     // The backlog is full, or the member has shut down.
@@ -340,7 +340,7 @@ fn get(files: TlsFiles, port: &StatusPort, path: &'static str) -> String {
     let net = TlsNet::new(&client.env(), Arc::new(TcpNet), files).unwrap();
     let to = port.address().clone();
     let (sender, answer) = std::sync::mpsc::channel();
-    client.env().on_loop("browser", async move {
+    client.env().spawn_on_loop("browser", async move {
         let stream = net.connect(&to).await.unwrap();
         let mut answer = String::new();
         if let Ok(mut stream) = net.introduce(stream, &to).await {

@@ -162,7 +162,7 @@ fn append(group: &str, from: &str, to: &str, payloads: &[&'static [u8]]) -> Raft
         kind: AppendKind::Entries,
         entries: EntryBatch::new(payloads.iter().enumerate().map(entry).collect()),
         lease: None,
-        readable: Default::default(),
+        versions: Default::default(),
     })
 }
 
@@ -175,7 +175,7 @@ fn vote(group: &str, from: &str, to: &str) -> RaftRequest {
         term: Term(1_000_000),
         last_log: LogId::new(LogIndex(1_000_000), Term(999_999)),
         pre_vote: false,
-        needs_all: false,
+        needs_all_votes: false,
     })
 }
 
@@ -422,6 +422,6 @@ fn first_entry() -> RaftRequest {
             conf,
         )]),
         lease: None,
-        readable: Default::default(),
+        versions: Default::default(),
     })
 }

@@ -75,7 +75,7 @@ pub trait Clock: Send + Sync + 'static {
         Duration::ZERO
     }
     /// Blocks the calling thread, which must be a lane, to leave a disk to others. A simulated clock does nothing.
-    fn pause(&self, _time: Duration) {}
+    fn sleep_blocking(&self, _time: Duration) {}
 }
 
 /// Randomness: one stream per purpose, so that a new user of randomness does not disturb the others. The purpose names the
@@ -126,12 +126,16 @@ impl Env {
     }
 
     /// Runs a task on the loop.
-    pub fn on_loop(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn_on_loop(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
         self.spawn.spawn(name, &Place::Loop, Box::pin(task));
     }
 
     /// Runs a task on a lane of its own.
-    pub fn on_lane(
+    pub fn spawn_on_thread(
         &self,
         name: &'static str,
         lane: impl Into<String>,

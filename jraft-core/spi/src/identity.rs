@@ -8,7 +8,7 @@ pub enum Access {
     /// Any certificate that the port accepts.
     Anyone,
     /// That of a member or of an admin: for requests that show and do not change.
-    Insider,
+    MemberOrAdmin,
     /// That of a member: for requests of the protocol.
     Member,
     /// That of an admin: for requests that change a group.
@@ -29,10 +29,10 @@ pub struct Identity {
 
 impl Identity {
     /// Whether it may send a request that needs this.
-    pub const fn may(&self, access: Access) -> bool {
+    pub const fn has_access(&self, access: Access) -> bool {
         match access {
             Access::Anyone => true,
-            Access::Insider => self.is_member || self.is_admin,
+            Access::MemberOrAdmin => self.is_member || self.is_admin,
             Access::Member => self.is_member,
             Access::Admin => self.is_admin,
         }
@@ -52,7 +52,7 @@ impl fmt::Display for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Anyone => "anyone",
-            Self::Insider => "members and admins",
+            Self::MemberOrAdmin => "members and admins",
             Self::Member => "members",
             Self::Admin => "admins",
         })

@@ -68,7 +68,7 @@ impl Histogram {
     }
 
     /// A copy of what was counted so far.
-    pub fn distribution(&self) -> HistogramSnapshot {
+    pub fn snapshot(&self) -> HistogramSnapshot {
         let mut counts: Vec<u64> =
             self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
         let used = counts.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
@@ -79,7 +79,7 @@ impl Histogram {
 
 impl fmt::Debug for Histogram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.distribution().fmt(f)
+        self.snapshot().fmt(f)
     }
 }
 
@@ -146,7 +146,7 @@ impl HistogramSnapshot {
     }
 
     /// The buckets for Prometheus: upper edges from 62.5 us to 8.192 s, each twice the one before, and how many durations were not longer.
-    pub fn cumulated(&self) -> impl Iterator<Item = (Duration, u64)> {
+    pub fn cumulative_buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
         (0..18).map(|step| {
             let end = (step + 1) * 4;
             let below = self.counts.iter().take(end).sum();
@@ -179,11 +179,11 @@ mod tests {
     #[test]
     fn quantiles_and_buckets_tell_what_was_recorded() {
         let histogram = Histogram::default();
-        assert_eq!(histogram.distribution().quantile(0.5), None);
+        assert_eq!(histogram.snapshot().quantile(0.5), None);
         histogram.record(Duration::from_micros(100), 98);
-        let early = histogram.distribution();
+        let early = histogram.snapshot();
         histogram.record(Duration::from_millis(7), 2);
-        let seen = histogram.distribution();
+        let seen = histogram.snapshot();
         assert_eq!(seen.count(), 100);
         assert_eq!(seen.sum(), Duration::from_micros(98 * 100 + 2 * 7000));
         let is_near = |found: Option<Duration>, micros: u128| {
@@ -193,7 +193,7 @@ mod tests {
         is_near(seen.quantile(0.5), 100);
         is_near(seen.quantile(0.99), 7000);
         is_near(seen.since(&early).quantile(0.0), 7000);
-        let buckets: Vec<_> = seen.cumulated().collect();
+        let buckets: Vec<_> = seen.cumulative_buckets().collect();
         assert_eq!(buckets[0], (Duration::from_nanos(62_500), 0));
         assert_eq!(buckets[1], (Duration::from_micros(125), 98));
         assert_eq!(buckets[6], (Duration::from_millis(4), 98));

@@ -19,12 +19,12 @@ use crate::stats::{PeerStats, PortStats};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RpcError {
     /// There is no connection: the request was certainly not sent.
-    #[error("not connected to {to}: {why}")]
+    #[error("not connected to {to}: {reason}")]
     NotConnected {
         /// The endpoint.
         to: Endpoint,
         /// What the last attempt to connect ended with.
-        why: String,
+        reason: String,
     },
     /// No answer came in time: perhaps handled.
     #[error("{to} did not answer within {:?}", rounded(*after))]
@@ -35,31 +35,31 @@ pub enum RpcError {
         after: Duration,
     },
     /// The connection was lost before the answer came: perhaps handled.
-    #[error("the connection to {to} was lost: {why}")]
-    Lost {
+    #[error("the connection to {to} was lost: {reason}")]
+    ConnectionLost {
         /// The endpoint.
         to: Endpoint,
         /// Why.
-        why: String,
+        reason: String,
     },
     /// The other side answered with an error.
     #[error("{0}")]
     Remote(Status),
     /// The other side answered with something that is no answer to this request.
-    #[error("{to} answered with {what}")]
+    #[error("{to} answered with {response}")]
     Unexpected {
         /// The endpoint.
         to: Endpoint,
         /// What came.
-        what: String,
+        response: String,
     },
     /// The listener could not be opened.
-    #[error("cannot listen on {at}: {why}")]
+    #[error("cannot listen on {endpoint}: {reason}")]
     Listen {
         /// The address.
-        at: Endpoint,
+        endpoint: Endpoint,
         /// Why.
-        why: String,
+        reason: String,
     },
 }
 
@@ -90,18 +90,18 @@ pub trait RaftRpcFactory: Send + Sync + 'static {
         at: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>>;
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>>;
 }
 
 /// An open port. Dropping it closes the port in the background.
-pub trait Listening: Send + Sync {
+pub trait RpcListener: Send + Sync {
     /// The address that clients use.
     fn endpoint(&self) -> &Endpoint;
     /// Stops accepting, closes the connections.
     fn close(&self) -> BoxFuture<'static, ()>;
 
     /// What it has counted so far.
-    fn traffic(&self) -> PortStats {
+    fn stats(&self) -> PortStats {
         PortStats::default()
     }
 }
@@ -129,12 +129,12 @@ pub trait RaftClientService: Send + Sync + 'static {
 
     /// Tries a new connection, and says when it did so if the machine *refused* it: then no process listens at this port any more.
     /// Silence, an unreachable network and every other error are no refusal. Answers within a second.
-    fn refusal(&self, _to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
+    fn probe_port_closed(&self, _to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         ready(None)
     }
 
     /// What it has counted so far, for each endpoint that it knows.
-    fn traffic(&self) -> Vec<PeerStats> {
+    fn stats(&self) -> Vec<PeerStats> {
         Vec::new()
     }
 }
@@ -145,14 +145,17 @@ pub trait RaftServerService: Send + Sync + 'static {
     fn handle(&self, request: RaftRequest, reply: Replier<RaftResponse>);
 
     /// The same for a caller that awaits the answer. The request has arrived when this returns.
-    fn ask(&self, request: RaftRequest) -> BoxFuture<'static, Result<RaftResponse, Status>> {
-        let (reply, answer) = Replier::awaited();
+    fn handle_async(
+        &self,
+        request: RaftRequest,
+    ) -> BoxFuture<'static, Result<RaftResponse, Status>> {
+        let (reply, answer) = Replier::channel();
         self.handle(request, reply);
         answer
     }
 
     /// A connection has ended on which a leader at this address sent heartbeats. Perhaps its process has ended, too.
-    fn leader_hung_up(&self, _leader: &Endpoint) {}
+    fn on_leader_disconnected(&self, _leader: &Endpoint) {}
 }
 
 /// Finds the processor of a request of the application.
@@ -208,7 +211,7 @@ impl UserRequest {
 
     /// The same, sent by somebody who is known.
     #[must_use]
-    pub fn sent_by(mut self, identity: Option<Arc<Identity>>) -> Self {
+    pub fn with_identity(mut self, identity: Option<Arc<Identity>>) -> Self {
         self.identity = identity;
         self
     }
@@ -226,7 +229,7 @@ impl<T> Replier<T> {
     }
 
     /// Answers. An error goes out as the reference's ErrorResponse.
-    pub fn answer(mut self, result: Result<T, Status>) {
+    pub fn send(mut self, result: Result<T, Status>) {
         if let Some(send) = self.0.take() {
             send(result);
         }
@@ -235,7 +238,7 @@ impl<T> Replier<T> {
 
 impl<T: Send + 'static> Replier<T> {
     /// A token, and its answer for a caller that can wait.
-    pub fn awaited() -> (Self, BoxFuture<'static, Result<T, Status>>) {
+    pub fn channel() -> (Self, BoxFuture<'static, Result<T, Status>>) {
         let (sender, answer) = oneshot::channel();
         // The caller may have given up.
         let reply = Self::new(move |result| drop(sender.send(result)));

@@ -5,7 +5,7 @@
 //! [`sim_point!`]: crate::sim_point
 
 #[cfg(feature = "sim")]
-pub use hooks::{is_strict, point, set_points, set_strict};
+pub use hooks::{is_strict, point, set_point_hook, set_strict};
 
 /// A durable or role step, by name: a simulator may let the node die here. Without the feature `sim` it is nothing.
 #[macro_export]
@@ -29,24 +29,24 @@ mod hooks {
     use std::rc::Rc;
 
     /// Called at every point, with its name.
-    type Points = Rc<dyn Fn(&'static str)>;
+    type PointHook = Rc<dyn Fn(&'static str)>;
 
     thread_local! {
         // A simulator runs its nodes on one thread: its hook must not affect another test of the process.
-        static POINTS: RefCell<Option<Points>> = const { RefCell::new(None) };
+        static POINT_HOOK: RefCell<Option<PointHook>> = const { RefCell::new(None) };
         static STRICT: Cell<bool> = const { Cell::new(false) };
     }
 
     /// Calls `points` at every point that this thread passes.
-    pub fn set_points(points: Option<Points>) {
-        POINTS.set(points);
+    pub fn set_point_hook(hook: Option<PointHook>) {
+        POINT_HOOK.set(hook);
     }
 
     /// See [`sim_point!`](crate::sim_point).
     pub fn point(name: &'static str) {
-        let points = POINTS.with_borrow(Clone::clone);
-        if let Some(points) = points {
-            points(name);
+        let hook = POINT_HOOK.with_borrow(Clone::clone);
+        if let Some(hook) = hook {
+            hook(name);
         }
     }
 
@@ -70,7 +70,7 @@ mod tests {
     fn points_are_heard_on_this_thread_only() {
         let heard = Rc::new(RefCell::new(Vec::new()));
         let mine = Rc::clone(&heard);
-        super::set_points(Some(Rc::new(move |name| mine.borrow_mut().push(name))));
+        super::set_point_hook(Some(Rc::new(move |name| mine.borrow_mut().push(name))));
         crate::sim_point!("here");
         super::set_strict(true);
         assert!(super::is_strict());
@@ -81,7 +81,7 @@ mod tests {
             });
         });
         super::set_strict(false);
-        super::set_points(None);
+        super::set_point_hook(None);
         crate::sim_point!("there");
         assert_eq!(*heard.borrow(), ["here"]);
     }

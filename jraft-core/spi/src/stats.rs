@@ -31,7 +31,7 @@ pub struct Connections {
     /// All other authenticated connections. Without TLS, those that have sent a complete frame.
     pub clients: u64,
     /// Connections that have not authenticated yet, or that wait for a free place.
-    pub strangers: u64,
+    pub unidentified: u64,
 }
 
 /// Why requests were refused, and how often.
@@ -46,7 +46,7 @@ pub struct BadRequests {
     /// A frame was longer than the option `max_frame_bytes`.
     pub too_large: u64,
     /// A frame stopped in the middle.
-    pub stuck: u64,
+    pub stalled: u64,
     /// The certificate of the client does not allow the request.
     pub forbidden: u64,
     /// Too many connections waited for the application.
@@ -63,13 +63,13 @@ pub struct TlsStats {
     /// Connections that were refused, or gave up.
     pub failed_handshakes: u64,
     /// Connections without TLS that were let in, during a migration.
-    pub plain: u64,
+    pub plaintext: u64,
     /// How often changed files were taken over.
     pub reloads: u64,
     /// How often changed files were not taken over, since they did not fit together.
     pub failed_reloads: u64,
     /// When our own certificate ends (seconds since 1970).
-    pub own_expires: u64,
+    pub cert_expires: u64,
     /// When the first of the certificate authorities ends (seconds since 1970).
     pub ca_expires: u64,
 }
@@ -85,7 +85,7 @@ pub struct PeerStats {
     /// Bytes that were written to its connections.
     pub sent_bytes: u64,
     /// Calls that were not sent: there was no connection.
-    pub refused: u64,
+    pub not_connected: u64,
     /// Calls without an answer in time.
     pub timed_out: u64,
     /// Calls whose connection was lost before the answer.
@@ -95,6 +95,6 @@ pub struct PeerStats {
 impl PeerStats {
     /// Nothing yet.
     pub const fn new(to: Endpoint) -> Self {
-        Self { to, received_bytes: 0, sent_bytes: 0, refused: 0, timed_out: 0, lost: 0 }
+        Self { to, received_bytes: 0, sent_bytes: 0, not_connected: 0, timed_out: 0, lost: 0 }
     }
 }

@@ -11,7 +11,7 @@ use crate::entity::{
 };
 
 /// What to do with a member that lost entries or votes. Error texts end with it.
-pub const LOST_MEMBER: &str = "move its data directory away, and start it with an empty one: the leader of its group restores \
+pub const DATA_LOSS_REMEDY: &str = "move its data directory away, and start it with an empty one: the leader of its group restores \
     it. Keep the old directory until then: if most of the other members lost theirs, too, it is needed. Never start it with an \
     old copy, which has forgotten entries and votes that the others count on";
 
@@ -20,10 +20,10 @@ pub const LOST_MEMBER: &str = "move its data directory away, and start it with a
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
     /// A call to the operating system failed.
-    #[error("cannot {what}: {source}")]
+    #[error("cannot {operation}: {source}")]
     Io {
         /// What was tried, with the path.
-        what: String,
+        operation: String,
         /// Its error.
         #[source]
         source: Arc<io::Error>,
@@ -44,11 +44,11 @@ pub enum StorageError {
         #[source]
         source: Arc<io::Error>,
         /// So many entries of an append are in the log nevertheless.
-        taken: usize,
+        appended: usize,
     },
     /// The bytes on the disk are not what was written.
-    #[error("{} is damaged{}: {what}; {LOST_MEMBER}", file.display(), place(*offset, group, *index))]
-    Damaged {
+    #[error("{} is damaged{}: {reason}; {DATA_LOSS_REMEDY}", file.display(), place(*offset, group, *index))]
+    Corrupt {
         /// The file.
         file: PathBuf,
         /// Where in the file.
@@ -58,7 +58,7 @@ pub enum StorageError {
         /// The log index, as far as it is known; 0 otherwise.
         index: LogIndex,
         /// What is wrong.
-        what: String,
+        reason: String,
     },
     /// Another process, or another engine of this one, has the directory open.
     #[error("{} is in use: {holder}", path.display())]
@@ -88,8 +88,8 @@ impl StorageError {
     }
 
     /// An error of the operating system, with what was tried.
-    pub fn io(what: impl Into<String>, source: io::Error) -> Self {
-        Self::Io { what: what.into(), source: Arc::new(source) }
+    pub fn io(operation: impl Into<String>, source: io::Error) -> Self {
+        Self::Io { operation: operation.into(), source: Arc::new(source) }
     }
 }
 
@@ -188,7 +188,7 @@ pub trait LogEngine: Send + 'static {
     }
 
     /// How many syncs reached the disk so far; for metrics.
-    fn syncs(&self) -> u64 {
+    fn sync_count(&self) -> u64 {
         0
     }
 
@@ -285,7 +285,7 @@ impl Recovered {
     }
 
     /// An empty log whose next entry follows `index`.
-    pub fn behind(index: LogIndex) -> Self {
+    pub fn empty_after(index: LogIndex) -> Self {
         Self { first: index.next(), last: index, ..Self::empty() }
     }
 
@@ -358,7 +358,7 @@ pub struct RaftMeta {
     /// Which group this node belongs to, as far as that is committed.
     pub cluster_id: ClusterId,
     /// Members that an operator has named by hand, and that are not in the log yet.
-    pub reset: Option<ForcedConfiguration>,
+    pub forced_conf: Option<ForcedConfiguration>,
     /// The incarnation of this node, if it is not the number of its data directory, which was an old copy; otherwise 0.
     pub incarnation: u64,
     /// This group has two histories. Then the node takes no part, so that the log of the other side does not replace its own.
@@ -381,7 +381,7 @@ pub struct ForcedConfiguration {
     pub members: Configuration,
     /// They take the place of all configurations up to this term. A leader of a later one writes its own. An index would not do: what a
     /// snapshot holds stands at the index of its end.
-    pub instead_of: Term,
+    pub up_to_term: Term,
 }
 
 /// Keeps a [`RaftMeta`]. Runs on the lane of the log.

@@ -37,7 +37,7 @@ fn t_sto_27_corruption_is_seen() {
     entry.data = Bytes::from_static(b"hellp");
     let mismatch = entry.verify_checksum().unwrap_err();
     assert_eq!((mismatch.index, mismatch.term), (LogIndex(5), Term(1)));
-    assert_eq!((mismatch.expected, mismatch.real), (expected, entry.compute_checksum()));
+    assert_eq!((mismatch.expected, mismatch.actual), (expected, entry.compute_checksum()));
     entry.data = Bytes::from_static(b"hello");
     assert_eq!(entry.verify_checksum(), Ok(()));
     entry.id.index = LogIndex(6);

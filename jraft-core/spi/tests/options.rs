@@ -29,7 +29,7 @@ const OURS: [&str; 16] = [
     "max_frame_bytes",
     "max_open_requests_per_connection",
     "prefer_higher_priority",
-    "restore_lost_members",
+    "readmit_after_data_loss",
     "shutdown_timeout_ms",
     "snapshot_at_shutdown",
     "snapshot_bytes_per_sec",
@@ -164,7 +164,7 @@ fn each_default_is_the_references_or_differs_on_purpose() {
                 assert_eq!(names(&warnings), [snake]);
                 without_effect.push(name);
             }
-            Err(OptionError::Refused { .. }) => refused.push(name),
+            Err(OptionError::Unsupported { .. }) => refused.push(name),
             Err(other) => panic!("{other}"),
         }
     }

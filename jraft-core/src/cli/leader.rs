@@ -91,7 +91,7 @@ impl CliService {
     async fn pause(&self, time: Duration) {
         let (waits, over) = oneshot::channel::<()>();
         let env = self.env.clone();
-        self.env.on_loop("pause of a tool", async move {
+        self.env.spawn_on_loop("pause of a tool", async move {
             env.sleep(time).await;
             drop(waits);
         });

@@ -70,10 +70,10 @@ impl MemberStatus {
     }
 
     /// Whether it belongs to another group of this name than `leader`.
-    pub(super) fn is_apart_from(&self, leader: &Self) -> bool {
+    pub(super) fn conflicts_with(&self, leader: &Self) -> bool {
         let known = self.status.as_ref().zip(leader.status.as_ref());
         self.leader != leader.leader
-            && known.is_some_and(|(ours, theirs)| ours.cluster_id.is_apart_from(theirs.cluster_id))
+            && known.is_some_and(|(ours, theirs)| ours.cluster_id.conflicts_with(theirs.cluster_id))
     }
 }
 

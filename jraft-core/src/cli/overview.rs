@@ -90,7 +90,7 @@ impl Overview {
         let mut members: Vec<MemberRow> =
             answers.iter().map(|answer| row(answer, report.as_deref())).collect();
         for (member, answer) in members.iter_mut().zip(&answers) {
-            if leader.is_some_and(|leader| answer.is_apart_from(leader)) {
+            if leader.is_some_and(|leader| answer.conflicts_with(leader)) {
                 member.role = OTHER_GROUP.to_owned();
                 member.unhealthy = true;
                 member.troubles.push(OTHER_GROUP_ADVICE.to_owned());
@@ -230,7 +230,7 @@ mod tests {
 
     fn answer(peer: &str, leader: &str, own: u64) -> MemberStatus {
         let mut status = NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap());
-        status.cluster_id = ClusterId { own, parent: 0 };
+        status.cluster_id = ClusterId { current: own, parent: 0 };
         MemberStatus {
             peer: peer.parse().unwrap(),
             leader: Ok(leader.parse().unwrap()),

@@ -45,7 +45,7 @@ impl CliService {
         let leader = known.filter_map(of).find(|member| member.leads());
         for member in &members {
             let peer = member.peer.clone();
-            let is_foreign = leader.is_some_and(|leader| member.is_apart_from(leader));
+            let is_foreign = leader.is_some_and(|leader| member.conflicts_with(leader));
             asked.add(async move {
                 let records = match is_foreign {
                     true => Err(Status::new(RaftError::EINVAL, OTHER_GROUP)),

@@ -388,7 +388,7 @@ impl CliService {
         timeout: Duration,
     ) -> Result<CliResponse, Status> {
         let peer = Some(to.clone());
-        let request = CliRequest { group: group.clone(), peer, command, by: String::new() };
+        let request = CliRequest { group: group.clone(), peer, command, caller: String::new() };
         match self.call(to, RaftRequest::Cli(request), timeout).await? {
             RaftResponse::Cli(response) => Ok(response),
             _ => Err(strange(to)),

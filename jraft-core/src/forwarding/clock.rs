@@ -103,7 +103,7 @@ impl LeaderClock {
         let clock = Arc::clone(self);
         let node = node.clone();
         let env = node.inner().env.clone();
-        env.on_loop("alarm", async move {
+        env.spawn_on_loop("alarm", async move {
             while clock.is_set(&node) {
                 clock.wait(&node).await;
             }

@@ -141,7 +141,7 @@ impl UserProcessor for Processor {
 }
 
 fn answer(name: &str, reply: Replier, ending: &Ending) {
-    reply.answer(Ok(UserMessage::new(name, ending.encode())));
+    reply.send(Ok(UserMessage::new(name, ending.encode())));
 }
 
 /// Brings a command to the leader, and finds out what became of it. One that nobody will apply is sent again until the time is over.
@@ -238,7 +238,7 @@ impl Router<'_> {
         let call = Call { term, epoch: fence.number, payload: envelope::fence(fence).into() };
         let asked = ask(node, leader, &call, ATTEMPT);
         let routing = Arc::clone(routing);
-        env.on_loop("fence", async move {
+        env.spawn_on_loop("fence", async move {
             // If the leader has taken it, this member will see it in the log.
             if !matches!(asked.await, Ending::Committed(..)) {
                 routing.fates.lose_fence(fence);

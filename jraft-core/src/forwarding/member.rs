@@ -145,7 +145,7 @@ impl Routing {
         digests.put(at, StateHash::Busy);
         let own_version = self.program.version;
         let lane = format!("compare {}", node.id());
-        node.inner().env.on_lane("comparison", lane, async move {
+        node.inner().env.spawn_on_thread("comparison", lane, async move {
             digests.put(at, digest(save, own_version, &known));
         });
     }

@@ -122,7 +122,7 @@ fn forward(member: &Member, command: Bytes, needs: Needs) -> Routed {
     let routed = Routed { answer, sent: Arc::clone(&sent) };
     let env = member.node.inner().env.clone();
     let member = member.clone();
-    env.on_loop("routed proposal", async move {
+    env.spawn_on_loop("routed proposal", async move {
         // The caller may have dropped its future; the command goes on.
         drop(sender.send(route(member, command, needs, sent).await));
     });

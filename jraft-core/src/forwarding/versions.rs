@@ -121,7 +121,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// a time records the level. Runs while this node leads `term` and has something to record.
 pub(super) fn raise_version(leader: Member, term: Term) {
     let env = leader.node.inner().env.clone();
-    env.clone().on_loop("versions", async move {
+    env.clone().spawn_on_loop("versions", async move {
         let routing = &leader.routing;
         while !routing.clock.is_level_proven() || routing.version() < routing.program.version {
             let seen = leader.node.status();

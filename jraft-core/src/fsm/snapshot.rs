@@ -115,8 +115,12 @@ impl<'a> SnapshotWriter<'a> {
     /// There is no such file, or it cannot be read.
     pub fn add(&mut self, name: &str) -> io::Result<()> {
         check_names([name].into_iter()).map_err(invalid)?;
-        let content = Some(FileChecksum::of(self.draft.read(name)?)?);
-        self.files.push(SnapshotFile { name: name.to_owned(), content, ..SnapshotFile::default() });
+        let content = Some(FileChecksum::from_reader(self.draft.read(name)?)?);
+        self.files.push(SnapshotFile {
+            name: name.to_owned(),
+            size_and_crc: content,
+            ..SnapshotFile::default()
+        });
         Ok(())
     }
 
@@ -177,9 +181,9 @@ impl Drop for FileWriter<'_> {
         if let Err(error) = self.file.flush() {
             self.failed.get_or_insert(error);
         }
-        let content = Some(self.file.get_ref().sum.content());
+        let content = Some(self.file.get_ref().sum.size_and_crc());
         let name = std::mem::take(&mut self.name);
-        self.files.push(SnapshotFile { name, content, ..SnapshotFile::default() });
+        self.files.push(SnapshotFile { name, size_and_crc: content, ..SnapshotFile::default() });
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jraft_spi::env::{BoxFuture, Env, ready};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::{
-    Listening, RaftClientService, RaftRpcFactory, RaftServerService, Replier, RpcError,
+    RaftClientService, RaftRpcFactory, RaftServerService, Replier, RpcError, RpcListener,
     UserMessage, UserProcessors, UserRequest,
 };
 use jraft_spi::{Endpoint, RaftError, Status};
@@ -48,7 +48,7 @@ impl Network {
 
     fn find(&self, to: &Endpoint) -> Result<Server, RpcError> {
         let nobody =
-            || RpcError::NotConnected { to: to.clone(), why: "no server listens there".into() };
+            || RpcError::NotConnected { to: to.clone(), reason: "no server listens there".into() };
         self.0.read().get(to).cloned().ok_or_else(nobody)
     }
 }
@@ -68,17 +68,20 @@ impl RaftRpcFactory for Factory {
         at: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         let network = self.network.clone();
         let at = at.clone();
         Box::pin(async move {
             let mut servers = network.0.write();
             if servers.contains_key(&at) {
-                return Err(RpcError::Listen { at, why: "a server listens there already".into() });
+                return Err(RpcError::Listen {
+                    endpoint: at,
+                    reason: "a server listens there already".into(),
+                });
             }
             servers.insert(at.clone(), Server { raft, user });
             drop(servers);
-            Ok(Box::new(Port { network, at }) as Box<dyn Listening>)
+            Ok(Box::new(Port { network, at }) as Box<dyn RpcListener>)
         })
     }
 }
@@ -88,7 +91,7 @@ struct Port {
     at: Endpoint,
 }
 
-impl Listening for Port {
+impl RpcListener for Port {
     fn endpoint(&self) -> &Endpoint {
         &self.at
     }
@@ -137,7 +140,7 @@ impl RaftClientService for Client {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
         match self.network.find(to) {
-            Ok(server) => self.within(to.clone(), timeout, server.raft.ask(request)),
+            Ok(server) => self.within(to.clone(), timeout, server.raft.handle_async(request)),
             Err(error) => ready(Err(error)),
         }
     }
@@ -157,7 +160,7 @@ impl RaftClientService for Client {
             let error = RpcError::Remote(Status::new(RaftError::ENOENT, text));
             return ready(Err(error));
         };
-        let (reply, answer) = Replier::awaited();
+        let (reply, answer) = Replier::channel();
         processor.handle(UserRequest::new(request.body), reply);
         self.within(to.clone(), timeout, answer)
     }

@@ -72,12 +72,12 @@ impl SnapshotStorage for MemorySnapshotStorage {
         Ok(snapshot)
     }
 
-    fn settle(&mut self) -> Result<(), StorageError> {
+    fn finish_install(&mut self) -> Result<(), StorageError> {
         self.published.lock().installed = false;
         Ok(())
     }
 
-    fn tidy(&mut self, _removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
+    fn prune(&mut self, _removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         Ok(())
     }
 }

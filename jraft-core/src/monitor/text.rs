@@ -16,7 +16,7 @@ pub(super) fn line(text: &mut String, name: &str, labels: &str, value: f64) {
 }
 
 pub(super) fn histogram(text: &mut String, name: &str, labels: &str, seen: &HistogramSnapshot) {
-    for (edge, count) in seen.cumulated() {
+    for (edge, count) in seen.cumulative_buckets() {
         let edge = edge.as_secs_f64();
         let _ = writeln!(text, "jraft_{name}_bucket{{{labels},le=\"{edge}\"}} {count}");
     }

@@ -13,7 +13,7 @@ type Numbers = fn(&PortStats) -> Vec<(&'static str, u64)>;
 const PORTS: &[(&str, &str, &str, &str, Numbers)] = &[
     ("connections", "gauge", "who", "Open connections, by what their clients have shown", |port| {
         let open = port.connections;
-        vec![("member", open.members), ("client", open.clients), ("stranger", open.strangers)]
+        vec![("member", open.members), ("client", open.clients), ("stranger", open.unidentified)]
     }),
     ("received_bytes_total", "counter", "", "Bytes that came in", |port| {
         vec![("", port.received_bytes)]
@@ -25,7 +25,7 @@ const PORTS: &[(&str, &str, &str, &str, Numbers)] = &[
             ("frame", bad.frame),
             ("unknown", bad.unknown),
             ("too_large", bad.too_large),
-            ("stuck", bad.stuck),
+            ("stuck", bad.stalled),
             ("forbidden", bad.forbidden),
             ("busy", bad.busy),
         ]
@@ -37,7 +37,7 @@ const PORTS: &[(&str, &str, &str, &str, Numbers)] = &[
         tls(port, |tls| vec![("ok", tls.reloads), ("failed", tls.failed_reloads)])
     }),
     ("tls_expires_timestamp_seconds", "gauge", "what", "When certificates end", |port| {
-        tls(port, |tls| vec![("own", tls.own_expires), ("ca", tls.ca_expires)])
+        tls(port, |tls| vec![("own", tls.cert_expires), ("ca", tls.ca_expires)])
     }),
 ];
 
@@ -69,10 +69,10 @@ pub(super) fn calls(text: &mut String, nodes: &[Node]) {
     for node in nodes {
         let group = escaped(node.group().as_str());
         let me = escaped(&node.id().to_string());
-        for to in node.inner().client.traffic() {
+        for to in node.inner().client.stats() {
             let peer = escaped(&to.to.to_string());
             for (why, count) in
-                [("refused", to.refused), ("timeout", to.timed_out), ("lost", to.lost)]
+                [("refused", to.not_connected), ("timeout", to.timed_out), ("lost", to.lost)]
             {
                 let labels =
                     format!("group=\"{group}\",node=\"{me}\",peer=\"{peer}\",why=\"{why}\"");

@@ -37,7 +37,7 @@ impl NodeImpl {
                 }
             }
         };
-        self.env.on_loop("long calls", watch);
+        self.env.spawn_on_loop("long calls", watch);
     }
 
     /// The method of the application in which the lane of the state machine is, and how long it has lasted.

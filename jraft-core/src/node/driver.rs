@@ -177,7 +177,7 @@ impl NodeDriver {
                 let answer = self.node.client.call(to.endpoint(), request, timeout);
                 let node = Arc::clone(&self.node.inbox);
                 let task = async move { node.offer(Event::Answer(sent, answer.await)) };
-                self.node.env.on_loop("rpc answer", task);
+                self.node.env.spawn_on_loop("rpc answer", task);
             }
             Effect::SendSnapshot { to, timeout, sent, cluster_id } => {
                 self.send_snapshot(&to, timeout, sent, cluster_id);
@@ -204,11 +204,11 @@ impl NodeDriver {
                 if let Ok(RaftResponse::RequestVote(vote)) = &mut answer {
                     vote.report.wall_ms = self.node.env.wall_ms();
                 }
-                to.answer(answer.map_err(|why| why.status()));
+                to.send(answer.map_err(|why| why.status()));
             }
             Effect::AnswerHeartbeat { to, mut answer } => {
                 answer.report.wall_ms = self.node.env.wall_ms();
-                to.answer(Ok(RaftResponse::AppendEntries(answer)));
+                to.send(Ok(RaftResponse::AppendEntries(answer)));
             }
             Effect::Commit { from_disk, slices, upto } => {
                 let tasks = self.take_pending(upto);
@@ -247,7 +247,7 @@ impl NodeDriver {
             pause.await;
             lane.try_again();
         };
-        self.node.env.on_loop("full disk", task);
+        self.node.env.spawn_on_loop("full disk", task);
     }
 
     fn accept(&mut self, tasks: Vec<AcceptedTask>) {
@@ -275,7 +275,7 @@ impl NodeDriver {
         let patience = Duration::from_millis(self.node.options.rpc.rpc_default_timeout);
         let node = Arc::downgrade(&self.node);
         let late = self.node.env.sleep(patience);
-        self.node.env.on_loop("patience", async move {
+        self.node.env.spawn_on_loop("patience", async move {
             late.await;
             if let Some(node) = node.upgrade() {
                 node.fsm.push(FsmCommand::GiveUp(newest, why));

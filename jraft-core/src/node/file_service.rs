@@ -68,12 +68,12 @@ impl FileService {
         });
         let Some(Reader { files, lane, .. }) = reader else {
             let text = format!("Fail to find reader={}", request.reader_id);
-            return reply.answer(Err(Status::new(RaftError::ENOENT, text)));
+            return reply.send(Err(Status::new(RaftError::ENOENT, text)));
         };
         if request.name == TABLE_NAME {
             let data = files.table().encode().into();
             let table = GetFileResponse { data, eof: true };
-            return reply.answer(Ok(RaftResponse::GetFile(table)));
+            return reply.send(Ok(RaftResponse::GetFile(table)));
         }
         lane.push(Job::File(FileJob { files, request, reply }));
     }

@@ -36,9 +36,9 @@ impl Inquiries {
         let leader = leader.clone();
         let env = first.env.clone();
         let client = Arc::clone(&first.client);
-        env.on_loop("inquiry about a leader", async move {
+        env.spawn_on_loop("inquiry about a leader", async move {
             while inquiries.is_due(&leader) {
-                if let Some(tried) = client.refusal(&leader).await {
+                if let Some(tried) = client.probe_port_closed(&leader).await {
                     for node in &followers {
                         node.inner().inbox.offer(Event::LeaderGone(leader.clone(), tried));
                     }
@@ -66,7 +66,7 @@ impl NodeImpl {
         let since = env.clock.now();
         let purpose = format!("early election of {} at {}", self.id, since.as_nanos());
         let mut chance = env.rng.stream(&purpose);
-        self.env.on_loop("early election", async move {
+        self.env.spawn_on_loop("early election", async move {
             let mut pause = random_in(TURN * turns, PAUSE, &mut chance);
             for attempt in 1..=ATTEMPTS {
                 env.sleep(pause).await;

@@ -168,7 +168,7 @@ impl NodeImpl {
         self.inbox.offer(Event::Start);
         let turn = NodeDriver::new(Arc::clone(self));
         let threads = Arc::clone(&self.life.own_threads);
-        self.env.on_loop("node", async move {
+        self.env.spawn_on_loop("node", async move {
             threads.lock().push(thread::current().id());
             turn.run().await;
         });
@@ -190,7 +190,7 @@ impl NodeImpl {
     pub(crate) fn start_shutdown(self: &Arc<Self>) {
         if !self.life.stopping.swap(true, Ordering::SeqCst) {
             let node = Arc::clone(self);
-            self.env.on_loop("shutdown", async move { node.shut_down().await });
+            self.env.spawn_on_loop("shutdown", async move { node.shut_down().await });
         }
     }
 

@@ -1,6 +1,6 @@
 //! What a node finds on its disk at its start, and whether the parts belong together. If not, one of them was lost.
 
-use jraft_spi::storage::{LOST_MEMBER, RaftMeta, Recovered, StorageError};
+use jraft_spi::storage::{DATA_LOSS_REMEDY, RaftMeta, Recovered, StorageError};
 use jraft_spi::{LogIndex, NodeId};
 
 use crate::raft::state::snapshot::OpenedSnapshot;
@@ -56,5 +56,5 @@ fn check_log(id: &NodeId, log: &Recovered, snapshot: &OpenedSnapshot) -> Result<
 }
 
 fn lost(what: String) -> StorageError {
-    StorageError::Other(format!("{what}; {LOST_MEMBER}"))
+    StorageError::Other(format!("{what}; {DATA_LOSS_REMEDY}"))
 }

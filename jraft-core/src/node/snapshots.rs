@@ -61,7 +61,7 @@ impl NodeDriver {
             *end = last.id.index;
         }
         let reader = node.disks.files.open(files, Arc::clone(&node.disks.read_lane), &node.env);
-        let uri = SnapshotUri { at: node.id.peer.endpoint().clone(), reader_id: reader.id };
+        let uri = SnapshotUri { endpoint: node.id.peer.endpoint().clone(), reader_id: reader.id };
         let request = InstallSnapshotRequest {
             group: node.id.group.clone(),
             server: node.id.peer.clone(),
@@ -79,7 +79,7 @@ impl NodeDriver {
             lane.lane.push(SnapshotCommand::Tidy);
             node.inbox.offer(Event::Answer(sent, answer));
         };
-        env.on_loop("install answer", task);
+        env.spawn_on_loop("install answer", task);
     }
 }
 
@@ -106,7 +106,9 @@ async fn ask_to_install(
         match answer {
             Err(RpcError::TimedOut { .. }) if idle < timeout => {}
             // The peer fetches the rest when it has a connection again.
-            Err(RpcError::Lost { .. } | RpcError::NotConnected { .. }) if idle < patience => {
+            Err(RpcError::ConnectionLost { .. } | RpcError::NotConnected { .. })
+                if idle < patience =>
+            {
                 node.env.sleep(PAUSE).await;
             }
             _ => return answer,

@@ -48,7 +48,7 @@ impl RaftGroupService {
     {
         let group = group.try_into().map_err(Into::into);
         let me = me.try_into().map_err(Into::into);
-        RaftGroupBuilder::new(group, me.and_then(PeerId::reachable))
+        RaftGroupBuilder::new(group, me.and_then(PeerId::validate_port))
     }
 }
 
@@ -108,8 +108,8 @@ impl RaftGroupBuilder {
         C::Error: Into<ParseError>,
     {
         self.initial_conf = match conf.try_into().map_err(Into::into) {
-            Err(error) if error.is_no_members() => Ok(Configuration::default()),
-            conf => conf.and_then(Configuration::reachable),
+            Err(error) if error.is_empty_configuration() => Ok(Configuration::default()),
+            conf => conf.and_then(Configuration::validate_ports),
         };
         self
     }
@@ -123,7 +123,7 @@ impl RaftGroupBuilder {
         E: TryInto<Endpoint>,
         E::Error: Into<ParseError>,
     {
-        self.listen = Some(at.try_into().map_err(Into::into).and_then(Endpoint::reachable));
+        self.listen = Some(at.try_into().map_err(Into::into).and_then(Endpoint::validate_port));
         self
     }
 
@@ -293,7 +293,7 @@ impl RaftGroupBuilder {
         let plan = self.plan(runtime.clone())?;
         let (sender, started) = oneshot::channel();
         let env = plan.env.clone();
-        env.on_loop("start", async move {
+        env.spawn_on_loop("start", async move {
             let started = plan.carry_out(machine).await.map(|member| Unclaimed(Some(member)));
             // A caller that gave up: what comes back is dropped, and stops.
             drop(sender.send(started));

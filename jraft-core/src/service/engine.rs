@@ -100,8 +100,8 @@ impl<R: Send + 'static> LogEngine for OnLoop<R> {
         self.engine.may_block()
     }
 
-    fn syncs(&self) -> u64 {
-        self.engine.syncs()
+    fn sync_count(&self) -> u64 {
+        self.engine.sync_count()
     }
 
     fn close(&mut self) -> Result<(), StorageError> {

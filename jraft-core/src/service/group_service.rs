@@ -116,7 +116,7 @@ impl Member {
         let (sender, done) = oneshot::channel();
         let member = Arc::clone(self);
         let env = self.node.inner().env.clone();
-        env.on_loop("stop", async move {
+        env.spawn_on_loop("stop", async move {
             member.give_back().await;
             // Nobody waits: then nobody needs to know.
             let _ = sender.send(());

@@ -85,7 +85,7 @@ where
         let call = Arc::clone(&self.call);
         let name = Arc::clone(&self.name);
         let env = self.env.clone();
-        let mut answer = Box::pin(async move { reply.answer(call(request).await) });
+        let mut answer = Box::pin(async move { reply.send(call(request).await) });
         let watched = poll_fn(move |context| {
             let start = env.clock.now();
             let polled = answer.as_mut().poll(context);
@@ -100,7 +100,7 @@ where
             }
             polled
         });
-        self.env.on_loop("user request", watched);
+        self.env.spawn_on_loop("user request", watched);
     }
 }
 

@@ -42,7 +42,7 @@ impl Storages {
             // The caller may have given up.
             drop(sender.send(jraft_storage::DataDir::recover(&disk, &path, group, &from, &log)));
         };
-        env.on_lane("recover", "recover", task);
+        env.spawn_on_thread("recover", "recover", task);
         let gone = |_| Err(StorageError::Other("the thread that copies has ended".into()));
         done.await.unwrap_or_else(gone)
     }
@@ -109,8 +109,8 @@ mod tests {
         DataDir::recover(&any, &new, (&group, &members), &copy, &log).unwrap();
         let meta = DataDir::meta(disk, &new, &group).load().unwrap().expect("it was saved");
         assert_eq!(
-            meta.reset,
-            Some(ForcedConfiguration { members: members.clone(), instead_of: Term(2) })
+            meta.forced_conf,
+            Some(ForcedConfiguration { members: members.clone(), up_to_term: Term(2) })
         );
 
         // An operator has copied a newer snapshot into the folder of the old one.

@@ -42,7 +42,7 @@ impl Timer {
                 stopped: false,
             }),
         });
-        env.on_loop("timer", drive(shared.clone()));
+        env.spawn_on_loop("timer", drive(shared.clone()));
         Self { owner: Arc::new(Owner(shared)) }
     }
 

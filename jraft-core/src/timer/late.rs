@@ -64,7 +64,7 @@ impl LateRuns {
 
     /// How late the loop was when it should have woken.
     pub(super) fn all(&self) -> HistogramSnapshot {
-        self.all.distribution()
+        self.all.snapshot()
     }
 
     pub(super) fn runs(&self) -> Vec<LateRun> {

@@ -10,7 +10,7 @@ use jraft_core::message::{
     GetFileRequest, GetFileResponse, InstallSnapshotRequest, RaftRequest, RaftResponse,
 };
 use jraft_core::rpc::{
-    Listening, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, UserMessage,
+    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,
 };
 use jraft_core::snapshot::{FileChecksum, SnapshotFile, SnapshotTable, TABLE_NAME, sha256};
@@ -53,12 +53,12 @@ impl ByHand {
         request: RaftRequest,
     ) -> BoxFuture<'static, Result<RaftResponse, Status>> {
         let node = self.0.node.lock().unwrap().clone();
-        node.expect("the node listens").ask(request)
+        node.expect("the node listens").handle_async(request)
     }
 }
 
 pub(crate) fn gone(to: &Endpoint) -> RpcError {
-    RpcError::NotConnected { to: to.clone(), why: "nobody is there".into() }
+    RpcError::NotConnected { to: to.clone(), reason: "nobody is there".into() }
 }
 
 impl RaftRpcFactory for ByHand {
@@ -71,9 +71,9 @@ impl RaftRpcFactory for ByHand {
         at: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         _: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         *self.0.node.lock().unwrap() = Some(raft);
-        let port: Box<dyn Listening> = Box::new(Port(at.clone()));
+        let port: Box<dyn RpcListener> = Box::new(Port(at.clone()));
         ready(Ok(port))
     }
 }
@@ -125,10 +125,15 @@ impl Offer {
     }
 
     pub(crate) fn add(&mut self, name: &str, bytes: &[u8]) {
-        let content = Some(FileChecksum::of(bytes).unwrap());
+        let content = Some(FileChecksum::from_reader(bytes).unwrap());
         let sha256 = sha256(|to| to.write_all(bytes)).ok();
         let name = name.to_owned();
-        let file = SnapshotFile { name: name.clone(), content, sha256, ..SnapshotFile::default() };
+        let file = SnapshotFile {
+            name: name.clone(),
+            size_and_crc: content,
+            sha256,
+            ..SnapshotFile::default()
+        };
         self.table.files.push(file);
         self.files.insert(name, bytes.to_vec());
     }

@@ -7,7 +7,7 @@ use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
 use jraft_core::message::{RaftRequest, RaftResponse};
 use jraft_core::rpc::{
-    Listening, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, UserMessage,
+    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,
 };
 
@@ -39,8 +39,8 @@ impl RaftRpcFactory for Nobody {
         at: &Endpoint,
         _: Arc<dyn RaftServerService>,
         _: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
-        let port: Box<dyn Listening> = Box::new(Port(at.clone()));
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
+        let port: Box<dyn RpcListener> = Box::new(Port(at.clone()));
         ready(Ok(port))
     }
 }
@@ -68,7 +68,7 @@ impl RaftClientService for Nobody {
 /// A port that is only a name.
 pub(crate) struct Port(pub(crate) Endpoint);
 
-impl Listening for Port {
+impl RpcListener for Port {
     fn endpoint(&self) -> &Endpoint {
         &self.0
     }

@@ -116,13 +116,13 @@ impl Transport for Fake {
             match self.handle(&to, &request) {
                 Ok(answer) => Ok(UserMessage::new(NAME, json!(answer).to_string())),
                 Err(Fate::NotConnected) => {
-                    Err(RpcError::NotConnected { to, why: "refused".to_owned() })
+                    Err(RpcError::NotConnected { to, reason: "refused".to_owned() })
                 }
                 Err(Fate::Silence) => {
                     real_time::sleep(limit).await;
                     Err(RpcError::TimedOut { to, after: limit })
                 }
-                Err(_) => Err(RpcError::Lost { to, why: "reset".to_owned() }),
+                Err(_) => Err(RpcError::ConnectionLost { to, reason: "reset".to_owned() }),
             }
         })
     }

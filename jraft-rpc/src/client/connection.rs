@@ -157,7 +157,7 @@ impl Connection {
                 state.phase = Phase::Idle;
             }
             drop(state);
-            return self.fail(waiter, RpcError::NotConnected { to: self.to.clone(), why });
+            return self.fail(waiter, RpcError::NotConnected { to: self.to.clone(), reason: why });
         }
         let id = self.free_id(&state.table);
         let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX).max(1);
@@ -167,7 +167,7 @@ impl Connection {
         if begins {
             let keeper = Keeper(Some(Arc::clone(self)));
             // Without the lock: a loop that has ended drops the keeper within this call.
-            self.shared.env.on_loop("rpc-client", keeper.keep_connected());
+            self.shared.env.spawn_on_loop("rpc-client", keeper.keep_connected());
         }
         self.wake_writer.notify_one();
         if is_next {
@@ -343,9 +343,9 @@ impl Connection {
             let to = to.clone();
             let why = why.clone();
             let error = if before == Phase::Up {
-                RpcError::Lost { to, why }
+                RpcError::ConnectionLost { to, reason: why }
             } else {
-                RpcError::NotConnected { to, why }
+                RpcError::NotConnected { to, reason: why }
             };
             self.fail(waiter, error);
         }

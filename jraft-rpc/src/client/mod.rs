@@ -85,11 +85,11 @@ impl RaftClientService for BoltClient {
         wait(to.clone(), answered)
     }
 
-    fn refusal(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
+    fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         Box::pin(probe::refusal(Arc::clone(&self.shared), to.clone()))
     }
 
-    fn traffic(&self) -> Vec<PeerStats> {
+    fn stats(&self) -> Vec<PeerStats> {
         self.peers.lock().values().map(|peer| peer.traffic()).collect()
     }
 }
@@ -105,8 +105,12 @@ fn wait<T: Send + 'static>(
     answered: oneshot::Receiver<Result<T, RpcError>>,
 ) -> BoxFuture<'static, Result<T, RpcError>> {
     Box::pin(async move {
-        let gone =
-            |_| Err(RpcError::Lost { to, why: "the loop of the client has ended".to_owned() });
+        let gone = |_| {
+            Err(RpcError::ConnectionLost {
+                to,
+                reason: "the loop of the client has ended".to_owned(),
+            })
+        };
         answered.await.unwrap_or_else(gone)
     })
 }

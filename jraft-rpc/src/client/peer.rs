@@ -91,7 +91,7 @@ impl Peer {
         for connection in self.both() {
             traffic.received_bytes += connection.received.get();
             traffic.sent_bytes += connection.written();
-            traffic.refused += connection.failed.refused.get();
+            traffic.not_connected += connection.failed.refused.get();
             traffic.timed_out += connection.failed.timed_out.get();
             traffic.lost += connection.failed.lost.get();
         }

@@ -36,7 +36,9 @@ impl Waiter {
     pub(super) fn answer(self, from: &Endpoint, frame: &ResponseFrame) -> bool {
         let explain = |error| match error {
             ResponseError::Remote(status) => RpcError::Remote(status),
-            ResponseError::Unexpected(what) => RpcError::Unexpected { to: from.clone(), what },
+            ResponseError::Unexpected(what) => {
+                RpcError::Unexpected { to: from.clone(), response: what }
+            }
         };
         match self {
             Self::Raft(expected, to) => tell(to, decode_response(expected, frame).map_err(explain)),

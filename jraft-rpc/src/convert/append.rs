@@ -36,10 +36,10 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
         put_own(&mut first, LEASE_NUMBER_KEY, lease.number);
         put_own(&mut first, LEASE_MS_KEY, lease.ms);
     }
-    request.cluster_id.numbers().for_each(|number| put_own(&mut first, CLUSTER_ID_KEY, number));
+    request.cluster_id.to_wire().for_each(|number| put_own(&mut first, CLUSTER_ID_KEY, number));
     let (metas, data) = match request.kind {
         AppendKind::Heartbeat => {
-            put_readable(&mut first, request.readable);
+            put_readable(&mut first, request.versions);
             (Bytes::new(), Bytes::new())
         }
         AppendKind::Probe => {
@@ -117,7 +117,10 @@ fn put_meta_fields(out: &mut Vec<u8>, entry: &LogEntry) {
 }
 
 /// What is left out counts as 1.
-fn put_readable(out: &mut Vec<u8>, SupportedVersions { level, app_version }: SupportedVersions) {
+fn put_readable(
+    out: &mut Vec<u8>,
+    SupportedVersions { protocol_version: level, app_version }: SupportedVersions,
+) {
     for (key, number) in [(LEVEL_KEY, level), (APP_VERSION_KEY, app_version)] {
         if number > 1 {
             put_own(out, key, number.into());
@@ -162,7 +165,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         entries: EntryBatch::new(entries),
         lease: body.lease,
         cluster_id: body.cluster_id,
-        readable: SupportedVersions::from_numbers(body.level, body.app_version),
+        versions: SupportedVersions::from_numbers(body.level, body.app_version),
     })
 }
 
@@ -246,7 +249,7 @@ impl<'a> Body<'a> {
                 _ => reader.skip(key)?,
             }
         }
-        body.cluster_id = ClusterId::of_numbers(&cluster_id);
+        body.cluster_id = ClusterId::from_wire(&cluster_id);
         body.lease = lease_number.zip(lease_ms).map(|(number, ms)| LeaseRequest { number, ms });
         Ok(body)
     }
@@ -316,7 +319,7 @@ fn read_command(meta: &[u8]) -> Option<(LogEntry, usize)> {
     };
     let term = Term(term);
     let data_len = usize::try_from(data_len.cast_signed()).ok()?;
-    if kind != EntryType::Data as u64 || term > Term::LAST || !meta.is_empty() {
+    if kind != EntryType::Data as u64 || term > Term::MAX || !meta.is_empty() {
         return None;
     }
     let mut entry = LogEntry::data(LogId::new(LogIndex::ZERO, term), Bytes::new());

@@ -1,8 +1,8 @@
 //! The requests of tools, and their answers.
 
 use bytes::Bytes;
-use jraft_spi::message::{BeforeAndAfter, CliCommand, CliRequest, CliResponse};
-use jraft_spi::snapshot::MAX_META;
+use jraft_spi::message::{CliCommand, CliRequest, CliResponse, PeerListChange};
+use jraft_spi::snapshot::MAX_META_BYTES;
 use jraft_spi::{Configuration, PeerId, pb};
 use prost::Message;
 
@@ -122,7 +122,7 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Reject
         }
         _ => return Err(Rejection::invalid("no request of a tool")),
     };
-    Ok(CliRequest { group: group(group_id.as_deref())?, peer: to, command, by: String::new() })
+    Ok(CliRequest { group: group(group_id.as_deref())?, peer: to, command, caller: String::new() })
 }
 
 /// The class of the answer.
@@ -147,7 +147,7 @@ fn leader(text: Option<String>) -> Result<Option<PeerId>, Rejection> {
 
 /// An empty text is two bytes here, and 24 in memory.
 fn check_size(content: &Bytes) -> Result<(), Rejection> {
-    if content.len() > MAX_META {
+    if content.len() > MAX_META_BYTES {
         return Err(Rejection::invalid(format!(
             "a message to or from a tool of {} bytes",
             content.len()
@@ -198,10 +198,10 @@ pub(super) fn decode_response(
     let new = peers("field 2", &lists.new_learners)?;
     let response = match class {
         Class::GetPeersResponse => CliResponse::Members(Configuration::new(old, new)),
-        Class::AddPeerResponse => CliResponse::AddPeer(BeforeAndAfter { old, new }),
-        Class::RemovePeerResponse => CliResponse::RemovePeer(BeforeAndAfter { old, new }),
-        Class::ChangePeersResponse => CliResponse::ChangePeers(BeforeAndAfter { old, new }),
-        _ => CliResponse::Learners(BeforeAndAfter { old, new }),
+        Class::AddPeerResponse => CliResponse::AddPeer(PeerListChange { old, new }),
+        Class::RemovePeerResponse => CliResponse::RemovePeer(PeerListChange { old, new }),
+        Class::ChangePeersResponse => CliResponse::ChangePeers(PeerListChange { old, new }),
+        _ => CliResponse::Learners(PeerListChange { old, new }),
     };
     Ok((response, lists.error_response))
 }

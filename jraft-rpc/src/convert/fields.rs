@@ -35,8 +35,8 @@ pub(super) fn any_peer(field: &str, text: Option<&str>) -> Result<Option<PeerId>
 pub(super) fn term(field: &str, value: Option<i64>) -> Result<Term, Rejection> {
     let value = required(field, value)?;
     let term = u64::try_from(value).map(Term).map_err(|_| negative(field, value))?;
-    if term > Term::LAST {
-        let last = Term::LAST;
+    if term > Term::MAX {
+        let last = Term::MAX;
         return Err(Rejection::invalid(format!(
             "{field} is beyond the last term, {last}: {value}"
         )));

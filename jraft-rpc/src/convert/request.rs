@@ -27,8 +27,8 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
                 last_log_term: Some(vote.last_log.term.0.cast_signed()),
                 last_log_index: Some(vote.last_log.index.0.cast_signed()),
                 pre_vote: Some(vote.pre_vote),
-                needs_all: vote.needs_all.then_some(true),
-                cluster_id: vote.cluster_id.numbers().collect(),
+                needs_all_votes: vote.needs_all_votes.then_some(true),
+                cluster_id: vote.cluster_id.to_wire().collect(),
             },
         ),
         RaftRequest::AppendEntries(append) => append::encode(append),
@@ -39,7 +39,7 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
                 server_id: Some(now.server.to_string()),
                 peer_id: Some(now.peer.to_string()),
                 term: Some(now.term.0.cast_signed()),
-                cluster_id: now.cluster_id.numbers().collect(),
+                cluster_id: now.cluster_id.to_wire().collect(),
                 cause: (now.cause != Cause::Unknown).then(|| now.cause.to_string()),
             },
         ),
@@ -106,8 +106,8 @@ fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, Rejection> {
             term("last_log_term", vote.last_log_term)?,
         ),
         pre_vote: required("pre_vote", vote.pre_vote)?,
-        needs_all: vote.needs_all.unwrap_or_default(),
-        cluster_id: ClusterId::of_numbers(&vote.cluster_id),
+        needs_all_votes: vote.needs_all_votes.unwrap_or_default(),
+        cluster_id: ClusterId::from_wire(&vote.cluster_id),
     })
 }
 
@@ -118,7 +118,7 @@ fn decode_timeout_now(content: &Bytes) -> Result<TimeoutNowRequest, Rejection> {
         group: group(now.group_id.as_deref())?,
         server: peer("server_id", now.server_id.as_deref())?,
         term: term("term", now.term)?,
-        cluster_id: ClusterId::of_numbers(&now.cluster_id),
+        cluster_id: ClusterId::from_wire(&now.cluster_id),
         cause: now.cause.map(Cause::from).unwrap_or_default(),
     })
 }

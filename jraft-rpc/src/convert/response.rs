@@ -25,15 +25,15 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
             let term = Some(vote.term.0.cast_signed());
             let granted = Some(vote.granted);
             let incarnation = Some(vote.incarnation).filter(|known| *known != 0);
-            let refusal = vote.refusal.map(|refusal| refusal as u32);
+            let refusal = vote.rejection.map(|refusal| refusal as u32);
             let report = ReportFields::of(vote.report);
             let vote = pb::RequestVoteResponse {
                 term,
                 granted,
                 error_response: None,
                 incarnation,
-                refusal,
-                level: report.level,
+                rejection: refusal,
+                protocol_version: report.level,
                 app_version: report.app_version,
                 wall_ms: report.wall_ms,
                 halted_at: report.halted_at,
@@ -49,7 +49,7 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
                 error_response: None,
                 incarnation: Some(append.incarnation).filter(|known| *known != 0),
                 lease_number: Some(append.lease).filter(|lease| *lease != 0),
-                level: report.level,
+                protocol_version: report.level,
                 app_version: report.app_version,
                 wall_ms: report.wall_ms,
                 halted_at: report.halted_at,
@@ -202,9 +202,9 @@ pub fn decode_response(
                 term: term("term", vote.term)?,
                 granted: required("granted", vote.granted)?,
                 incarnation: vote.incarnation.unwrap_or_default(),
-                refusal: vote.refusal.and_then(VoteRejection::from_number),
+                rejection: vote.rejection.and_then(VoteRejection::from_number),
                 report: ReportFields {
-                    level: vote.level,
+                    level: vote.protocol_version,
                     app_version: vote.app_version,
                     wall_ms: vote.wall_ms,
                     halted_at: vote.halted_at,
@@ -254,7 +254,7 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
     refuse_field_99(append.error_response)?;
     let last = append.last_log_index.map(|last| index("last_log_index", Some(last))).transpose()?;
     let fields = ReportFields {
-        level: append.level,
+        level: append.protocol_version,
         app_version: append.app_version,
         wall_ms: append.wall_ms,
         halted_at: append.halted_at,
@@ -269,14 +269,14 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
     }))
 }
 
-fn write_applied(AppliedHash { after, upto, sum }: AppliedHash) -> Vec<u64> {
+fn write_applied(AppliedHash { after, last: upto, hash: sum }: AppliedHash) -> Vec<u64> {
     vec![after.0, upto.0, sum]
 }
 
 /// Nothing if a newer version of this library says it in another way.
 fn read_applied(numbers: &[u64]) -> Option<AppliedHash> {
     let [after, upto, sum] = *numbers else { return None };
-    Some(AppliedHash { after: LogIndex(after), upto: LogIndex(upto), sum })
+    Some(AppliedHash { after: LogIndex(after), last: LogIndex(upto), hash: sum })
 }
 
 /// The fields of a [`MemberReport`] that two answers have. One that says nothing is left out.
@@ -288,9 +288,9 @@ struct ReportFields {
 }
 
 impl ReportFields {
-    fn of(MemberReport { readable, wall_ms, halted_at, .. }: MemberReport) -> Self {
+    fn of(MemberReport { versions: readable, wall_ms, halted_at, .. }: MemberReport) -> Self {
         Self {
-            level: Some(readable.level).filter(|level| *level > 1),
+            level: Some(readable.protocol_version).filter(|level| *level > 1),
             app_version: Some(readable.app_version).filter(|version| *version > 1),
             wall_ms: Some(wall_ms).filter(|wall| *wall != 0),
             halted_at: halted_at.map(|index| index.0),
@@ -301,7 +301,7 @@ impl ReportFields {
         let level = self.level.unwrap_or_default();
         let app_version = self.app_version.unwrap_or_default();
         MemberReport {
-            readable: SupportedVersions::from_numbers(level, app_version),
+            versions: SupportedVersions::from_numbers(level, app_version),
             wall_ms: self.wall_ms.unwrap_or_default(),
             halted_at: self.halted_at.map(|index| LogIndex(index.min(LAST_INDEX))),
             applied: None,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jraft_spi::message::{
     GetFileRequest, GetFileResponse, InstallSnapshotRequest, InstallSnapshotResponse,
 };
-use jraft_spi::snapshot::{MAX_META, MAX_NAME, read_snapshot_meta, snapshot_meta};
+use jraft_spi::snapshot::{MAX_META_BYTES, MAX_NAME_BYTES, read_snapshot_meta, snapshot_meta};
 use jraft_spi::{ClusterId, RaftError, Status, pb};
 
 use super::Rejection;
@@ -22,14 +22,14 @@ pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest
             term: Some(install.term.0.cast_signed()),
             meta: Some(snapshot_meta(&install.last)),
             uri: Some(install.uri.to_string()),
-            cluster_id: install.cluster_id.numbers().collect(),
+            cluster_id: install.cluster_id.to_wire().collect(),
         },
     )
 }
 
 pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, Rejection> {
     // An empty member is two bytes here, and 24 in memory.
-    if content.len() > MAX_META {
+    if content.len() > MAX_META_BYTES {
         return Err(Rejection::invalid(format!("a request to install of {} bytes", content.len())));
     }
     let install: pb::InstallSnapshotRequest = parse(content)?;
@@ -40,7 +40,7 @@ pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, 
         group: group(install.group_id.as_deref())?,
         server: peer("server_id", install.server_id.as_deref())?,
         term: term("term", install.term)?,
-        cluster_id: ClusterId::of_numbers(&install.cluster_id),
+        cluster_id: ClusterId::from_wire(&install.cluster_id),
         last: read_snapshot_meta(&meta)
             .map_err(|why| Rejection::invalid(format!("the snapshot: {why}")))?
             .into(),
@@ -71,7 +71,7 @@ pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, Rejecti
         let text = format!("Invalid request: {what}, offset={offset}, count={count}");
         Rejection::Invalid(Status::new(RaftError::EREQUEST, text))
     };
-    if name.len() > MAX_NAME {
+    if name.len() > MAX_NAME_BYTES {
         return Err(bad(&format!("a file name of {} bytes", name.len())));
     }
     Ok(GetFileRequest {

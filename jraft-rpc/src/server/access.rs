@@ -51,7 +51,7 @@ pub(super) fn objection(badge: Option<&Badge>, needs: Access) -> Option<String> 
     let identity = &badge?.identity;
     let hint = "see `members` and `admins` in the server's TLS settings";
     let why = || format!("this is for {needs} only, and the sender is {identity}: {hint}");
-    (!identity.may(needs)).then(why)
+    (!identity.has_access(needs)).then(why)
 }
 
 /// Why a client may not speak for the member in whose name it sends a request.

@@ -130,7 +130,7 @@ impl Connection {
             state.buffered = 0;
             std::mem::take(&mut state.leaders)
         });
-        leaders.iter().for_each(|leader| self.context.raft.leader_hung_up(leader));
+        leaders.iter().for_each(|leader| self.context.raft.on_leader_disconnected(leader));
     }
 
     /// Changes the state, wakes the tasks that wait for the change, and tells the port how much this connection holds.

@@ -64,7 +64,7 @@ fn raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFra
 
 fn hand_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut message: RaftRequest) {
     if let RaftRequest::Cli(asked) = &mut message {
-        asked.by = client_in_words(connection);
+        asked.caller = client_in_words(connection);
     }
     if let RaftRequest::RequestVote(vote) = &message {
         let Context { env, sightings, .. } = &*connection.context;
@@ -135,7 +135,7 @@ fn user_request(
         connection.blame(Fault::Busy, "refused a request", text);
         return at_once(connection, &request, Content::Error(status));
     };
-    processor.handle(UserRequest::new(request.content).sent_by(identity), reply);
+    processor.handle(UserRequest::new(request.content).with_identity(identity), reply);
 }
 
 /// Only this case gets the bare status: clients take it as proof that the request was not handled.

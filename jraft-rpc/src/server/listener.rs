@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jraft_spi::Endpoint;
 use jraft_spi::env::BoxFuture;
-use jraft_spi::rpc::{Listening, RpcError};
+use jraft_spi::rpc::{RpcError, RpcListener};
 use jraft_spi::stats::PortStats;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -65,12 +65,12 @@ impl Listener {
         });
         let task = Arc::clone(&shared);
         let env = &shared.context.env;
-        env.on_loop("rpc-accept", async move { task.accept(accept).await });
+        env.spawn_on_loop("rpc-accept", async move { task.accept(accept).await });
         Self { endpoint, shared }
     }
 }
 
-impl Listening for Listener {
+impl RpcListener for Listener {
     fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
@@ -89,7 +89,7 @@ impl Listening for Listener {
         })
     }
 
-    fn traffic(&self) -> PortStats {
+    fn stats(&self) -> PortStats {
         let Context { meters, door, .. } = &*self.shared.context;
         let mut traffic = {
             let state = self.shared.state.lock();
@@ -162,7 +162,7 @@ impl Shared {
             (id, connection)
         };
         let shared = Arc::clone(self);
-        self.context.env.on_loop("rpc-connection", async move {
+        self.context.env.spawn_on_loop("rpc-connection", async move {
             let _ended = OnDrop(|| shared.note_connection_ended(id));
             tokio::select! {
                 biased;
@@ -274,7 +274,7 @@ pub(crate) fn listen_error(at: &Endpoint, error: &io::Error) -> RpcError {
         io::ErrorKind::AddrInUse => IN_USE.to_owned(),
         _ => error.to_string(),
     };
-    RpcError::Listen { at: at.clone(), why }
+    RpcError::Listen { endpoint: at.clone(), reason: why }
 }
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

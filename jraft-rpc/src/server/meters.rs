@@ -60,7 +60,7 @@ impl Meters {
         bad.frame = count(Fault::Frame);
         bad.unknown = count(Fault::Unknown);
         bad.too_large = count(Fault::TooLarge);
-        bad.stuck = count(Fault::Stuck);
+        bad.stalled = count(Fault::Stuck);
         bad.forbidden = count(Fault::Forbidden);
         bad.busy = count(Fault::Busy);
         bad
@@ -73,7 +73,7 @@ fn by_kind(open: impl Iterator<Item = ConnectionKind>) -> Connections {
         *match kind {
             ConnectionKind::Member => &mut connections.members,
             ConnectionKind::Client => &mut connections.clients,
-            ConnectionKind::Stranger => &mut connections.strangers,
+            ConnectionKind::Stranger => &mut connections.unidentified,
         } += 1;
     }
     connections

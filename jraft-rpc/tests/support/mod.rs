@@ -109,7 +109,7 @@ impl FakeNode {
         let mut held = self.held.lock();
         let at = held.iter().position(|(index, _)| *index == first).unwrap();
         let (index, to) = held.remove(at);
-        to.answer(Ok(appended(index)));
+        to.send(Ok(appended(index)));
     }
 
     pub fn seen_indexes(&self) -> Vec<u64> {
@@ -147,7 +147,7 @@ impl RaftServerService for FakeNode {
                 term: vote.term,
                 granted: !vote.pre_vote,
                 incarnation: 0,
-                refusal: None,
+                rejection: None,
                 report: Default::default(),
             })),
             RaftRequest::AppendEntries(append) => {
@@ -179,7 +179,7 @@ impl RaftServerService for FakeNode {
                 .map(RaftResponse::GetLeader)
                 .ok_or_else(|| Status::new(RaftError::EAGAIN, "Unknown leader")),
         };
-        reply.answer(answer);
+        reply.send(answer);
     }
 }
 
@@ -208,16 +208,16 @@ impl UserProcessor for Echo {
     }
     fn handle(&self, request: UserRequest, reply: Replier) {
         match &request.body[..] {
-            b"refuse" => reply.answer(Err(Status::new(RaftError::EPERM, "refused"))),
+            b"refuse" => reply.send(Err(Status::new(RaftError::EPERM, "refused"))),
             b"drop" => drop(reply),
             b"keep" => std::mem::forget(reply),
-            b"large" => reply.answer(Ok(UserMessage::new("x", vec![0; (64 << 20) + 1]))),
+            b"large" => reply.send(Ok(UserMessage::new("x", vec![0; (64 << 20) + 1]))),
             b"who" => {
                 let who =
                     request.identity.map_or_else(String::new, |identity| identity.to_string());
-                reply.answer(Ok(UserMessage::new("test.Echoed", who)));
+                reply.send(Ok(UserMessage::new("test.Echoed", who)));
             }
-            _ => reply.answer(Ok(UserMessage::new("test.Echoed", request.body))),
+            _ => reply.send(Ok(UserMessage::new("test.Echoed", request.body))),
         }
     }
 }
@@ -230,7 +230,7 @@ pub fn users() -> Arc<Users> {
 pub struct Server {
     pub node: Arc<FakeNode>,
     pub at: Endpoint,
-    pub listening: Box<dyn Listening>,
+    pub listening: Box<dyn RpcListener>,
     pub net: Arc<dyn Net>,
     pub factory: BoltRpcFactory,
 }
@@ -343,7 +343,7 @@ pub fn vote(group: &str, term: u64) -> RaftRequest {
         term: Term(term),
         last_log: LogId::new(LogIndex(3), Term(2)),
         pre_vote: false,
-        needs_all: false,
+        needs_all_votes: false,
     })
 }
 
@@ -366,7 +366,7 @@ pub fn append_of(first: u64, payloads: Vec<Bytes>) -> RaftRequest {
         kind,
         entries: EntryBatch::new(payloads.into_iter().enumerate().map(entry).collect()),
         lease: None,
-        readable: Default::default(),
+        versions: Default::default(),
     })
 }
 

@@ -19,9 +19,9 @@ fn both_sides_know_each_other_and_the_application_hears_who_asks() {
         let who =
             client.invoke(&port.at, UserMessage::new("test.Echo", "who"), LONG).await.unwrap();
         assert_eq!(who.body, "spiffe://prod/b, b.example");
-        let tls = port.listening.traffic().tls.unwrap();
-        assert_eq!((tls.handshakes, tls.failed_handshakes, tls.plain), (2, 0, 0));
-        assert_eq!(tls.own_expires, 67_090_118_400, "the first of January 4096");
+        let tls = port.listening.stats().tls.unwrap();
+        assert_eq!((tls.handshakes, tls.failed_handshakes, tls.plaintext), (2, 0, 0));
+        assert_eq!(tls.cert_expires, 67_090_118_400, "the first of January 4096");
     });
 }
 
@@ -59,12 +59,12 @@ fn a_server_says_why_it_does_not_trust_a_client_and_the_client_hears_it() {
             let error = ping(&world.client(files.clone()), &port.at).await.unwrap_err();
             assert!(error.contains("does not trust the authority of our certificate"), "{error}");
             // The client hears of it first.
-            while port.listening.traffic().tls.unwrap().failed_handshakes < failed {
+            while port.listening.stats().tls.unwrap().failed_handshakes < failed {
                 wait_ms(1).await;
             }
         }
         port.logs("comes from no authority that is trusted here").await;
-        assert_eq!(port.listening.traffic().tls.unwrap().failed_handshakes, 2);
+        assert_eq!(port.listening.stats().tls.unwrap().failed_handshakes, 2);
 
         // By its own clock, the certificate of the client is valid.
         for (year, from, to, line) in

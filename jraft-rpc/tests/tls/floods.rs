@@ -29,14 +29,14 @@ fn check_flood(first_bytes: &'static [u8]) {
         for _ in 0..5 {
             wait_ms(430).await;
             // The previous client may have left one slot free.
-            let pending = port.listening.traffic().connections.strangers;
+            let pending = port.listening.stats().connections.unidentified;
             assert!((1023..=1024).contains(&pending), "{pending}");
             let began = tokio::time::Instant::now();
             ping(&world.client(files.clone()), &port.at).await.unwrap();
             assert!(began.elapsed() < Duration::from_millis(10), "{:?}", began.elapsed());
         }
         ping(&idle, &port.at).await.unwrap();
-        assert_eq!(port.listening.traffic().tls.unwrap().handshakes, 6, "a client reconnected");
+        assert_eq!(port.listening.stats().tls.unwrap().handshakes, 6, "a client reconnected");
     });
 }
 

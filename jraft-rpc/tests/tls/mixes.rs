@@ -47,11 +47,11 @@ fn during_a_migration_a_port_takes_both() {
         for client in &clients {
             assert_eq!(client.call(&port.at, append(1, 3), LONG).await, Ok(appended(1)));
         }
-        let tls = port.listening.traffic().tls.unwrap();
-        assert_eq!((tls.handshakes, tls.plain, tls.failed_handshakes), (1, 2, 0));
+        let tls = port.listening.stats().tls.unwrap();
+        assert_eq!((tls.handshakes, tls.plaintext, tls.failed_handshakes), (1, 2, 0));
 
         net.change(files).unwrap();
-        until("both without TLS are closed", || port.listening.traffic().connections.members == 1)
+        until("both without TLS are closed", || port.listening.stats().connections.members == 1)
             .await;
         ping(&clients[0], &port.at).await.unwrap();
         ping(&clients[2], &port.at).await.unwrap_err();

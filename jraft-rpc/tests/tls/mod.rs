@@ -74,7 +74,7 @@ fn client(env: &Env, net: Arc<dyn Net>) -> Arc<dyn RaftClientService> {
 struct Port {
     at: Endpoint,
     node: Arc<FakeNode>,
-    listening: Box<dyn Listening>,
+    listening: Box<dyn RpcListener>,
     lines: mpsc::UnboundedReceiver<String>,
 }
 

@@ -17,7 +17,7 @@ fn new_files_are_taken_if_they_fit_together() {
         ping(&client, &port.at).await.unwrap();
         let path = world.path("server");
         let reloads = |port: &Port| {
-            let tls = port.listening.traffic().tls.unwrap();
+            let tls = port.listening.stats().tls.unwrap();
             (tls.reloads, tls.failed_reloads)
         };
 
@@ -36,7 +36,7 @@ fn new_files_are_taken_if_they_fit_together() {
         ping(&world.client(world.files(&["d"])), &port.at).await.unwrap();
         // The old connection did not notice.
         ping(&client, &port.at).await.unwrap();
-        assert_eq!(client.traffic()[0].lost, 0);
+        assert_eq!(client.stats()[0].lost, 0);
     });
 }
 
@@ -64,7 +64,7 @@ fn connections_end_when_their_authority_or_name_is_taken_off_the_list() {
         ping(&new_client, &port.at).await.unwrap();
         let error = ping(&old_client, &port.at).await.unwrap_err();
         assert!(error.contains("does not trust the authority of our certificate"), "{error}");
-        assert_eq!(port.listening.traffic().connections.clients, 1);
+        assert_eq!(port.listening.stats().connections.clients, 1);
 
         net.change(files.clone().members(["c"])).unwrap();
         wait_ms(1).await;
@@ -95,7 +95,7 @@ fn a_connection_ends_with_its_certificate() {
         ping(&client, &port.at).await.unwrap();
         wait_ms(LOOK_MS).await;
         ping(&client, &port.at).await.unwrap();
-        assert_eq!(port.listening.traffic().tls.unwrap().handshakes, 1);
+        assert_eq!(port.listening.stats().tls.unwrap().handshakes, 1);
         calendar.unwrap().turn_to(2050);
         wait_ms(LOOK_MS).await;
         assert!(ping(&client, &port.at).await.is_err());

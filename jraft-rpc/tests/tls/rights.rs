@@ -9,7 +9,7 @@ fn requests() -> [Vec<RaftRequest>; 3] {
     let peer = || "server:1".parse().unwrap();
     let cli = |command| {
         let (group, by) = ("g".parse().unwrap(), String::new());
-        RaftRequest::Cli(CliRequest { group, peer: Some(peer()), command, by })
+        RaftRequest::Cli(CliRequest { group, peer: Some(peer()), command, caller: by })
     };
     let file = GetFileRequest { reader_id: 7, name: "x".to_owned(), offset: 0, count: 1 };
     let read = ReadIndexRequest {
@@ -90,7 +90,7 @@ fn the_names_in_a_certificate_decide_what_it_may_do() {
             assert_eq!(passes(&client, &port, &of_all).await, expected[2], "{names:?}");
         }
         port.logs("is for admins only, and the sender is spiffe://prod/orders/a").await;
-        assert!(port.listening.traffic().bad_requests.forbidden > 20);
+        assert!(port.listening.stats().bad_requests.forbidden > 20);
     });
 }
 

@@ -30,11 +30,11 @@ fn who_leaves_without_a_word_has_only_looked() {
         let world = World::new();
         let port = world.port(world.files(&["server"])).await;
         let client = world.client(world.files(&["b"]));
-        assert_eq!(client.refusal(&port.at).await, None, "somebody listens there");
+        assert_eq!(client.probe_port_closed(&port.at).await, None, "somebody listens there");
         drop(world.pipes.connect(&port.at).await.unwrap());
         wait_ms(20).await;
-        assert_eq!(port.listening.traffic().tls.unwrap().failed_handshakes, 0);
+        assert_eq!(port.listening.stats().tls.unwrap().failed_handshakes, 0);
         port.listening.close().await;
-        assert!(client.refusal(&port.at).await.is_some(), "nobody listens there");
+        assert!(client.probe_port_closed(&port.at).await.is_some(), "nobody listens there");
     });
 }

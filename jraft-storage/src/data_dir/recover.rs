@@ -52,11 +52,11 @@ impl DataDir {
         let cluster_id = source.table().last.cluster_id.child();
         draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
         // All of them must vote for the first leader. So old copies found no group beside a member that has newer data.
-        let reset = Some(ForcedConfiguration { members: members.clone(), instead_of: term });
+        let reset = Some(ForcedConfiguration { members: members.clone(), up_to_term: term });
         // Before the snapshot: a node with a snapshot and without a term refuses to start.
         save_term(
             Self::meta(Arc::clone(disk), path, group),
-            RaftMeta { term, cluster_id, reset, ..RaftMeta::default() },
+            RaftMeta { term, cluster_id, forced_conf: reset, ..RaftMeta::default() },
         )?;
         snapshots.publish(draft, true).map(drop)
     }
@@ -88,7 +88,7 @@ fn save_term(mut storage: impl RaftMetaStorage, meta: RaftMeta) -> Result<(), St
 fn copy(from: &dyn SnapshotFiles, to: &mut dyn SnapshotDraft) -> std::io::Result<()> {
     for file in &from.table().files {
         let mut copy = to.create(&file.name)?;
-        from.read_parts(&file.name, &mut |part| copy.write_all(part))?;
+        from.read_chunks(&file.name, &mut |part| copy.write_all(part))?;
         copy.flush()?;
     }
     Ok(())

@@ -141,7 +141,7 @@ fn metadata_without_a_log_is_refused_again_and_again() {
     for _ in 0..3 {
         let error = Opened::on(&disk).err().expect("refused").to_string();
         assert!(error.contains("/data/log holds no log, but /data/raft_meta/"), "{error}");
-        assert!(error.contains("not mounted") && error.contains(LOST_MEMBER), "{error}");
+        assert!(error.contains("not mounted") && error.contains(DATA_LOSS_REMEDY), "{error}");
     }
 }
 
@@ -236,7 +236,7 @@ fn a_directory_of_another_format_is_refused() {
     drop(Opened::on(&disk).unwrap());
     Disk::remove(&disk, Path::new("/data/FORMAT")).unwrap();
     let error = Opened::on(&disk).err().unwrap().to_string();
-    assert!(error.contains("FORMAT is missing") && error.contains(LOST_MEMBER), "{error}");
+    assert!(error.contains("FORMAT is missing") && error.contains(DATA_LOSS_REMEDY), "{error}");
 }
 
 /// A cleaner of temporary files takes all of them, or the old ones.

@@ -49,7 +49,7 @@ fn t_sto_22_files_of_java_are_read_and_written_byte_for_byte() {
     for (bytes, expected) in vectors() {
         assert_eq!(text(&decode(bytes).unwrap()), text(&expected));
         assert_eq!(encode(&expected).unwrap(), bytes);
-        if expected.term > Term::LAST {
+        if expected.term > Term::MAX {
             continue;
         }
         let disk = new_disk();
@@ -217,7 +217,7 @@ fn what_is_not_a_term_and_a_vote_is_refused() {
 
 #[test]
 fn a_term_that_no_peer_believes_is_neither_saved_nor_loaded() {
-    let (last, beyond) = (Term::LAST.0, Term::LAST.0 + 1);
+    let (last, beyond) = (Term::MAX.0, Term::MAX.0 + 1);
     let disk = new_disk();
     save(&mut storage(&disk), &meta(last, "a:1")).unwrap();
     assert_eq!(storage(&disk).load().unwrap(), Some(meta(last, "a:1")));
@@ -247,13 +247,13 @@ fn a_huge_file_or_a_directory_in_its_place_is_refused() {
 fn what_is_known_of_the_group_is_remembered() {
     let reset = ForcedConfiguration {
         members: "a:1::50,b:1/learner".parse().unwrap(),
-        instead_of: Term(7),
+        up_to_term: Term(7),
     };
-    let cluster_id = ClusterId { own: u64::MAX, parent: 1 };
+    let cluster_id = ClusterId { current: u64::MAX, parent: 1 };
     let leader = "b:1".parse().unwrap();
     let divergence = Some(LogDivergence { leader, index: 9.into() });
     for (reset, divergence) in [(None, divergence), (Some(reset), None)] {
-        let known = RaftMeta { cluster_id, reset, incarnation: 7, ..meta(3, "a:1") };
+        let known = RaftMeta { cluster_id, forced_conf: reset, incarnation: 7, ..meta(3, "a:1") };
         let known = RaftMeta { divergence, ..known };
         assert_eq!(decode(&encode(&known).unwrap()), Ok(known));
     }
@@ -261,7 +261,7 @@ fn what_is_known_of_the_group_is_remembered() {
 
 #[test]
 fn a_flipped_bit_changes_nothing_once_the_group_is_known() {
-    let cluster_id = ClusterId { own: 300, parent: 0 };
+    let cluster_id = ClusterId { current: 300, parent: 0 };
     let known = RaftMeta { cluster_id, ..meta(300, "a:1") };
     let bytes = encode(&known).unwrap();
     for bit in 0..bytes.len() * 8 {
@@ -273,10 +273,15 @@ fn a_flipped_bit_changes_nothing_once_the_group_is_known() {
 
 #[test]
 fn metadata_that_lists_a_skipped_entry_is_rejected_with_the_cure() {
-    for (skipped, barred) in [(vec![12, 3, 15, 3], vec![]), (vec![], vec![12, 3])] {
+    for (skipped, skip_pending) in [(vec![12, 3, 15, 3], vec![]), (vec![], vec![12, 3])] {
         let votedfor = Some("a:1".to_owned());
-        let old =
-            pb::StablePbMeta { term: Some(3), votedfor, skipped, barred, ..Default::default() };
+        let old = pb::StablePbMeta {
+            term: Some(3),
+            votedfor,
+            skipped,
+            skip_pending,
+            ..Default::default()
+        };
         let mut message = old.encode_to_vec();
         message.extend(checksum_field(crc32fast::hash(&message)));
         let bytes = proto_file::write(MESSAGE_NAME, &message);

@@ -101,7 +101,7 @@ impl FileDraft {
         let path = self.dir.join(&file.name);
         let opened = self.root.disk.open(&path).context("open", &path)?;
         let size = opened.size().context("ask the size of", &path)?;
-        if let Some((expected, _)) = file.content
+        if let Some((expected, _)) = file.size_and_crc
             && size != expected
         {
             let path = path.display();

@@ -68,7 +68,7 @@ impl FileSnapshotStorage {
         let snapshot = Arc::new(snapshot);
         self.newest = snapshot.index();
         self.readers.insert(self.newest, Arc::downgrade(&snapshot));
-        if let Err(error) = self.tidy(&|_| Ok(())) {
+        if let Err(error) = self.prune(&|_| Ok(())) {
             warn!(self.log, "an old snapshot could not be removed"; "error" => %error);
         }
         snapshot
@@ -141,16 +141,16 @@ impl SnapshotStorage for FileSnapshotStorage {
         Ok(self.opened(FileSnapshot::new(Arc::clone(&self.root.disk), to, table)))
     }
 
-    fn keep_records(&mut self, name: &str, lines: &str) -> Result<(), StorageError> {
+    fn save_records(&mut self, name: &str, lines: &str) -> Result<(), StorageError> {
         let dir = above(self.root.path()).join(RECORDER);
         records::keep(&*self.root.disk, &dir, name, lines)
     }
 
-    fn settle(&mut self) -> Result<(), StorageError> {
+    fn finish_install(&mut self) -> Result<(), StorageError> {
         self.root.unmark()
     }
 
-    fn tidy(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
+    fn prune(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         self.readers.retain(|_, snapshot| snapshot.strong_count() > 0);
         let published = self.root.indexes(PUBLISHED)?.into_iter();
         for index in published.filter(|index| *index <= self.newest).skip(self.keep) {

@@ -133,12 +133,12 @@ fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, Unusable> {
 
 /// Compares a file with what the table says. Java's tables do not tell the content.
 pub(super) fn check(file: Arc<dyn DiskFile>, expected: &SnapshotFile) -> Result<(), String> {
-    let Some((size, crc)) = expected.content else { return Ok(()) };
+    let Some((size, crc)) = expected.size_and_crc else { return Ok(()) };
     let found = file.size().map_err(|error| error.to_string())?;
     if found != size {
         return Err(format!("it has {found} bytes, not {size}"));
     }
-    let found = FileChecksum::of(Stream::new(file)).map_err(|error| error.to_string())?;
+    let found = FileChecksum::from_reader(Stream::new(file)).map_err(|error| error.to_string())?;
     if found != (size, crc) {
         return Err(format!("its checksum is {:08x}, not {crc:08x}", found.1));
     }

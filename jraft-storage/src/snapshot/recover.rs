@@ -1,7 +1,7 @@
 //! Finds the newest snapshot that is whole. Nothing is removed before there is one.
 
 use jraft_spi::entity::LogIndex;
-use jraft_spi::storage::{LOST_MEMBER, StorageError};
+use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 use slog::{Logger, warn};
 
 use super::published::{FileSnapshot, Unusable};
@@ -53,7 +53,7 @@ fn set_aside(root: &Root, damaged: &[Damage], log: &Logger) -> Result<(), Storag
 fn none_whole(root: &Root, newest: &Damage) -> StorageError {
     StorageError::Other(format!(
         "the newest snapshot is damaged: {}; and {} holds no other one that is whole. If you have a copy of this snapshot, \
-         put it in place of {}. Otherwise {LOST_MEMBER}",
+         put it in place of {}. Otherwise {DATA_LOSS_REMEDY}",
         newest.what,
         root.path().display(),
         root.dir(PUBLISHED, newest.index).display()

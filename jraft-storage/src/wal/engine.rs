@@ -227,7 +227,7 @@ impl LogEngine for WalEngine {
         self.writer.lock().check_files()
     }
 
-    fn syncs(&self) -> u64 {
+    fn sync_count(&self) -> u64 {
         self.writer.lock().syncs()
     }
 

@@ -148,5 +148,5 @@ pub(super) fn damage(
     let file = path.to_path_buf();
     let group = group.to_owned();
     let index = LogIndex(index);
-    StorageError::Damaged { file, offset, group, index, what: what.into() }
+    StorageError::Corrupt { file, offset, group, index, reason: what.into() }
 }

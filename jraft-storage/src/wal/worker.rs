@@ -52,7 +52,7 @@ impl FileLane {
                 failed(error);
             }
         };
-        self.env.on_lane("log files", "log files", task);
+        self.env.spawn_on_thread("log files", "log files", task);
     }
 }
 
@@ -92,7 +92,7 @@ impl Watched {
                 return;
             }
             let pause = if pace.next == Next::CanWait { REST } else { MOMENT };
-            env.clock.pause(pause);
+            env.clock.sleep_blocking(pause);
             self.rested += pause;
         }
     }

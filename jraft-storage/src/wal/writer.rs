@@ -317,7 +317,7 @@ impl Writer {
 fn after(entries: usize, error: StorageError) -> StorageError {
     match error {
         StorageError::Full { dir, source, .. } => {
-            StorageError::Full { dir, source, taken: entries }
+            StorageError::Full { dir, source, appended: entries }
         }
         other => other,
     }

@@ -285,7 +285,7 @@ pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) 
         kind: if terms.is_empty() { AppendKind::Heartbeat } else { AppendKind::Entries },
         entries: EntryBatch::new(entries(prev.0, terms)),
         lease: None,
-        readable: Default::default(),
+        versions: Default::default(),
     })
 }
 
@@ -311,7 +311,7 @@ pub(super) fn install(leader: usize, term: u64, last: (u64, u64)) -> RaftRequest
         peer: peer(0),
         term: Term(term),
         last: ConfigurationEntry { id: id(last.0, last.1), ..ConfigurationEntry::default() }.into(),
-        uri: SnapshotUri { at, reader_id: 1 },
+        uri: SnapshotUri { endpoint: at, reader_id: 1 },
     })
 }
 
@@ -329,7 +329,7 @@ pub(super) fn vote(candidate: usize, term: u64, last: (u64, u64), pre_vote: bool
         term: Term(term),
         last_log: id(last.0, last.1),
         pre_vote,
-        needs_all: false,
+        needs_all_votes: false,
     })
 }
 
@@ -338,7 +338,7 @@ pub(super) fn voted(term: u64, granted: bool) -> RaftResponse {
         term: Term(term),
         granted,
         incarnation: 0,
-        refusal: None,
+        rejection: None,
         report: Default::default(),
     })
 }

@@ -31,7 +31,7 @@ impl World {
         }
         self.faults.lock().count("another group");
         for request in requests(&self.peers()[node]) {
-            let task = refuses(Arc::clone(self), life, ear.ask(request));
+            let task = refuses(Arc::clone(self), life, ear.handle_async(request));
             self.hub.spawn(Some(life), "another group", Box::pin(task));
         }
     }
@@ -53,11 +53,11 @@ fn requests(to: &PeerId) -> Vec<RaftRequest> {
         return Vec::new();
     };
     let (peer, mut cluster_id) = (to.clone(), ConfigurationEntry::default().cluster_id);
-    cluster_id.own = 1;
+    cluster_id.current = 1;
     let last_log = LogId::new(LogIndex(1 << 40), TERM);
     let vote = |pre_vote| {
         let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
-        let (term, needs_all) = (TERM, false);
+        let (term, needs_all_votes) = (TERM, false);
         RaftRequest::RequestVote(RequestVoteRequest {
             group,
             server,
@@ -66,7 +66,7 @@ fn requests(to: &PeerId) -> Vec<RaftRequest> {
             cluster_id,
             last_log,
             pre_vote,
-            needs_all,
+            needs_all_votes,
         })
     };
     let append = |kind, entries| {
@@ -84,7 +84,7 @@ fn requests(to: &PeerId) -> Vec<RaftRequest> {
             kind,
             entries,
             lease,
-            readable: Default::default(),
+            versions: Default::default(),
         })
     };
     let entry = LogEntry::no_op(LogId::new(last_log.index.next(), TERM));

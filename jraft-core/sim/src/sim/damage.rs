@@ -58,6 +58,6 @@ impl World {
 
     /// Whether the disk of a node says which group it belongs to.
     pub(super) fn knows_group(&self, node: usize) -> bool {
-        self.nodes[node].record.lock().durable_meta().cluster_id.own != 0
+        self.nodes[node].record.lock().durable_meta().cluster_id.current != 0
     }
 }

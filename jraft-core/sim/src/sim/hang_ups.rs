@@ -22,7 +22,7 @@ impl World {
             let delay = key.with(other as u64).within(0, LONGEST) * 1000;
             self.hub.after(delay, move || {
                 if hub.is_alive(life) {
-                    ear.leader_hung_up(&from);
+                    ear.on_leader_disconnected(&from);
                 }
             });
         }

@@ -164,7 +164,7 @@ impl Hooks {
         panics::listen();
         panics::take();
         let world = Arc::downgrade(world);
-        sim::set_points(Some(Rc::new(move |name| {
+        sim::set_point_hook(Some(Rc::new(move |name| {
             let Some((world, life)) = world.upgrade().zip(running()) else { return };
             world.pass(life, name);
         })));
@@ -175,7 +175,7 @@ impl Hooks {
 
 impl Drop for Hooks {
     fn drop(&mut self) {
-        sim::set_points(None);
+        sim::set_point_hook(None);
         sim::set_strict(false);
     }
 }

@@ -54,7 +54,7 @@ impl SimSnapshots {
 }
 
 fn read(files: &dyn SnapshotFiles, name: &str) -> io::Result<Vec<u8>> {
-    let size = files.table().find(name).and_then(|file| file.content).map(|(size, _)| size);
+    let size = files.table().find(name).and_then(|file| file.size_and_crc).map(|(size, _)| size);
     let mut bytes = vec![0; size.ok_or(io::ErrorKind::NotFound)? as usize];
     let read = files.read_at(name, 0, &mut bytes)?;
     bytes.truncate(read);
@@ -120,11 +120,11 @@ impl SnapshotStorage for SimSnapshots {
         Ok(files)
     }
 
-    fn settle(&mut self) -> Result<(), StorageError> {
-        self.inner.settle()
+    fn finish_install(&mut self) -> Result<(), StorageError> {
+        self.inner.finish_install()
     }
 
-    fn tidy(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
-        self.inner.tidy(removed)
+    fn prune(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
+        self.inner.prune(removed)
     }
 }

@@ -255,7 +255,7 @@ impl SimLog {
             return result;
         }
         let mut record = self.parts.record.lock();
-        if let StorageError::Full { taken, .. } = error {
+        if let StorageError::Full { appended: taken, .. } = error {
             record.log_refused(*taken);
         } else {
             record.log_failed();
@@ -276,7 +276,7 @@ impl LogStorage for SimLog {
         self.parts.watch.see(&Seen::Appends { node, before, entries });
         self.parts.record.lock().log_appends(entries);
         let result = self.inner.append(entries);
-        let taken = if let Err(StorageError::Full { taken, .. }) = &result {
+        let taken = if let Err(StorageError::Full { appended: taken, .. }) = &result {
             &entries[..*taken]
         } else {
             entries

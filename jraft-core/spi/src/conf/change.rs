@@ -104,7 +104,7 @@ impl ConfigurationChange {
         // Who is a member already may have any port, so that it can be removed.
         let is_known = |peer: &&PeerId| now.contains(peer) || now.is_learner(peer);
         for peer in new.peers().iter().chain(new.learners()).filter(|peer| !is_known(peer)) {
-            peer.clone().reachable().map_err(|why| why.to_string())?;
+            peer.clone().validate_port().map_err(|reason| reason.to_string())?;
         }
         Ok(new)
     }
@@ -149,8 +149,10 @@ fn checked(conf: Configuration) -> Result<Configuration, String> {
     conf.check().map(|()| conf)
 }
 
-fn absent(new: &[PeerId], known: &[PeerId], why: &str) -> Result<(), String> {
-    new.iter().find(|peer| known.contains(peer)).map_or(Ok(()), |peer| Err(format!("{peer} {why}")))
+fn absent(new: &[PeerId], known: &[PeerId], reason: &str) -> Result<(), String> {
+    new.iter()
+        .find(|peer| known.contains(peer))
+        .map_or(Ok(()), |peer| Err(format!("{peer} {reason}")))
 }
 
 fn present(old: &[PeerId], known: &[PeerId]) -> Result<(), String> {
@@ -211,7 +213,7 @@ mod tests {
     fn what_makes_no_sense_is_refused_with_the_reason() {
         type Change = ConfigurationChange;
         let now = conf("a:1,b:1,l:1/learner");
-        for (change, why) in [
+        for (change, reason) in [
             (Change::add_peers([peer("a:1")]), "a:1 already exists in current configuration"),
             (Change::add_peers([peer("c:1"), peer("c:1")]), "c:1 is named twice"),
             (Change::add_peers([peer("l:1")]), "l:1 cannot be a voter and a learner"),
@@ -227,7 +229,7 @@ mod tests {
                 "the configuration is a:1,b:1,l:1/learner, not a:1,b:1",
             ),
         ] {
-            assert_eq!(change.apply(&now).unwrap_err(), why);
+            assert_eq!(change.apply(&now).unwrap_err(), reason);
         }
     }
 }

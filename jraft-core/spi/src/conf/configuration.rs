@@ -52,13 +52,13 @@ impl Configuration {
         &self.learners
     }
 
-    /// See [`Endpoint::reachable`](crate::Endpoint::reachable).
+    /// See [`Endpoint::validate_port`](crate::Endpoint::validate_port).
     ///
     /// # Errors
     /// As there, for any of the members.
-    pub fn reachable(self) -> Result<Self, ParseError> {
+    pub fn validate_ports(self) -> Result<Self, ParseError> {
         let mut members = self.peers.iter().chain(&self.learners).cloned();
-        members.try_for_each(|member| member.reachable().map(drop))?;
+        members.try_for_each(|member| member.validate_port().map(drop))?;
         Ok(self)
     }
 
@@ -136,7 +136,7 @@ impl FromStr for Configuration {
 
     /// Reads a text and refuses it if any item is no peer: a misspelt member must not be left out silently.
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let refuse = |why: String| Err(ParseError::new("configuration", text, why));
+        let refuse = |reason: String| Err(ParseError::new("configuration", text, reason));
         if matches!(text.trim(), "" | "-") {
             return refuse("it has no members, host:port,host:port is expected".into());
         }
@@ -152,8 +152,9 @@ impl FromStr for Configuration {
             match item.strip_suffix(LEARNER) {
                 Some(learner) => learners.push(learner.trim_end().parse()?),
                 None if item.contains('/') => {
-                    let why = advice(item).unwrap_or_else(|| "only /learner may follow it".into());
-                    return Err(ParseError::new("peer id", item, why));
+                    let reason =
+                        advice(item).unwrap_or_else(|| "only /learner may follow it".into());
+                    return Err(ParseError::new("peer id", item, reason));
                 }
                 None => peers.push(item.parse()?),
             }
@@ -227,7 +228,7 @@ mod tests {
 
     #[test]
     fn strict_text_names_the_bad_item() {
-        for (text, why) in [
+        for (text, reason) in [
             ("", "configuration \"\": it has no members, host:port,host:port is expected"),
             (" ", "configuration \" \": it has no members, host:port,host:port is expected"),
             (
@@ -247,7 +248,7 @@ mod tests {
             ("a:1,::1:2", "peer id \"::1:2\": an IPv6 address needs brackets: [::1]:2"),
             ("a:1/learnerx", "peer id \"a:1/learnerx\": only /learner may follow it"),
         ] {
-            assert_eq!(text.parse::<Configuration>().unwrap_err().to_string(), why);
+            assert_eq!(text.parse::<Configuration>().unwrap_err().to_string(), reason);
         }
         assert!("a:1/learner/learner".parse::<Configuration>().is_err());
     }

@@ -57,12 +57,12 @@ impl ConfigurationEntry {
     }
 
     /// Whether a member that says that this is its incarnation is the one that is meant here. What is not known, or not said (0), may be.
-    pub fn admits(&self, peer: &PeerId, incarnation: u64) -> bool {
+    pub fn matches_incarnation(&self, peer: &PeerId, incarnation: u64) -> bool {
         incarnation == 0 || self.incarnation_of(peer).is_none_or(|known| known == incarnation)
     }
 
     /// Remembers the incarnation of a voter, unless one is known.
-    pub fn name_incarnation(&mut self, peer: &PeerId, incarnation: u64) {
+    pub fn record_incarnation(&mut self, peer: &PeerId, incarnation: u64) {
         if incarnation != 0 && self.contains(peer) {
             self.incarnations.entry(peer.clone()).or_insert(incarnation);
         }
@@ -71,17 +71,17 @@ impl ConfigurationEntry {
     /// Takes over what was known `before` of the voters that are still there.
     pub fn inherit_incarnations(&mut self, before: &Self) {
         for (peer, incarnation) in &before.incarnations {
-            self.name_incarnation(peer, *incarnation);
+            self.record_incarnation(peer, *incarnation);
         }
     }
 
     /// The same for an entry that says nothing of them: a leader that runs SOFAJRaft has written it, and what was known of the group and
     /// the voters that stay is still true.
-    pub fn inherit_if_bare(&mut self, before: &Self) {
+    pub fn inherit_missing(&mut self, before: &Self) {
         if self.incarnations.is_empty() {
             self.inherit_incarnations(before);
         }
-        if self.cluster_id.own == 0 {
+        if self.cluster_id.current == 0 {
             self.cluster_id = before.cluster_id;
         }
     }
@@ -93,16 +93,16 @@ impl ConfigurationEntry {
         }
         let voters = self.list_peers();
         let of = |peer: &PeerId| self.incarnation_of(peer).unwrap_or_default();
-        voters.iter().map(of).chain(self.cluster_id.numbers()).collect()
+        voters.iter().map(of).chain(self.cluster_id.to_wire()).collect()
     }
 
     /// Reads that.
     pub(crate) fn set_incarnations(&mut self, listed: &[u64]) {
         let voters = self.list_peers();
         for (peer, incarnation) in voters.iter().zip(listed) {
-            self.name_incarnation(peer, *incarnation);
+            self.record_incarnation(peer, *incarnation);
         }
-        self.cluster_id = ClusterId::of_numbers(listed.get(voters.len()..).unwrap_or_default());
+        self.cluster_id = ClusterId::from_wire(listed.get(voters.len()..).unwrap_or_default());
     }
 
     /// Whether no change of members is under way.
@@ -204,12 +204,15 @@ mod tests {
     fn a_known_incarnation_is_the_only_one_that_is_admitted() {
         let mut joint = entry("a:1,b:1,l:1/learner", "a:1,c:1");
         let (known, other): (PeerId, PeerId) = ("c:1".parse().unwrap(), "b:1".parse().unwrap());
-        joint.name_incarnation(&known, 7);
-        joint.name_incarnation(&known, 8);
-        joint.name_incarnation(&"l:1".parse().unwrap(), 9);
-        assert_eq!([7, 0, 8].map(|said| joint.admits(&known, said)), [true, true, false]);
-        assert!(joint.admits(&other, 8));
-        joint.cluster_id = ClusterId { own: 5, parent: 6 };
+        joint.record_incarnation(&known, 7);
+        joint.record_incarnation(&known, 8);
+        joint.record_incarnation(&"l:1".parse().unwrap(), 9);
+        assert_eq!(
+            [7, 0, 8].map(|said| joint.matches_incarnation(&known, said)),
+            [true, true, false]
+        );
+        assert!(joint.matches_incarnation(&other, 8));
+        joint.cluster_id = ClusterId { current: 5, parent: 6 };
         assert_eq!(joint.to_peers().incarnations, [0, 0, 7, 5, 6], "of voters and the group");
         let logged = LogEntry::configuration(joint.id, joint.to_peers());
         assert_eq!(ConfigurationEntry::from_entry(&logged).as_ref(), Some(&joint));

@@ -22,7 +22,7 @@ impl ConfigurationManager {
     /// Adds the configuration of an entry appended to the log. Refused, with `false`, if it is not the newest one.
     #[must_use = "a refused configuration is a broken log"]
     pub fn add(&mut self, mut entry: ConfigurationEntry) -> bool {
-        entry.inherit_if_bare(self.last());
+        entry.inherit_missing(self.last());
         let newest = self.entries.back().is_none_or(|last| last.id.index < entry.id.index);
         if newest {
             self.entries.push_back(entry);
@@ -132,8 +132,8 @@ mod tests {
         };
         let (a, b) = ("a:1".parse().unwrap(), "b:1".parse().unwrap());
         let (mut manager, mut first) = (ConfigurationManager::new(), entry(1, "a:1,b:1"));
-        first.name_incarnation(&a, 1);
-        first.name_incarnation(&b, 2);
+        first.record_incarnation(&a, 1);
+        first.record_incarnation(&b, 2);
         assert!(manager.add(first) && manager.add(entry(2, "a:1")));
         assert!(manager.add(entry(3, "a:1,b:1")));
         assert_eq!(manager.last().incarnation_of(&a), Some(1));

@@ -7,7 +7,7 @@ use super::ParseError;
 /// The right form, for the usual mistakes.
 pub(crate) fn advice(text: &str) -> Option<String> {
     // Only what is shown as a whole is repeated.
-    if text.len() > ParseError::SHOWN || text.contains(char::is_control) {
+    if text.len() > ParseError::MAX_TEXT_CHARS || text.contains(char::is_control) {
         return None;
     }
     if let Some((scheme, rest)) = text.split_once("://") {

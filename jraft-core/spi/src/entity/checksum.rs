@@ -7,7 +7,7 @@ use super::{LogEntry, LogIndex, Term};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "The log entry is corrupted, index={index}, term={term}, expectedChecksum={}, realChecksum={}",
-    .expected.cast_signed(), .real.cast_signed()
+    .expected.cast_signed(), .actual.cast_signed()
 )]
 pub struct ChecksumMismatch {
     /// Index of the entry.
@@ -17,7 +17,7 @@ pub struct ChecksumMismatch {
     /// The checksum the entry carries.
     pub expected: u64,
     /// The checksum of what it holds.
-    pub real: u64,
+    pub actual: u64,
 }
 
 impl LogEntry {
@@ -51,11 +51,11 @@ impl LogEntry {
     /// Compares the checksum the entry carries, if any, with that of what it holds.
     pub fn verify_checksum(&self) -> Result<(), ChecksumMismatch> {
         let Some(expected) = self.checksum else { return Ok(()) };
-        let real = self.compute_checksum();
-        if real == expected {
+        let actual = self.compute_checksum();
+        if actual == expected {
             return Ok(());
         }
-        Err(ChecksumMismatch { index: self.id.index, term: self.id.term, expected, real })
+        Err(ChecksumMismatch { index: self.id.index, term: self.id.term, expected, actual })
     }
 }
 
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn mismatch_reads_as_java_says_it() {
         let text =
-            ChecksumMismatch { index: LogIndex(5), term: Term(1), expected: u64::MAX, real: 7 };
+            ChecksumMismatch { index: LogIndex(5), term: Term(1), expected: u64::MAX, actual: 7 };
         assert_eq!(
             text.to_string(),
             "The log entry is corrupted, index=5, term=1, expectedChecksum=-1, realChecksum=7"

@@ -27,10 +27,10 @@ pub enum DecodeEntryError {
     #[error("log entry: {0}")]
     BadValue(#[from] ParseError),
     /// A number is negative that must not be.
-    #[error("log entry: {what} is {value}, a negative number")]
+    #[error("log entry: {field} is {value}, a negative number")]
     Negative {
         /// Which number.
-        what: &'static str,
+        field: &'static str,
         /// Its value.
         value: i64,
     },
@@ -54,8 +54,8 @@ pub(super) fn conf(kind: EntryType, peers: EntryPeers) -> Option<Arc<EntryPeers>
 
 /// A number that must not be negative.
 pub(super) fn natural<T: TryFrom<i64>>(
-    what: &'static str,
+    field: &'static str,
     value: i64,
 ) -> Result<T, DecodeEntryError> {
-    T::try_from(value).map_err(|_| DecodeEntryError::Negative { what, value })
+    T::try_from(value).map_err(|_| DecodeEntryError::Negative { field: field, value })
 }

@@ -38,7 +38,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// The port is not one of 1 to 65535.
-    pub fn reachable(self) -> Result<Self, ParseError> {
+    pub fn validate_port(self) -> Result<Self, ParseError> {
         if (1..=65_535).contains(&self.port) {
             return Ok(self);
         }
@@ -89,7 +89,7 @@ pub(super) struct Parts<'a> {
 
 impl<'a> Parts<'a> {
     pub(super) fn split(kind: &'static str, text: &'a str) -> Result<Self, ParseError> {
-        let refuse = |why| Err(refusal(kind, text, why));
+        let refuse = |reason| Err(refusal(kind, text, reason));
         if text.len() > Endpoint::MAX_TEXT_LEN {
             return refuse(TOO_LONG);
         }
@@ -125,16 +125,16 @@ impl<'a> Parts<'a> {
         part.parse().map_err(|_| self.refuse("port, idx and priority must be numbers"))
     }
 
-    pub(super) fn refuse(&self, why: &'static str) -> ParseError {
-        refusal(self.kind, self.text, why)
+    pub(super) fn refuse(&self, reason: &'static str) -> ParseError {
+        refusal(self.kind, self.text, reason)
     }
 }
 
 /// Says how it is written, if that is known, and otherwise `why` it is wrong.
-fn refusal(kind: &'static str, text: &str, why: &'static str) -> ParseError {
+fn refusal(kind: &'static str, text: &str, reason: &'static str) -> ParseError {
     match advice(text) {
         Some(right) => ParseError::new(kind, text, right),
-        None => ParseError::new(kind, text, why),
+        None => ParseError::new(kind, text, reason),
     }
 }
 
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn refuses_with_a_reason() {
-        for (text, why) in [
+        for (text, reason) in [
             ("", "endpoint \"\": it is empty"),
             ("a", "endpoint \"a\": no port, host:port is expected"),
             ("8081", "endpoint \"8081\": no host, host:port is expected"),
@@ -171,17 +171,17 @@ mod tests {
             ("[a]:1", "endpoint \"[a]:1\": no IPv6 address in the brackets"),
             ("[fe80::1%+2]:1", "endpoint \"[fe80::1%+2]:1\": no IPv6 address in the brackets"),
         ] {
-            assert_eq!(text.parse::<Endpoint>().unwrap_err().to_string(), why);
+            assert_eq!(text.parse::<Endpoint>().unwrap_err().to_string(), reason);
         }
     }
 
     #[test]
     fn only_some_ports_can_be_reached() {
-        let reachable = |text: &str| text.parse::<Endpoint>().unwrap().reachable();
+        let reachable = |text: &str| text.parse::<Endpoint>().unwrap().validate_port();
         assert!(reachable("a:1").is_ok() && reachable("a:65535").is_ok());
         for text in ["a:0", "a:65536", "a:-1"] {
-            let why = reachable(text).unwrap_err().to_string();
-            assert_eq!(why, format!("address {text:?}: ports are 1 to 65535"));
+            let reason = reachable(text).unwrap_err().to_string();
+            assert_eq!(reason, format!("address {text:?}: ports are 1 to 65535"));
         }
     }
 

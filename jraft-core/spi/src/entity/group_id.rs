@@ -40,7 +40,7 @@ impl FromStr for GroupId {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let refuse = |why| Err(ParseError::new("group id", text, why));
+        let refuse = |reason| Err(ParseError::new("group id", text, reason));
         if text.len() > Self::MAX_LEN {
             return refuse("longer than 30000 bytes");
         }

@@ -28,7 +28,7 @@ impl Term {
 
     /// The largest term that is accepted from a peer or a file: no group reaches it by elections. It is far below the
     /// largest number on the wire, which has no successor.
-    pub const LAST: Self = Self(1 << 62);
+    pub const MAX: Self = Self(1 << 62);
 
     /// The term after this one.
     #[must_use]

@@ -5,24 +5,24 @@ use std::convert::Infallible;
 
 /// A text that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{kind} {text:?}: {why}")]
+#[error("{kind} {text:?}: {reason}")]
 pub struct ParseError {
     kind: &'static str,
     text: String,
-    why: Cow<'static, str>,
+    reason: Cow<'static, str>,
 }
 
 impl ParseError {
     /// How many characters of the offending text are shown.
-    pub const SHOWN: usize = 64;
+    pub const MAX_TEXT_CHARS: usize = 64;
 
     /// `text` is not a valid `kind`, because of `why`.
-    pub fn new(kind: &'static str, text: &str, why: impl Into<Cow<'static, str>>) -> Self {
-        let text = match text.char_indices().nth(Self::SHOWN) {
+    pub fn new(kind: &'static str, text: &str, reason: impl Into<Cow<'static, str>>) -> Self {
+        let text = match text.char_indices().nth(Self::MAX_TEXT_CHARS) {
             Some((end, _)) => format!("{}…", &text[..end]),
             None => text.to_owned(),
         };
-        Self { kind, text, why: why.into() }
+        Self { kind, text, reason: reason.into() }
     }
 
     /// What the text should have been, for example `peer id`.
@@ -37,7 +37,7 @@ impl ParseError {
 
     /// Whether the text was a configuration without members: empty, or a dash.
     #[doc(hidden)]
-    pub fn is_no_members(&self) -> bool {
+    pub fn is_empty_configuration(&self) -> bool {
         self.kind == "configuration" && matches!(self.text.trim(), "" | "-")
     }
 }

@@ -42,12 +42,12 @@ impl PeerId {
         self.endpoint.is_any() && self.idx == 0
     }
 
-    /// See [`Endpoint::reachable`].
+    /// See [`Endpoint::validate_port`].
     ///
     /// # Errors
     /// As there.
-    pub fn reachable(self) -> Result<Self, ParseError> {
-        self.endpoint.clone().reachable().map(|_| self)
+    pub fn validate_port(self) -> Result<Self, ParseError> {
+        self.endpoint.clone().validate_port().map(|_| self)
     }
 
     /// Where the member is.

@@ -15,7 +15,7 @@ pub struct CliRequest {
     /// What it should do.
     pub command: CliCommand,
     /// Who asks, for people: the address and the names in the certificate, as the port knows them that took the request. It is not sent.
-    pub by: String,
+    pub caller: String,
 }
 
 /// What a [`CliRequest`] asks for. Only leaders do it, except for the last two.
@@ -54,18 +54,18 @@ pub enum CliResponse {
     /// GetPeers: the members.
     Members(Configuration),
     /// AddPeer: the voters.
-    AddPeer(BeforeAndAfter),
+    AddPeer(PeerListChange),
     /// RemovePeer: the voters.
-    RemovePeer(BeforeAndAfter),
+    RemovePeer(PeerListChange),
     /// ChangePeers: the voters.
-    ChangePeers(BeforeAndAfter),
+    ChangePeers(PeerListChange),
     /// AddLearners, RemoveLearners, ResetLearners: the learners.
-    Learners(BeforeAndAfter),
+    Learners(PeerListChange),
 }
 
 /// The voters, or the learners, before and after a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BeforeAndAfter {
+pub struct PeerListChange {
     /// Before.
     pub old: Vec<PeerId>,
     /// After.
@@ -90,7 +90,7 @@ impl CliCommand {
     }
 }
 
-impl BeforeAndAfter {
+impl PeerListChange {
     /// Both lists.
     pub fn lists(&self) -> [&[PeerId]; 2] {
         [&self.old, &self.new]

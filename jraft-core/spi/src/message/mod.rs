@@ -15,7 +15,7 @@ use crate::entity::{GroupId, LogEntry, LogId, LogIndex, PeerId, Term};
 use crate::option::ReadOnlyOption;
 use crate::snapshot::SnapshotUri;
 
-pub use cli::{BeforeAndAfter, CliCommand, CliRequest, CliResponse};
+pub use cli::{CliCommand, CliRequest, CliResponse, PeerListChange};
 pub use report::{AppliedHash, MemberReport, SupportedVersions};
 
 /// A request from one node, or one tool, to another.
@@ -115,7 +115,7 @@ pub struct RequestVoteRequest {
     /// Whether this is a pre-vote.
     pub pre_vote: bool,
     /// The candidate would found a new group, and does so only with the votes of all. SOFAJRaft's candidates never say this.
-    pub needs_all: bool,
+    pub needs_all_votes: bool,
 }
 
 /// Answer to [`RequestVoteRequest`].
@@ -128,7 +128,7 @@ pub struct RequestVoteResponse {
     /// The incarnation of the responder; 0 if it does not say.
     pub incarnation: u64,
     /// Why not, for the log of the candidate. SOFAJRaft does not say.
-    pub refusal: Option<VoteRejection>,
+    pub rejection: Option<VoteRejection>,
     /// What it says of itself.
     pub report: MemberReport,
 }
@@ -143,17 +143,23 @@ pub enum VoteRejection {
     /// The candidate is no member, as far as it knows.
     NotMember = 3,
     /// It has just started, or has granted a lease to a leader.
-    Bound = 4,
+    LeaseActive = 4,
     /// It has voted for another candidate, or is in a later term.
-    Voted = 5,
+    AlreadyVoted = 5,
     /// The candidate would found a new group, and it has heard of one that has data, or the candidate does not ask all.
-    Founds = 6,
+    BootstrapDenied = 6,
 }
 
 impl VoteRejection {
     /// All of them.
-    pub const ALL: [Self; 6] =
-        [Self::HasLeader, Self::NewerLog, Self::NotMember, Self::Bound, Self::Voted, Self::Founds];
+    pub const ALL: [Self; 6] = [
+        Self::HasLeader,
+        Self::NewerLog,
+        Self::NotMember,
+        Self::LeaseActive,
+        Self::AlreadyVoted,
+        Self::BootstrapDenied,
+    ];
 
     /// That of a number on the wire; none for one of a later version.
     pub fn from_number(number: u32) -> Option<Self> {
@@ -196,7 +202,7 @@ pub struct AppendEntriesRequest {
     /// The lease that the leader wants, if it wants any. SOFAJRaft neither sends nor reads this.
     pub lease: Option<LeaseRequest>,
     /// What all members can read, as far as the leader knows. Only heartbeats say it.
-    pub readable: SupportedVersions,
+    pub versions: SupportedVersions,
 }
 
 /// A leader asks a voter for a promise: neither to vote nor to stand for election for a while. If a majority promises that, the leader can

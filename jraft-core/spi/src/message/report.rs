@@ -6,24 +6,24 @@ use crate::entity::LogIndex;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SupportedVersions {
     /// Which formats of this library.
-    pub level: u32,
+    pub protocol_version: u32,
     /// Up to which version it knows the commands of the application.
     pub app_version: u32,
 }
 
 impl SupportedVersions {
     /// What a member can read that does not say it.
-    pub const LEAST: Self = Self { level: 1, app_version: 1 };
+    pub const MIN: Self = Self { protocol_version: 1, app_version: 1 };
 
     /// That of two numbers on the wire, 0 for one that is missing.
     pub fn from_numbers(level: u32, app_version: u32) -> Self {
-        Self { level: level.max(1), app_version: app_version.max(1) }
+        Self { protocol_version: level.max(1), app_version: app_version.max(1) }
     }
 
     /// What both can read.
-    pub fn and(self, other: Self) -> Self {
+    pub fn min(self, other: Self) -> Self {
         Self {
-            level: self.level.min(other.level),
+            protocol_version: self.protocol_version.min(other.protocol_version),
             app_version: self.app_version.min(other.app_version),
         }
     }
@@ -31,7 +31,7 @@ impl SupportedVersions {
 
 impl Default for SupportedVersions {
     fn default() -> Self {
-        Self::LEAST
+        Self::MIN
     }
 }
 
@@ -39,7 +39,7 @@ impl Default for SupportedVersions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberReport {
     /// What it can read.
-    pub readable: SupportedVersions,
+    pub versions: SupportedVersions,
     /// Its wall clock, in milliseconds since 1970; 0 if it does not say.
     pub wall_ms: u64,
     /// The entry at which its state machine has halted.
@@ -54,7 +54,7 @@ pub struct AppliedHash {
     /// The entry before the first one: 0, or the end of the snapshot from which the member went on.
     pub after: LogIndex,
     /// The last one.
-    pub upto: LogIndex,
+    pub last: LogIndex,
     /// The sum of the checksums of these entries, without what does not fit.
-    pub sum: u64,
+    pub hash: u64,
 }

@@ -25,16 +25,16 @@ pub enum OptionError {
         expected: String,
     },
     /// Java has the option. Here it is set elsewhere, or not at all.
-    #[error("option `{name}` is not accepted: {why}")]
-    Refused {
+    #[error("option `{name}` is not accepted: {reason}")]
+    Unsupported {
         /// The name of the option.
         name: String,
         /// The reason, and where to set it instead.
-        why: String,
+        reason: String,
     },
     /// The option stands twice in one file, for instance flat and nested.
     #[error("option `{name}` is given twice")]
-    Twice {
+    Duplicate {
         /// The name of the option.
         name: String,
     },
@@ -61,7 +61,7 @@ pub struct OptionWarning {
     /// The name of the option, in `snake_case`.
     pub name: &'static str,
     /// What the reader should know.
-    pub why: String,
+    pub reason: String,
 }
 
 /// One option as `--help` and the start banner show it.
@@ -79,14 +79,14 @@ pub struct OptionRow {
 }
 
 impl OptionWarning {
-    pub(super) fn new(name: &'static str, why: impl Into<String>) -> Self {
-        Self { name, why: why.into() }
+    pub(super) fn new(name: &'static str, reason: impl Into<String>) -> Self {
+        Self { name, reason: reason.into() }
     }
 }
 
 impl fmt::Display for OptionWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "option `{}`: {}", self.name, self.why)
+        write!(f, "option `{}`: {}", self.name, self.reason)
     }
 }
 

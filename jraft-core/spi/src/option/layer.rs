@@ -94,7 +94,7 @@ impl NodeOptions {
                     warnings.extend(self.assign_named(place, &written, &layer.into_text())?);
                     let (_, bare) = split(place, &written);
                     if !seen.insert(java::snake_case(bare).unwrap_or_default()) {
-                        return Err(OptionError::Twice { name: written });
+                        return Err(OptionError::Duplicate { name: written });
                     }
                 }
             }
@@ -121,11 +121,11 @@ impl NodeOptions {
         if let Some(assigned) = assigned {
             return assigned;
         }
-        if let Some((name, why)) = java::look_up(java::WITHOUT_EFFECT, &name) {
-            return Ok(Some(OptionWarning::new(name, why)));
+        if let Some((name, reason)) = java::look_up(java::WITHOUT_EFFECT, &name) {
+            return Ok(Some(OptionWarning::new(name, reason)));
         }
-        if let Some((name, why)) = java::look_up(java::REFUSED, &name) {
-            return Err(OptionError::Refused { name: name.into(), why: why.into() });
+        if let Some((name, reason)) = java::look_up(java::REFUSED, &name) {
+            return Err(OptionError::Unsupported { name: name.into(), reason: reason.into() });
         }
         if place == Place::Anywhere && Place::named(bare).is_some() {
             let name = written.to_owned();

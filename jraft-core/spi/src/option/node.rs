@@ -113,9 +113,9 @@ impl NodeOptions {
     }
 
     fn list_risks(&self, warnings: &mut Vec<OptionWarning>) {
-        let mut warn = |name, risky: bool, why: &str| {
+        let mut warn = |name, risky: bool, reason: &str| {
             if risky {
-                warnings.push(OptionWarning::new(name, why));
+                warnings.push(OptionWarning::new(name, reason));
             }
         };
         let raft = &self.raft;

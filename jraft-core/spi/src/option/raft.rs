@@ -69,7 +69,7 @@ options! {
         snapshot_at_shutdown: bool = false, Any;
         /// A leader restores a voter that lost its data directory, and lets it count again when it has all entries. With false, it has to be
         /// removed and added (ours).
-        restore_lost_members: bool = true, Any;
+        readmit_after_data_loss: bool = true, Any;
         /// A leader hands over to a member of higher priority when that has caught up (ours).
         prefer_higher_priority: bool = false, Any;
         /// Fetches a snapshot with at most this many bytes in a second; 0 is without limit (bytes; ours).

@@ -55,20 +55,20 @@ impl<L> Rule<L> {
     }
 
     pub(super) fn without_effect(&self) -> Option<OptionWarning> {
-        let why = || format!("accepted, and has no effect yet: {}", self.not_yet);
-        (!self.not_yet.is_empty()).then(|| OptionWarning::new(self.name, why()))
+        let reason = || format!("accepted, and has no effect yet: {}", self.not_yet);
+        (!self.not_yet.is_empty()).then(|| OptionWarning::new(self.name, reason()))
     }
 
     fn bad<T: OptionValue>(&self, value: &str) -> OptionError
     where
         L: Limit<T>,
     {
-        let why =
+        let reason =
             if self.because.is_empty() { String::new() } else { format!(": {}", self.because) };
         OptionError::BadValue {
             name: self.name.to_owned(),
             value: value.to_owned(),
-            expected: format!("{}{why}", self.limit.expected()),
+            expected: format!("{}{reason}", self.limit.expected()),
         }
     }
 }

@@ -165,15 +165,15 @@ pub struct StablePbMeta {
     #[prost(uint64, optional, tag = "101")]
     pub longest_lease_ms: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "102")]
-    pub contradicted_by: ::core::option::Option<::prost::alloc::string::String>,
+    pub diverged_leader: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "103")]
-    pub contradicted_at: ::core::option::Option<u64>,
+    pub diverged_index: ::core::option::Option<u64>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
     pub cluster_id: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, optional, tag = "106")]
-    pub reset_members: ::core::option::Option<::prost::alloc::string::String>,
+    pub forced_conf: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "107")]
-    pub reset_instead_of: ::core::option::Option<u64>,
+    pub forced_conf_term: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "100")]
     pub incarnation: ::core::option::Option<u64>,
     #[prost(fixed32, optional, tag = "108")]
@@ -181,7 +181,7 @@ pub struct StablePbMeta {
     #[prost(uint64, repeated, packed = "false", tag = "109")]
     pub skipped: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, packed = "false", tag = "110")]
-    pub barred: ::prost::alloc::vec::Vec<u64>,
+    pub skip_pending: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfigurationPbMeta {
@@ -332,7 +332,7 @@ pub struct RequestVoteRequest {
     #[prost(bool, optional, tag = "7")]
     pub pre_vote: ::core::option::Option<bool>,
     #[prost(bool, optional, tag = "100")]
-    pub needs_all: ::core::option::Option<bool>,
+    pub needs_all_votes: ::core::option::Option<bool>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
     pub cluster_id: ::prost::alloc::vec::Vec<u64>,
 }
@@ -347,9 +347,9 @@ pub struct RequestVoteResponse {
     #[prost(uint64, optional, tag = "100")]
     pub incarnation: ::core::option::Option<u64>,
     #[prost(uint32, optional, tag = "101")]
-    pub refusal: ::core::option::Option<u32>,
+    pub rejection: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "103")]
-    pub level: ::core::option::Option<u32>,
+    pub protocol_version: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "104")]
     pub app_version: ::core::option::Option<u32>,
     #[prost(uint64, optional, tag = "106")]
@@ -391,7 +391,7 @@ pub struct AppendEntriesRequest {
     #[prost(uint64, optional, tag = "102")]
     pub lease_ms: ::core::option::Option<u64>,
     #[prost(uint32, optional, tag = "103")]
-    pub level: ::core::option::Option<u32>,
+    pub protocol_version: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "104")]
     pub app_version: ::core::option::Option<u32>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
@@ -412,7 +412,7 @@ pub struct AppendEntriesResponse {
     #[prost(uint64, optional, tag = "101")]
     pub lease_number: ::core::option::Option<u64>,
     #[prost(uint32, optional, tag = "103")]
-    pub level: ::core::option::Option<u32>,
+    pub protocol_version: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "104")]
     pub app_version: ::core::option::Option<u32>,
     #[prost(uint64, optional, tag = "106")]

@@ -8,9 +8,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-pub use names::{MAX_FILES, MAX_NAME, TABLE_NAME, check_names};
+pub use names::{MAX_FILES, MAX_NAME_BYTES, TABLE_NAME, check_names};
 pub use table::{
-    FileChecksum, MAX_META, SnapshotFile, SnapshotTable, read_snapshot_meta, sha256, snapshot_meta,
+    FileChecksum, MAX_META_BYTES, SnapshotFile, SnapshotTable, read_snapshot_meta, sha256,
+    snapshot_meta,
 };
 pub use uri::SnapshotUri;
 
@@ -45,16 +46,16 @@ pub trait SnapshotStorage: Send + 'static {
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError>;
 
     /// The log goes on behind the newest snapshot, on the disk, too.
-    fn settle(&mut self) -> Result<(), StorageError>;
+    fn finish_install(&mut self) -> Result<(), StorageError>;
 
     /// Keeps a small file of lines for people: what the node remembers of a bad moment. It may forget old ones. A storage need not do that.
-    fn keep_records(&mut self, _name: &str, _lines: &str) -> Result<(), StorageError> {
+    fn save_records(&mut self, _name: &str, _lines: &str) -> Result<(), StorageError> {
         Ok(())
     }
 
     /// Removes snapshots that are not needed any more, except those that are still being read. Large files go piece by piece:
     /// `removed` is told the bytes of each, and may wait, so that the log can use the disk. The rest stays if it fails.
-    fn tidy(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError>;
+    fn prune(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError>;
 }
 
 /// What a [`SnapshotStorage`] found.
@@ -106,7 +107,7 @@ pub trait SnapshotFiles: Send + Sync + 'static {
     ///
     /// # Errors
     /// The file cannot be read, or `take` has failed.
-    fn read_parts(
+    fn read_chunks(
         &self,
         name: &str,
         take: &mut dyn FnMut(&[u8]) -> io::Result<()>,

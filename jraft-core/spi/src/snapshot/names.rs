@@ -11,7 +11,7 @@ pub const MAX_FILES: usize = 65_536;
 /// The longest name of a file or a directory that common file systems allow, in bytes.
 const MAX_PART: usize = 255;
 /// The longest name with its directories, in bytes.
-pub const MAX_NAME: usize = 1024;
+pub const MAX_NAME_BYTES: usize = 1024;
 
 /// Checks the names of all files of a snapshot, for the side that sends them and for the side that receives them.
 ///
@@ -20,7 +20,7 @@ pub const MAX_NAME: usize = 1024;
 pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), String> {
     let mut known = BTreeSet::new();
     for name in names {
-        check_name(name).map_err(|why| format!("the file name {}: {why}", shown(name)))?;
+        check_name(name).map_err(|reason| format!("the file name {}: {reason}", shown(name)))?;
         if !known.insert(name) {
             return Err(format!("the file name {} is there twice", shown(name)));
         }
@@ -38,7 +38,7 @@ pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Strin
 }
 
 fn check_name(name: &str) -> Result<(), &'static str> {
-    if name.len() > MAX_NAME {
+    if name.len() > MAX_NAME_BYTES {
         return Err("it is too long");
     }
     if name == TABLE_NAME {

@@ -27,7 +27,7 @@ pub struct SnapshotFile {
     /// Its name, relative to the directory of the snapshot, with `/` between its parts.
     pub name: String,
     /// Its length in bytes and its CRC-32 (IEEE). Snapshots of Java have neither.
-    pub content: Option<(u64, u32)>,
+    pub size_and_crc: Option<(u64, u32)>,
     /// Its SHA-256. Only members with the option `filter_before_copy_remote` compute it.
     pub sha256: Option<Bytes>,
     /// The checksum that a Java state machine gave it: any text.
@@ -65,7 +65,7 @@ impl SnapshotTable {
 
     /// The length of all files, as far as it is known, in bytes.
     pub fn bytes(&self) -> u64 {
-        self.files.iter().filter_map(|file| file.content).map(|(size, _)| size).sum()
+        self.files.iter().filter_map(|file| file.size_and_crc).map(|(size, _)| size).sum()
     }
 }
 
@@ -75,8 +75,8 @@ impl SnapshotFile {
             user_meta: self.user_meta.clone(),
             source: None,
             checksum: self.checksum.clone(),
-            size: self.content.map(|(size, _)| size.cast_signed()),
-            crc32: self.content.map(|(_, crc)| crc),
+            size: self.size_and_crc.map(|(size, _)| size.cast_signed()),
+            crc32: self.size_and_crc.map(|(_, crc)| crc),
             sha256: self.sha256.clone(),
         };
         pb::local_snapshot_pb_meta::File { name: Some(self.name.clone()), meta: Some(meta) }
@@ -95,7 +95,7 @@ impl SnapshotFile {
         };
         let sha256 = meta.sha256;
         let checksum = meta.checksum;
-        Ok(Self { name, content, sha256, checksum, user_meta: meta.user_meta })
+        Ok(Self { name, size_and_crc: content, sha256, checksum, user_meta: meta.user_meta })
     }
 }
 
@@ -119,7 +119,7 @@ fn check_size(mut rest: &[u8]) -> Result<(), String> {
     if files > MAX_FILES {
         return Err(format!("it has more than {MAX_FILES} files"));
     }
-    if meta > MAX_META { Err(format!("{meta} bytes name its members")) } else { Ok(()) }
+    if meta > MAX_META_BYTES { Err(format!("{meta} bytes name its members")) } else { Ok(()) }
 }
 
 /// The message `SnapshotMeta`, which requests to install carry, too.
@@ -150,7 +150,7 @@ pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry,
     };
     let index = LogIndex(number(meta.last_included_index, "index")?);
     let term = Term(number(meta.last_included_term, "term")?);
-    if index == LogIndex::ZERO || index.0 >= i64::MAX as u64 || term > Term::LAST {
+    if index == LogIndex::ZERO || index.0 >= i64::MAX as u64 || term > Term::MAX {
         return Err(format!("its last entry cannot be {index} of term {term}"));
     }
     let lists = [&meta.peers, &meta.old_peers, &meta.learners, &meta.old_learners];
@@ -178,7 +178,7 @@ const META_KEY: usize = 1 << 3 | 2;
 const FILE_KEY: usize = 2 << 3 | 2;
 const VARINT: usize = 0;
 /// The longest message `SnapshotMeta`, in bytes.
-pub const MAX_META: usize = 1 << 20;
+pub const MAX_META_BYTES: usize = 1 << 20;
 /// The most members that a snapshot names, those of both configurations together.
 const MAX_MEMBERS: usize = 4096;
 
@@ -200,17 +200,17 @@ impl FileChecksum {
     }
 
     /// The length in bytes, and the checksum.
-    pub fn content(&self) -> (u64, u32) {
+    pub fn size_and_crc(&self) -> (u64, u32) {
         (self.1, self.0.finalize() as u32)
     }
 
     /// Reads a file to its end.
-    pub fn of(mut file: impl io::Read) -> io::Result<(u64, u32)> {
+    pub fn from_reader(mut file: impl io::Read) -> io::Result<(u64, u32)> {
         let mut sum = Self::default();
         let mut buffer = vec![0; 128 << 10];
         loop {
             match file.read(&mut buffer) {
-                Ok(0) => return Ok(sum.content()),
+                Ok(0) => return Ok(sum.size_and_crc()),
                 Ok(read) => sum.update(&buffer[..read]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -248,8 +248,8 @@ mod tests {
     #[test]
     fn t_snp_15_a_table_survives_its_bytes() {
         let mut table = table();
-        table.files[0].content = Some(FileChecksum::of(&b"123456789"[..]).unwrap());
-        assert_eq!(table.files[0].content, Some((9, 0xcbf4_3926)));
+        table.files[0].size_and_crc = Some(FileChecksum::from_reader(&b"123456789"[..]).unwrap());
+        assert_eq!(table.files[0].size_and_crc, Some((9, 0xcbf4_3926)));
         assert_eq!((table.bytes(), table.find("data").is_some()), (9, true));
         assert_eq!(SnapshotTable::decode(&table.encode()), Ok(table));
     }

@@ -9,7 +9,7 @@ use crate::entity::Endpoint;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotUri {
     /// Who has it.
-    pub at: Endpoint,
+    pub endpoint: Endpoint,
     /// Its number there. Never negative.
     pub reader_id: i64,
 }
@@ -18,7 +18,7 @@ const SCHEME: &str = "remote://";
 
 impl fmt::Display for SnapshotUri {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{SCHEME}{}/{}", self.at, self.reader_id)
+        write!(f, "{SCHEME}{}/{}", self.endpoint, self.reader_id)
     }
 }
 
@@ -26,9 +26,9 @@ impl FromStr for SnapshotUri {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refuse = |why: &str| {
+        let refuse = |reason: &str| {
             let shown: String = text.chars().take(80).collect();
-            format!("{shown:?} is no address of a snapshot: {why}")
+            format!("{shown:?} is no address of a snapshot: {reason}")
         };
         let rest =
             text.strip_prefix(SCHEME).ok_or_else(|| refuse("it does not begin with remote://"))?;
@@ -36,7 +36,10 @@ impl FromStr for SnapshotUri {
         let at =
             at.parse().map_err(|error: crate::entity::ParseError| refuse(&error.to_string()))?;
         let id = id.parse().ok().filter(|id| *id >= 0);
-        Ok(Self { at, reader_id: id.ok_or_else(|| refuse("its reader id is no number"))? })
+        Ok(Self {
+            endpoint: at,
+            reader_id: id.ok_or_else(|| refuse("its reader id is no number"))?,
+        })
     }
 }
 
@@ -48,7 +51,7 @@ mod tests {
     fn t_snp_14_an_address_of_java_is_read_and_written() {
         let text = "remote://127.0.0.1:18081/293157512576299543";
         let uri: SnapshotUri = text.parse().unwrap();
-        assert_eq!((uri.at.port(), uri.reader_id), (18081, 293_157_512_576_299_543));
+        assert_eq!((uri.endpoint.port(), uri.reader_id), (18081, 293_157_512_576_299_543));
         assert_eq!(uri.to_string(), text);
     }
 

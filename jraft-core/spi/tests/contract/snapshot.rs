@@ -37,9 +37,9 @@ pub(crate) fn table(index: u64) -> SnapshotTable {
     let conf = "a:1,b:1,c:1".parse().unwrap();
     let last = ConfigurationEntry::new(id, conf, Configuration::default());
     let file = |(name, bytes): (&str, Vec<u8>)| {
-        let content = Some(FileChecksum::of(&*bytes).unwrap());
+        let content = Some(FileChecksum::from_reader(&*bytes).unwrap());
         let sha256 = sha256(|to| to.write_all(&bytes)).ok();
-        SnapshotFile { name: name.into(), content, sha256, ..SnapshotFile::default() }
+        SnapshotFile { name: name.into(), size_and_crc: content, sha256, ..SnapshotFile::default() }
     };
     SnapshotTable { last, files: files(index).map(file).into() }
 }
@@ -100,14 +100,14 @@ fn t_snp_9_a_published_snapshot_is_the_newest(start: Start<'_>) {
     assert_eq!(found(&mut *start()), (0, false));
     for index in [5, 20, 100] {
         let mut storage = opened(start);
-        storage.tidy(&|_| Ok(())).unwrap();
+        storage.prune(&|_| Ok(())).unwrap();
         assert_is(&*save(&mut *storage, index, false).unwrap(), index);
         assert_eq!(found(&mut *start()), (index, false));
     }
     let mut storage = opened(start);
     save(&mut *storage, 101, false).unwrap();
     save(&mut *storage, 102, false).unwrap();
-    storage.tidy(&|_| Ok(())).unwrap();
+    storage.prune(&|_| Ok(())).unwrap();
     assert_eq!(found(&mut *start()), (102, false));
 }
 
@@ -166,8 +166,8 @@ fn an_installed_snapshot_is_known_until_the_log_fits(start: Start<'_>) {
     save(&mut *storage, 5, true).unwrap();
     assert_eq!(found(&mut *start()), (5, true));
     let mut storage = opened(start);
-    storage.settle().unwrap();
-    storage.settle().unwrap();
+    storage.finish_install().unwrap();
+    storage.finish_install().unwrap();
     assert_eq!(found(&mut *start()), (5, false));
     let mut storage = opened(start);
     save(&mut *storage, 6, true).unwrap();
@@ -188,11 +188,11 @@ fn an_older_snapshot_is_not_published(start: Start<'_>) {
 fn t_snp_10_a_snapshot_can_be_read_as_long_as_it_is_held(start: Start<'_>) {
     let mut storage = opened(start);
     let held = [5, 6, 7].map(|index| save(&mut *storage, index, false).unwrap());
-    storage.tidy(&|_| Ok(())).unwrap();
+    storage.prune(&|_| Ok(())).unwrap();
     for (index, snapshot) in (5..).zip(held) {
         assert_is(&*snapshot, index);
     }
-    storage.tidy(&|_| Ok(())).unwrap();
+    storage.prune(&|_| Ok(())).unwrap();
     assert_eq!(found(&mut *start()), (7, false));
 }
 

@@ -226,7 +226,7 @@ fn only_the_leader_runs_what_is_for_one_member() {
         for member in &members {
             let (handle, runs) = (member.handle().clone(), Arc::clone(&runs));
             let running = Arc::clone(&running);
-            host.runtime.env().on_loop("effects", async move {
+            host.runtime.env().spawn_on_loop("effects", async move {
                 let run = |term| {
                     runs.lock().push((handle.node().id().to_string(), term));
                     let running = Running::new(&running);

@@ -41,7 +41,7 @@ pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, more: &[u8
     let saved = saved.and_then(|()| writer.write("jraft", more).map_err(|error| error.to_string()));
     match saved.and_then(|()| writer.finish().map_err(|error| error.to_string())) {
         Ok(files) => {
-            let each = files.iter().map(|file| match file.content {
+            let each = files.iter().map(|file| match file.size_and_crc {
                 Some((len, crc)) => format!("{}:{len}:{crc:08x}", file.name),
                 None => file.name.clone(),
             });

@@ -52,7 +52,7 @@ pub(in crate::forwarding) fn compare_regularly(member: Member, term: Term) {
     if interval.is_zero() {
         return;
     }
-    env.clone().on_loop("regular comparison", async move {
+    env.clone().spawn_on_loop("regular comparison", async move {
         let mut watch = member.node.watch();
         let mut pause = interval.min(SOON);
         loop {
@@ -103,31 +103,31 @@ impl UserProcessor for Compare {
     }
 
     fn access(&self) -> Access {
-        Access::Insider
+        Access::MemberOrAdmin
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
         let name = self.name.clone();
         let answer = move |text: String| Ok(UserMessage::new(name, text));
         if let Err(why) = self.member.node.allow_tools() {
-            return reply.answer(Err(why));
+            return reply.send(Err(why));
         }
         match &request.body[..] {
             SHOW => {
                 let progress = write_progress(&self.member.node.status());
-                reply.answer(answer(progress + &self.member.routing.digests.show()));
+                reply.send(answer(progress + &self.member.routing.digests.show()));
             }
             BEGIN => {
                 let leader = self.member.clone();
-                self.member.node.inner().env.on_loop("comparison", async move {
+                self.member.node.inner().env.spawn_on_loop("comparison", async move {
                     let begun = begin(&leader).await;
-                    reply.answer(begun.clone().and_then(|at| answer(at.to_string())));
+                    reply.send(begun.clone().and_then(|at| answer(at.to_string())));
                     if let Ok(at) = begun {
                         report(&leader, at).await;
                     }
                 });
             }
-            other => reply.answer(match read_difference(other) {
+            other => reply.send(match read_difference(other) {
                 Some(difference) => {
                     self.member.node.inner().compared(Some(difference));
                     answer(String::new())

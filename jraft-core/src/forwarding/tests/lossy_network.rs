@@ -6,7 +6,7 @@ use std::time::Duration;
 use jraft_spi::env::{BoxFuture, Env, ready};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::{
-    Listening, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, UserMessage,
+    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,
 };
 use jraft_spi::{Endpoint, Term};
@@ -41,7 +41,7 @@ impl RaftRpcFactory for Careless {
         at: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         self.inner.listen(at, raft, user)
     }
 }
@@ -64,11 +64,11 @@ impl RaftClientService for Client {
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
         let number = self.commands.fetch_add(1, Ordering::Relaxed);
         let (inner, to) = (Arc::clone(&self.inner), to.clone());
-        let lost = Err(RpcError::Lost { to: to.clone(), why: "told to".to_owned() });
+        let lost = Err(RpcError::ConnectionLost { to: to.clone(), reason: "told to".to_owned() });
         match number % 7 {
             0 => {
                 let late = self.env.sleep(Duration::from_millis(number % 60));
-                self.env.on_loop("late", async move {
+                self.env.spawn_on_loop("late", async move {
                     late.await;
                     drop(inner.invoke(&to, request, timeout).await);
                 });
@@ -76,7 +76,7 @@ impl RaftClientService for Client {
             }
             3 => {
                 let answer = inner.invoke(&to, request, timeout);
-                self.env.on_loop("lost", async move { drop(answer.await) });
+                self.env.spawn_on_loop("lost", async move { drop(answer.await) });
                 ready(lost)
             }
             _ => inner.invoke(&to, request, timeout),
@@ -113,7 +113,7 @@ fn a_command_counts_once_whatever_happens_to_its_messages() {
         });
         let (done, all_done) = tokio::sync::oneshot::channel::<()>();
         let callers: Vec<_> = callers.collect();
-        env.on_loop("callers", async move {
+        env.spawn_on_loop("callers", async move {
             let mut open: Vec<_> = callers.into_iter().map(Box::pin).collect();
             std::future::poll_fn(|context| {
                 open.retain_mut(|caller| caller.as_mut().poll(context).is_pending());

@@ -117,7 +117,7 @@ impl Groups {
             *asked = now;
             let groups = Arc::clone(self);
             let group = group.clone();
-            env.on_loop("stories", async move { groups.ask_for_stories(group).await });
+            env.spawn_on_loop("stories", async move { groups.ask_for_stories(group).await });
         }
         known.iter().rev().take(MOST_STORIES).cloned().collect()
     }

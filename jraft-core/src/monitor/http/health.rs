@@ -18,7 +18,7 @@ pub(super) async fn live(runtime: &Runtime) -> Health {
     let mut checks = Vec::new();
     for (number, env) in runtime.loops().into_iter().enumerate() {
         let (sender, answer) = oneshot::channel();
-        env.on_loop("health", async move {
+        env.spawn_on_loop("health", async move {
             let _ = sender.send(());
         });
         let answers = tokio::select! {

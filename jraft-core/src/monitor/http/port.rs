@@ -86,10 +86,12 @@ impl Runtime {
         let (sender, opened) = oneshot::channel();
         let wanted = endpoint.clone();
         // On the loop, since a socket belongs to the executor on which it is opened.
-        env.on_loop("status port", async move {
+        env.spawn_on_loop("status port", async move {
             drop(sender.send(net.listen(&wanted).await));
         });
-        let failed = |why: String| StartError::from(RpcError::Listen { at: endpoint.clone(), why });
+        let failed = |why: String| {
+            StartError::from(RpcError::Listen { endpoint: endpoint.clone(), reason: why })
+        };
         let accept = opened
             .await
             .map_err(|_| failed("the runtime has ended".to_owned()))?
@@ -101,8 +103,8 @@ impl Runtime {
             reports: Semaphore::new(MAX_REPORTS),
             closed: Notify::new(),
         });
-        env.on_loop("status port", Arc::clone(&open).accept(accept, env.clone()));
-        env.on_loop("status history", remember(Arc::downgrade(&open), env.clone()));
+        env.spawn_on_loop("status port", Arc::clone(&open).accept(accept, env.clone()));
+        env.spawn_on_loop("status history", remember(Arc::downgrade(&open), env.clone()));
         let log = env.log.clone();
         info!(log, "the status port is open"; "at" => %address);
         Ok(StatusPort { address, has_tls, open, log })
@@ -167,7 +169,7 @@ impl Open {
             let open = Arc::clone(&self);
             let door = accept.door();
             let timeout = env.sleep(LONGEST);
-            env.on_loop("status request", async move {
+            env.spawn_on_loop("status request", async move {
                 tokio::select! {
                     biased;
                     () = slot.evicted() => {}
@@ -187,7 +189,8 @@ impl Open {
         let Some(door) = door else { return self.serve(stream, true, slot).await };
         // The port of the group logs who is refused there, and why. Here it is the matter of the client.
         let Ok(Guest { stream, badge }) = door.greet(stream, &from).await else { return };
-        let is_insider = badge.is_some_and(|badge| badge.identity.may(Access::Insider));
+        let is_insider =
+            badge.is_some_and(|badge| badge.identity.has_access(Access::MemberOrAdmin));
         self.serve(stream, is_insider, slot).await;
     }
 

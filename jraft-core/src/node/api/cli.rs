@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jraft_spi::message::{BeforeAndAfter, CliCommand, CliResponse};
+use jraft_spi::message::{CliCommand, CliResponse, PeerListChange};
 use jraft_spi::{Cause, Configuration, ConfigurationChange, PeerId, RaftError, Status};
 
 use super::handle::Node;
@@ -89,9 +89,9 @@ impl Node {
         Err(Status::new(RaftError::EACCES, text))
     }
 
-    async fn change_voters(&self, change: ConfigurationChange) -> Result<BeforeAndAfter, Status> {
+    async fn change_voters(&self, change: ConfigurationChange) -> Result<PeerListChange, Status> {
         let (old, new) = self.change_for_tool(change).await?;
-        Ok(BeforeAndAfter { old: old.peers().to_vec(), new: new.peers().to_vec() })
+        Ok(PeerListChange { old: old.peers().to_vec(), new: new.peers().to_vec() })
     }
 
     async fn change_learners(
@@ -105,7 +105,7 @@ impl Node {
         let (old, new) = self.change_for_tool(change(learners)).await?;
         let old = old.learners().to_vec();
         let new = new.learners().to_vec();
-        Ok(CliResponse::Learners(BeforeAndAfter { old, new }))
+        Ok(CliResponse::Learners(PeerListChange { old, new }))
     }
 
     /// Changes the members: those before, and those after.

@@ -257,16 +257,16 @@ impl Node {
             _ => Ok(()),
         };
         if let Err(status) = checked {
-            return reply.answer(Err(status));
+            return reply.send(Err(status));
         }
         match request {
-            RaftRequest::Ping => reply.answer(Ok(RaftResponse::Ping)),
-            RaftRequest::GetLeader(_) => reply.answer(self.get_leader()),
+            RaftRequest::Ping => reply.send(Ok(RaftResponse::Ping)),
+            RaftRequest::GetLeader(_) => reply.send(self.get_leader()),
             RaftRequest::GetFile(request) => node.disks.files.get_file(request, reply),
             RaftRequest::Cli(request) => {
-                let served = self.clone().serve_tool(request.command, request.by);
-                let task = async move { reply.answer(served.await.map(RaftResponse::Cli)) };
-                node.env.on_loop("tool", task);
+                let served = self.clone().serve_tool(request.command, request.caller);
+                let task = async move { reply.send(served.await.map(RaftResponse::Cli)) };
+                node.env.spawn_on_loop("tool", task);
             }
             request => node.inbox.offer(Event::Request { request, reply, arrived }),
         }

@@ -126,12 +126,12 @@ impl RaftServerService for NodeManager {
         }
         match self.find(&request) {
             Ok(Some(node)) => node.handle(request, reply),
-            Ok(None) => reply.answer(Ok(RaftResponse::Ping)),
-            Err(status) => reply.answer(Err(status)),
+            Ok(None) => reply.send(Ok(RaftResponse::Ping)),
+            Err(status) => reply.send(Err(status)),
         }
     }
 
-    fn leader_hung_up(&self, leader: &Endpoint) {
+    fn on_leader_disconnected(&self, leader: &Endpoint) {
         // A node that knows no leader may still have to decide about the last request of this one, and would follow it then.
         let may_follow = |node: &Node| node.leader().is_none_or(|peer| peer.endpoint() == leader);
         self.inquiries.begin(leader, self.all().into_iter().filter(may_follow).collect());

@@ -108,8 +108,9 @@ impl Node {
     /// # Errors
     /// The group has a living leader, which can change the members; or this node is not among them, or does not take part.
     pub async fn reset_peers(&self, conf: Configuration) -> Result<(), Rejection> {
-        let conf =
-            conf.reachable().map_err(|why| self.refusal(&Reason::BadChange(why.to_string())))?;
+        let conf = conf
+            .validate_ports()
+            .map_err(|why| self.refusal(&Reason::BadChange(why.to_string())))?;
         self.inner().ask(|caller| Event::ResetPeers(conf, caller)).await
     }
 

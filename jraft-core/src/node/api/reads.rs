@@ -111,7 +111,7 @@ impl NodeImpl {
                     let answer = answer.clone().map(|index| {
                         RaftResponse::ReadIndex(ReadIndexResponse { index, success: true })
                     });
-                    reply.answer(answer);
+                    reply.send(answer);
                 }
             }
         }
@@ -145,7 +145,7 @@ impl NodeImpl {
         if is_first {
             let node = Arc::downgrade(self);
             let env = self.env.clone();
-            self.env.on_loop("late reads", async move {
+            self.env.spawn_on_loop("late reads", async move {
                 loop {
                     env.sleep(PATIENCE / 4).await;
                     if !node.upgrade().is_some_and(|node| node.drop_late_reads()) {

@@ -20,7 +20,7 @@ impl NodeImpl {
         work: impl Future<Output = Result<T, Rejection>> + Send + 'static,
     ) -> Result<T, Rejection> {
         let (mut sender, answer) = oneshot::channel();
-        self.env.on_loop("caller", async move {
+        self.env.spawn_on_loop("caller", async move {
             tokio::select! {
                 biased;
                 done = work => drop(sender.send(done)),

@@ -167,7 +167,7 @@ impl FsmMetrics {
 
     /// How long the calls of `on_apply` took.
     pub(in crate::node) fn apply(&self) -> HistogramSnapshot {
-        self.apply.distribution()
+        self.apply.snapshot()
     }
 
     /// Nobody will learn what became of a command.
@@ -254,11 +254,11 @@ impl NodeMetrics {
         report.committed = machine.proposals.get();
         report.refused = named(&turn.refused);
         report.refused.insert("busy".to_owned(), callers.busy.get());
-        report.queue = turn.queue.distribution();
-        report.commit = turn.commit.distribution();
-        report.apply_wait = machine.apply_wait.distribution();
-        report.apply = machine.apply.distribution();
-        report.total = machine.total.distribution();
+        report.queue = turn.queue.snapshot();
+        report.commit = turn.commit.snapshot();
+        report.apply_wait = machine.apply_wait.snapshot();
+        report.apply = machine.apply.snapshot();
+        report.total = machine.total.snapshot();
     }
 }
 

@@ -47,12 +47,12 @@ impl NodeImpl {
         let worst = worth_a_file(&note);
         self.recorder.add(at, note);
         if let Some(cause) = worst {
-            self.keep_records(at, cause);
+            self.save_records(at, cause);
         }
     }
 
     /// Writes a file, but not one after the other, and not to a full disk. The lane of the snapshots makes the text: it may take some time.
-    fn keep_records(self: &Arc<Self>, now: MonoTime, cause: Cause) {
+    fn save_records(self: &Arc<Self>, now: MonoTime, cause: Cause) {
         let Some(snapshots) = &self.disks.snapshots else { return };
         if self.view.status().disk_full.is_some() || !self.recorder.may_keep(now) {
             return;

@@ -161,11 +161,11 @@ impl NodeState {
             unsettled = Some(Unsettled::LogFits);
             if !recovered.continues(snapshot.last.id) {
                 unsettled = Some(Unsettled::LogMustGo);
-                recovered = Recovered::behind(snapshot.last.id.index);
+                recovered = Recovered::empty_after(snapshot.last.id.index);
             }
         }
         let log = Log::new(&recovered, &snapshot.last);
-        let reset = opened.meta.reset.as_ref();
+        let reset = opened.meta.forced_conf.as_ref();
         let conf = Self::conf_of(&log, &opened.initial_conf, reset);
         Self {
             priority: Priority::new(&setup, &conf, None),
@@ -192,7 +192,7 @@ impl NodeState {
             new_life: WriteId::default(),
             cluster_id: opened.meta.cluster_id,
             leader_cluster_id: ClusterId::UNKNOWN,
-            reset: opened.meta.reset,
+            reset: opened.meta.forced_conf,
             divergence: opened.meta.divergence,
             differed_at: LogIndex::ZERO,
             refused_strangers: 0,
@@ -268,7 +268,7 @@ impl NodeState {
     /// Puts a configuration in force that is not in the log.
     pub(in crate::raft) fn force_conf(&mut self, members: Configuration, step: &mut Step) {
         self.change_meta();
-        self.reset = Some(ForcedConfiguration { members, instead_of: self.term });
+        self.reset = Some(ForcedConfiguration { members, up_to_term: self.term });
         self.take_conf(step);
     }
 
@@ -381,7 +381,7 @@ impl NodeState {
     pub(in crate::raft) fn ballot(&self) -> Ballot {
         let old = (!self.conf.is_stable()).then_some(&self.conf.old_conf);
         if !self.has_log() || self.is_reset() {
-            return Ballot::of_all(&self.conf.conf, old);
+            return Ballot::unanimous(&self.conf.conf, old);
         }
         Ballot::new(&self.conf.conf, old)
     }
@@ -451,5 +451,5 @@ impl NodeState {
 
 /// Members that were named by hand count until a later leader has written down who they are.
 fn is_in_force(reset: &ForcedConfiguration, log: &Log) -> bool {
-    log.last_conf().id.term <= reset.instead_of
+    log.last_conf().id.term <= reset.up_to_term
 }

@@ -119,12 +119,12 @@ fn a_failure_for_another_reason_is_told_at_once() {
     let after =
         |millis| RpcError::TimedOut { to: to.clone(), after: Duration::from_millis(millis) };
     let why = || "connection refused".to_owned();
-    let refused = RpcError::NotConnected { to: to.clone(), why: why() };
+    let refused = RpcError::NotConnected { to: to.clone(), reason: why() };
     assert_eq!(
         told_of(&[after(1), after(2), after(3), after(4), after(5), refused], 6),
         [1, 2, 4, 6]
     );
-    let turns = [after(1), RpcError::Lost { to: to.clone(), why: why() }];
+    let turns = [after(1), RpcError::ConnectionLost { to: to.clone(), reason: why() }];
     assert_eq!(told_of(&turns, 16), [1, 2, 3, 4, 7, 8, 15, 16], "no more if they take turns");
 }
 

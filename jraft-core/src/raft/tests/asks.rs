@@ -23,7 +23,7 @@ pub(super) fn vote_request(
         term: Term(term),
         last_log,
         pre_vote,
-        needs_all: last_log == LogId::NONE,
+        needs_all_votes: last_log == LogId::NONE,
     })
 }
 
@@ -46,7 +46,7 @@ pub(super) fn append(
         kind: if entries.is_empty() { AppendKind::Heartbeat } else { AppendKind::Entries },
         entries: EntryBatch::new(entries.to_vec()),
         lease: None,
-        readable: Default::default(),
+        versions: Default::default(),
     }
 }
 
@@ -121,7 +121,7 @@ pub(super) fn vote_answer(term: u64, granted: bool) -> RaftResponse {
         term: Term(term),
         granted,
         incarnation: 0,
-        refusal: None,
+        rejection: None,
         report: Default::default(),
     })
 }

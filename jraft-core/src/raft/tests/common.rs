@@ -47,7 +47,7 @@ impl Group {
     #[track_caller]
     fn check(&self, i: usize, level: u32, app_version: u32, last: Option<usize>) {
         let common = &self.state(i).facts().common;
-        assert_eq!(common.readable(), SupportedVersions { level, app_version });
+        assert_eq!(common.readable(), SupportedVersions { protocol_version: level, app_version });
         assert_eq!(common.last, last.map(peer));
     }
 
@@ -216,7 +216,7 @@ fn only_heartbeats_and_their_answers_tell() {
         for packet in &group.net {
             match &packet.load {
                 Load::Request(RaftRequest::AppendEntries(request)) => {
-                    assert_eq!(request.readable, SupportedVersions::LEAST);
+                    assert_eq!(request.versions, SupportedVersions::MIN);
                 }
                 Load::Answer(Ok(RaftResponse::AppendEntries(answer))) => {
                     assert_eq!(answer.report, MemberReport::default());

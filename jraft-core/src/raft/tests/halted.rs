@@ -163,7 +163,7 @@ fn a_diverged_member_is_repaired_with_a_snapshot_that_includes_the_difference() 
     assert_eq!(group.offer_snapshot(2), None);
     let sent = group.offer_snapshot(3).expect("it includes the difference");
 
-    let sum = |sum| AppliedHash { after: LogIndex(0), upto: LogIndex(4096), sum };
+    let sum = |sum| AppliedHash { after: LogIndex(0), last: LogIndex(4096), hash: sum };
     let differences = |group: &Group| {
         group.state(0).leadership.as_ref().and_then(|leader| leader.agreement.differences())
     };

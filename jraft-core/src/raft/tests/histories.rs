@@ -19,7 +19,7 @@ const SEEDS: u64 = 150;
 fn the_first_leader_gives_the_group_a_number_that_all_remember() {
     let mut group = Group::with_directories(3);
     let named = group.state(0).conf().cluster_id;
-    assert!(named.own != 0 && named.parent == 0, "{named:?}");
+    assert!(named.current != 0 && named.parent == 0, "{named:?}");
     group.tick(0);
     group.elect(1);
     group.tick(1);
@@ -34,7 +34,7 @@ fn a_leader_whose_log_lacks_the_number_of_the_group_is_heard_by_who_knows_it() {
     let mut group = Group::founded(3, NodeOptions::default()).in_directories();
     // A leader that ran SOFAJRaft has left it out of what the others have.
     let mut knows = group.disk(1).durable.clone();
-    knows.meta.cluster_id = ClusterId { own: 7, parent: 0 };
+    knows.meta.cluster_id = ClusterId { current: 7, parent: 0 };
     group.crash(1, 0, false);
     group.members[1].disk = Disk::of(knows);
     group.start(1);
@@ -49,7 +49,7 @@ fn a_node_of_another_group_changes_nothing() {
     let mut group = Group::with_directories(3);
     group.tick(0);
     let (term, last) = (group.state(1).term(), group.state(1).last_log());
-    let other = ClusterId { own: 99, parent: 0 };
+    let other = ClusterId { current: 99, parent: 0 };
     let next = last.index.0 + 1;
     let mut entries = append((0, 1), term.0 + 9, last, &[data(next, term.0 + 9)], last.index.0);
     entries.cluster_id = other;
@@ -71,7 +71,7 @@ fn who_goes_on_alone_is_not_deposed_by_those_who_return() {
     group.reset(2, &[2]);
     group.elect(2);
     let (new, term) = (group.state(2).conf().cluster_id, group.state(2).term());
-    assert!(new.own != old.own && new.parent == old.own, "{new:?} after {old:?}");
+    assert!(new.current != old.current && new.parent == old.current, "{new:?} after {old:?}");
     // Old and new entries can have the same index. They never have the same term.
     assert!(term.0 > 1 << 16, "{term}");
     group.start(0);

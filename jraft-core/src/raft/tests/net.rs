@@ -172,5 +172,5 @@ pub(super) fn hear(state: &mut NodeState, request: &RaftRequest, reply: ReplyTo,
 }
 
 pub(super) fn lost() -> RpcError {
-    RpcError::Lost { to: "x:1".parse().unwrap(), why: "test".to_owned() }
+    RpcError::ConnectionLost { to: "x:1".parse().unwrap(), reason: "test".to_owned() }
 }

@@ -59,7 +59,7 @@ impl Group {
                     let response = answer.clone().map(|index| {
                         RaftResponse::ReadIndex(ReadIndexResponse { index, success: true })
                     });
-                    reply.answer(response);
+                    reply.send(response);
                 }
             }
         }

@@ -248,7 +248,7 @@ fn a_new_node_whose_list_names_a_node_of_another_group_is_told_to_correct_it() {
     let mut group = Group::new(3);
     let mut refused = vote_answer(0, false);
     if let RaftResponse::RequestVote(answer) = &mut refused {
-        answer.refusal = Some(VoteRejection::NotMember);
+        answer.rejection = Some(VoteRejection::NotMember);
     }
     for _ in 0..3 {
         group.pass(3000);
@@ -358,7 +358,7 @@ fn a_leader_heals_a_member_that_lost_its_data() {
 #[test]
 fn a_member_that_is_replaced_by_itself_is_restored_and_then_the_caller_hears_it() {
     let mut options = NodeOptions::default();
-    options.raft.restore_lost_members = false;
+    options.raft.readmit_after_data_loss = false;
     let mut group = Group::founded(3, options).in_directories();
     group.wipe(2);
     for _ in 0..40 {

@@ -197,7 +197,7 @@ impl Compacted {
         let last = ConfigurationEntry { conf, id: at(11, 1), ..Default::default() };
         let opened = Opened {
             meta: voted(1, None),
-            recovered: Recovered::behind(LogIndex(11)),
+            recovered: Recovered::empty_after(LogIndex(11)),
             initial_conf: last.conf.clone(),
             snapshot: OpenedSnapshot { possible: true, last, ..Default::default() },
         };

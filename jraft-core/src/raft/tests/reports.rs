@@ -29,7 +29,7 @@ impl Group {
 #[test]
 fn a_member_that_lost_its_data_is_not_ready_and_no_spare_until_it_counts_again() {
     let mut options = NodeOptions::default();
-    options.raft.restore_lost_members = false;
+    options.raft.readmit_after_data_loss = false;
     let mut group = Group::founded(3, options).in_directories();
     group.tick_for_a_second();
     assert_eq!(group.problems(2), [""; 0]);

@@ -40,7 +40,7 @@ fn members(index: u64, term: u64) -> ConfigurationEntry {
 impl Lone {
     /// A follower of term 3 that has entries of these terms behind a snapshot.
     fn new(snapshot: ConfigurationEntry, terms: &[u64], installed: bool) -> Self {
-        let mut recovered = Recovered::behind(snapshot.id.index);
+        let mut recovered = Recovered::empty_after(snapshot.id.index);
         for (index, &term) in (snapshot.id.index.0 + 1..).zip(terms) {
             recovered.push(&data(index, term));
         }
@@ -394,7 +394,7 @@ fn members_that_people_have_named_take_the_place_of_those_of_a_snapshot() {
     });
     // The snapshot says who the members were at its end, not where they stood in the log.
     let snapshot = OpenedSnapshot { possible: true, last: members(3, 3), ..Default::default() };
-    let (recovered, options) = (Recovered::behind(LogIndex(3)), NodeOptions::default());
+    let (recovered, options) = (Recovered::empty_after(LogIndex(3)), NodeOptions::default());
     let again = Lone::open(saved.expect("it is saved"), recovered, snapshot, options);
     assert_eq!(again.state.conf().conf, alone);
 }

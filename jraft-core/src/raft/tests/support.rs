@@ -341,12 +341,12 @@ impl Group {
             }
             Effect::Send { to, request, sent, .. } => self.send(i, &to, request, sent),
             Effect::Reply { to, answer } => {
-                to.answer(answer.map_err(|why| why.status()));
+                to.send(answer.map_err(|why| why.status()));
                 self.collect_answers(i);
             }
             Effect::AnswerHeartbeat { to, mut answer } => {
                 answer.report.wall_ms = member.wall_ms(self.now);
-                to.answer(Ok(RaftResponse::AppendEntries(answer)));
+                to.send(Ok(RaftResponse::AppendEntries(answer)));
                 self.collect_answers(i);
             }
             Effect::Commit { from_disk, slices, upto } => self.apply(i, from_disk, &slices, upto),

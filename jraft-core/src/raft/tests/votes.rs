@@ -282,10 +282,10 @@ fn t_vote_11_a_learner_never_stands() {
 fn a_node_without_data_helps_to_found_a_group_only_if_all_are_asked() {
     let mut group = voter(0, None, &[]);
     group.pass(2000);
-    let ask = |needs_all: bool| {
+    let ask = |needs_all_votes: bool| {
         let mut request = vote_request(1, 0, 1, LogId::NONE, false);
         let RaftRequest::RequestVote(vote) = &mut request else { unreachable!() };
-        vote.needs_all = needs_all;
+        vote.needs_all_votes = needs_all_votes;
         request
     };
     assert_eq!(group.request(0, ask(false)).granted(), Some((1, false)), "as SOFAJRaft asks");

@@ -29,7 +29,7 @@ impl<T: Serialize + 'static> UserProcessor for Tells<T> {
     }
 
     fn access(&self) -> Access {
-        Access::Insider
+        Access::MemberOrAdmin
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
@@ -38,7 +38,7 @@ impl<T: Serialize + 'static> UserProcessor for Tells<T> {
             let told = rmp_serde::to_vec_named(&(self.tell)(&node));
             told.map_err(|error| Status::new(RaftError::EINTERNAL, error.to_string()))
         });
-        reply.answer(answer.map(|told| UserMessage::new(self.question, told)));
+        reply.send(answer.map(|told| UserMessage::new(self.question, told)));
     }
 }
 

@@ -48,11 +48,11 @@ impl UserProcessor for TellStatus {
     }
 
     fn access(&self) -> Access {
-        Access::Insider
+        Access::MemberOrAdmin
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
-        reply.answer(self.answer(&request.body));
+        reply.send(self.answer(&request.body));
     }
 }
 
@@ -67,7 +67,7 @@ fn encode(status: &NodeStatus) -> String {
     line("term", &status.term);
     status.leader.iter().for_each(|leader| line("leader", leader));
     line("conf", &status.conf);
-    line("lineage", &format!("{} {}", status.cluster_id.own, status.cluster_id.parent));
+    line("lineage", &format!("{} {}", status.cluster_id.current, status.cluster_id.parent));
     line("last_log_index", &status.last_log.index);
     line("last_log_term", &status.last_log.term);
     line("committed", &status.committed);
@@ -130,7 +130,7 @@ fn parse<T: FromStr>(name: &str, value: &str) -> Result<T, String> {
 
 fn cluster_id(value: &str) -> Result<ClusterId, String> {
     let (own, parent) = value.split_once(' ').unwrap_or_default();
-    Ok(ClusterId { own: parse("lineage", own)?, parent: parse("lineage", parent)? })
+    Ok(ClusterId { current: parse("lineage", own)?, parent: parse("lineage", parent)? })
 }
 
 fn halted(value: &str) -> Result<Halted, String> {
@@ -170,7 +170,7 @@ mod tests {
         status.role = Role::Error;
         status.leader = Some("b:1::7".parse().unwrap());
         status.conf = "a:1,b:1::7,c:1/learner".parse().unwrap();
-        status.cluster_id = ClusterId { own: u64::MAX, parent: 5 };
+        status.cluster_id = ClusterId { current: u64::MAX, parent: 5 };
         status.last_log = LogId::new(LogIndex(7), Term(3));
         status.error = Some(Status::new(RaftError::EBADNODE, "two lines"));
         let why = Status::new(RaftError::ESTATEMACHINE, "it cannot read it");

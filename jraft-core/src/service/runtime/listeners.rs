@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jraft_spi::Endpoint;
 use jraft_spi::rpc::{
-    Listening, RaftRpcFactory, RaftServerService, RpcError, UserProcessor, UserProcessors,
+    RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserProcessor, UserProcessors,
 };
 use jraft_spi::stats::PortStats;
 use tokio::sync::Mutex;
@@ -28,7 +28,7 @@ struct Port {
     transport: Transport,
     users: usize,
     registry: Arc<Registry>,
-    listening: Box<dyn Listening>,
+    listening: Box<dyn RpcListener>,
 }
 
 /// Which transport a node uses: those of one address share a port, which can only be a port of one.
@@ -76,7 +76,7 @@ impl Listeners {
         if let Some(port) = ports.get_mut(at) {
             if !port.transport.is(&transport) {
                 let why = "a node of this runtime listens there, with another transport".to_owned();
-                return Err(RpcError::Listen { at: at.clone(), why }.into());
+                return Err(RpcError::Listen { endpoint: at.clone(), reason: why }.into());
             }
             port.registry.add(processors).map_err(duplicate)?;
             port.users += 1;
@@ -103,7 +103,7 @@ impl Listeners {
     /// What each port has counted. Nothing while one is being opened or closed.
     pub(super) fn traffic(&self) -> Vec<(Endpoint, PortStats)> {
         let Ok(ports) = self.ports.try_lock() else { return Vec::new() };
-        ports.iter().map(|(at, port)| (at.clone(), port.listening.traffic())).collect()
+        ports.iter().map(|(at, port)| (at.clone(), port.listening.stats())).collect()
     }
 
     /// Gives a share back; the last one closes the port.

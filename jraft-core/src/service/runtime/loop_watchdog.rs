@@ -14,7 +14,7 @@ pub(super) fn watch_loop(env: Env, patience: Duration, ended: Receiver<()>) -> i
         while ended.recv_timeout(patience) == Err(RecvTimeoutError::Timeout) {
             let (sender, turned) = channel();
             // The watch may have ended.
-            env.on_loop("watch", async move { sender.send(()).unwrap_or_default() });
+            env.spawn_on_loop("watch", async move { sender.send(()).unwrap_or_default() });
             let mut wait = patience;
             let mut waited = patience;
             while turned.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
@@ -47,7 +47,7 @@ mod tests {
         let (_running, ended) = channel();
         let (go, waits) = channel::<()>();
         // Before the watch starts: a loop that is merely slow would cause an extra first line.
-        thread.env.on_loop("blocks", async move { waits.recv().unwrap_or_default() });
+        thread.env.spawn_on_loop("blocks", async move { waits.recv().unwrap_or_default() });
         watch_loop(thread.env.clone(), Duration::from_millis(50), ended).unwrap();
         for part in ["for 50ms,", "for 100ms,", "for 200ms,"] {
             let line = lines.recv().unwrap();

@@ -246,7 +246,7 @@ impl Runtime {
         let written = thread.written();
         let (sender, done) = oneshot::channel::<()>();
         let patience = env.clone();
-        env.on_loop("log lines", async move {
+        env.spawn_on_loop("log lines", async move {
             tokio::select! {
                 biased;
                 _ = written => {}
@@ -352,7 +352,7 @@ struct NoTransport;
 impl NoTransport {
     fn error(to: &Endpoint) -> RpcError {
         let why = "no transport is built in (feature `bolt`)".to_owned();
-        RpcError::NotConnected { to: to.clone(), why }
+        RpcError::NotConnected { to: to.clone(), reason: why }
     }
 }
 

@@ -110,7 +110,7 @@ impl Clock for OsClock {
     }
 
     #[expect(clippy::disallowed_methods, reason = "this is the clock")]
-    fn pause(&self, time: Duration) {
+    fn sleep_blocking(&self, time: Duration) {
         std::thread::sleep(time);
     }
 }

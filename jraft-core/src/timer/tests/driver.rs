@@ -168,7 +168,7 @@ fn t_tim_17_a_hundred_thousand_and_one_at_once() {
     let in_between = Arc::new(AtomicUsize::new(0));
     let note = in_between.clone();
     let wake = clock.now() + Duration::from_millis(3);
-    world.env.on_loop("other", async move {
+    world.env.spawn_on_loop("other", async move {
         clock.sleep_until(wake).await;
         while seen.load(Ordering::Relaxed) == 0 {
             tokio::task::yield_now().await;

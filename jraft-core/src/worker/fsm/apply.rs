@@ -104,7 +104,7 @@ impl FsmWorker {
 
     fn take_note(&mut self, entry: &LogEntry) {
         let Some(mut conf) = ConfigurationEntry::from_entry(entry) else { return };
-        conf.inherit_if_bare(&self.members);
+        conf.inherit_missing(&self.members);
         self.take_members(conf);
     }
 

@@ -98,7 +98,7 @@ impl Work for Job {
             Self::Entry(_) => {}
             Self::File(job) => {
                 let gone = Status::new(RaftError::EHOSTDOWN, "the node shuts down");
-                job.reply.answer(Err(gone));
+                job.reply.send(Err(gone));
             }
         }
     }
@@ -117,7 +117,7 @@ impl FileJob {
             Status::new(RaftError::EIO, text)
         });
         let bytes = answer.as_ref().map_or(0, |part| part.data.len());
-        self.reply.answer(answer.map(RaftResponse::GetFile));
+        self.reply.send(answer.map(RaftResponse::GetFile));
         bytes
     }
 

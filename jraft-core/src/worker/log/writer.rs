@@ -41,7 +41,7 @@ impl LogThread {
         );
         if place != Place::Loop {
             let check = Self::keep_checking(Arc::downgrade(&lane), env.clone());
-            env.on_loop("files", check);
+            env.spawn_on_loop("files", check);
         }
         lane
     }
@@ -213,7 +213,7 @@ impl LogWorker {
         match result {
             Ok(()) => {}
             Err(error) if error.is_full() => {
-                if let StorageError::Full { taken, .. } = error {
+                if let StorageError::Full { appended: taken, .. } = error {
                     write.skip(taken);
                 }
                 self.wait_for_room(slot, write, ticket);
@@ -342,7 +342,7 @@ impl LogWorker {
             done.finish(self.engine.flush());
         }
         sim_point!("after log sync");
-        self.lane.syncs.store(self.engine.syncs(), Ordering::Relaxed);
+        self.lane.syncs.store(self.engine.sync_count(), Ordering::Relaxed);
         self.has_failed();
     }
 

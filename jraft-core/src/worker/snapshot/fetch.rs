@@ -91,7 +91,7 @@ impl Session<'_> {
         if let Some(own) = self.own_copy(file) {
             copy(&*own, &name, &mut *to, &mut sum).map_err(disk)?;
         } else {
-            let size = file.content.map(|(size, _)| size);
+            let size = file.size_and_crc.map(|(size, _)| size);
             self.parts(&name, size, |data| {
                 sum.update(data);
                 self.lane.account(data.len()).and_then(|()| to.write_all(data)).map_err(disk)
@@ -99,8 +99,10 @@ impl Session<'_> {
             .await?;
         }
         to.flush().map_err(disk)?;
-        let found = sum.content();
-        if let Some(expected) = file.content.replace(found).filter(|expected| *expected != found) {
+        let found = sum.size_and_crc();
+        if let Some(expected) =
+            file.size_and_crc.replace(found).filter(|expected| *expected != found)
+        {
             let (size, crc) = expected;
             let (found_size, found_crc) = found;
             return Err(self.failed(&format!(
@@ -122,11 +124,11 @@ impl Session<'_> {
                 && sha256(|to| copy(&*own, &file.name, to, &mut sum))
                     .is_ok_and(|ours| ours == theirs)
         } else {
-            let is_known = file.content.is_none() && file.checksum.is_some();
+            let is_known = file.size_and_crc.is_none() && file.checksum.is_some();
             is_known
                 && file.checksum == known.checksum
                 && copy(&*own, &file.name, &mut io::sink(), &mut sum).is_ok()
-                && known.content.is_none_or(|content| content == sum.content())
+                && known.size_and_crc.is_none_or(|content| content == sum.size_and_crc())
         };
         is_same.then_some(own)
     }
@@ -211,7 +213,7 @@ impl Session<'_> {
         let reader_id = self.from.reader_id;
         let request = GetFileRequest { reader_id, name: name.to_owned(), offset, count };
         let client = Arc::clone(&self.fetcher.client);
-        let at = self.from.at.clone();
+        let at = self.from.endpoint.clone();
         self.on_loop(async move { client.call(&at, RaftRequest::GetFile(request), TIMEOUT).await })
     }
 
@@ -223,7 +225,7 @@ impl Session<'_> {
         let (sender, result) = oneshot::channel();
         // The lane may have given up.
         let task = async move { drop(sender.send(task.await)) };
-        self.fetcher.env.on_loop("fetch", task);
+        self.fetcher.env.spawn_on_loop("fetch", task);
         Box::pin(async move { result.await.ok() })
     }
 
@@ -299,7 +301,7 @@ fn copy(
     to: &mut dyn Write,
     sum: &mut FileChecksum,
 ) -> io::Result<()> {
-    from.read_parts(name, &mut |part| {
+    from.read_chunks(name, &mut |part| {
         sum.update(part);
         to.write_all(part)
     })

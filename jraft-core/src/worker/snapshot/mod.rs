@@ -176,7 +176,7 @@ impl Worker for SnapshotWorker {
 impl SnapshotWorker {
     fn remember(&mut self, make: MakeFile) {
         let (name, lines) = make();
-        if let Err(error) = self.storage.keep_records(&name, &lines)
+        if let Err(error) = self.storage.save_records(&name, &lines)
             && let Some((_, fetcher)) = &self.attached
         {
             slog::warn!(fetcher.env.log, "the records of this node are not kept"; "error" => %error);
@@ -195,7 +195,7 @@ impl SnapshotWorker {
                 let text = "the node gave up the snapshot before it was complete";
                 self.tell(number, SnapshotNews::Failed(Status::new(RaftError::ECANCELED, text)));
             }
-            SnapshotWork::Settle => self.note_failure(|storage| storage.settle()),
+            SnapshotWork::Settle => self.note_failure(|storage| storage.finish_install()),
         }
     }
 
@@ -306,7 +306,7 @@ impl SnapshotWorker {
 
     fn tidy(&mut self) {
         let lane = Arc::clone(&self.lane);
-        self.note_failure(|storage| storage.tidy(&|bytes| lane.pause_after(bytes)));
+        self.note_failure(|storage| storage.prune(&|bytes| lane.pause_after(bytes)));
     }
 }
 pub(crate) mod fetch;

@@ -45,7 +45,7 @@ impl Throttle {
         let syncs = self.log.syncs();
         if syncs > self.syncs {
             let taken = self.clock.now().since(self.since);
-            self.clock.pause((taken * self.share).min(LONGEST));
+            self.clock.sleep_blocking((taken * self.share).min(LONGEST));
         }
         (self.since, self.syncs, self.bytes) = (self.clock.now(), self.log.syncs(), 0);
     }

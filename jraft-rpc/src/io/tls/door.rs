@@ -169,7 +169,7 @@ impl Door for TlsDoor {
         let mut traffic = TlsStats::default();
         traffic.handshakes = self.done.get();
         traffic.failed_handshakes = self.failed.get();
-        traffic.plain = self.plain.get();
+        traffic.plaintext = self.plain.get();
         self.shared.add_to(&mut traffic);
         traffic
     }

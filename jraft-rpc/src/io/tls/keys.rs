@@ -31,7 +31,7 @@ pub(super) struct Keys {
     /// The library that computes.
     pub(super) provider: &'static str,
     /// When our own certificate ends, in seconds since 1970.
-    pub(super) own_expires: u64,
+    pub(super) cert_expires: u64,
     /// The same for the first of the authorities.
     pub(super) ca_expires: u64,
 }
@@ -74,7 +74,7 @@ impl Keys {
             server: Arc::new(server),
             open_server: Arc::new(open_server),
             provider: name,
-            own_expires: trust.expires(&chain[0]),
+            cert_expires: trust.expires(&chain[0]),
             own: chain[0].clone(),
             ca_expires: authorities.iter().map(|one| trust.expires(one)).min().unwrap_or(u64::MAX),
             trust,

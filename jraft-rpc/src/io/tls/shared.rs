@@ -79,13 +79,13 @@ impl Shared {
         });
         let weak = Arc::downgrade(&shared);
         let timer = env.clone();
-        env.on_loop("certificates", async move {
+        env.spawn_on_loop("certificates", async move {
             loop {
                 timer.sleep(LOOK_EVERY).await;
                 let Some(shared) = weak.upgrade() else { return };
                 let (looks, done) = oneshot::channel::<()>();
                 // Reading files may take long, and so does looking at thousands of certificates.
-                timer.on_lane("certificates", "jraft-tls", async move {
+                timer.spawn_on_thread("certificates", "jraft-tls", async move {
                     shared.look();
                     drop(looks);
                 });
@@ -104,11 +104,9 @@ impl Shared {
         let next = Current::load(files, &self.env).map_err(TlsError)?;
         *self.current.lock() = next;
         let shared = Arc::clone(self);
-        self.env.on_lane(
-            "certificates",
-            "jraft-tls",
-            async move { shared.look_at_peers(|_| true) },
-        );
+        self.env.spawn_on_thread("certificates", "jraft-tls", async move {
+            shared.look_at_peers(|_| true)
+        });
         Ok(())
     }
 
@@ -167,7 +165,7 @@ impl Shared {
         for peer in peers.iter().filter(|peer| is_in_doubt(peer)) {
             if let Some(why) = current.objection(peer, &self.env) {
                 peer.shut_out(why);
-                self.env.clock.pause(pause);
+                self.env.clock.sleep_blocking(pause);
             }
         }
     }
@@ -201,7 +199,7 @@ impl Shared {
         let keys = &self.current().keys;
         traffic.reloads = self.reloads.get();
         traffic.failed_reloads = self.failed_reloads.get();
-        traffic.own_expires = keys.own_expires;
+        traffic.cert_expires = keys.cert_expires;
         traffic.ca_expires = keys.ca_expires;
     }
 }

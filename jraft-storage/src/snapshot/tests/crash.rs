@@ -81,7 +81,7 @@ pub(super) fn a_crash_while_settling_leaves_the_mark_or_removes_it() {
     let mut storage = on(&disk);
     storage.open().unwrap();
     save(&mut storage, 20, true).unwrap();
-    crash_everywhere(&disk, &FileSnapshotStorage::settle, |(index, installed), done| {
+    crash_everywhere(&disk, &FileSnapshotStorage::finish_install, |(index, installed), done| {
         assert!(index == 20 && !(installed && done))
     });
 }
@@ -89,7 +89,7 @@ pub(super) fn a_crash_while_settling_leaves_the_mark_or_removes_it() {
 #[test]
 pub(super) fn a_crash_while_old_snapshots_are_removed_harms_no_other() {
     // Opening removes all but the newest.
-    crash_everywhere(&with(&[5, 10, 20], 3), &|storage| storage.tidy(&|_| Ok(())), |found, _| {
+    crash_everywhere(&with(&[5, 10, 20], 3), &|storage| storage.prune(&|_| Ok(())), |found, _| {
         assert_eq!(found, (20, false))
     });
 }
@@ -100,7 +100,7 @@ pub(super) fn a_crash_while_a_damaged_snapshot_is_set_aside_loses_no_whole_one()
     for index in [20, 30] {
         disk.flip_bit(&Path::new(ROOT).join(format!("snapshot_{index}/data")), 2999, 0);
     }
-    crash_everywhere(&disk, &|storage| storage.tidy(&|_| Ok(())), |found, _| {
+    crash_everywhere(&disk, &|storage| storage.prune(&|_| Ok(())), |found, _| {
         assert_eq!(found, (10, false))
     });
 }

@@ -58,7 +58,7 @@ fn the_newest_ones_are_kept_and_those_that_are_read() {
     assert_eq!(names(&disk), ["snapshot_30", "snapshot_50", "snapshot_60"]);
     contract::assert_is(&*read, 30);
     drop(read);
-    storage.tidy(&|_| Ok(())).unwrap();
+    storage.prune(&|_| Ok(())).unwrap();
     assert_eq!(names(&disk), ["snapshot_50", "snapshot_60"]);
     on(&disk).open().unwrap();
     assert_eq!(names(&disk), ["snapshot_60"], "another process was told to keep one");
@@ -145,7 +145,7 @@ fn a_snapshot_whose_name_could_not_be_synced_is_not_the_newest() {
     })));
     storage.publish(draft, false).map(drop).unwrap_err();
     disk.set_hook(None);
-    storage.tidy(&|_| Ok(())).unwrap();
+    storage.prune(&|_| Ok(())).unwrap();
     assert_eq!(names(&disk), ["snapshot_10", "snapshot_20"]);
     save(&mut storage, 20, false).unwrap();
     assert_eq!(names(&disk), ["snapshot_20"]);
@@ -234,17 +234,22 @@ fn a_resumed_draft_keeps_no_other_file_of_equal_length_and_crc() {
     let mut storage = on(&disk);
     storage.open().unwrap();
     let summed = |text: &[u8]| {
-        let sum = FileChecksum::of(text).unwrap().1;
+        let sum = FileChecksum::from_reader(text).unwrap().1;
         [text, &sum.to_le_bytes()].concat()
     };
     let (old, new) = (summed(b"old"), summed(b"new"));
-    let content = Some(FileChecksum::of(&*new).unwrap());
-    assert_eq!(content, Some(FileChecksum::of(&*old).unwrap()));
+    let content = Some(FileChecksum::from_reader(&*new).unwrap());
+    assert_eq!(content, Some(FileChecksum::from_reader(&*old).unwrap()));
     let mut draft = storage.resume(&[]).unwrap();
     draft.create("data").unwrap().write_all(&old).unwrap();
     drop(draft);
     let sha256 = sha256(|to| to.write_all(&new)).ok();
-    let file = SnapshotFile { name: "data".into(), content, sha256, ..SnapshotFile::default() };
+    let file = SnapshotFile {
+        name: "data".into(),
+        size_and_crc: content,
+        sha256,
+        ..SnapshotFile::default()
+    };
     let draft = storage.resume(&[file]).unwrap();
     draft.read("data").map(drop).unwrap_err();
 }

@@ -41,7 +41,7 @@ fn a_snapshot_with_all_that_java_can_write_is_opened() {
         "127.0.0.1:8081,127.0.0.1:8084,127.0.0.1:8086/learner".parse().unwrap()
     );
     let data = snapshot.table().find("data").unwrap();
-    assert_eq!((data.content, data.checksum.as_deref()), (None, Some("1f2e")));
+    assert_eq!((data.size_and_crc, data.checksum.as_deref()), (None, Some("1f2e")));
     assert_eq!(data.user_meta.as_deref(), Some(&b"um"[..]));
     let content = ["data", "dir/more", "empty"].map(|name| text(&*snapshot, name));
     assert_eq!(content, [b"12 345".to_vec(), vec![1, 2, 3], vec![]]);

@@ -55,7 +55,7 @@ fn closed_log() -> (SimDisk, Vec<LogEntry>) {
 }
 
 fn is_damaged(error: &StorageError) -> bool {
-    matches!(error, StorageError::Damaged { .. })
+    matches!(error, StorageError::Corrupt { .. })
 }
 
 /// Opens a changed copy: refused, or the first `least` entries or more of what was written.
@@ -292,7 +292,7 @@ fn damage_names_file_offset_group_index_and_what_to_do() {
     let (disk, _, _) = crashed_log();
     disk.edit(&segment(1), |bytes| bytes[4096 + 48 + 50 + 40] ^= 1);
     let error = open(&disk).err().unwrap();
-    let StorageError::Damaged { file, offset, group, index, .. } = &error else {
+    let StorageError::Corrupt { file, offset, group, index, .. } = &error else {
         panic!("{error}")
     };
     assert_eq!((file, *offset), (&segment(1), 4096));
@@ -307,7 +307,7 @@ fn damage_names_file_offset_group_index_and_what_to_do() {
     disk.edit(&segment(1), |bytes| bytes[second + 60] ^= 1);
     let error = open(&disk).err().unwrap();
     let text = error.to_string();
-    let StorageError::Damaged { offset, group, index, .. } = error else { panic!("{text}") };
+    let StorageError::Corrupt { offset, group, index, .. } = error else { panic!("{text}") };
     assert_eq!((offset, group.as_str(), index.0), (second as u64, "g", 4));
     assert!(
         text.contains(&format!(" is damaged at byte {second} in group g at entry 4: ")),

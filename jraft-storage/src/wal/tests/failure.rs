@@ -49,7 +49,7 @@ fn check(kind: fn(&Op) -> bool, pages_lost: bool) {
     let before = disk.ops().len();
     every_call_fails(&mut log);
     assert_eq!(disk.ops().len(), before, "the disk was asked again");
-    assert_eq!(log.engine.syncs(), 1);
+    assert_eq!(log.engine.sync_count(), 1);
     let log = open(&disk.crash(Crash::Lose)).unwrap();
     assert_eq!(log.all(), entries(1..=3, 1));
 }

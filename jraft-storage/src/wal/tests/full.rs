@@ -58,7 +58,7 @@ fn the_rest_of_a_batch_follows_later() {
         disk.set_capacity(Some(used + room));
         let sizes = [900, 9000, 9000, 50_000, 10, 9000];
         let batch: Vec<_> = (1..).zip(sizes).map(|(index, size)| sized(index, 1, size)).collect();
-        let Err(StorageError::Full { taken, .. }) = log.storage.append(&batch) else {
+        let Err(StorageError::Full { appended: taken, .. }) = log.storage.append(&batch) else {
             assert!(room > 5 * SMALL);
             continue;
         };

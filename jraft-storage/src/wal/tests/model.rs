@@ -134,7 +134,7 @@ impl Model {
 /// Appends. If the disk is full, appends the rest once more.
 fn append(log: &mut Log, batch: &[LogEntry]) -> Result<(), StorageError> {
     match log.storage.append(batch) {
-        Err(StorageError::Full { taken, .. }) => log.storage.append(&batch[taken..]),
+        Err(StorageError::Full { appended: taken, .. }) => log.storage.append(&batch[taken..]),
         result => result,
     }
 }

@@ -40,7 +40,7 @@ fn a_sync_is_one_write_and_one_sync_however_many_entries() {
         matches!(&ops[..], [Op::Write(path, ..), Op::Sync(_)] if *path == segment(1)),
         "{ops:?}"
     );
-    assert_eq!(log.engine.syncs(), 2);
+    assert_eq!(log.engine.sync_count(), 2);
     let ops = calls(&disk, || log.sync().unwrap());
     assert_eq!(ops, [], "nothing was to be done");
 }

@@ -62,14 +62,14 @@ impl Services {
     pub(super) fn ask(&self, request: Request) -> BoxFuture<'static, Result<Response, Status>> {
         match request {
             Request::Raft(request) => {
-                let answer = self.raft.ask(request);
+                let answer = self.raft.handle_async(request);
                 Box::pin(async move { answer.await.map(Response::Raft) })
             }
             Request::User(UserMessage { name, body }) => {
                 let Some(processor) = self.user.find(&name) else {
                     return ready(Err(Status::new(RaftError::ENOENT, format!("no {name} here"))));
                 };
-                let (reply, answer) = Replier::awaited();
+                let (reply, answer) = Replier::channel();
                 processor.handle(UserRequest::new(body), reply);
                 Box::pin(async move { answer.await.map(Response::User) })
             }

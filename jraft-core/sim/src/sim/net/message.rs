@@ -10,7 +10,7 @@ use jraft_core::env::{BoxFuture, Env, MonoTime, ready};
 use jraft_core::members::Endpoint;
 use jraft_core::message::{RaftRequest, RaftResponse};
 use jraft_core::rpc::{
-    Listening, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, UserMessage,
+    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,
 };
 use parking_lot::Mutex;
@@ -207,7 +207,7 @@ impl MessageNet {
         let delay = links.pace.delay.1 * 1000;
         drop(links);
         let to = self.peers[travel.to].endpoint().clone();
-        let error = RpcError::Lost { to, why: why.to_owned() };
+        let error = RpcError::ConnectionLost { to, reason: why.to_owned() };
         let (net, parcel) = (Arc::clone(self), parcel.clone());
         self.hub.after(delay, move || net.hand_over(&parcel, Err(error)));
     }
@@ -285,7 +285,7 @@ impl RaftRpcFactory for Factory {
         at: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         let port = Port { life: self.life, inbox: Arc::default() };
         self.net.ports.lock()[self.life.node] = Some(port.clone());
         let task = serve(Arc::clone(&self.net), port, Services { raft, user });
@@ -297,7 +297,7 @@ impl RaftRpcFactory for Factory {
 /// Open as long as its process lives.
 struct OpenPort(Endpoint);
 
-impl Listening for OpenPort {
+impl RpcListener for OpenPort {
     fn endpoint(&self) -> &Endpoint {
         &self.0
     }
@@ -322,7 +322,7 @@ impl Client {
     ) -> BoxFuture<'static, Answer> {
         let Some(node) = self.net.node_at(to).filter(|_| self.net.hub.is_alive(self.life)) else {
             let why = "no such node".to_owned();
-            return ready(Err(RpcError::NotConnected { to: to.clone(), why }));
+            return ready(Err(RpcError::NotConnected { to: to.clone(), reason: why }));
         };
         let (sender, answer) = oneshot::channel();
         let travel = request.travel(self.life.node, node);
@@ -373,7 +373,7 @@ impl RaftClientService for Client {
         })
     }
 
-    fn refusal(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
+    fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let tried = self.env.clock.now();
         let refused = self.net.node_at(to).is_some_and(|to| self.net.refuses(self.life.node, to));
         let answered = self.env.sleep(Duration::from_millis(1));

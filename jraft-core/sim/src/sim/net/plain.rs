@@ -9,7 +9,7 @@ use jraft_core::storage::LogEntry;
 pub fn plain_request(mut request: RaftRequest) -> RaftRequest {
     match &mut request {
         RaftRequest::RequestVote(vote) => {
-            (vote.cluster_id, vote.needs_all) = (Default::default(), false)
+            (vote.cluster_id, vote.needs_all_votes) = (Default::default(), false)
         }
         RaftRequest::AppendEntries(append) => {
             (append.cluster_id, append.lease) = (Default::default(), None);
@@ -41,7 +41,7 @@ fn plain_entry(mut entry: LogEntry) -> LogEntry {
 pub fn plainly_heard(request: RaftRequest) -> RaftRequest {
     let mut request = plain_request(request);
     if let RaftRequest::RequestVote(vote) = &mut request {
-        vote.needs_all = true;
+        vote.needs_all_votes = true;
     }
     request
 }
@@ -49,7 +49,7 @@ pub fn plainly_heard(request: RaftRequest) -> RaftRequest {
 /// An answer without those fields.
 pub const fn plain_answer(mut answer: RaftResponse) -> RaftResponse {
     match &mut answer {
-        RaftResponse::RequestVote(vote) => (vote.incarnation, vote.refusal) = (0, None),
+        RaftResponse::RequestVote(vote) => (vote.incarnation, vote.rejection) = (0, None),
         RaftResponse::AppendEntries(append) => (append.incarnation, append.lease) = (0, 0),
         _ => {}
     }

@@ -7,7 +7,7 @@ use jraft_core::env::{BoxFuture, Clock, MonoTime};
 use jraft_core::members::Endpoint;
 use jraft_core::message::{RaftRequest, RaftResponse};
 use jraft_core::rpc::{
-    Listening, RaftClientService, RaftRpcFactory, RaftServerService, Replier, RpcError,
+    RaftClientService, RaftRpcFactory, RaftServerService, Replier, RpcError, RpcListener,
     UserMessage, UserProcessors,
 };
 use parking_lot::Mutex;
@@ -47,7 +47,7 @@ impl RaftRpcFactory for Watched {
         at: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn Listening>, RpcError>> {
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         let (watch, life, is_plain) = (Arc::clone(&self.watch), self.life, self.is_plain);
         *self.ear.lock() = Some(Arc::downgrade(&raft));
         self.inner.listen(at, Arc::new(Server { inner: raft, watch, life, is_plain }), user)
@@ -93,10 +93,10 @@ impl RaftClientService for Client {
     }
 
     /// One of ten answers is a refusal, though the process lives: a proxy or a firewall may say so.
-    fn refusal(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
+    fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let (watch, node, tried) = (Arc::clone(&self.watch), self.life.node, self.clock.now());
         let is_false = Key::new(watch.hub.seed, 78).with(node as u64).with(watch.hub.now());
-        let refusal = self.inner.refusal(to);
+        let refusal = self.inner.probe_port_closed(to);
         Box::pin(async move {
             let refused = refusal.await.or_else(|| is_false.chance(100).then_some(tried));
             if refused.is_some() {
@@ -115,8 +115,8 @@ struct Server {
 }
 
 impl RaftServerService for Server {
-    fn leader_hung_up(&self, leader: &Endpoint) {
-        self.inner.leader_hung_up(leader);
+    fn on_leader_disconnected(&self, leader: &Endpoint) {
+        self.inner.on_leader_disconnected(leader);
     }
 
     fn handle(&self, request: RaftRequest, reply: Replier<RaftResponse>) {
@@ -130,7 +130,7 @@ impl RaftServerService for Server {
             if let Ok(answer) = &answer {
                 watch.answers(life, &asked, heard, answer);
             }
-            reply.answer(answer);
+            reply.send(answer);
         });
         self.inner.handle(request, watched);
     }

@@ -111,11 +111,11 @@ impl Bench {
             term: Term(9),
             last_log: LogId::default(),
             pre_vote: false,
-            needs_all: true,
+            needs_all_votes: true,
             cluster_id: Default::default(),
         };
         Box::new(move || {
-            let (reply, answer) = Replier::awaited();
+            let (reply, answer) = Replier::channel();
             node.handle(RaftRequest::RequestVote(request), reply);
             drop(block_on(answer));
         })

@@ -22,7 +22,7 @@ impl RaftClientService for Nobody {
         _: RaftRequest,
         _: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        ready(Err(RpcError::NotConnected { to: to.clone(), why: "there is nobody".into() }))
+        ready(Err(RpcError::NotConnected { to: to.clone(), reason: "there is nobody".into() }))
     }
 
     fn invoke(
@@ -31,7 +31,7 @@ impl RaftClientService for Nobody {
         _: UserMessage,
         _: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        ready(Err(RpcError::NotConnected { to: to.clone(), why: "there is nobody".into() }))
+        ready(Err(RpcError::NotConnected { to: to.clone(), reason: "there is nobody".into() }))
     }
 }
 

@@ -73,7 +73,7 @@ impl NodeState {
             (!self.has_a_say(), Obstacle::NoVoter),
             (self.divergence.is_some(), Obstacle::TwoHistories),
             // Others would not count what this node says.
-            (!self.conf.admits(self.me(), self.incarnation), Obstacle::LostData),
+            (!self.conf.matches_incarnation(self.me(), self.incarnation), Obstacle::LostData),
             (self.disk.hangs(), Obstacle::DiskHangs),
             (self.disk_is_full().is_some(), Obstacle::DiskFull),
             (!self.has_log() && self.knows_of_log(now), Obstacle::KnowsOfLog),
@@ -116,7 +116,7 @@ impl NodeState {
                 term,
                 last_log,
                 pre_vote: what != SentWhat::Vote,
-                needs_all: last_log == LogId::NONE,
+                needs_all_votes: last_log == LogId::NONE,
                 cluster_id: self.cluster_id(),
             });
             let sent = Sent { peer: peer.clone(), term: self.term, at: step.now, what };
@@ -140,11 +140,11 @@ impl NodeState {
             let why = Reason::HigherTermAnswered(sent.peer.clone());
             return self.step_down(answer.term, why, step);
         }
-        let admitted = self.conf.admits(&sent.peer, answer.incarnation);
+        let admitted = self.conf.matches_incarnation(&sent.peer, answer.incarnation);
         self.no_leader.hear(
             &sent.peer,
             match answer.granted {
-                false => Heard::Refuses(answer.refusal),
+                false => Heard::Refuses(answer.rejection),
                 true if admitted => Heard::Agrees,
                 true => match self.directory_owner(&sent.peer, answer.incarnation) {
                     Some(owner) => Heard::HasDirectoryOf(owner),
@@ -226,10 +226,10 @@ impl NodeState {
             return self.step_down(answer.term, why, step);
         }
         if !answer.granted {
-            return self.no_leader.hear(&sent.peer, Heard::Refuses(answer.refusal));
+            return self.no_leader.hear(&sent.peer, Heard::Refuses(answer.rejection));
         }
         let Some(candidacy) = &mut self.candidacy else { return };
-        if !self.conf.admits(&sent.peer, answer.incarnation) {
+        if !self.conf.matches_incarnation(&sent.peer, answer.incarnation) {
             return step.note(LogEvent::LostData(sent.peer.clone()));
         }
         candidacy.known.learn(&sent.peer, answer.incarnation);

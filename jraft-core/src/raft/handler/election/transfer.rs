@@ -186,7 +186,7 @@ impl NodeState {
                 self.step_down(answer.term, Reason::HigherTermAnswered(to), step);
             }
             // Perhaps only the answer was lost, and it stands.
-            Err(RpcError::TimedOut { .. } | RpcError::Lost { .. }) => {}
+            Err(RpcError::TimedOut { .. } | RpcError::ConnectionLost { .. }) => {}
             other => {
                 self.give_up_transfer(Reason::WillNotStand(to.clone(), other.err()), step);
                 self.successor_refuses(to, step);

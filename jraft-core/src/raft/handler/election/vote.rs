@@ -60,7 +60,8 @@ impl NodeState {
         let granted = refusal.is_none();
         // The wall clock follows when the answer leaves.
         let report = self.report();
-        let response = RequestVoteResponse { term, granted, incarnation, refusal, report };
+        let response =
+            RequestVoteResponse { term, granted, incarnation, rejection: refusal, report };
         step.reply(reply, RaftResponse::RequestVote(response));
     }
 
@@ -78,13 +79,13 @@ impl NodeState {
             return Some(VoteRejection::HasLeader);
         }
         if self.lease.binds(now) {
-            return Some(VoteRejection::Bound);
+            return Some(VoteRejection::LeaseActive);
         }
         if request.term < self.term {
-            return Some(VoteRejection::Voted);
+            return Some(VoteRejection::AlreadyVoted);
         }
         self.refuses_log(request, now)
-            .or_else(|| self.helps_other(request, now).then_some(VoteRejection::Voted))
+            .or_else(|| self.helps_other(request, now).then_some(VoteRejection::AlreadyVoted))
     }
 
     /// Leaves the election to another candidate for a moment.
@@ -113,16 +114,17 @@ impl NodeState {
             return Some(VoteRejection::NewerLog);
         }
         let founds = request.last_log == LogId::NONE;
-        (founds && (!request.needs_all || self.knows_of_log(now))).then_some(VoteRejection::Founds)
+        (founds && (!request.needs_all_votes || self.knows_of_log(now)))
+            .then_some(VoteRejection::BootstrapDenied)
     }
 
     /// Decides on the log in memory, with no wait midway; the grant leaves when it is durable.
     fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
         if request.term < self.term {
-            return self.refuse_vote(request, VoteRejection::Voted, reply, step);
+            return self.refuse_vote(request, VoteRejection::AlreadyVoted, reply, step);
         }
         if self.lease.binds(step.now) {
-            return self.refuse_vote(request, VoteRejection::Bound, reply, step);
+            return self.refuse_vote(request, VoteRejection::LeaseActive, reply, step);
         }
         if request.term > self.term {
             let why = Reason::HigherTermVote(request.server.clone());
@@ -140,7 +142,7 @@ impl NodeState {
             step.note(LogEvent::Votes { candidate, term: self.term });
         }
         if self.voted_for.as_ref() != Some(&request.server) {
-            return self.refuse_vote(request, VoteRejection::Voted, reply, step);
+            return self.refuse_vote(request, VoteRejection::AlreadyVoted, reply, step);
         }
         let grant = Deferred::Vote { term: self.term, candidate: request.server.clone(), reply };
         self.promise(self.gate.meta_ticket(), grant, step);
@@ -157,7 +159,7 @@ impl NodeState {
         let granted = self.role.is_active()
             && self.term == term
             && self.voted_for.as_ref() == Some(candidate);
-        self.answer_vote(reply, (!granted).then_some(VoteRejection::Voted), step);
+        self.answer_vote(reply, (!granted).then_some(VoteRejection::AlreadyVoted), step);
     }
 
     /// The leader hands over to this node: it stands at once, without a pre-vote.

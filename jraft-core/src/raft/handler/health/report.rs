@@ -80,7 +80,7 @@ impl NodeState {
             () if !self.role.is_active() => Some(format!("it is {}", self.role)),
             () if !is_member => Some("it waits until a group adds it".to_owned()),
             // Others would not count it: were one of them restarted now, the group might stop.
-            () if !self.conf.admits(self.me(), self.incarnation) => Some(
+            () if !self.conf.matches_incarnation(self.me(), self.incarnation) => Some(
                 "it lost its data, and does not count until the leader has restored it".to_owned(),
             ),
             () => self.halted().map(|halted| halted.why.message().to_owned()),

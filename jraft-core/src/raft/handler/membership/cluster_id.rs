@@ -32,7 +32,7 @@ impl NodeState {
             step.refuse(reply, Reason::BeginsNewLife);
             return None;
         }
-        if self.cluster_id().admits(theirs) {
+        if self.cluster_id().accepts(theirs) {
             return Some(reply);
         }
         self.refused_strangers += 1;
@@ -47,7 +47,7 @@ impl NodeState {
     /// still give the new one another number.
     pub(in crate::raft) fn cluster_id(&self) -> ClusterId {
         let in_log = self.conf.cluster_id;
-        if in_log.parent != 0 && in_log.parent == self.cluster_id.own {
+        if in_log.parent != 0 && in_log.parent == self.cluster_id.current {
             return self.cluster_id.child();
         }
         self.cluster_id
@@ -61,8 +61,8 @@ impl NodeState {
         let is_first = self.log.last() == LogId::NONE || self.begins_history();
         // Without a data directory the group ends with its processes.
         let drawn = if is_first && self.incarnation != 0 { self.draw(now) } else { 0 };
-        let is_ours = |known: &ClusterId| known.own != 0 && self.cluster_id.admits(*known);
-        let new = ClusterId { own: drawn, parent: self.cluster_id.parent };
+        let is_ours = |known: &ClusterId| known.current != 0 && self.cluster_id.accepts(*known);
+        let new = ClusterId { current: drawn, parent: self.cluster_id.parent };
         known.into_iter().find(is_ours).unwrap_or(new)
     }
 
@@ -71,13 +71,14 @@ impl NodeState {
         let committed = self.log.conf_at(self.committed());
         let named = committed.cluster_id;
         let term = committed.id.term;
-        if self.reset.take_if(|reset| reset.instead_of < term).is_some() {
+        if self.reset.take_if(|reset| reset.up_to_term < term).is_some() {
             self.learnt_group = true;
         }
         // A member that catches up reads of histories that have ended. With the number of such a one it would refuse its leader.
-        let has_ended = self.leadership.is_none() && !named.admits(self.leader_cluster_id);
+        let has_ended = self.leadership.is_none() && !named.accepts(self.leader_cluster_id);
         // Never back to the history before.
-        let is_new = named.own != 0 && named != self.cluster_id && self.cluster_id.admits(named);
+        let is_new =
+            named.current != 0 && named != self.cluster_id && self.cluster_id.accepts(named);
         if is_new && !has_ended {
             self.learnt_group = true;
             self.cluster_id = named;
@@ -88,7 +89,7 @@ impl NodeState {
     pub(super) fn begin_new_history(&mut self, step: &mut Step) {
         // What the log says may not be known to be committed yet.
         let in_log = self.log.last_conf().cluster_id;
-        let known = if in_log.own == 0 { self.cluster_id } else { in_log };
+        let known = if in_log.current == 0 { self.cluster_id } else { in_log };
         self.change_meta();
         self.cluster_id = known.child();
         self.step_down(self.next_term(step.now), Reason::ResetPeers, step);
@@ -103,7 +104,7 @@ impl NodeState {
 
     /// Whether no leader has given the new history its number yet.
     const fn begins_history(&self) -> bool {
-        self.cluster_id.own == 0 && self.cluster_id.parent != 0
+        self.cluster_id.current == 0 && self.cluster_id.parent != 0
     }
 
     /// A number that no other data directory draws, nor this one at another time.

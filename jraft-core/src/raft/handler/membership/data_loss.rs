@@ -41,7 +41,7 @@ impl NodeState {
         if self.conf.contains(peer) {
             let before = leadership.known.of(peer).filter(|_| incarnation != 0);
             let is_other = before.is_some_and(|known| known != incarnation);
-            if is_other || !self.conf.admits(peer, incarnation) {
+            if is_other || !self.conf.matches_incarnation(peer, incarnation) {
                 if to.new_directory() != incarnation {
                     step.note(LogEvent::LostData(peer.clone()));
                     if !leadership.restoring.contains(peer) {
@@ -78,7 +78,7 @@ impl NodeState {
         let others = conf.peers().iter().filter(|other| **other != peer).cloned().collect();
         let mut entry =
             ConfigurationEntry::new(LogId::NONE, conf, Configuration::new(others, learners));
-        entry.name_incarnation(&peer, incarnation);
+        entry.record_incarnation(&peer, incarnation);
         step.note(LogEvent::Restored(peer));
         self.log_conf(entry, step);
     }
@@ -89,7 +89,7 @@ impl NodeState {
         let is_asked = !leadership.await_restored.is_empty();
         let is_quiet = leadership.change.is_none() && leadership.transfer.is_none();
         let is_settled = self.is_conf_settled() && self.committed() >= self.conf.id.index;
-        let restores = self.setup.options.raft.restore_lost_members || is_asked;
+        let restores = self.setup.options.raft.readmit_after_data_loss || is_asked;
         if !(restores && is_quiet && is_settled) || now < leadership.next_healing {
             return None;
         }
@@ -128,11 +128,11 @@ impl NodeState {
     /// Writes down which group this is and who the voters are, as far as this leader knows.
     pub(super) fn name_incarnations(&self, entry: &mut ConfigurationEntry) {
         entry.inherit_incarnations(&self.conf);
-        entry.name_incarnation(self.me(), self.incarnation);
+        entry.record_incarnation(self.me(), self.incarnation);
         let Some(leadership) = &self.leadership else { return };
         entry.cluster_id = leadership.sender.cluster_id;
         for peer in entry.list_peers() {
-            entry.name_incarnation(&peer, leadership.known.of(&peer).unwrap_or_default());
+            entry.record_incarnation(&peer, leadership.known.of(&peer).unwrap_or_default());
         }
     }
 

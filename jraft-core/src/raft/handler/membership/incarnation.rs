@@ -20,7 +20,7 @@ impl NodeState {
     /// runs SOFAJRaft may name any other. A node that lost all its data has a new number already. Without `sync` a power failure takes acknowledged entries, and the group must bear it.
     pub(in crate::raft) fn lacks_acknowledged(&self, request: &AppendEntriesRequest) -> bool {
         request.kind == AppendKind::Heartbeat
-            && request.cluster_id.own != 0
+            && request.cluster_id.current != 0
             && self.conf.incarnation_of(self.me()) == Some(self.incarnation)
             && self.setup.options.raft.sync
             && !self.log.holds(request.prev)

@@ -39,7 +39,7 @@ impl NodeState {
     /// What this node says of itself. The wall clock is added when the answer leaves.
     pub(in crate::raft) fn report(&self) -> MemberReport {
         MemberReport {
-            readable: self.own_readable(),
+            versions: self.own_readable(),
             wall_ms: 0,
             halted_at: self.halted().map(|halted| halted.at),
             applied: None,
@@ -47,7 +47,7 @@ impl NodeState {
     }
 
     fn own_readable(&self) -> SupportedVersions {
-        SupportedVersions { level: LEVEL, app_version: self.setup.app_version }
+        SupportedVersions { protocol_version: LEVEL, app_version: self.setup.app_version }
     }
 
     /// A heartbeat of the leader says what all members can read.
@@ -56,7 +56,7 @@ impl NodeState {
         heartbeat: &AppendEntriesRequest,
         now: MonoTime,
     ) {
-        self.told = Told { readable: heartbeat.readable, committed: heartbeat.committed };
+        self.told = Told { readable: heartbeat.versions, committed: heartbeat.committed };
         self.sum_up(now);
     }
 
@@ -96,7 +96,7 @@ impl NodeState {
     pub(in crate::raft) fn sum_up(&mut self, now: MonoTime) {
         let own = self.own_readable();
         let mut facts = GroupFacts {
-            common: ClusterVersion::new(self.told.readable.and(own), None),
+            common: ClusterVersion::new(self.told.readable.min(own), None),
             clock: None,
         };
         if let Some(leadership) = &mut self.leadership {

@@ -51,7 +51,7 @@ impl NodeState {
             voted_for: self.voted_for.clone(),
             longest_lease_ms: self.longest_lease_ms,
             cluster_id: self.cluster_id,
-            reset: self.reset.clone(),
+            forced_conf: self.reset.clone(),
             incarnation,
             divergence: self.divergence.clone(),
         };

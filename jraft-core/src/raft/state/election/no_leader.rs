@@ -131,8 +131,8 @@ impl NoLeader {
             count(|heard| matches!(heard, Some(Heard::DoesNotCount | Heard::HasDirectoryOf(_))));
         let voters = seeker.others.len() + 1;
         // All have to vote for the first leader of a group.
-        let needs_all = !seeker.has_log || seeker.is_reset;
-        let needed = if needs_all { voters } else { voters / 2 + 1 };
+        let needs_all_votes = !seeker.has_log || seeker.is_reset;
+        let needed = if needs_all_votes { voters } else { voters / 2 + 1 };
         if voters - silent - lost < needed {
             return if silent > 0 { Cause::NoQuorum } else { Cause::DataLoss };
         }
@@ -144,9 +144,11 @@ impl NoLeader {
             })
         };
         match () {
-            () if is_refused(&[VoteRejection::NewerLog, VoteRejection::Founds]) => Cause::StaleLog,
-            () if is_refused(&[VoteRejection::Bound]) => Cause::WaitingForLease,
-            () if is_refused(&[VoteRejection::Voted]) => Cause::SplitVote,
+            () if is_refused(&[VoteRejection::NewerLog, VoteRejection::BootstrapDenied]) => {
+                Cause::StaleLog
+            }
+            () if is_refused(&[VoteRejection::LeaseActive]) => Cause::WaitingForLease,
+            () if is_refused(&[VoteRejection::AlreadyVoted]) => Cause::SplitVote,
             () => Cause::Unknown,
         }
     }
@@ -167,7 +169,10 @@ impl NoLeader {
     /// Whether a voter has data that this node lacks, or knows of a member that has.
     fn is_refused_for_newer_data(&self) -> bool {
         let has_data = |heard: &Heard| {
-            matches!(heard, Heard::Refuses(Some(VoteRejection::NewerLog | VoteRejection::Founds)))
+            matches!(
+                heard,
+                Heard::Refuses(Some(VoteRejection::NewerLog | VoteRejection::BootstrapDenied))
+            )
         };
         self.heard.values().any(has_data)
     }
@@ -270,9 +275,11 @@ pub(crate) const fn reason(why: Option<VoteRejection>) -> &'static str {
         Some(VoteRejection::HasLeader) => ": it hears a leader",
         Some(VoteRejection::NewerLog) => ": it has entries that this node lacks",
         Some(VoteRejection::NotMember) => ": it does not know this node as a member",
-        Some(VoteRejection::Bound) => ": it has just started, or has granted a lease to a leader",
-        Some(VoteRejection::Voted) => ": it votes for another one, or is in a later term",
-        Some(VoteRejection::Founds) => ": it has heard of a member that has data",
+        Some(VoteRejection::LeaseActive) => {
+            ": it has just started, or has granted a lease to a leader"
+        }
+        Some(VoteRejection::AlreadyVoted) => ": it votes for another one, or is in a later term",
+        Some(VoteRejection::BootstrapDenied) => ": it has heard of a member that has data",
         None => "",
     }
 }

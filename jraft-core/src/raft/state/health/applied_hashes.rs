@@ -35,7 +35,7 @@ impl AppliedHashes {
 
     /// The one that ends there.
     pub(crate) fn upto(&self, index: LogIndex) -> Option<&AppliedHash> {
-        self.0.iter().rev().find(|sum| sum.upto == index)
+        self.0.iter().rev().find(|sum| sum.last == index)
     }
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Adder(AppliedHash);
 impl Adder {
     /// The state machine goes on behind a snapshot.
     pub(crate) const fn begin(&mut self, after: LogIndex) {
-        self.0 = AppliedHash { after, upto: after, sum: 0 };
+        self.0 = AppliedHash { after, last: after, hash: 0 };
     }
 
     /// These entries are applied. Tells the sums that others can compare.
@@ -55,8 +55,8 @@ impl Adder {
         for entry in entries {
             // Without a checksum, entries of two histories still have other terms.
             let sum = entry.checksum.unwrap_or(entry.id.term.0);
-            self.0.sum = self.0.sum.wrapping_add(sum);
-            self.0.upto = entry.id.index;
+            self.0.hash = self.0.hash.wrapping_add(sum);
+            self.0.last = entry.id.index;
             if entry.id.index.0 % every == 0 {
                 tell(self.0);
             }

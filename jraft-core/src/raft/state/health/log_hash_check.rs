@@ -42,22 +42,22 @@ impl LogHashCheck {
         own: &AppliedHashes,
     ) -> Option<Difference> {
         // This node, or the member, may be too far behind: the next sum covers these entries, too.
-        let own = own.upto(its.upto)?;
+        let own = own.upto(its.last)?;
         let begin = (own.after, its.after);
-        let ahead = its.sum.wrapping_sub(own.sum);
+        let ahead = its.hash.wrapping_sub(own.hash);
         let known = self.0.get(peer);
         let before = known.filter(|known| known.begin == begin);
         let (expected, after) = match before {
-            Some(known) if known.equal_upto < its.upto => (known.ahead, known.equal_upto),
+            Some(known) if known.equal_upto < its.last => (known.ahead, known.equal_upto),
             // It has started again, and applied these entries a second time.
             Some(known) => (known.ahead, its.after),
             None if own.after == its.after => (0, its.after),
-            None => (ahead, its.upto),
+            None => (ahead, its.last),
         };
         let old = known.and_then(|known| known.differs);
         let is_equal = ahead == expected;
-        let differs = old.or_else(|| (!is_equal).then_some(Difference { after, upto: its.upto }));
-        let equal_upto = if is_equal { its.upto } else { after };
+        let differs = old.or_else(|| (!is_equal).then_some(Difference { after, upto: its.last }));
+        let equal_upto = if is_equal { its.last } else { after };
         let compared = Compared { begin, ahead: expected, equal_upto, differs };
         self.0.insert(peer.clone(), compared);
         differs.filter(|_| old.is_none())
@@ -160,7 +160,8 @@ mod tests {
 
     #[test]
     fn a_leader_that_is_behind_or_far_ahead_waits_for_the_next_sum() {
-        let sum = |upto, sum| AppliedHash { after: LogIndex(0), upto: LogIndex(upto * 4096), sum };
+        let sum =
+            |upto, sum| AppliedHash { after: LogIndex(0), last: LogIndex(upto * 4096), hash: sum };
         let its: Vec<_> = (1..=70).map(|upto| sum(upto, upto + 1)).collect();
         let own: Vec<_> = (1..=70).map(|upto| sum(upto, upto)).collect();
         assert_eq!(hear_all(&its[3..4], &kept(&own[..3])), [None], "behind");

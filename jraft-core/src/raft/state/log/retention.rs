@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_recovered_log_counts_too() {
-        let mut recovered = Recovered::behind(LogIndex(100));
+        let mut recovered = Recovered::empty_after(LogIndex(100));
         (recovered.last, recovered.bytes) = (LogIndex(1100), 10 << 20);
         let mut log = Retention::new(&recovered, at(5));
         assert_eq!([100, 600, 1100].map(|i| log.bytes_after(LogIndex(i)) >> 20), [10, 5, 0]);

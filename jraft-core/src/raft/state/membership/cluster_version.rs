@@ -21,11 +21,16 @@ pub(crate) struct ClusterVersion {
 
 impl ClusterVersion {
     pub(crate) const fn new(readable: SupportedVersions, last: Option<PeerId>) -> Self {
-        Self { level: readable.level, app_version: readable.app_version, last, silent: None }
+        Self {
+            level: readable.protocol_version,
+            app_version: readable.app_version,
+            last,
+            silent: None,
+        }
     }
 
     pub(crate) const fn readable(&self) -> SupportedVersions {
-        SupportedVersions { level: self.level, app_version: self.app_version }
+        SupportedVersions { protocol_version: self.level, app_version: self.app_version }
     }
 }
 
@@ -39,7 +44,7 @@ pub(crate) struct GroupFacts {
 
 impl Default for GroupFacts {
     fn default() -> Self {
-        Self { common: ClusterVersion::new(SupportedVersions::LEAST, None), clock: None }
+        Self { common: ClusterVersion::new(SupportedVersions::MIN, None), clock: None }
     }
 }
 

@@ -31,7 +31,7 @@ struct Heard {
 impl Reports {
     /// Nobody has answered yet. The leader before has said of these members that all can read this.
     pub(crate) fn told(members: Vec<PeerId>, readable: SupportedVersions) -> Self {
-        let said = MemberReport { readable, ..MemberReport::default() };
+        let said = MemberReport { versions: readable, ..MemberReport::default() };
         Self(members.into_iter().map(|peer| (peer, Report { said, heard: None })).collect())
     }
 
@@ -67,17 +67,17 @@ impl Reports {
         let each = members.iter().map(|peer| {
             let report = self.0.get(peer);
             let is_heard = peer == me || report.is_some_and(|report| report.heard.is_some());
-            let said = report.map_or(SupportedVersions::LEAST, |report| report.said.readable);
+            let said = report.map_or(SupportedVersions::MIN, |report| report.said.versions);
             (if peer == me { own } else { said }, is_heard, peer)
         });
         let all: Vec<_> = each.collect();
-        let common = all.iter().fold(own, |common, (readable, ..)| common.and(*readable));
+        let common = all.iter().fold(own, |common, (readable, ..)| common.min(*readable));
         let lowest = all.iter().min_by_key(|(readable, is_heard, _)| {
-            (readable.app_version, readable.level, !is_heard)
+            (readable.app_version, readable.protocol_version, !is_heard)
         });
         // One that has not answered yet may read more than that.
         let last = lowest.filter(|(readable, is_heard, _)| {
-            let holds_back = all.iter().any(|(other, ..)| other.and(*readable) != *other);
+            let holds_back = all.iter().any(|(other, ..)| other.min(*readable) != *other);
             *is_heard && holds_back
         });
         let silent = lowest.filter(|(_, is_heard, _)| !is_heard).map(|(.., peer)| (*peer).clone());

@@ -42,7 +42,7 @@ impl Sender {
             term,
             lease,
             cluster_id: ClusterId::UNKNOWN,
-            readable: SupportedVersions::LEAST,
+            readable: SupportedVersions::MIN,
             differed_at: LogIndex::ZERO,
             can_save: false,
         }
@@ -155,10 +155,10 @@ impl Sender {
             entries,
             lease: self.lease,
             cluster_id: self.cluster_id,
-            readable: if kind == AppendKind::Heartbeat {
+            versions: if kind == AppendKind::Heartbeat {
                 self.readable
             } else {
-                SupportedVersions::LEAST
+                SupportedVersions::MIN
             },
         });
         let sent = Sent { peer: peer.clone(), term: self.term, at: step.now, what };

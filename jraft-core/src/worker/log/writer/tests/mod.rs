@@ -73,7 +73,7 @@ impl LogEngine for SlowEngine {
         asked.syncs.push(done);
     }
 
-    fn syncs(&self) -> u64 {
+    fn sync_count(&self) -> u64 {
         self.0.lock().synced
     }
 
@@ -97,7 +97,7 @@ impl LogStorage for SlowEngine {
         asked.room = asked.room.map(|room| room - taken);
         if taken < entries.len() {
             let source = Arc::new(std::io::ErrorKind::StorageFull.into());
-            return Err(StorageError::Full { dir: "/data".into(), source, taken });
+            return Err(StorageError::Full { dir: "/data".into(), source, appended: taken });
         }
         Ok(())
     }
@@ -208,7 +208,7 @@ fn a_sync_that_finds_no_room_ends_the_engine() {
     write(&mut worker, 0, 1);
     let sync = engine.0.lock().syncs.remove(0);
     let source = Arc::new(std::io::ErrorKind::StorageFull.into());
-    sync.fail(StorageError::Full { dir: "/data".into(), source, taken: 0 });
+    sync.fail(StorageError::Full { dir: "/data".into(), source, appended: 0 });
     write(&mut worker, 1, 1);
     assert!(heard(&first).1 >= 1 && heard(&second).1 >= 1, "all are told");
     assert!(heard(&first).2.is_empty() && heard(&second).2.is_empty(), "and none waits");
@@ -290,7 +290,7 @@ fn what_waits_together_is_synced_together_up_to_four_mib() {
             hand_over(&worker.lane, write_of(0, index, bytes));
         }
         finish(worker);
-        engine.syncs()
+        engine.sync_count()
     };
     assert_eq!(syncs_of(&[]), 0, "nothing is synced if nothing was written");
     assert_eq!(syncs_of(&[1, 1, 1]), 1);
@@ -310,7 +310,7 @@ fn a_group_is_closed_after_its_last_write_and_a_lane_has_ended_after_its_engine(
     assert!(closed.as_mut().poll(&mut context).is_pending());
     let mut run = Box::pin(lane.lane.run(worker));
     assert!(run.as_mut().poll(&mut context).is_pending());
-    assert!(closed.poll(&mut context).is_ready() && engine.syncs() == 1);
+    assert!(closed.poll(&mut context).is_ready() && engine.sync_count() == 1);
     let mut ended = pin!(lane.lane.ended());
     assert!(ended.as_mut().poll(&mut context).is_pending() && !engine.0.lock().closed);
     lane.lane.close();
@@ -337,7 +337,7 @@ fn nothing_is_asked_of_an_engine_that_has_failed() {
     carry_out(&mut worker, write_of(0, 1, 1));
     worker.failed.lock().replace(gone());
     worker.sync();
-    assert_eq!(engine.syncs(), 0);
+    assert_eq!(engine.sync_count(), 0);
 }
 
 /// Entries `from` to `to` in one write, which is reported as `to`.
