@@ -167,17 +167,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
 /// Runs the state in simulated groups that lose members, leaders and power.
 #[cfg(test)]
 mod tests {
-    use jraft_sim::{Dice, Sim}; // Your package needs it in `[dev-dependencies]`. Here, `jraft-tests` runs these tests.
+    use jraft_sim::{Sim, SimRng}; // Your package needs it in `[dev-dependencies]`. Here, `jraft-tests` runs these tests.
 
     use super::*;
 
-    fn command(dice: &mut Dice) -> Command {
-        let name = dice.one(&["printer", "scanner"]).to_owned();
-        let owner = dice.one(&["alice", "bob", "carol"]).to_owned();
-        if dice.below(3) == 0 {
+    fn command(rng: &mut SimRng) -> Command {
+        let name = rng.choose(&["printer", "scanner"]).to_owned();
+        let owner = rng.choose(&["alice", "bob", "carol"]).to_owned();
+        if rng.below(3) == 0 {
             return Command::Release { name, owner };
         }
-        Command::Acquire { name, owner, time: Duration::from_millis(dice.within(1, 500)) }
+        Command::Acquire { name, owner, time: Duration::from_millis(rng.within(1, 500)) }
     }
 
     fn locks() -> Sim<Locks> {

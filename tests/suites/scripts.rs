@@ -17,13 +17,13 @@ fn text_of(name: &str) -> String {
 
 /// With `JRAFT_WRITE_SCRIPTS=1` what the commands print is written anew.
 #[track_caller]
-fn play(name: &str) {
+fn check_script(name: &str) {
     let text = text_of(name);
     if setting("JRAFT_WRITE_SCRIPTS").is_some() {
-        let written = rewrite(&text).unwrap_or_else(|wrong| panic!("{name}: {wrong}"));
+        let written = rewrite(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
         fs::write(folder().join(name).with_extension("txt"), written).unwrap();
     }
-    run_script(&text_of(name)).unwrap_or_else(|wrong| panic!("{name}: {wrong}"));
+    run_script(&text_of(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
 }
 
 /// A test for each script, of its name.
@@ -31,7 +31,7 @@ macro_rules! scripts {
     ($(fn $name:ident() {})*) => {
         $(#[test]
         fn $name() {
-            play(stringify!($name));
+            check_script(stringify!($name));
         })*
 
         const NAMES: &[&str] = &[$(stringify!($name)),*];
@@ -126,7 +126,7 @@ fn every_script_has_a_test() {
 
 /// Every script says what it is about before anything else.
 #[test]
-fn every_script_tells_its_story() {
+fn every_script_starts_with_a_description() {
     for name in NAMES {
         assert!(text_of(name).starts_with("# "), "{name}");
     }

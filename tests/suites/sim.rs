@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use jraft_tests::programs::{root, simulator};
+use jraft_tests::sim::fault::points::POINTS;
 use jraft_tests::sim::plan::Plan;
-use jraft_tests::sim::points::POINTS;
 use jraft_tests::sources::files;
 use jraft_tests::{record, setting};
 use serde_json::Value;
@@ -100,12 +100,12 @@ fn corpus() -> Vec<PathBuf> {
 /// Plans of bugs that were fixed, and of bugs that are planted in a copy of the sources only (`mutants.rs`).
 #[test]
 #[ignore = "builds the simulator, and takes minutes"]
-fn the_corpus_replays_clean() {
+fn corpus_replays_without_violation() {
     let plans = corpus();
     assert!(!plans.is_empty());
     for path in plans {
         let plan: Plan = fs::read_to_string(&path).unwrap().parse().unwrap();
-        assert!(!plan.story.is_empty(), "{}: a plan tells its story", path.display());
+        assert!(!plan.comments.is_empty(), "{}: a plan tells its story", path.display());
         let output = sim(&["replay", path.to_str().unwrap(), "--timeline", "60"]);
         assert_eq!(code(&output), 0, "{}:\n{}", path.display(), text(&output));
     }
@@ -114,7 +114,7 @@ fn the_corpus_replays_clean() {
 /// The bound on how much clocks may differ is real: beyond it, a leader that is cut off answers with stale values, and that is noticed.
 #[test]
 #[ignore = "builds the simulator, and takes minutes"]
-fn leases_are_as_good_as_the_clocks() {
+fn excessive_clock_drift_breaks_lease_reads() {
     let within = fs::read_to_string(root().join("tests/sim/corpus/leases-within-their-bound.plan"));
     let mut plan: Plan = within.unwrap().parse().unwrap();
     // Other checks allow for voters whose clocks run up to 1.3 times as fast.
@@ -129,7 +129,7 @@ fn leases_are_as_good_as_the_clocks() {
 /// The same seeds are the same runs: in another process, and whatever runs beside them.
 #[test]
 #[ignore = "builds the simulator, and takes minutes"]
-fn i_34_the_same_seeds_do_the_same_in_every_process() {
+fn runs_are_deterministic_across_processes() {
     let run = |threads: &str| {
         let output = sim(&["run", "--seeds", "1..21", "--threads", threads, "--json"]);
         let mut all = json(&output);
@@ -145,7 +145,7 @@ fn i_34_the_same_seeds_do_the_same_in_every_process() {
 /// rare needs all ten hours.
 #[test]
 #[ignore = "builds the simulator, and takes minutes"]
-fn ten_simulated_hours_break_nothing_and_reach_every_dangerous_state() {
+fn ten_simulated_hours_pass_with_full_coverage() {
     let hours: f64 = setting("JRAFT_SIM_HOURS").map_or(HOURS, |hours| hours.parse().unwrap());
     let output = sim(&["run", "--hours", &hours.to_string(), "--json"]);
     record(&String::from_utf8_lossy(&output.stdout));
@@ -159,7 +159,7 @@ fn ten_simulated_hours_break_nothing_and_reach_every_dangerous_state() {
     for (name, count) in all["coverage"].as_object().unwrap() {
         let rare = RARE.iter().find(|(other, _)| other == name);
         match rare.filter(|_| count == 0) {
-            Some((_, why)) => record(&format!("{name} was not reached: {why}")),
+            Some((_, reason)) => record(&format!("{name} was not reached: {reason}")),
             None => assert!(count.as_u64().unwrap() > 0, "{name} was never reached"),
         }
     }
@@ -172,7 +172,7 @@ fn ten_simulated_hours_break_nothing_and_reach_every_dangerous_state() {
 /// Five hundred leaders are deposed, each by one fault. The counts are in the log.
 #[test]
 #[ignore = "builds the simulator, and takes a minute"]
-fn the_cause_of_each_change_of_leaders_is_told() {
+fn diagnoses_leader_changes() {
     let output = sim(&["causes", "0..500"]);
     record(&text(&output));
     assert_eq!(code(&output), 0, "a cause is wrong: see above");
@@ -185,10 +185,10 @@ fn the_cause_of_each_change_of_leaders_is_told() {
 
 #[test]
 #[ignore = "builds the simulator, and takes minutes"]
-fn the_exit_status_tells_broken_from_clean_and_from_nonsense() {
+fn invalid_input_exits_with_status_2() {
     let folder = tempfile::tempdir().unwrap();
-    let nonsense = folder.path().join("nonsense.plan");
-    fs::write(&nonsense, "seed 1\nat 5 explode 1\n").unwrap();
+    let invalid = folder.path().join("nonsense.plan");
+    fs::write(&invalid, "seed 1\nat 5 explode 1\n").unwrap();
     let unknown = folder.path().join("unknown.plan");
     fs::write(&unknown, "seed 1\noption no_such_option 1\n").unwrap();
     let clean = folder.path().join("clean.plan");
@@ -196,18 +196,18 @@ fn the_exit_status_tells_broken_from_clean_and_from_nonsense() {
     let path = |path: &Path| path.to_str().unwrap().to_owned();
     assert_eq!(code(&sim(&["run", "--seed", "1"])), 0);
     assert_eq!(code(&sim(&["--help"])), 0);
-    for (arguments, said) in [
+    for (arguments, expected) in [
         (vec!["run".to_owned(), "--seeds".to_owned(), "9..3".to_owned()], "9..3"),
         (vec!["replay".to_owned(), "nothing.plan".to_owned()], "nothing.plan"),
         (["run", "--seed", "1", "--trace", "nowhere/x"].map(str::to_owned).to_vec(), "nowhere/x"),
-        (vec!["replay".to_owned(), path(&nonsense)], "line 2"),
+        (vec!["replay".to_owned(), path(&invalid)], "line 2"),
         (vec!["replay".to_owned(), path(&unknown)], "no_such_option"),
         (vec!["shrink".to_owned(), path(&clean)], "clean.plan"),
     ] {
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let output = sim(&arguments);
         assert_eq!(code(&output), 2, "{arguments:?}:\n{}", text(&output));
-        assert!(text(&output).contains(said), "{arguments:?}:\n{}", text(&output));
+        assert!(text(&output).contains(expected), "{arguments:?}:\n{}", text(&output));
     }
 }
 
@@ -232,7 +232,7 @@ fn named_in_code(begin: &str) -> BTreeSet<String> {
 
 /// All points of the code can be died at.
 #[test]
-fn the_points_are_those_of_the_code() {
+fn crash_points_match_the_source() {
     let listed: BTreeSet<String> = POINTS.iter().map(|point| (*point).to_owned()).collect();
     let mut named = named_in_code("sim_point!(\"");
     named.extend(named_in_code("(\"before ").into_iter().map(|name| format!("before {name}")));

@@ -9,8 +9,8 @@ use std::thread;
 use jraft_core::PeerId;
 
 use crate::page::{Page, time};
+use crate::sim::observer::timeline::Timeline;
 use crate::sim::plan::Plan;
-use crate::sim::timeline::Timeline;
 use crate::story::{self, Row, headlines};
 
 /// A rule that broke in a run.

@@ -7,9 +7,9 @@ use jraft_core::env::BoxFuture;
 use jraft_core::sim::{AppAlone, command_of, state_alone};
 use jraft_core::{App, AppHandle, GroupTime, StateMachine};
 
-use crate::sim::dice::Dice;
-use crate::sim::guest::{Draw, Guest, Program, Sight, hash_of};
-use crate::sim::sessions::Session;
+use crate::sim::app::checker::{AppSpec, AppUnderTest, CommandGenerator, StateHash, hash_of};
+use crate::sim::app::sessions::Session;
+use crate::sim::rng::SimRng;
 use crate::value::Value;
 
 /// Something that must hold in each state, and its name.
@@ -21,10 +21,10 @@ fn broken<S>(rules: &[Rule<S>], state: &S) -> Result<(), String> {
 }
 
 /// What a client of an `App` does.
-type Run<A> = dyn Fn(AppHandle<A>, Dice) -> BoxFuture<'static, ()> + Send + Sync;
+type Run<A> = dyn Fn(AppHandle<A>, SimRng) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Draws a command of an `App`.
-type DrawCmd<A> = Box<dyn Fn(&mut Dice) -> <A as App>::Cmd + Send + Sync>;
+type DrawCmd<A> = Box<dyn Fn(&mut SimRng) -> <A as App>::Cmd + Send + Sync>;
 
 /// The clients of an `App`.
 pub(crate) enum Clients<A: App> {
@@ -39,24 +39,24 @@ pub(crate) fn program_of_app<A: App>(
     fresh: impl Fn() -> A + Send + Sync + 'static,
     clients: Clients<A>,
     rules: Vec<Rule<A>>,
-) -> Program {
+) -> AppSpec {
     let rules = Arc::new(rules);
     let (draw, run) = match clients {
         Clients::Draw(draw) => (Some(draw), None),
         Clients::Run(run) => (None, Some(run)),
     };
-    Program {
+    AppSpec {
         fresh: Box::new(move || {
             let (app, rules) = (AppAlone::new(fresh()), Arc::clone(&rules));
             Box::new(AppGuest { app, rules, run: run.clone(), has_sets: false })
         }),
-        command: draw.map(|draw| -> Draw {
-            Box::new(move |dice| match command_of::<A>(&draw(dice)) {
+        command: draw.map(|draw| -> CommandGenerator {
+            Box::new(move |rng| match command_of::<A>(&draw(rng)) {
                 Ok(bytes) => bytes.into(),
                 Err(why) => panic!("a command of the test has no encoding: {why}"),
             })
         }),
-        tell: |bytes| match Value::read(bytes) {
+        display: |bytes| match Value::read(bytes) {
             Ok(value) => value.to_string(),
             Err(_) => format!("\"{}\"", bytes.escape_ascii()),
         },
@@ -81,7 +81,7 @@ impl<A: App> AppGuest<A> {
     }
 }
 
-impl<A: App> Guest for AppGuest<A> {
+impl<A: App> AppUnderTest for AppGuest<A> {
     fn machine(&mut self) -> &mut dyn StateMachine {
         self.app.machine()
     }
@@ -92,13 +92,13 @@ impl<A: App> Guest for AppGuest<A> {
 
     fn session(&self) -> Option<Session> {
         let (run, handle) = (self.run.clone()?, self.app.handles());
-        Some(Arc::new(move |member, dice| run(handle(member), dice)))
+        Some(Arc::new(move |member, rng| run(handle(member), rng)))
     }
 
-    fn look(&mut self) -> Result<Sight, String> {
+    fn check_state(&mut self) -> Result<StateHash, String> {
         self.app.read(|app| broken(&self.rules, app)).map_err(|why| why.to_string())??;
         let value = Value::read(&self.encode()?)?;
-        Ok(Sight { exact: value.digest(), without_order: value.without_order().digest() })
+        Ok(StateHash { exact: value.digest(), without_order: value.without_order().digest() })
     }
 
     fn value(&mut self) -> Option<Value> {
@@ -126,16 +126,16 @@ impl<A: App> Guest for AppGuest<A> {
 /// What a simulation needs of a `StateMachine`.
 pub(crate) fn program_of_machine<M: StateMachine>(
     fresh: impl Fn() -> M + Send + Sync + 'static,
-    command: impl Fn(&mut Dice) -> Vec<u8> + Send + Sync + 'static,
+    command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     rules: Vec<Rule<M>>,
-) -> Program {
+) -> AppSpec {
     let rules = Arc::new(rules);
-    Program {
+    AppSpec {
         fresh: Box::new(move || {
             Box::new(MachineGuest { machine: fresh(), rules: Arc::clone(&rules) })
         }),
-        command: Some(Box::new(move |dice| command(dice).into())),
-        tell: |bytes| format!("\"{}\"", bytes.escape_ascii()),
+        command: Some(Box::new(move |rng| command(rng).into())),
+        display: |bytes| format!("\"{}\"", bytes.escape_ascii()),
         version: 1,
     }
 }
@@ -145,7 +145,7 @@ struct MachineGuest<M> {
     rules: Arc<Vec<Rule<M>>>,
 }
 
-impl<M: StateMachine> Guest for MachineGuest<M> {
+impl<M: StateMachine> AppUnderTest for MachineGuest<M> {
     fn machine(&mut self) -> &mut dyn StateMachine {
         &mut self.machine
     }
@@ -154,7 +154,7 @@ impl<M: StateMachine> Guest for MachineGuest<M> {
         self.machine.wake_at()
     }
 
-    fn look(&mut self) -> Result<Sight, String> {
+    fn check_state(&mut self) -> Result<StateHash, String> {
         broken(&self.rules, &self.machine)?;
         let hash = match state_alone(&mut self.machine) {
             Some(StateHash::Is(digest)) => hash_of(digest.as_bytes()),
@@ -163,6 +163,6 @@ impl<M: StateMachine> Guest for MachineGuest<M> {
             }
             Some(StateHash::Busy) | None => 0,
         };
-        Ok(Sight { exact: hash, without_order: hash })
+        Ok(StateHash { exact: hash, without_order: hash })
     }
 }

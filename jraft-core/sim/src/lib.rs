@@ -44,10 +44,10 @@
 //!
 //! // #[test]
 //! fn stock_holds_under_faults() {
-//!     Sim::new(Stock::default, |dice| {
-//!         let what = dice.one(&["tea", "rice"]).to_owned();
-//!         let count = dice.within(1, 9);
-//!         if dice.chance(500) { Order::Bring(what, count) } else { Order::Take(what, count) }
+//!     Sim::new(Stock::default, |rng| {
+//!         let what = rng.choose(&["tea", "rice"]).to_owned();
+//!         let count = rng.within(1, 9);
+//!         if rng.chance(500) { Order::Bring(what, count) } else { Order::Take(what, count) }
 //!     })
 //!     .always("nothing is endless", |stock| stock.0.values().all(|count| *count < 1_000_000))
 //! #   .seeds(1..2)
@@ -107,5 +107,5 @@ pub mod value;
 
 pub use old_commands::check_old_commands;
 pub use settings::Plan;
-pub use sim::dice::Dice;
+pub use sim::rng::SimRng;
 pub use simulation::Sim;

@@ -9,7 +9,7 @@ use jraft_core::{App, ApplyContext, GroupTime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::sim::dice::Dice;
+use crate::sim::rng::SimRng;
 use crate::value::Value;
 
 /// So many commands are kept.
@@ -64,10 +64,10 @@ struct Step {
 ///
 /// // #[test]
 /// fn old_commands_do_the_same() {
-///     jraft_sim::check_old_commands("tests/version_1.commands", Counter::default, |dice| dice.within(1, 9) as i64);
+///     jraft_sim::check_old_commands("tests/version_1.commands", Counter::default, |rng| rng.within(1, 9) as i64);
 /// }
 /// # let folder = std::env::temp_dir().join(format!("jraft-old-{}", std::process::id()));
-/// # let check = || jraft_sim::check_old_commands(folder.join("1"), Counter::default, |dice| dice.within(1, 9) as i64);
+/// # let check = || jraft_sim::check_old_commands(folder.join("1"), Counter::default, |rng| rng.within(1, 9) as i64);
 /// # assert!(std::panic::catch_unwind(check).is_err());
 /// # check();
 /// # std::fs::remove_dir_all(folder).unwrap();
@@ -81,7 +81,7 @@ struct Step {
 pub fn check_old_commands<A: App>(
     file: impl AsRef<Path>,
     fresh: impl Fn() -> A,
-    cmd: impl FnMut(&mut Dice) -> A::Cmd,
+    cmd: impl FnMut(&mut SimRng) -> A::Cmd,
 ) {
     let file = file.as_ref();
     if let Err(why) = check(file, fresh, cmd) {
@@ -92,7 +92,7 @@ pub fn check_old_commands<A: App>(
 fn check<A: App>(
     file: &Path,
     fresh: impl Fn() -> A,
-    cmd: impl FnMut(&mut Dice) -> A::Cmd,
+    cmd: impl FnMut(&mut SimRng) -> A::Cmd,
 ) -> Result<(), String> {
     if file.exists() {
         let bytes = fs::read(file).map_err(|why| why.to_string())?;
@@ -118,16 +118,16 @@ fn moment(at: usize, time: GroupTime, version: u32) -> ApplyContext {
 }
 
 /// Applies commands that are drawn.
-fn record<A: App>(mut app: A, mut cmd: impl FnMut(&mut Dice) -> A::Cmd) -> Recording {
-    let mut dice = Dice::new(1, "old commands");
+fn record<A: App>(mut app: A, mut cmd: impl FnMut(&mut SimRng) -> A::Cmd) -> Recording {
+    let mut rng = SimRng::new(1, "old commands");
     let (mut steps, mut time) = (Vec::new(), BEGIN);
     for number in 1..=COMMANDS {
-        time = time + Duration::from_millis(dice.within(1, 1000));
+        time = time + Duration::from_millis(rng.within(1, 1000));
         if let Some(wake) = app.wake_at().filter(|wake| *wake < time) {
             app.on_moment(&moment(steps.len(), wake, A::VERSION));
             steps.push(Step { time: wake, command: None, state: None });
         }
-        let cmd = cmd(&mut dice);
+        let cmd = cmd(&mut rng);
         let bytes = encode(&cmd);
         app.on_moment(&moment(steps.len(), time, A::VERSION));
         let reply = encode(&app.apply(cmd));
@@ -244,7 +244,7 @@ mod tests {
     }
 
     fn old() -> Recording {
-        record(Stock::default(), |dice| Bring { what: dice.below(9), count: dice.within(1, 20) })
+        record(Stock::default(), |rng| Bring { what: rng.below(9), count: rng.within(1, 20) })
     }
 
     /// The next program. Since version 2, there is room for 50 of each.

@@ -142,7 +142,7 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::columns::Line;
+    use crate::sim::observer::columns::Line;
     use crate::story::tell;
 
     fn render(lines: &[(Option<usize>, &str)]) -> String {

@@ -29,7 +29,11 @@ impl FromStr for Plan {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let plan: plan::Plan = text.parse()?;
-        if plan.routed { Ok(Self(plan)) } else { Err("the line \"routed\" is missing".to_owned()) }
+        if plan.forwarding {
+            Ok(Self(plan))
+        } else {
+            Err("the line \"routed\" is missing".to_owned())
+        }
     }
 }
 

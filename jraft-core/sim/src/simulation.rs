@@ -11,18 +11,18 @@ use jraft_core::{App, AppHandle, StateMachine};
 use crate::failure::{Failure, test_name};
 use crate::guests::{Clients, Rule, program_of_app, program_of_machine};
 use crate::settings::{self, Plan};
-use crate::sim::dice::Dice;
-use crate::sim::guest::Program;
-use crate::sim::guest_plans::{guest_plan, session_plan};
+use crate::sim::app::checker::AppSpec;
+use crate::sim::app::stats::AppStats;
 use crate::sim::plan;
-use crate::sim::reach::Reach;
-use crate::sim::run::{Report, run_guests};
-use crate::sim::shrink::{Break, shrink};
+use crate::sim::plan::app::{app_plan, session_plan};
+use crate::sim::plan::shrink::{Violation, shrink};
+use crate::sim::rng::SimRng;
+use crate::sim::run::{Report, run_app};
 
 /// Runs the state machine `S` in simulated groups, and panics if a rule breaks. The [first page](crate) tells more.
 #[must_use = "nothing happens before `run`"]
 pub struct Sim<S> {
-    build: Box<dyn FnOnce(Vec<Rule<S>>) -> Program>,
+    build: Box<dyn FnOnce(Vec<Rule<S>>) -> AppSpec>,
     rules: Vec<Rule<S>>,
     seeds: Range<u64>,
     options: Vec<(String, String)>,
@@ -47,7 +47,7 @@ impl<A: App> Sim<A> {
     /// instead.
     pub fn new(
         fresh: impl Fn() -> A + Send + Sync + 'static,
-        cmd: impl Fn(&mut Dice) -> A::Cmd + Send + Sync + 'static,
+        cmd: impl Fn(&mut SimRng) -> A::Cmd + Send + Sync + 'static,
     ) -> Self {
         Self::of(|rules| program_of_app(fresh, Clients::Draw(Box::new(cmd)), rules))
     }
@@ -88,9 +88,9 @@ impl<A: App> Sim<A> {
     ///
     /// // #[test]
     /// fn payments_count_once() {
-    ///     Sim::client(Bank::default, |bank, mut dice| async move {
-    ///         let account = dice.below(u64::MAX);     // nobody else has it
-    ///         let first = dice.within(1, 100);
+    ///     Sim::client(Bank::default, |bank, mut rng| async move {
+    ///         let account = rng.below(u64::MAX);     // nobody else has it
+    ///         let first = rng.within(1, 100);
     ///         assert_eq!(pay(&bank, account, first).await, first);
     ///         assert_eq!(pay(&bank, account, 7).await, first + 7);
     ///     })
@@ -100,7 +100,7 @@ impl<A: App> Sim<A> {
     /// # payments_count_once();
     /// ```
     ///
-    /// Each member has a client. When `run` has ended, the client pauses, and begins again with other dice. If `run` panics, the test fails as it does for a
+    /// Each member has a client. When `run` has ended, the client pauses, and begins again with other rng. If `run` panics, the test fails as it does for a
     /// broken rule. At the end of a group, clients are dropped wherever they are; `--show-output` tells how many came to their end.
     ///
     /// **A member that dies takes its client along**, in the middle of what it does, as in a product. It begins again when the member is up. So what one
@@ -113,16 +113,16 @@ impl<A: App> Sim<A> {
     /// | `read` | It sees all commands whose answers any client had before. |
     /// | `read_local`, `read_after`, `when`, `while_leading` | Nothing. Compare in `run` what you rely on. |
     ///
-    /// **The same seed must be the same run.** So take chance from the dice, and ids from the handle. A client that asks the operating system for time or chance fails
+    /// **The same seed must be the same run.** So take chance from the rng, and ids from the handle. A client that asks the operating system for time or chance fails
     /// the test; `tokio::time` goes as the simulated clock of the member does. `tokio::select!` needs `biased`. Several groups run at once, so clients must
     /// share nothing but the state of their group. There are no sockets. Tasks of `tokio::spawn` run as long as `run` does, and nobody notices what they ask
     /// the operating system for.
     pub fn client<F: Future<Output = ()> + Send + 'static>(
         fresh: impl Fn() -> A + Send + Sync + 'static,
-        run: impl Fn(AppHandle<A>, Dice) -> F + Send + Sync + 'static,
+        run: impl Fn(AppHandle<A>, SimRng) -> F + Send + Sync + 'static,
     ) -> Self {
         let run =
-            Arc::new(move |handle, dice| -> BoxFuture<'static, ()> { Box::pin(run(handle, dice)) });
+            Arc::new(move |handle, rng| -> BoxFuture<'static, ()> { Box::pin(run(handle, rng)) });
         Self::of(|rules| program_of_app(fresh, Clients::Run(run), rules))
     }
 }
@@ -133,14 +133,14 @@ impl<M: StateMachine> Sim<M> {
     /// Its state is compared by the files of its snapshots, and a snapshot is taken after each command. So the same state must have the same files.
     pub fn machine(
         fresh: impl Fn() -> M + Send + Sync + 'static,
-        command: impl Fn(&mut Dice) -> Vec<u8> + Send + Sync + 'static,
+        command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
         Self::of(|rules| program_of_machine(fresh, command, rules))
     }
 }
 
 impl<S> Sim<S> {
-    fn of(build: impl FnOnce(Vec<Rule<S>>) -> Program + 'static) -> Self {
+    fn of(build: impl FnOnce(Vec<Rule<S>>) -> AppSpec + 'static) -> Self {
         Self {
             build: Box::new(build),
             rules: Vec::new(),
@@ -195,20 +195,20 @@ impl<S> Sim<S> {
         };
         let new_plan = |seed| {
             let has_sessions = program.command.is_none();
-            let mut plan = if has_sessions { session_plan(seed) } else { guest_plan(seed) };
+            let mut plan = if has_sessions { session_plan(seed) } else { app_plan(seed) };
             plan.options.extend(self.options.iter().cloned());
             plan
         };
         let mut plans = plan.into_iter().chain(seeds.map(new_plan));
         let together = thread::available_parallelism().map_or(1, usize::from).min(MOST_TOGETHER);
-        let mut reach = Reach::default();
+        let mut stats = AppStats::default();
         loop {
             let some: Vec<plan::Plan> = plans.by_ref().take(together).collect();
             if some.is_empty() {
-                return tell(&reach);
+                return tell(&stats);
             }
             let reports = run(&program, &some, false);
-            reports.iter().for_each(|report| reach.add(&report.reach));
+            reports.iter().for_each(|report| stats.add(&report.stats));
             let broken =
                 some.iter().zip(reports).find_map(|(plan, report)| Some((plan, broken(report)?)));
             if let Some((plan, broken)) = broken {
@@ -220,15 +220,15 @@ impl<S> Sim<S> {
 
 /// `cargo test -- --show-output` shows it.
 #[expect(clippy::print_stdout, reason = "tests tell it there")]
-fn tell(reach: &Reach) {
-    println!("{reach}");
+fn tell(stats: &AppStats) {
+    println!("{stats}");
 }
 
 /// Runs plans at the same time. Each has a thread of its own: only there the order of a `HashMap` follows from the seed.
-fn run(program: &Arc<Program>, plans: &[plan::Plan], with_timeline: bool) -> Vec<Report> {
+fn run(program: &Arc<AppSpec>, plans: &[plan::Plan], with_timeline: bool) -> Vec<Report> {
     let run = |plan: &plan::Plan| {
         jraft_tripwire::seed_hash_maps(plan.seed);
-        run_guests(plan, with_timeline, program)
+        run_app(plan, with_timeline, program)
     };
     thread::scope(|scope| {
         let runs: Vec<_> = plans.iter().map(|plan| scope.spawn(move || run(plan))).collect();
@@ -241,19 +241,24 @@ fn run(program: &Arc<Program>, plans: &[plan::Plan], with_timeline: bool) -> Vec
     })
 }
 
-fn broken(report: Report) -> Option<Break> {
-    report.broken.map(|text| Break { text, at: report.time })
+fn broken(report: Report) -> Option<Violation> {
+    report.violation.map(|text| Violation { text, at: report.time })
 }
 
 /// Makes the plan small, with so many runs at most, and runs it once more to see what happens.
-fn explain(program: &Arc<Program>, plan: &plan::Plan, first: Break, most_runs: usize) -> Failure {
+fn explain(
+    program: &Arc<AppSpec>,
+    plan: &plan::Plan,
+    first: Violation,
+    most_runs: usize,
+) -> Failure {
     let run_one = |plan: &plan::Plan, with_timeline| {
         run(program, std::slice::from_ref(plan), with_timeline).remove(0)
     };
     let mut run_small = |plan: &plan::Plan| broken(run_one(plan, false));
     let small = shrink(plan, most_runs, &mut run_small, &mut |_| {});
     let (plan, broken) = match small {
-        Ok(small) => (small.plan, small.broken),
+        Ok(small) => (small.plan, small.violation),
         Err(_) => (plan.clone(), first),
     };
     let timeline = run_one(&plan, true).timeline;
@@ -304,11 +309,11 @@ mod tests {
     }
 
     /// Runs a plan twice, with clients that add such numbers. Returns the digests.
-    fn run_twice(draw: fn(&mut Dice) -> u64) -> (u64, u64) {
-        let client = move |sum: AppHandle<Sum>, mut dice: Dice| -> BoxFuture<'static, ()> {
+    fn run_twice(draw: fn(&mut SimRng) -> u64) -> (u64, u64) {
+        let client = move |sum: AppHandle<Sum>, mut rng: SimRng| -> BoxFuture<'static, ()> {
             Box::pin(async move {
-                drop(sum.propose(draw(&mut dice)).await);
-                sleep(Duration::from_millis(dice.below(20))).await;
+                drop(sum.propose(draw(&mut rng)).await);
+                sleep(Duration::from_millis(rng.below(20))).await;
                 drop(sum.read(|sum| sum.0).await);
             })
         };
@@ -316,14 +321,14 @@ mod tests {
         let plan = session_plan(5);
         let reports = run(&Arc::new(program), &[plan.clone(), plan], false);
         let [first, second] = &reports[..] else { panic!("there are two reports") };
-        assert_eq!((&first.broken, &second.broken), (&None, &None));
-        assert!(first.reach.sessions > Some(10), "{}", first.reach);
+        assert_eq!((&first.violation, &second.violation), (&None, &None));
+        assert!(first.stats.sessions > Some(10), "{}", first.stats);
         (first.digest, second.digest)
     }
 
     #[test]
     fn clients_say_and_hear_the_same_under_the_same_seed() {
-        let (first, second) = run_twice(|dice| dice.below(99));
+        let (first, second) = run_twice(|rng| rng.below(99));
         assert_eq!(first, second);
         // A client that shares something with other runs is noticed.
         static SHARED: AtomicU64 = AtomicU64::new(0);
@@ -335,13 +340,15 @@ mod tests {
     fn a_failure_that_depends_on_a_hash_map_is_the_same_each_time() {
         let program = Arc::new(program_of_app(
             Keys::default,
-            Clients::Draw(Box::new(|dice| dice.below(99))),
+            Clients::Draw(Box::new(|rng| rng.below(99))),
             Vec::new(),
         ));
-        let plan = guest_plan(3);
+        let plan = app_plan(3);
         let reports = run(&program, &[plan.clone(), plan], false);
         let [first, second] = &reports[..] else { panic!("there are two reports") };
-        assert!(first.broken.as_ref().is_some_and(|broken| broken.starts_with("equal answers: ")));
-        assert_eq!((&first.broken, first.digest), (&second.broken, second.digest));
+        assert!(
+            first.violation.as_ref().is_some_and(|broken| broken.starts_with("equal answers: "))
+        );
+        assert_eq!((&first.violation, first.digest), (&second.violation, second.digest));
     }
 }

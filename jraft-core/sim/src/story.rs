@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::sim::columns::Line;
+use crate::sim::observer::columns::Line;
 use crate::sim::plan::Action;
 
 /// What an event is to people.
@@ -197,7 +197,7 @@ fn told_of_all(text: &str) -> (Kind, String) {
         Action::Transfer(node) => {
             (Kind::Turn, format!("the leader is asked to hand over to node {node}"))
         }
-        Action::UntilWake => {
+        Action::AdvanceToWakeup => {
             (Kind::Turn, "all clocks jump to the next `wake_at`, if there is one".to_owned())
         }
         _ => (Kind::Fault, format!("fault: {text}")),

@@ -7,7 +7,7 @@ use std::panic::catch_unwind;
 use std::time::{Duration, SystemTime};
 
 use jraft_core::{App, ApplyContext, GroupTime};
-use jraft_sim::{Dice, Sim};
+use jraft_sim::{Sim, SimRng};
 use serde::{Deserialize, Serialize};
 
 /// Accounts with 100 coins each, and what may be wrong with them.
@@ -68,10 +68,10 @@ impl App for Bank {
 }
 
 fn bank(bug: Bug) -> Sim<Bank> {
-    let command = move |dice: &mut Dice| Move {
-        from: dice.below(8),
-        to: dice.below(8),
-        sum: dice.within(1, 30) as i64,
+    let command = move |rng: &mut SimRng| Move {
+        from: rng.below(8),
+        to: rng.below(8),
+        sum: rng.within(1, 30) as i64,
         bug,
     };
     Sim::new(Bank::default, command)
@@ -160,7 +160,7 @@ impl App for Seats {
 }
 
 fn seats(forgets: bool, sleeps: bool) {
-    Sim::new(move || Seats { forgets, sleeps, ..Seats::default() }, |dice| dice.below(20))
+    Sim::new(move || Seats { forgets, sleeps, ..Seats::default() }, |rng| rng.below(20))
         .always("seats are free in time", |seats| {
             seats.held.values().all(|until| *until > seats.now)
         })

@@ -50,10 +50,10 @@ async fn pay(bank: AppHandle<Bank>, account: u64, sum: u64) -> u64 {
 fn payers<F: Future<Output = u64> + Send + 'static>(
     pay: impl Fn(AppHandle<Bank>, u64, u64) -> F + Copy + Send + Sync + 'static,
 ) -> Sim<Bank> {
-    Sim::client(Bank::default, move |bank, mut dice| async move {
-        let (account, mut paid) = (dice.below(u64::MAX), 0);
+    Sim::client(Bank::default, move |bank, mut rng| async move {
+        let (account, mut paid) = (rng.below(u64::MAX), 0);
         for _ in 0..3 {
-            let sum = dice.within(1, 9);
+            let sum = rng.within(1, 9);
             paid += sum;
             assert_eq!(pay(bank.clone(), account, sum).await, paid, "what is in the account");
         }
@@ -109,8 +109,8 @@ fn who_takes_a_new_id_after_a_refusal_is_found() {
 fn readers<F: Future<Output = Result<u64, Rejection>> + Send + 'static>(
     read: impl Fn(AppHandle<Bank>, u64) -> F + Copy + Send + Sync + 'static,
 ) -> Sim<Bank> {
-    Sim::client(Bank::default, move |bank, mut dice| async move {
-        let account = dice.below(u64::MAX);
+    Sim::client(Bank::default, move |bank, mut rng| async move {
+        let account = rng.below(u64::MAX);
         let paid = pay(bank.clone(), account, 5).await;
         if let Ok(seen) = read(bank, account).await {
             assert_eq!(seen, paid, "what the client sees");

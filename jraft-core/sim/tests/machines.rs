@@ -44,7 +44,7 @@ impl StateMachine for Tape {
 
 fn tape(forgets: bool) -> Sim<Tape> {
     let fresh = move || Tape { forgets, ..Tape::default() };
-    Sim::machine(fresh, |dice| format!("command {}", dice.below(1000)).into_bytes())
+    Sim::machine(fresh, |rng| format!("command {}", rng.below(1000)).into_bytes())
         .always("the tape is as long as its end", |tape| tape.length >= tape.last.len() as u64)
         .seeds(1..4)
 }

@@ -9,8 +9,8 @@ use jraft_core::storage::{LogEntry, LogId, LogIndex, RaftMeta, StorageError, Ter
 use jraft_storage::sim_disk::SimDisk;
 
 use super::disk_log::{Change, DiskLog, Part};
-use crate::sim::snapshots::snapshot_dir;
-use crate::sim::store::{log_dir, meta_dir};
+use crate::sim::storage::log::{log_dir, meta_dir};
+use crate::sim::storage::snapshots::snapshot_dir;
 
 /// An entry, as far as checks look at it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-const LESSON: &str = "\
+const LONG_ABOUT: &str = "\
 Runs groups of nodes in a simulated world, and checks the rules of Raft
 
 The code of the nodes is the code that runs in production. Time, network, disks and the order of tasks are simulated.
@@ -52,17 +52,17 @@ Exit status: 0 without a violation, 1 with one, 2 if the command line or a plan 
 #[command(
     name = "sim",
     about = "Runs groups of nodes in a simulated world, and checks the rules of Raft",
-    long_about = LESSON,
+    long_about = LONG_ABOUT,
     after_help = "`--help` explains seeds, plans, violations and traces, and what to do after a violation.",
     after_long_help = HELP_AFTER_FAILURE
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]
-    pub(crate) job: Job,
+    pub(crate) command: Command,
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Job {
+pub(crate) enum Command {
     /// Run many seeds
     Run(RunArgs),
     /// Run new seeds for some time
@@ -163,7 +163,7 @@ pub(crate) struct CausesArgs {
     pub(crate) seeds: Seeds,
     /// Show all stories, not only the wrong ones
     #[arg(long)]
-    pub(crate) stories: bool,
+    pub(crate) all: bool,
     /// How many runs at the same time [default: one for each core]
     #[arg(long, value_name = "N")]
     pub(crate) threads: Option<NonZeroUsize>,
@@ -178,10 +178,10 @@ pub(crate) struct Seeds {
 }
 
 fn seeds(text: &str) -> Result<Seeds, String> {
-    let wrong = || format!("{text:?} is not a range of seeds such as 1..100");
-    let (first, end) = text.split_once("..").ok_or_else(wrong)?;
-    let first = first.parse().map_err(|_| wrong())?;
-    let end = end.parse().map_err(|_| wrong())?;
+    let error = || format!("{text:?} is not a range of seeds such as 1..100");
+    let (first, end) = text.split_once("..").ok_or_else(error)?;
+    let first = first.parse().map_err(|_| error())?;
+    let end = end.parse().map_err(|_| error())?;
     if first < end {
         Ok(Seeds { first, end })
     } else {
@@ -201,20 +201,20 @@ mod tests {
 
     use super::*;
 
-    fn parsed(line: &str) -> Option<Job> {
-        Arguments::try_parse_from(line.split(' ')).ok().map(|arguments| arguments.job)
+    fn parsed(line: &str) -> Option<Command> {
+        Arguments::try_parse_from(line.split(' ')).ok().map(|arguments| arguments.command)
     }
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn command_line_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn seeds_are_named_in_one_way_only() {
-        let Some(Job::Run(args)) = parsed("sim run --seeds 3..7") else { panic!("not taken") };
+    fn rejects_invalid_and_conflicting_arguments() {
+        let Some(Command::Run(args)) = parsed("sim run --seeds 3..7") else { panic!("not taken") };
         assert_eq!(args.seeds, Some(Seeds { first: 3, end: 7 }));
-        for wrong in [
+        for error in [
             "sim run --seeds 7..3",
             "sim run --seeds 7",
             "sim run --seed 1 --hours 2",
@@ -226,7 +226,7 @@ mod tests {
             "sim show",
             "sim",
         ] {
-            assert!(parsed(wrong).is_none(), "{wrong}");
+            assert!(parsed(error).is_none(), "{error}");
         }
     }
 }

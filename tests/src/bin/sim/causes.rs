@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::channel;
 
-use jraft_tests::sim::causes::{Fault, Verdict, judge};
+use jraft_tests::sim::causes::{CauseResult, Fault, run_seed};
 
 use crate::args::CausesArgs;
 
@@ -22,13 +22,13 @@ struct Count {
 pub(crate) fn run(args: &CausesArgs, threads: usize) -> Result<bool, String> {
     let next = AtomicU64::new(args.seeds.first);
     let (sender, results) = channel();
-    let mut verdicts = std::thread::scope(|scope| {
+    let mut results_by_seed = std::thread::scope(|scope| {
         for _ in 0..threads {
             let (sender, next) = (sender.clone(), &next);
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= args.seeds.end || sender.send((seed, judge(seed))).is_err() {
+                    if seed >= args.seeds.end || sender.send((seed, run_seed(seed))).is_err() {
                         return;
                     }
                 }
@@ -37,49 +37,52 @@ pub(crate) fn run(args: &CausesArgs, threads: usize) -> Result<bool, String> {
         drop(sender);
         results.iter().collect::<Vec<_>>()
     });
-    verdicts.sort_by_key(|(seed, _)| *seed);
+    results_by_seed.sort_by_key(|(seed, _)| *seed);
     let mut counts = BTreeMap::<Fault, Count>::new();
-    for (seed, verdict) in verdicts {
-        let verdict = verdict.map_err(|why| format!("seed {seed}: {why}"))?;
-        let count = counts.entry(verdict.fault).or_default();
+    for (seed, result) in results_by_seed {
+        let result = result.map_err(|reason| format!("seed {seed}: {reason}"))?;
+        let count = counts.entry(result.fault).or_default();
         match () {
-            () if verdict.is_wrong() => count.wrong += 1,
-            () if verdict.is_unknown() => count.unknown += 1,
-            () if verdict.told.is_none() => count.unchanged += 1,
+            () if result.is_wrong() => count.wrong += 1,
+            () if result.is_unknown() => count.unknown += 1,
+            () if result.reported.is_none() => count.unchanged += 1,
             () => count.right += 1,
         }
-        if args.stories || verdict.is_wrong() {
-            tell(seed, &verdict);
+        if args.all || result.is_wrong() {
+            print_result(seed, &result);
         }
     }
     Ok(table(&counts))
 }
 
-fn tell(seed: u64, verdict: &Verdict) {
-    let [expected, told] = verdict.no_leader;
-    if told != expected {
-        sayln!("seed {seed}, {:?}: nobody leads: {told:?} instead of {expected:?}", verdict.fault);
+fn print_result(seed: u64, result: &CauseResult) {
+    let [expected, reported] = result.no_leader;
+    if reported != expected {
+        outln!(
+            "seed {seed}, {:?}: nobody leads: {reported:?} instead of {expected:?}",
+            result.fault
+        );
     }
-    let Some(story) = &verdict.told else { return };
-    sayln!("seed {seed}, {:?}: {}: {}", verdict.fault, story.code, story.text);
-    for fact in &story.facts {
-        sayln!("  {} {} {}", fact.at, fact.by, fact.text);
+    let Some(diagnosis) = &result.reported else { return };
+    outln!("seed {seed}, {:?}: {}: {}", result.fault, diagnosis.code, diagnosis.text);
+    for fact in &diagnosis.facts {
+        outln!("  {} {} {}", fact.at, fact.by, fact.text);
     }
 }
 
 fn table(counts: &BTreeMap<Fault, Count>) -> bool {
-    sayln!("{:<12} {:>5} {:>5} {:>7} {:>9}", "fault", "right", "wrong", "unknown", "unchanged");
-    let mut all = Count::default();
+    outln!("{:<12} {:>5} {:>5} {:>7} {:>9}", "fault", "right", "wrong", "unknown", "unchanged");
+    let mut total = Count::default();
     for (fault, count) in counts {
         let name = format!("{fault:?}");
         let Count { right, wrong, unknown, unchanged } = count;
-        sayln!("{name:<12} {right:>5} {wrong:>5} {unknown:>7} {unchanged:>9}");
-        all.right += right;
-        all.wrong += wrong;
-        all.unknown += unknown;
-        all.unchanged += unchanged;
+        outln!("{name:<12} {right:>5} {wrong:>5} {unknown:>7} {unchanged:>9}");
+        total.right += right;
+        total.wrong += wrong;
+        total.unknown += unknown;
+        total.unchanged += unchanged;
     }
-    let Count { right, wrong, unknown, unchanged } = all;
-    sayln!("{:<12} {right:>5} {wrong:>5} {unknown:>7} {unchanged:>9}", "all");
+    let Count { right, wrong, unknown, unchanged } = total;
+    outln!("{:<12} {right:>5} {wrong:>5} {unknown:>7} {unchanged:>9}", "all");
     wrong > 0
 }

@@ -2,23 +2,23 @@
 #![allow(clippy::print_stderr, reason = "a program tells what it found")]
 
 /// As `print!`, but ends the program without a message if standard output is closed, as `head` does.
-macro_rules! say {
-    ($($what:tt)*) => { crate::output::write(format_args!($($what)*)) };
+macro_rules! out {
+    ($($args:tt)*) => { crate::output::write(format_args!($($args)*)) };
 }
 
 /// The same with the end of a line.
-macro_rules! sayln {
-    ($($what:tt)*) => { crate::output::write(format_args!("{}\n", format_args!($($what)*))) };
+macro_rules! outln {
+    ($($args:tt)*) => { crate::output::write(format_args!("{}\n", format_args!($($args)*))) };
 }
 
 mod args;
-mod campaign;
+mod batch;
 mod causes;
 mod failure;
 mod output;
 mod progress;
 mod real_time;
-mod tally;
+mod summary;
 
 use std::fs;
 use std::num::NonZeroUsize;
@@ -29,42 +29,42 @@ use std::time::Duration;
 
 use clap::Parser;
 use jraft_tests::sim::plan::Plan;
-use jraft_tests::sim::shrink::{Break, rule_of, shrink};
-use jraft_tests::sim::swarm::{plan_of, plan_with_changes};
+use jraft_tests::sim::plan::shrink::{Violation, invariant_of, shrink};
+use jraft_tests::sim::plan::swarm::{plan_of, plan_with_changes};
 use jraft_tests::sim::trace::Trace;
 
-use args::{Arguments, CommonArgs, Job, ReplayArgs, RunArgs, Seeds, ShrinkArgs, SoakArgs};
-use campaign::{Campaign, Ended, Trouble, Until, carry_out};
+use args::{Arguments, Command, CommonArgs, ReplayArgs, RunArgs, Seeds, ShrinkArgs, SoakArgs};
+use batch::{Batch, RunError, RunResult, Until, run_plan};
 use progress::Progress;
-use tally::Tally;
+use summary::Summary;
 
 /// The exit status after a violation.
-const BROKEN: u8 = 1;
+const EXIT_VIOLATION: u8 = 1;
 
 /// The exit status if the command line or a plan is invalid.
-const USAGE: u8 = 2;
+const EXIT_USAGE: u8 = 2;
 
 /// How many failures are shown and kept as plans. Of all others only the seed is shown.
-const TOLD: usize = 20;
+const MAX_REPORTED: usize = 20;
 
 fn main() -> ExitCode {
-    let done = match Arguments::parse().job {
-        Job::Run(args) => campaign_of(&args).and_then(|campaign| many(&campaign, &args.common)),
-        Job::Soak(args) => soak(&args),
-        Job::Replay(args) => replay(&args),
-        Job::Shrink(args) => make_small(&args),
-        Job::Causes(args) => causes::run(&args, many_threads(args.threads)),
-        Job::Show { seed } => {
-            say!("{}", plan_of(seed));
+    let done = match Arguments::parse().command {
+        Command::Run(args) => batch_of(&args).and_then(|batch| run_batch(&batch, &args.common)),
+        Command::Soak(args) => soak(&args),
+        Command::Replay(args) => replay(&args),
+        Command::Shrink(args) => shrink_plan(&args),
+        Command::Causes(args) => causes::run(&args, thread_count(args.threads)),
+        Command::Show { seed } => {
+            out!("{}", plan_of(seed));
             Ok(false)
         }
     };
     match done {
         Ok(false) => ExitCode::SUCCESS,
-        Ok(true) => ExitCode::from(BROKEN),
+        Ok(true) => ExitCode::from(EXIT_VIOLATION),
         Err(error) => {
             eprintln!("{error}");
-            ExitCode::from(USAGE)
+            ExitCode::from(EXIT_USAGE)
         }
     }
 }
@@ -79,7 +79,7 @@ fn finish(trace: &Trace) -> Result<(), String> {
     trace.finish().map_err(|error| format!("the trace is not whole: {error}"))
 }
 
-fn campaign_of(args: &RunArgs) -> Result<Campaign, String> {
+fn batch_of(args: &RunArgs) -> Result<Batch, String> {
     let RunArgs { seed, seeds, hours, common, trace } = args;
     let one = seed.map(|seed| Seeds { first: seed, end: seed.saturating_add(1) });
     let seeds = one.or(*seeds).unwrap_or(Seeds { first: 1, end: 101 });
@@ -87,11 +87,11 @@ fn campaign_of(args: &RunArgs) -> Result<Campaign, String> {
         None => (seeds.first, Until::Seed(seeds.end)),
         Some(hours) => (1, Until::Simulated((hours * 3600e9) as u64)),
     };
-    let most = if hours.is_some() { u64::MAX } else { seeds.end - seeds.first };
-    let threads = threads(common).min(usize::try_from(most).unwrap_or(usize::MAX));
+    let max_runs = if hours.is_some() { u64::MAX } else { seeds.end - seeds.first };
+    let threads = threads(common).min(usize::try_from(max_runs).unwrap_or(usize::MAX));
     let trace = trace_to(trace.as_deref())?;
     let plan = plans(common);
-    Ok(Campaign { plan, first, until, threads, fail_fast: common.fail_fast, trace })
+    Ok(Batch { plan, first, until, threads, fail_fast: common.fail_fast, trace })
 }
 
 fn plans(common: &CommonArgs) -> fn(u64) -> Plan {
@@ -99,11 +99,11 @@ fn plans(common: &CommonArgs) -> fn(u64) -> Plan {
 }
 
 fn threads(common: &CommonArgs) -> usize {
-    many_threads(common.threads)
+    thread_count(common.threads)
 }
 
-fn many_threads(asked: Option<NonZeroUsize>) -> usize {
-    asked.or_else(|| available_parallelism().ok()).map_or(1, Into::into)
+fn thread_count(requested: Option<NonZeroUsize>) -> usize {
+    requested.or_else(|| available_parallelism().ok()).map_or(1, Into::into)
 }
 
 fn soak(args: &SoakArgs) -> Result<bool, String> {
@@ -112,100 +112,102 @@ fn soak(args: &SoakArgs) -> Result<bool, String> {
     let until = Until::Real(Duration::from_secs(args.minutes * 60));
     let (threads, fail_fast) = (threads(&args.common), args.common.fail_fast);
     let trace = Trace::off();
-    many(
-        &Campaign { plan: plans(&args.common), first, until, threads, fail_fast, trace },
+    run_batch(
+        &Batch { plan: plans(&args.common), first, until, threads, fail_fast, trace },
         &args.common,
     )
 }
 
 /// Runs all seeds, shows failures at once and the sums at the end. Returns whether there was a violation.
-fn many(campaign: &Campaign, common: &CommonArgs) -> Result<bool, String> {
-    let folder = common.out.clone().unwrap_or_else(failure::usual_folder);
+fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
+    let folder = common.out.clone().unwrap_or_else(failure::default_folder);
     let mut failures = 0;
     let mut progress = Progress::new();
-    let tally = campaign.run(&mut progress, |ended, progress| {
-        let Some(wrong) = ended.violation() else { return };
+    let summary = batch.run(&mut progress, |result, progress| {
+        let Some(error) = result.violation() else { return };
         failures += 1;
-        if failures <= TOLD {
+        if failures <= MAX_REPORTED {
             progress.clear();
             let lines = if failures == 1 { common.timeline } else { 0 };
-            tell_failure(&(campaign.plan)(ended.seed), ended, wrong, &folder, lines);
+            print_failure(&(batch.plan)(result.seed), result, error, &folder, lines);
         }
     });
     progress.clear();
-    finish(&campaign.trace)?;
-    say!("{}", tally.table());
+    finish(&batch.trace)?;
+    out!("{}", summary.table());
     if common.json {
-        sayln!("{}", tally.json());
+        outln!("{}", summary.json());
     }
-    Ok(!tally.violations.is_empty())
+    Ok(!summary.violations.is_empty())
 }
 
-fn tell_failure(plan: &Plan, ended: &Ended, wrong: &str, folder: &Path, lines: usize) {
-    sayln!("seed {}: {wrong}", ended.seed);
+fn print_failure(plan: &Plan, result: &RunResult, error: &str, folder: &Path, lines: usize) {
+    outln!("seed {}: {error}", result.seed);
     if lines > 0 {
-        sayln!("{}", failure::tell(plan, ended.outcome.as_ref().ok(), lines));
+        outln!("{}", failure::rerun_with_timeline(plan, result.outcome.as_ref().ok(), lines));
     }
-    match failure::keep(plan, wrong, folder) {
-        Ok(path) => sayln!("{}\n", failure::way_on(&path)),
-        Err(error) => sayln!("the plan cannot be written to {}: {error}\n", folder.display()),
+    match failure::save_plan(plan, error, folder) {
+        Ok(path) => outln!("{}\n", failure::next_steps(&path)),
+        Err(error) => outln!("the plan cannot be written to {}: {error}\n", folder.display()),
     }
 }
 
 fn read_plan(path: &Path) -> Result<Plan, String> {
-    let wrong = |error: String| format!("{}: {error}", path.display());
-    let text = fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
-    text.parse().map_err(wrong)
+    let error = |error: String| format!("{}: {error}", path.display());
+    let text = fs::read_to_string(path).map_err(|error| error(error.to_string()))?;
+    text.parse().map_err(error)
 }
 
 fn replay(args: &ReplayArgs) -> Result<bool, String> {
     let plan = read_plan(&args.plan)?;
     let trace = trace_to(args.trace.as_deref())?;
-    let report = match carry_out(&plan, true, &trace) {
+    let report = match run_plan(&plan, true, &trace) {
         Ok(report) => report,
-        Err(Trouble::Plan(why)) => return Err(format!("{}: {why}", args.plan.display())),
+        Err(RunError::Plan(reason)) => return Err(format!("{}: {reason}", args.plan.display())),
         Err(panic) => {
-            sayln!("{panic}");
+            outln!("{panic}");
             return Ok(true);
         }
     };
     finish(&trace)?;
-    let lines = args.timeline.or_else(|| report.broken.as_ref().map(|_| 60));
+    let lines = args.timeline.or_else(|| report.violation.as_ref().map(|_| 60));
     if let Some(lines) = lines {
-        sayln!("{}", report.timeline.show(lines));
+        outln!("{}", report.timeline.show(lines));
     }
-    let mut tally = Tally::new(plan.seed);
-    tally.threads = 1;
-    tally.add(&report);
-    say!("{}", tally.counts());
+    let mut summary = Summary::new(plan.seed);
+    summary.threads = 1;
+    summary.add(&report);
+    out!("{}", summary.counts());
     let expected = plan.expect.as_deref();
-    match &report.broken {
-        None => sayln!("nothing broke"),
-        Some(broken) => sayln!("{broken}"),
+    match &report.violation {
+        None => outln!("nothing broke"),
+        Some(violation) => outln!("{violation}"),
     }
-    let broken = report.broken.as_deref().map(rule_of);
+    let violation = report.violation.as_deref().map(invariant_of);
     if let Some(expected) = expected {
-        let as_said = if broken.as_deref() == Some(expected) { "as" } else { "not as" };
-        sayln!("{as_said} the plan says: {expected}");
+        let verdict = if violation.as_deref() == Some(expected) { "as" } else { "not as" };
+        outln!("{verdict} the plan says: {expected}");
     }
-    Ok(report.broken.is_some())
+    Ok(report.violation.is_some())
 }
 
-fn make_small(args: &ShrinkArgs) -> Result<bool, String> {
+fn shrink_plan(args: &ShrinkArgs) -> Result<bool, String> {
     let plan = read_plan(&args.plan)?;
-    let mut run = |plan: &Plan| match carry_out(plan, false, &Trace::off()) {
-        Ok(report) => report.broken.map(|text| Break { text, at: report.time }),
-        Err(panic @ Trouble::Panic(_)) => Some(Break { text: panic.to_string(), at: u64::MAX }),
-        Err(Trouble::Plan(_)) => None,
+    let mut run = |plan: &Plan| match run_plan(plan, false, &Trace::off()) {
+        Ok(report) => report.violation.map(|text| Violation { text, at: report.time }),
+        Err(panic @ RunError::Panic(_)) => {
+            Some(Violation { text: panic.to_string(), at: u64::MAX })
+        }
+        Err(RunError::Plan(_)) => None,
     };
-    let mut tell = |line: &str| eprintln!("{line}");
-    let small = shrink(&plan, args.budget, &mut run, &mut tell);
-    let small = small.map_err(|why| format!("{}: {why}", args.plan.display()))?;
+    let mut report = |line: &str| eprintln!("{line}");
+    let small = shrink(&plan, args.budget, &mut run, &mut report);
+    let small = small.map_err(|reason| format!("{}: {reason}", args.plan.display()))?;
     let path = args.out.clone().unwrap_or_else(|| small_name(&args.plan));
     let written = fs::write(&path, small.plan.to_string());
     written.map_err(|error| format!("{}: {error}", path.display()))?;
-    say!("{}", small.plan);
-    sayln!("written to {}\n{}", path.display(), failure::way_on(&path));
+    out!("{}", small.plan);
+    outln!("written to {}\n{}", path.display(), failure::next_steps(&path));
     Ok(false)
 }
 

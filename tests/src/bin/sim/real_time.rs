@@ -13,7 +13,7 @@ impl Stopwatch {
     }
 
     /// How much has passed.
-    pub(crate) fn passed(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }
 }
@@ -25,9 +25,9 @@ pub(crate) fn fresh_seed() -> u64 {
 }
 
 /// The time that a core has spent on this thread. Where the system does not tell, all time that has passed.
-pub(crate) fn time_on_core() -> Duration {
-    let told = std::fs::read_to_string("/proc/thread-self/schedstat").ok();
-    let nanos = told.as_deref().and_then(|text| text.split(' ').next()?.parse().ok());
+pub(crate) fn thread_cpu_time() -> Duration {
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").ok();
+    let nanos = schedstat.as_deref().and_then(|text| text.split(' ').next()?.parse().ok());
     match nanos {
         Some(nanos) => Duration::from_nanos(nanos),
         None => SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(),

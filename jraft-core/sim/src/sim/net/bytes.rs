@@ -17,27 +17,27 @@ use jraft_rpc::io::{Accept, Accepted, Net, Stream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::line::Lines;
-use super::links::{Links, NetPace};
+use super::bandwidth::Bandwidth;
+use super::links::{Links, NetProfile};
 use super::message::MessageNet;
-use crate::sim::dice::Key;
-use crate::sim::hub::{Hub, Life};
+use crate::sim::executor::{Executor, ProcessId};
+use crate::sim::rng::KeyedRng;
 
 /// See the [module](self).
 pub struct ByteNet {
-    hub: Arc<Hub>,
+    executor: Arc<Executor>,
     links: Arc<Mutex<Links>>,
-    lines: Vec<Lines>,
+    bandwidth: Vec<Bandwidth>,
     peers: Vec<PeerId>,
     ports: Mutex<Vec<Option<Port>>>,
     connections: Mutex<u64>,
 }
 
 /// How long until what nobody confirmed is sent again, in nanoseconds.
-const AGAIN: u64 = 200_000_000;
+const RETRANSMIT_NANOS: u64 = 200_000_000;
 
 /// An open port, and whose it is.
-type Port = (Life, Arc<Backlog>);
+type Port = (ProcessId, Arc<Backlog>);
 
 /// Connections that wait to be accepted.
 #[derive(Default)]
@@ -45,24 +45,24 @@ struct Backlog(Mutex<(VecDeque<ByteStream>, Option<Waker>)>);
 
 impl ByteNet {
     /// A network over the links and lines of another.
-    pub fn new(hub: &Arc<Hub>, peers: Vec<PeerId>, over: &MessageNet) -> Arc<Self> {
+    pub fn new(executor: &Arc<Executor>, peers: Vec<PeerId>, over: &MessageNet) -> Arc<Self> {
         let ports = Mutex::new(peers.iter().map(|_| None).collect());
-        let (hub, connections) = (Arc::clone(hub), Mutex::new(0));
-        let (links, lines) = (Arc::clone(&over.links), over.lines.clone());
-        Arc::new(Self { hub, links, lines, peers, ports, connections })
+        let (executor, connections) = (Arc::clone(executor), Mutex::new(0));
+        let (links, bandwidth) = (Arc::clone(&over.links), over.bandwidth.clone());
+        Arc::new(Self { executor, links, bandwidth, peers, ports, connections })
     }
 
     /// The network as one process sees it.
-    pub fn of(self: &Arc<Self>, life: Life) -> Arc<dyn Net> {
-        Arc::new(Seat { net: Arc::clone(self), life })
+    pub fn for_process(self: &Arc<Self>, pid: ProcessId) -> Arc<dyn Net> {
+        Arc::new(ProcessNet { net: Arc::clone(self), pid })
     }
 
-    fn is_off(&self, life: Life) -> bool {
-        self.links.lock().is_off(life, &self.hub)
+    fn is_powered_off(&self, pid: ProcessId) -> bool {
+        self.links.lock().is_powered_off(pid, &self.executor)
     }
 
     /// None if nobody answers, not even with a refusal.
-    fn connect(self: &Arc<Self>, from: Life, to: &Endpoint) -> Option<io::Result<ByteStream>> {
+    fn connect(self: &Arc<Self>, from: ProcessId, to: &Endpoint) -> Option<io::Result<ByteStream>> {
         let refused = || Some(Err(io::Error::from(io::ErrorKind::ConnectionRefused)));
         let Some(node) = self.peers.iter().position(|peer| peer.endpoint() == to) else {
             return refused();
@@ -71,29 +71,29 @@ impl ByteNet {
             return None;
         }
         let port = self.ports.lock()[node].clone();
-        if port.as_ref().is_some_and(|(life, _)| self.is_off(*life)) {
+        if port.as_ref().is_some_and(|(pid, _)| self.is_powered_off(*pid)) {
             return None;
         }
-        let Some(port) = port.filter(|(life, _)| self.hub.is_alive(*life)) else {
+        let Some(port) = port.filter(|(pid, _)| self.executor.is_alive(*pid)) else {
             return refused();
         };
         let mut connections = self.connections.lock();
         *connections += 1;
         let number = *connections;
         drop(connections);
-        let (there, back) = (Pipe::new(number * 2), Pipe::new(number * 2 + 1));
-        let way = |from: Life, to: Life, out: &Arc<Pipe>, into: &Arc<Pipe>| {
+        let (forward, back) = (Pipe::new(number * 2), Pipe::new(number * 2 + 1));
+        let stream = |from: ProcessId, to: ProcessId, out: &Arc<Pipe>, into: &Arc<Pipe>| {
             let (net, out, into) = (Arc::clone(self), Arc::clone(out), Arc::clone(into));
             ByteStream(Side { net, from, to, out, into })
         };
         let mut backlog = port.1.0.lock();
-        backlog.0.push_back(way(port.0, from, &back, &there));
+        backlog.0.push_back(stream(port.0, from, &back, &forward));
         let waker = backlog.1.take();
         drop(backlog);
         if let Some(waker) = waker {
             waker.wake();
         }
-        Some(Ok(way(from, port.0, &there, &back)))
+        Some(Ok(stream(from, port.0, &forward, &back)))
     }
 }
 
@@ -107,11 +107,11 @@ struct Pipe {
 struct PipeState {
     arrived: VecDeque<u8>,
     /// Sent, and not yet read: a writer waits when this is too much.
-    travelling: usize,
+    in_flight: usize,
     chunks: u64,
-    latest: u64,
+    last_arrival: u64,
     closed: bool,
-    broken: bool,
+    is_reset: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -135,10 +135,10 @@ impl Pipe {
     }
 
     /// Nothing more will come: an end, or an error.
-    fn end(&self, broken: bool) {
+    fn end(&self, is_reset: bool) {
         let mut state = self.state.lock();
         state.closed = true;
-        state.broken |= broken;
+        state.is_reset |= is_reset;
         let wakers = [state.reader.take(), state.writer.take()];
         drop(state);
         wakers.into_iter().flatten().for_each(Waker::wake);
@@ -149,8 +149,8 @@ impl Pipe {
 #[derive(Clone)]
 struct Side {
     net: Arc<ByteNet>,
-    from: Life,
-    to: Life,
+    from: ProcessId,
+    to: ProcessId,
     out: Arc<Pipe>,
     into: Arc<Pipe>,
 }
@@ -161,85 +161,85 @@ struct ByteStream(Side);
 impl Side {
     /// Sends the next chunk of these bytes; how many it has.
     fn send(&self, bytes: &[u8]) -> usize {
-        let hub = &self.net.hub;
+        let executor = &self.net.executor;
         let mut state = self.out.state.lock();
         state.chunks += 1;
-        let key = Key::new(hub.seed, 0xb17e).with(self.out.number).with(state.chunks);
+        let key = KeyedRng::new(executor.seed, 0xb17e).with(self.out.number).with(state.chunks);
         // Seldom a byte, mostly what there is.
-        let most = [1, 7, 100, usize::MAX, usize::MAX, usize::MAX][key.number() as usize % 6];
-        let count = bytes.len().min(most).min(PIPE_BYTES);
+        let max_chunk = [1, 7, 100, usize::MAX, usize::MAX, usize::MAX][key.number() as usize % 6];
+        let count = bytes.len().min(max_chunk).min(PIPE_BYTES);
         let mut links = self.net.links.lock();
-        links.traffic.sent += 1;
-        let NetPace { delay, tail, loss, .. } = links.pace;
+        links.stats.sent += 1;
+        let NetProfile { delay, tail, loss, .. } = links.profile;
         if key.with(1).chance(loss / 4) {
-            links.traffic.lost += 1;
+            links.stats.lost += 1;
             drop((links, state));
-            self.break_off();
+            self.reset();
             return count;
         }
         let late = key.with(2).chance(tail.0);
-        links.traffic.late += u64::from(late);
+        links.stats.late += u64::from(late);
         drop(links);
         let tail = if late { key.with(3).within(0, tail.1) } else { 0 };
         let delay = (key.with(4).within(delay.0, delay.1) + tail) * 1000;
-        state.travelling += count;
+        state.in_flight += count;
         drop(state);
-        hub.note(key.number() ^ count as u64);
+        executor.note(key.number() ^ count as u64);
         let (side, chunk) = (self.clone(), bytes[..count].to_vec());
-        let line = &self.net.lines[self.from.node].up;
-        line.carry(self.out.number, count as u64, move || side.travel(delay, chunk));
+        let limiter = &self.net.bandwidth[self.from.node].up;
+        limiter.transmit(self.out.number, count as u64, move || side.propagate(delay, chunk));
         count
     }
 
     /// A chunk has left its node, and arrives behind those that left before.
-    fn travel(self, delay: u64, chunk: Vec<u8>) {
-        let hub = Arc::clone(&self.net.hub);
+    fn propagate(self, delay: u64, chunk: Vec<u8>) {
+        let executor = Arc::clone(&self.net.executor);
         let mut state = self.out.state.lock();
-        state.latest = state.latest.max(hub.now() + delay);
-        let (latest, mut links) = (state.latest, self.net.links.lock());
-        links.last_arrival = links.last_arrival.max(latest);
+        state.last_arrival = state.last_arrival.max(executor.now() + delay);
+        let (last_arrival, mut links) = (state.last_arrival, self.net.links.lock());
+        links.last_arrival = links.last_arrival.max(last_arrival);
         drop((links, state));
-        hub.after(latest - hub.now(), move || self.deliver(&chunk));
+        executor.after(last_arrival - executor.now(), move || self.deliver(&chunk));
     }
 
     fn deliver(self, chunk: &[u8]) {
         let mut links = self.net.links.lock();
         if links.is_cut(self.from.node, self.to.node) {
-            links.traffic.cut += 1;
+            links.stats.cut += 1;
             drop(links);
             // The rest of the connection would have a hole: it is of no use any more once the link is whole again.
-            self.out.state.lock().broken = true;
+            self.out.state.lock().is_reset = true;
             return;
         }
         drop(links);
-        if !self.net.hub.is_alive(self.to) {
-            return self.nobody_is_there();
+        if !self.net.executor.is_alive(self.to) {
+            return self.on_peer_dead();
         }
-        let holed = self.out.state.lock().broken;
-        if holed { self.out.end(true) } else { self.out.arrive(chunk) }
+        let has_gap = self.out.state.lock().is_reset;
+        if has_gap { self.out.end(true) } else { self.out.arrive(chunk) }
     }
 
     /// A machine that runs says that it knows no such connection; one that is off is asked again and again.
-    fn nobody_is_there(self) {
-        if self.net.is_off(self.to) {
-            let asks = std::mem::replace(&mut self.out.state.lock().broken, true);
-            if !asks {
-                let hub = Arc::clone(&self.net.hub);
-                hub.after(AGAIN, move || self.ask_again());
+    fn on_peer_dead(self) {
+        if self.net.is_powered_off(self.to) {
+            let is_retrying = std::mem::replace(&mut self.out.state.lock().is_reset, true);
+            if !is_retrying {
+                let executor = Arc::clone(&self.net.executor);
+                executor.after(RETRANSMIT_NANOS, move || self.retransmit());
             }
             return;
         }
-        self.break_off();
+        self.reset();
     }
 
-    fn ask_again(self) {
-        if self.net.hub.is_alive(self.from) {
-            self.out.state.lock().broken = false;
+    fn retransmit(self) {
+        if self.net.executor.is_alive(self.from) {
+            self.out.state.lock().is_reset = false;
             self.deliver(&[]);
         }
     }
 
-    fn break_off(&self) {
+    fn reset(&self) {
         self.out.end(true);
         self.into.end(true);
     }
@@ -253,7 +253,7 @@ impl AsyncRead for ByteStream {
     ) -> Poll<io::Result<()>> {
         let mut state = self.0.into.state.lock();
         if state.arrived.is_empty() {
-            if state.broken && state.closed {
+            if state.is_reset && state.closed {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
             if state.closed {
@@ -265,7 +265,7 @@ impl AsyncRead for ByteStream {
         let count = state.arrived.len().min(buffer.remaining());
         let bytes: Vec<u8> = state.arrived.drain(..count).collect();
         buffer.put_slice(&bytes);
-        state.travelling -= count;
+        state.in_flight -= count;
         let writer = state.writer.take();
         drop(state);
         if let Some(writer) = writer {
@@ -282,10 +282,10 @@ impl AsyncWrite for ByteStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.0.out.state.lock();
-        if state.closed || !self.0.net.hub.is_alive(self.0.from) {
+        if state.closed || !self.0.net.executor.is_alive(self.0.from) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        if state.travelling >= PIPE_BYTES {
+        if state.in_flight >= PIPE_BYTES {
             state.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
@@ -305,15 +305,15 @@ impl AsyncWrite for ByteStream {
 impl Drop for ByteStream {
     /// The other side reads an end, after what is under way; if the link is whole.
     fn drop(&mut self) {
-        if self.0.net.links.lock().unplugged.contains(&self.0.from) {
+        if self.0.net.links.lock().powered_off.contains(&self.0.from) {
             return;
         }
         let side = self.0.clone();
-        let line = &self.0.net.lines[side.from.node].up;
-        line.carry(side.out.number, 1, move || {
-            let hub = Arc::clone(&side.net.hub);
-            let wait = side.out.state.lock().latest.saturating_sub(hub.now()) + 100_000;
-            hub.after(wait, move || {
+        let limiter = &self.0.net.bandwidth[side.from.node].up;
+        limiter.transmit(side.out.number, 1, move || {
+            let executor = Arc::clone(&side.net.executor);
+            let wait = side.out.state.lock().last_arrival.saturating_sub(executor.now()) + 100_000;
+            executor.after(wait, move || {
                 if !side.net.links.lock().is_cut(side.from.node, side.to.node) {
                     side.out.end(false);
                     side.into.end(true);
@@ -323,18 +323,18 @@ impl Drop for ByteStream {
     }
 }
 
-struct Seat {
+struct ProcessNet {
     net: Arc<ByteNet>,
-    life: Life,
+    pid: ProcessId,
 }
 
-impl Net for Seat {
+impl Net for ProcessNet {
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let (net, life, to) = (Arc::clone(&self.net), self.life, to.clone());
+        let (net, pid, to) = (Arc::clone(&self.net), self.pid, to.clone());
         Box::pin(async move {
-            let delay = net.links.lock().pace.delay.1;
-            net.hub.sleep(Some(life.node), std::time::Duration::from_micros(delay)).await;
-            match net.connect(life, &to) {
+            let delay = net.links.lock().profile.delay.1;
+            net.executor.sleep(Some(pid.node), std::time::Duration::from_micros(delay)).await;
+            match net.connect(pid, &to) {
                 Some(stream) => stream.map(|stream| Box::new(stream) as Box<dyn Stream>),
                 None => std::future::pending().await,
             }
@@ -343,7 +343,7 @@ impl Net for Seat {
 
     fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
         let backlog = Arc::<Backlog>::default();
-        self.net.ports.lock()[self.life.node] = Some((self.life, Arc::clone(&backlog)));
+        self.net.ports.lock()[self.pid.node] = Some((self.pid, Arc::clone(&backlog)));
         let port = at.port();
         Box::pin(async move { Ok(Box::new(Listener { backlog, port }) as Box<dyn Accept>) })
     }

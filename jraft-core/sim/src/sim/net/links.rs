@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jraft_core::message::{AppendKind, RaftRequest};
 
-use crate::sim::dice::Key;
-use crate::sim::hub::{Hub, Life};
+use crate::sim::executor::{Executor, ProcessId};
+use crate::sim::rng::KeyedRng;
 
 /// How messages travel. Times in microseconds, chances in a thousand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NetPace {
+pub struct NetProfile {
     /// From, to.
     pub delay: (u64, u64),
     /// So many take longer, up to so much.
@@ -17,11 +17,11 @@ pub struct NetPace {
     /// So many are lost.
     pub loss: u64,
     /// So many arrive twice, if they are requests of Raft. A connection delivers what an application sends once.
-    pub twice: u64,
+    pub duplicate: u64,
     /// What is sent first arrives first, as on one connection.
     pub in_order: bool,
     /// A node that sends to a dead one, or whose message is lost, is told so after a while.
-    pub tells: bool,
+    pub reports_loss: bool,
     /// What a node can send in a second, to all others together, in bytes; 0 is without limit.
     pub uplink: u64,
     /// Heartbeats and votes wait behind entries, as on the only connection of a Java peer. Otherwise they have one of their
@@ -29,16 +29,16 @@ pub struct NetPace {
     pub one_queue: bool,
 }
 
-impl Default for NetPace {
+impl Default for NetProfile {
     fn default() -> Self {
         let (delay, tail) = ((100, 1000), (0, 0));
         Self {
             delay,
             tail,
             loss: 0,
-            twice: 0,
+            duplicate: 0,
             in_order: true,
-            tells: true,
+            reports_loss: true,
             uplink: 0,
             one_queue: false,
         }
@@ -47,7 +47,7 @@ impl Default for NetPace {
 
 /// A message, as its fate sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Travel {
+pub struct MessageHeader {
     /// Who sends.
     pub from: usize,
     /// Who shall get it.
@@ -68,7 +68,7 @@ pub enum Kind {
     /// A vote request.
     Vote,
     /// A heartbeat.
-    Beat,
+    Heartbeat,
     /// An empty request.
     Probe,
     /// Entries.
@@ -78,21 +78,21 @@ pub enum Kind {
     /// Anything else.
     Other,
     /// The answer to a pre-vote.
-    PreVoteAnswer,
+    PreVoteResponse,
     /// The answer to a vote request.
-    VoteAnswer,
+    VoteResponse,
     /// The answer to a heartbeat.
-    BeatAnswer,
+    HeartbeatResponse,
     /// The answer to an empty request.
-    ProbeAnswer,
+    ProbeResponse,
     /// The answer to entries.
-    AppendAnswer,
+    AppendResponse,
     /// Any other answer.
-    OtherAnswer,
+    OtherResponse,
     /// A command that a member of a routed group brings to the leader.
     Command,
     /// The answer to a command.
-    CommandAnswer,
+    CommandResponse,
 }
 
 impl Kind {
@@ -100,19 +100,19 @@ impl Kind {
     pub const NAMES: [(Self, &'static str); 15] = [
         (Self::PreVote, "prevote"),
         (Self::Vote, "vote"),
-        (Self::Beat, "beat"),
+        (Self::Heartbeat, "beat"),
         (Self::Probe, "probe"),
         (Self::Append, "append"),
         (Self::TimeoutNow, "timeoutnow"),
         (Self::Other, "other"),
-        (Self::PreVoteAnswer, "prevote-answer"),
-        (Self::VoteAnswer, "vote-answer"),
-        (Self::BeatAnswer, "beat-answer"),
-        (Self::ProbeAnswer, "probe-answer"),
-        (Self::AppendAnswer, "append-answer"),
-        (Self::OtherAnswer, "other-answer"),
+        (Self::PreVoteResponse, "prevote-answer"),
+        (Self::VoteResponse, "vote-answer"),
+        (Self::HeartbeatResponse, "beat-answer"),
+        (Self::ProbeResponse, "probe-answer"),
+        (Self::AppendResponse, "append-answer"),
+        (Self::OtherResponse, "other-answer"),
         (Self::Command, "command"),
-        (Self::CommandAnswer, "command-answer"),
+        (Self::CommandResponse, "command-answer"),
     ];
 
     /// The kind of a request.
@@ -121,7 +121,7 @@ impl Kind {
             RaftRequest::RequestVote(vote) if vote.pre_vote => Self::PreVote,
             RaftRequest::RequestVote(_) => Self::Vote,
             RaftRequest::AppendEntries(append) => match append.kind {
-                AppendKind::Heartbeat => Self::Beat,
+                AppendKind::Heartbeat => Self::Heartbeat,
                 AppendKind::Probe => Self::Probe,
                 AppendKind::Entries => Self::Append,
             },
@@ -131,15 +131,15 @@ impl Kind {
     }
 
     /// The kind of its answer.
-    pub const fn answer(self) -> Self {
+    pub const fn response(self) -> Self {
         match self {
-            Self::PreVote => Self::PreVoteAnswer,
-            Self::Vote => Self::VoteAnswer,
-            Self::Beat => Self::BeatAnswer,
-            Self::Probe => Self::ProbeAnswer,
-            Self::Append => Self::AppendAnswer,
-            Self::Command => Self::CommandAnswer,
-            _ => Self::OtherAnswer,
+            Self::PreVote => Self::PreVoteResponse,
+            Self::Vote => Self::VoteResponse,
+            Self::Heartbeat => Self::HeartbeatResponse,
+            Self::Probe => Self::ProbeResponse,
+            Self::Append => Self::AppendResponse,
+            Self::Command => Self::CommandResponse,
+            _ => Self::OtherResponse,
         }
     }
 
@@ -149,10 +149,10 @@ impl Kind {
             self,
             Self::PreVote
                 | Self::Vote
-                | Self::Beat
-                | Self::PreVoteAnswer
-                | Self::VoteAnswer
-                | Self::BeatAnswer
+                | Self::Heartbeat
+                | Self::PreVoteResponse
+                | Self::VoteResponse
+                | Self::HeartbeatResponse
         )
     }
 
@@ -162,7 +162,7 @@ impl Kind {
     }
 }
 
-impl Travel {
+impl MessageHeader {
     /// The way of a request.
     pub fn of(from: usize, to: usize, request: &RaftRequest) -> Self {
         let (term, index) = match request {
@@ -176,13 +176,13 @@ impl Travel {
 
     /// The way back.
     pub const fn back(self) -> Self {
-        Self { from: self.to, to: self.from, kind: self.kind.answer(), ..self }
+        Self { from: self.to, to: self.from, kind: self.kind.response(), ..self }
     }
 }
 
 /// What becomes of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum Delivery {
     /// Nothing arrives.
     Lost,
     /// It arrives after so many nanoseconds, and perhaps a second time.
@@ -193,7 +193,7 @@ pub enum Fate {
 
 /// Some messages. What is empty or absent says nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Which {
+pub struct MessageFilter {
     /// From one of these nodes.
     pub from: Vec<usize>,
     /// To one of these.
@@ -206,32 +206,32 @@ pub struct Which {
     pub index: Option<u64>,
 }
 
-impl Which {
+impl MessageFilter {
     /// Whether this message is one of them.
-    pub fn names(&self, travel: &Travel) -> bool {
+    pub fn matches(&self, header: &MessageHeader) -> bool {
         let among = |nodes: &[usize], node| nodes.is_empty() || nodes.contains(&node);
-        among(&self.from, travel.from)
-            && among(&self.to, travel.to)
-            && (self.kinds.is_empty() || self.kinds.contains(&travel.kind))
-            && self.term.is_none_or(|term| term == travel.term)
-            && self.index.is_none_or(|index| index == travel.index)
+        among(&self.from, header.from)
+            && among(&self.to, header.to)
+            && (self.kinds.is_empty() || self.kinds.contains(&header.kind))
+            && self.term.is_none_or(|term| term == header.term)
+            && self.index.is_none_or(|index| index == header.index)
     }
 }
 
 /// What a script does to messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum RuleAction {
     /// Keeps them, until it lets them go.
     Hold,
     /// Loses them.
-    Lose,
+    Drop,
     /// Nothing.
     Pass,
 }
 
 /// What was counted.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Traffic {
+pub struct NetStats {
     /// Messages sent.
     pub sent: u64,
     /// Lost by chance.
@@ -239,7 +239,7 @@ pub struct Traffic {
     /// Lost since the link was cut.
     pub cut: u64,
     /// Delivered twice.
-    pub twice: u64,
+    pub duplicate: u64,
     /// Delivered late: the tail.
     pub late: u64,
     /// Requests among those sent, by kind.
@@ -254,14 +254,14 @@ pub struct Links {
     nodes: usize,
     cut: Vec<bool>,
     /// How messages travel.
-    pub pace: NetPace,
+    pub profile: NetProfile,
     /// What a script does to which messages: the newest one counts.
-    pub rules: Vec<(Which, Deed)>,
+    pub rules: Vec<(MessageFilter, RuleAction)>,
     /// What was counted.
-    pub traffic: Traffic,
+    pub stats: NetStats,
     /// Processes whose machine lost power.
-    pub unplugged: BTreeSet<Life>,
-    seen: BTreeMap<Travel, u32>,
+    pub powered_off: BTreeSet<ProcessId>,
+    seen: BTreeMap<MessageHeader, u32>,
     latest: Vec<u64>,
     /// When the last of all messages arrives that were sent until now.
     pub last_arrival: u64,
@@ -269,20 +269,20 @@ pub struct Links {
 
 impl Links {
     /// Whether the machine of a process is down: it lost power, and no other process has started since.
-    pub fn is_off(&self, life: Life, hub: &Hub) -> bool {
-        self.unplugged.contains(&life) && hub.life(life.node).is_none()
+    pub fn is_powered_off(&self, pid: ProcessId, executor: &Executor) -> bool {
+        self.powered_off.contains(&pid) && executor.pid(pid.node).is_none()
     }
 
     /// Links between so many nodes.
-    pub fn new(seed: u64, nodes: usize, pace: NetPace) -> Self {
+    pub fn new(seed: u64, nodes: usize, profile: NetProfile) -> Self {
         Self {
             seed,
             nodes,
             cut: vec![false; nodes * nodes],
-            pace,
+            profile,
             rules: Vec::new(),
-            traffic: Traffic::default(),
-            unplugged: BTreeSet::new(),
+            stats: NetStats::default(),
+            powered_off: BTreeSet::new(),
             seen: BTreeMap::new(),
             latest: vec![0; nodes * nodes],
             last_arrival: 0,
@@ -306,56 +306,56 @@ impl Links {
     }
 
     /// What becomes of a message that is sent at `now`.
-    pub fn fate(&mut self, travel: Travel, now: u64) -> Fate {
-        self.traffic.sent += 1;
-        if let Some(count) = self.traffic.requests.get_mut(travel.kind as usize) {
+    pub fn delivery(&mut self, header: MessageHeader, now: u64) -> Delivery {
+        self.stats.sent += 1;
+        if let Some(count) = self.stats.requests.get_mut(header.kind as usize) {
             *count += 1;
         }
-        if self.is_cut(travel.from, travel.to) {
-            self.traffic.cut += 1;
-            return Fate::Lost;
+        if self.is_cut(header.from, header.to) {
+            self.stats.cut += 1;
+            return Delivery::Lost;
         }
-        match self.rules.iter().rev().find(|(which, _)| which.names(&travel)) {
-            Some((_, Deed::Hold)) => return Fate::Held,
-            Some((_, Deed::Lose)) => return Fate::Lost,
+        match self.rules.iter().rev().find(|(filter, _)| filter.matches(&header)) {
+            Some((_, RuleAction::Hold)) => return Delivery::Held,
+            Some((_, RuleAction::Drop)) => return Delivery::Lost,
             _ => {}
         }
-        let count = self.seen.entry(travel).or_default();
+        let count = self.seen.entry(header).or_default();
         *count += 1;
-        let key = Key::new(self.seed, 0x4e7)
-            .with((travel.from * self.nodes + travel.to) as u64)
-            .with(travel.kind as u64)
-            .with(travel.term)
-            .with(travel.index)
+        let key = KeyedRng::new(self.seed, 0x4e7)
+            .with((header.from * self.nodes + header.to) as u64)
+            .with(header.kind as u64)
+            .with(header.term)
+            .with(header.index)
             .with(u64::from(*count));
-        if key.with(1).chance(self.pace.loss) {
-            self.traffic.lost += 1;
-            return Fate::Lost;
+        if key.with(1).chance(self.profile.loss) {
+            self.stats.lost += 1;
+            return Delivery::Lost;
         }
-        let first = self.arrival(travel, key.with(2), now);
-        let repeats = travel.kind != Kind::Command && key.with(3).chance(self.pace.twice);
+        let first = self.arrival(header, key.with(2), now);
+        let repeats = header.kind != Kind::Command && key.with(3).chance(self.profile.duplicate);
         let second = repeats.then(|| {
-            self.traffic.twice += 1;
+            self.stats.duplicate += 1;
             self.delay(key.with(4))
         });
         self.last_arrival = self.last_arrival.max(first).max(now + second.unwrap_or(0));
-        Fate::Arrives(first - now, second)
+        Delivery::Arrives(first - now, second)
     }
 
-    fn delay(&mut self, key: Key) -> u64 {
-        let (from, to) = self.pace.delay;
-        let late = key.with(5).chance(self.pace.tail.0);
-        self.traffic.late += u64::from(late);
-        let tail = if late { key.with(6).within(0, self.pace.tail.1) } else { 0 };
+    fn delay(&mut self, key: KeyedRng) -> u64 {
+        let (from, to) = self.profile.delay;
+        let late = key.with(5).chance(self.profile.tail.0);
+        self.stats.late += u64::from(late);
+        let tail = if late { key.with(6).within(0, self.profile.tail.1) } else { 0 };
         (key.with(7).within(from, to) + tail) * 1000
     }
 
-    fn arrival(&mut self, travel: Travel, key: Key, now: u64) -> u64 {
+    fn arrival(&mut self, header: MessageHeader, key: KeyedRng, now: u64) -> u64 {
         let at = now + self.delay(key);
-        if !self.pace.in_order {
+        if !self.profile.in_order {
             return at;
         }
-        let latest = &mut self.latest[travel.from * self.nodes + travel.to];
+        let latest = &mut self.latest[header.from * self.nodes + header.to];
         *latest = at.max(*latest + 1);
         *latest
     }

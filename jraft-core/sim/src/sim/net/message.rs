@@ -16,33 +16,33 @@ use jraft_core::rpc::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::cargo::{ENVELOPE, Request, Response, Services};
-use super::line::Lines;
-use super::links::{Fate, Links, Travel};
-use crate::sim::hub::{Hub, Life};
+use super::bandwidth::Bandwidth;
+use super::links::{Delivery, Links, MessageHeader};
+use super::payload::{HEADER_BYTES, Request, Response, Services};
+use crate::sim::executor::{Executor, ProcessId};
 
-type Answer = Result<Response, RpcError>;
+type RpcResult = Result<Response, RpcError>;
 
 /// Where the answer to a request goes: the first one that arrives counts.
-type ReplySlot = Arc<Mutex<Option<oneshot::Sender<Answer>>>>;
+type ReplySlot = Arc<Mutex<Option<oneshot::Sender<RpcResult>>>>;
 
 /// A request on its way, with what is needed to answer it.
 #[derive(Clone)]
-struct Parcel {
-    travel: Travel,
+struct Rpc {
+    header: MessageHeader,
     request: Request,
     /// How long it is on the wire.
     bytes: u64,
-    caller: Life,
+    caller: ProcessId,
     reply: ReplySlot,
 }
 
 /// A request or an answer that a script holds back.
 pub struct HeldMessage {
     /// Its way.
-    pub travel: Travel,
+    pub header: MessageHeader,
     /// What an answer says; nothing for a request.
-    pub says: &'static str,
+    pub summary: &'static str,
     deliver: Box<dyn Fn() + Send>,
 }
 
@@ -55,11 +55,11 @@ impl HeldMessage {
 
 /// See the [module](self).
 pub struct MessageNet {
-    hub: Arc<Hub>,
+    executor: Arc<Executor>,
     /// The links.
     pub links: Arc<Mutex<Links>>,
     /// The lines of the nodes.
-    pub lines: Vec<Lines>,
+    pub bandwidth: Vec<Bandwidth>,
     peers: Vec<PeerId>,
     ports: Mutex<Vec<Option<Port>>>,
     /// What a script holds back, in the order in which it was sent.
@@ -68,17 +68,17 @@ pub struct MessageNet {
 
 #[derive(Clone)]
 struct Port {
-    life: Life,
+    pid: ProcessId,
     inbox: Arc<Inbox>,
 }
 
 #[derive(Default)]
-struct Inbox(Mutex<(VecDeque<Parcel>, Option<Waker>)>);
+struct Inbox(Mutex<(VecDeque<Rpc>, Option<Waker>)>);
 
 impl Inbox {
-    fn push(&self, parcel: Parcel) {
+    fn push(&self, rpc: Rpc) {
         let mut inbox = self.0.lock();
-        inbox.0.push_back(parcel);
+        inbox.0.push_back(rpc);
         let waker = inbox.1.take();
         drop(inbox);
         if let Some(waker) = waker {
@@ -87,7 +87,7 @@ impl Inbox {
     }
 
     /// The next parcel; between two of them other tasks may run.
-    async fn take(&self) -> Parcel {
+    async fn take(&self) -> Rpc {
         let mut first = true;
         std::future::poll_fn(|context| {
             let mut inbox = self.0.lock();
@@ -95,8 +95,8 @@ impl Inbox {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            if let Some(parcel) = inbox.0.pop_front() {
-                return Poll::Ready(parcel);
+            if let Some(rpc) = inbox.0.pop_front() {
+                return Poll::Ready(rpc);
             }
             inbox.1 = Some(context.waker().clone());
             Poll::Pending
@@ -107,25 +107,36 @@ impl Inbox {
 
 impl MessageNet {
     /// A network between nodes of these names.
-    pub fn new(hub: &Arc<Hub>, peers: Vec<PeerId>, links: Arc<Mutex<Links>>) -> Arc<Self> {
+    pub fn new(
+        executor: &Arc<Executor>,
+        peers: Vec<PeerId>,
+        links: Arc<Mutex<Links>>,
+    ) -> Arc<Self> {
         let ports = Mutex::new(peers.iter().map(|_| None).collect());
-        let lines = peers.iter().map(|_| Lines::new(hub)).collect();
-        Arc::new(Self { hub: Arc::clone(hub), links, lines, peers, ports, held: Mutex::default() })
+        let bandwidth = peers.iter().map(|_| Bandwidth::new(executor)).collect();
+        Arc::new(Self {
+            executor: Arc::clone(executor),
+            links,
+            bandwidth,
+            peers,
+            ports,
+            held: Mutex::default(),
+        })
     }
 
     /// The transport of one process.
-    pub fn factory(self: &Arc<Self>, life: Life, env: &Env) -> Arc<dyn RaftRpcFactory> {
-        Arc::new(Factory { net: Arc::clone(self), life, env: env.clone() })
+    pub fn factory(self: &Arc<Self>, pid: ProcessId, env: &Env) -> Arc<dyn RaftRpcFactory> {
+        Arc::new(Factory { net: Arc::clone(self), pid, env: env.clone() })
     }
 
     /// Whether the machine of a node refuses connections, since no process listens.
-    fn refuses(&self, from: usize, to: usize) -> bool {
+    fn refuses_connections(&self, from: usize, to: usize) -> bool {
         let links = self.links.lock();
-        let last = self.ports.lock()[to].as_ref().map(|port| port.life);
-        let is_off = last.is_some_and(|life| links.is_off(life, &self.hub));
+        let last = self.ports.lock()[to].as_ref().map(|port| port.pid);
+        let is_powered_off = last.is_some_and(|pid| links.is_powered_off(pid, &self.executor));
         let is_cut = links.is_cut(from, to) || links.is_cut(to, from);
         drop(links);
-        !is_cut && !is_off && self.port(to).is_none()
+        !is_cut && !is_powered_off && self.port(to).is_none()
     }
 
     fn node_at(&self, to: &Endpoint) -> Option<usize> {
@@ -134,120 +145,122 @@ impl MessageNet {
 
     fn port(&self, node: usize) -> Option<Port> {
         let port = self.ports.lock()[node].clone();
-        port.filter(|port| self.hub.is_alive(port.life))
+        port.filter(|port| self.executor.is_alive(port.pid))
     }
 
     /// On which connection a message travels to a node, or from it.
-    fn connection(&self, peer: usize, travel: &Travel) -> u64 {
-        let is_apart = travel.kind.is_urgent() && !self.links.lock().pace.one_queue;
-        2 * peer as u64 + u64::from(is_apart)
+    fn connection(&self, peer: usize, header: &MessageHeader) -> u64 {
+        let is_separate = header.kind.is_urgent() && !self.links.lock().profile.one_queue;
+        2 * peer as u64 + u64::from(is_separate)
     }
 
     /// It leaves its node, as soon as the line is free for it. Nothing flows into a cut.
-    fn post(self: &Arc<Self>, parcel: Parcel) {
-        let Travel { from, to, .. } = parcel.travel;
+    fn post(self: &Arc<Self>, rpc: Rpc) {
+        let MessageHeader { from, to, .. } = rpc.header;
         if self.links.lock().is_cut(from, to) {
-            return self.send(parcel);
+            return self.send(rpc);
         }
-        let connection = self.connection(to, &parcel.travel);
+        let connection = self.connection(to, &rpc.header);
         let net = Arc::clone(self);
-        self.lines[from].up.carry(connection, parcel.bytes, move || net.send(parcel));
+        self.bandwidth[from].up.transmit(connection, rpc.bytes, move || net.send(rpc));
     }
 
-    fn send(self: &Arc<Self>, parcel: Parcel) {
-        let now = self.hub.now();
-        let travel = parcel.travel;
-        self.hub.note(travel.term ^ (travel.index << 20) ^ ((travel.kind as u64) << 56));
-        let fate = {
+    fn send(self: &Arc<Self>, rpc: Rpc) {
+        let now = self.executor.now();
+        let header = rpc.header;
+        self.executor.note(header.term ^ (header.index << 20) ^ ((header.kind as u64) << 56));
+        let delivery = {
             let mut links = self.links.lock();
-            links.traffic.entry_bytes += parcel.request.entry_bytes();
-            links.fate(travel, now)
+            links.stats.entry_bytes += rpc.request.entry_bytes();
+            links.delivery(header, now)
         };
-        match fate {
-            Fate::Lost => self.tell_loss(&parcel, "the message was lost"),
-            Fate::Held => {
+        match delivery {
+            Delivery::Lost => self.report_loss(&rpc, "the message was lost"),
+            Delivery::Held => {
                 let net = Arc::clone(self);
-                let deliver = Box::new(move || net.arrive(parcel.clone()));
-                self.held.lock().push_back(HeldMessage { travel, says: "", deliver });
+                let deliver = Box::new(move || net.arrive(rpc.clone()));
+                self.held.lock().push_back(HeldMessage { header, summary: "", deliver });
             }
-            Fate::Arrives(first, second) => {
+            Delivery::Arrives(first, second) => {
                 for delay in [Some(first), second].into_iter().flatten() {
-                    let (net, parcel) = (Arc::clone(self), parcel.clone());
-                    self.hub.after(delay, move || net.arrive(parcel));
+                    let (net, rpc) = (Arc::clone(self), rpc.clone());
+                    self.executor.after(delay, move || net.arrive(rpc));
                 }
             }
         }
     }
 
-    fn arrive(self: &Arc<Self>, parcel: Parcel) {
-        let Travel { from, to, .. } = parcel.travel;
-        let connection = self.connection(from, &parcel.travel);
+    fn arrive(self: &Arc<Self>, rpc: Rpc) {
+        let MessageHeader { from, to, .. } = rpc.header;
+        let connection = self.connection(from, &rpc.header);
         let net = Arc::clone(self);
-        self.lines[to].down.carry(connection, parcel.bytes, move || net.hand_in(parcel));
+        self.bandwidth[to].down.transmit(connection, rpc.bytes, move || net.dispatch(rpc));
     }
 
-    fn hand_in(self: &Arc<Self>, parcel: Parcel) {
-        let Travel { from, to, .. } = parcel.travel;
+    fn dispatch(self: &Arc<Self>, rpc: Rpc) {
+        let MessageHeader { from, to, .. } = rpc.header;
         if self.links.lock().is_cut(from, to) {
-            return self.tell_loss(&parcel, "the link was cut");
+            return self.report_loss(&rpc, "the link was cut");
         }
         match self.port(to) {
-            Some(port) => port.inbox.push(parcel),
-            None => self.tell_loss(&parcel, "nobody listens"),
+            Some(port) => port.inbox.push(rpc),
+            None => self.report_loss(&rpc, "nobody listens"),
         }
     }
 
     /// The caller learns that its connection is gone, if the network is of that kind.
-    fn tell_loss(self: &Arc<Self>, parcel: &Parcel, why: &str) {
-        let travel = parcel.travel;
+    fn report_loss(self: &Arc<Self>, rpc: &Rpc, why: &str) {
+        let header = rpc.header;
         let links = self.links.lock();
-        if !links.pace.tells || links.is_cut(travel.from, travel.to) {
+        if !links.profile.reports_loss || links.is_cut(header.from, header.to) {
             return;
         }
-        let delay = links.pace.delay.1 * 1000;
+        let delay = links.profile.delay.1 * 1000;
         drop(links);
-        let to = self.peers[travel.to].endpoint().clone();
+        let to = self.peers[header.to].endpoint().clone();
         let error = RpcError::ConnectionLost { to, reason: why.to_owned() };
-        let (net, parcel) = (Arc::clone(self), parcel.clone());
-        self.hub.after(delay, move || net.hand_over(&parcel, Err(error)));
+        let (net, rpc) = (Arc::clone(self), rpc.clone());
+        self.executor.after(delay, move || net.complete(&rpc, Err(error)));
     }
 
-    fn answer(self: &Arc<Self>, parcel: Parcel, answer: Answer) {
-        let back = parcel.travel.back();
+    fn respond(self: &Arc<Self>, rpc: Rpc, response: RpcResult) {
+        let back = rpc.header.back();
         let connection = self.connection(back.to, &back);
         let net = Arc::clone(self);
-        self.lines[back.from].up.carry(connection, ENVELOPE, move || net.send_back(parcel, answer));
+        self.bandwidth[back.from]
+            .up
+            .transmit(connection, HEADER_BYTES, move || net.send_back(rpc, response));
     }
 
-    fn send_back(self: &Arc<Self>, parcel: Parcel, answer: Answer) {
-        let back = parcel.travel.back();
-        let fate = self.links.lock().fate(back, self.hub.now());
-        match fate {
-            Fate::Lost => {}
-            Fate::Held => {
-                let says = answer.as_ref().map_or("an error", Response::in_a_word);
+    fn send_back(self: &Arc<Self>, rpc: Rpc, response: RpcResult) {
+        let back = rpc.header.back();
+        let delivery = self.links.lock().delivery(back, self.executor.now());
+        match delivery {
+            Delivery::Lost => {}
+            Delivery::Held => {
+                let summary = response.as_ref().map_or("an error", Response::summary);
                 let net = Arc::clone(self);
-                let deliver = Box::new(move || net.hand_over(&parcel, answer.clone()));
-                self.held.lock().push_back(HeldMessage { travel: back, says, deliver });
+                let deliver = Box::new(move || net.complete(&rpc, response.clone()));
+                self.held.lock().push_back(HeldMessage { header: back, summary, deliver });
             }
-            Fate::Arrives(delay, _) => {
+            Delivery::Arrives(delay, _) => {
                 let net = Arc::clone(self);
-                self.hub.after(delay, move || {
+                self.executor.after(delay, move || {
                     let cut = net.links.lock().is_cut(back.from, back.to);
                     if !cut {
-                        net.hand_over(&parcel, answer);
+                        net.complete(&rpc, response);
                     }
                 });
             }
         }
     }
 
-    fn hand_over(&self, parcel: &Parcel, answer: Answer) {
-        if self.hub.is_alive(parcel.caller)
-            && let Some(reply) = parcel.reply.lock().take()
+    fn complete(&self, rpc: &Rpc, response: RpcResult) {
+        if self.executor.is_alive(rpc.caller)
+            && let Some(reply) = rpc.reply.lock().take()
         {
             // The caller may have given up.
-            drop(reply.send(answer));
+            drop(reply.send(response));
         }
     }
 }
@@ -255,29 +268,29 @@ impl MessageNet {
 /// The task of a port: hands one request after the other to the node.
 async fn serve(net: Arc<MessageNet>, port: Port, services: Services) {
     loop {
-        let parcel = port.inbox.take().await;
-        let answer = services.ask(parcel.request.clone());
-        let (net, life) = (Arc::clone(&net), port.life);
-        let hub = Arc::clone(&net.hub);
+        let rpc = port.inbox.take().await;
+        let response = services.ask(rpc.request.clone());
+        let (net, pid) = (Arc::clone(&net), port.pid);
+        let executor = Arc::clone(&net.executor);
         let task = async move {
-            let answer = answer.await;
-            if net.hub.is_alive(life) {
-                net.answer(parcel, answer.map_err(RpcError::Remote));
+            let response = response.await;
+            if net.executor.is_alive(pid) {
+                net.respond(rpc, response.map_err(RpcError::Remote));
             }
         };
-        hub.spawn(Some(life), "serve", Box::pin(task));
+        executor.spawn(Some(pid), "serve", Box::pin(task));
     }
 }
 
 struct Factory {
     net: Arc<MessageNet>,
-    life: Life,
+    pid: ProcessId,
     env: Env,
 }
 
 impl RaftRpcFactory for Factory {
     fn client(&self) -> Arc<dyn RaftClientService> {
-        Arc::new(Client { net: Arc::clone(&self.net), life: self.life, env: self.env.clone() })
+        Arc::new(Client { net: Arc::clone(&self.net), pid: self.pid, env: self.env.clone() })
     }
 
     fn listen(
@@ -286,10 +299,10 @@ impl RaftRpcFactory for Factory {
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
-        let port = Port { life: self.life, inbox: Arc::default() };
-        self.net.ports.lock()[self.life.node] = Some(port.clone());
+        let port = Port { pid: self.pid, inbox: Arc::default() };
+        self.net.ports.lock()[self.pid.node] = Some(port.clone());
         let task = serve(Arc::clone(&self.net), port, Services { raft, user });
-        self.net.hub.spawn(Some(self.life), "port", Box::pin(task));
+        self.net.executor.spawn(Some(self.pid), "port", Box::pin(task));
         ready(Ok(Box::new(OpenPort(at.clone()))))
     }
 }
@@ -309,7 +322,7 @@ impl RpcListener for OpenPort {
 
 struct Client {
     net: Arc<MessageNet>,
-    life: Life,
+    pid: ProcessId,
     env: Env,
 }
 
@@ -319,24 +332,25 @@ impl Client {
         to: &Endpoint,
         request: Request,
         timeout: Duration,
-    ) -> BoxFuture<'static, Answer> {
-        let Some(node) = self.net.node_at(to).filter(|_| self.net.hub.is_alive(self.life)) else {
+    ) -> BoxFuture<'static, RpcResult> {
+        let Some(node) = self.net.node_at(to).filter(|_| self.net.executor.is_alive(self.pid))
+        else {
             let why = "no such node".to_owned();
             return ready(Err(RpcError::NotConnected { to: to.clone(), reason: why }));
         };
-        let (sender, answer) = oneshot::channel();
-        let travel = request.travel(self.life.node, node);
+        let (sender, response) = oneshot::channel();
+        let header = request.header(self.pid.node, node);
         let reply = Arc::new(Mutex::new(Some(sender)));
         let bytes = request.length();
-        self.net.post(Parcel { travel, request, bytes, caller: self.life, reply });
-        let late = self.net.hub.sleep(Some(self.life.node), timeout);
+        self.net.post(Rpc { header, request, bytes, caller: self.pid, reply });
+        let deadline = self.net.executor.sleep(Some(self.pid.node), timeout);
         let to = to.clone();
         Box::pin(async move {
             let timed_out = RpcError::TimedOut { to, after: timeout };
             tokio::select! {
                 biased;
-                Ok(answer) = answer => answer,
-                () = late => Err(timed_out),
+                Ok(response) = response => response,
+                () = deadline => Err(timed_out),
             }
         })
     }
@@ -349,10 +363,10 @@ impl RaftClientService for Client {
         request: RaftRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        let answer = self.ask(to, Request::Raft(request), timeout);
+        let response = self.ask(to, Request::Raft(request), timeout);
         Box::pin(async move {
-            match answer.await? {
-                Response::Raft(answer) => Ok(answer),
+            match response.await? {
+                Response::Raft(response) => Ok(response),
                 Response::User(_) => unreachable!("an answer is of the kind of its request"),
             }
         })
@@ -364,10 +378,10 @@ impl RaftClientService for Client {
         request: UserMessage,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let answer = self.ask(to, Request::User(request), timeout);
+        let response = self.ask(to, Request::User(request), timeout);
         Box::pin(async move {
-            match answer.await? {
-                Response::User(answer) => Ok(answer),
+            match response.await? {
+                Response::User(response) => Ok(response),
                 Response::Raft(_) => unreachable!("an answer is of the kind of its request"),
             }
         })
@@ -375,7 +389,8 @@ impl RaftClientService for Client {
 
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let tried = self.env.clock.now();
-        let refused = self.net.node_at(to).is_some_and(|to| self.net.refuses(self.life.node, to));
+        let refused =
+            self.net.node_at(to).is_some_and(|to| self.net.refuses_connections(self.pid.node, to));
         let answered = self.env.sleep(Duration::from_millis(1));
         Box::pin(async move {
             answered.await;

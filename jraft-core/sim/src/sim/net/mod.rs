@@ -1,10 +1,10 @@
 //! The network: links between nodes, what happens to what travels on them, and two transports over it: messages, and bytes
 //! through the real codec.
 
+pub mod bandwidth;
 pub mod bytes;
-mod cargo;
-pub mod line;
 pub mod links;
 pub mod message;
-pub mod plain;
-pub mod watched;
+pub mod observed;
+mod payload;
+pub mod sofajraft;

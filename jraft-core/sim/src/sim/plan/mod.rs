@@ -1,14 +1,19 @@
 //! A plan: everything that a run does, as data and as text. The same plan is the same run, on any machine.
 
+pub mod app;
+pub mod options;
+pub(crate) mod rare_faults;
+pub mod shrink;
+pub mod swarm;
 mod text;
 
-use crate::sim::net::links::NetPace;
-use crate::sim::policy::Policy;
-use crate::sim::store::DiskPace;
+use crate::sim::executor::scheduler::Policy;
+use crate::sim::net::links::NetProfile;
+use crate::sim::storage::log::DiskLatency;
 
 /// What is left of a disk when a node dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Death {
+pub enum CrashMode {
     /// The process ends: what it wrote is there, synced or not, and a later power loss may still take it.
     Kill,
     /// The power goes: what was not synced is gone.
@@ -21,11 +26,11 @@ pub enum Death {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// The node dies.
-    Crash(usize, Death),
+    Crash(usize, CrashMode),
     /// It dies when it passes this point for the `n`-th time from now on.
-    CrashAt(usize, Death, u64, String),
+    CrashAt(usize, CrashMode, u64, String),
     /// It dies before its `n`-th operation on its disk from now on.
-    CrashAtOp(usize, Death, u64),
+    CrashAtOp(usize, CrashMode, u64),
     /// It starts, if it is down.
     Boot(usize),
     /// It shuts down in good order.
@@ -33,11 +38,11 @@ pub enum Action {
     /// It stands still for so many microseconds.
     Pause(usize, u64),
     /// Its disk answers nothing for so many microseconds.
-    Hang(usize, u64),
+    StallDisk(usize, u64),
     /// Nothing gets from the first to the second.
     Cut(usize, usize),
     /// It does again.
-    Join(usize, usize),
+    Reconnect(usize, usize),
     /// The node reaches nobody.
     Isolate(usize),
     /// Those whose bit is set reach each other, and the rest each other.
@@ -55,25 +60,25 @@ pub enum Action {
     /// Its state machine fails when it gets entries, or panics.
     FailMachine(usize, bool),
     /// Its disk has room for so many more bytes.
-    Room(usize, u64),
+    FreeSpace(usize, u64),
     /// From now on its disk takes so many microseconds for each sync.
     SlowDisk(usize, u64),
     /// Its clock runs fast by so many parts per million.
     Drift(usize, i64),
     /// Its clock jumps ahead by so many microseconds.
-    Jump(usize, u64),
+    ClockJump(usize, u64),
     /// Somebody sets its date: it is ahead by so many milliseconds more. The time between two events stays the same.
-    Date(usize, i64),
+    SkewWallClock(usize, i64),
     /// Minutes or years pass for all at once: until the state machine of an application wants to be woken, or an hour.
-    UntilWake,
+    AdvanceToWakeup,
     /// A bit of a part of its data directory flips, if it is down; which one, is told by the number.
-    Flip(usize, String, u64),
+    FlipBit(usize, String, u64),
     /// A part of its data directory is lost while it is down.
-    LosePart(usize, String),
+    DeletePart(usize, String),
     /// Another group of the same name takes it for a member.
-    Meet(usize),
+    ForeignGroup(usize),
     /// It loses its disk, and starts again with an empty one, if all others know which data directory it had. At most one node does.
-    Empty(usize),
+    Wipe(usize),
     /// Its data directory is copied. One such copy is put back when the faults are over.
     Backup(usize),
     /// Its owner asks it for a snapshot.
@@ -81,11 +86,11 @@ pub enum Action {
     /// Whoever leads is asked to hand over to this node; and this node, if it leads, to the best follower.
     Transfer(usize),
     /// Its connections to others end, though it lives.
-    HangUp(usize),
+    Disconnect(usize),
     /// Whoever leads is asked to make these the voters, and these the learners.
     Members(Vec<usize>, Vec<usize>),
     /// All nodes die at once.
-    Blackout(Death),
+    Blackout(CrashMode),
 }
 
 /// An action and its time, in microseconds of the world.
@@ -109,7 +114,7 @@ pub struct Load {
     /// Bytes of padding in each command.
     pub payload: u64,
     /// How long a client waits for an answer, in milliseconds.
-    pub patience: u64,
+    pub timeout_ms: u64,
     /// Whether they read without an entry in the log, from any node. Otherwise reads are entries, as in plans that are older
     /// than the other way.
     pub read_index: bool,
@@ -119,7 +124,7 @@ pub struct Load {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// What the plan is for: lines of text.
-    pub story: Vec<String>,
+    pub comments: Vec<String>,
     /// What chance depends on.
     pub seed: u64,
     /// How many nodes.
@@ -127,21 +132,21 @@ pub struct Plan {
     /// How many of them, the last ones, are learners.
     pub learners: usize,
     /// How many of them, the last ones, do not belong to the group at first.
-    pub strangers: usize,
+    pub non_members: usize,
     /// The priorities of the nodes; those that are missing have none.
     pub priorities: Vec<i32>,
     /// The nodes that neither send nor read the fields that SOFAJRaft lacks.
-    pub plain: Vec<usize>,
+    pub sofajraft: Vec<usize>,
     /// Whether all members take commands, and bring them to the leader. Clients send to any of them, and repeat requests.
-    pub routed: bool,
+    pub forwarding: bool,
     /// Whether messages travel as bytes, through the real codec.
     pub wire: bool,
     /// In which order tasks run.
     pub policy: Policy,
     /// How messages travel.
-    pub net: NetPace,
+    pub net: NetProfile,
     /// How fast disks are.
-    pub disk: DiskPace,
+    pub disk: DiskLatency,
     /// Whether nodes save snapshots, and compact their logs.
     pub snapshots: bool,
     /// The size of the log's segments.
@@ -151,13 +156,13 @@ pub struct Plan {
     /// Options of the nodes, by name.
     pub options: Vec<(String, String)>,
     /// Options that only one node has: the node, the name and the value.
-    pub own_options: Vec<(usize, String, String)>,
+    pub node_overrides: Vec<(usize, String, String)>,
     /// What clients do.
     pub load: Load,
     /// How long things go wrong, in milliseconds; then everything is healed.
-    pub hurt: u64,
+    pub fault_ms: u64,
     /// Before all is healed, a majority of the voters must do alone: the rest stays down or cut off, by chance of the seed.
-    pub partial: bool,
+    pub healthy_quorum: bool,
     /// At the end all members are lost but so many, which go on alone.
     pub survivors: usize,
     /// What happens.
@@ -169,33 +174,33 @@ pub struct Plan {
 impl Default for Plan {
     fn default() -> Self {
         Self {
-            story: Vec::new(),
+            comments: Vec::new(),
             seed: 0,
             nodes: 3,
             learners: 0,
-            strangers: 0,
+            non_members: 0,
             priorities: Vec::new(),
-            plain: Vec::new(),
-            routed: false,
+            sofajraft: Vec::new(),
+            forwarding: false,
             wire: false,
             policy: Policy::Fair,
-            net: NetPace::default(),
-            disk: DiskPace { log: (100, 400), meta: (100, 400) },
+            net: NetProfile::default(),
+            disk: DiskLatency { log: (100, 400), meta: (100, 400) },
             snapshots: false,
             segment: 64 << 10,
             drifts: Vec::new(),
             options: Vec::new(),
-            own_options: Vec::new(),
+            node_overrides: Vec::new(),
             load: Load {
                 clients: 3,
                 keys: 2,
                 think: (5_000, 20_000),
                 payload: 8,
-                patience: 3000,
+                timeout_ms: 3000,
                 read_index: false,
             },
-            hurt: 10_000,
-            partial: false,
+            fault_ms: 10_000,
+            healthy_quorum: false,
             survivors: 0,
             events: Vec::new(),
             expect: None,
@@ -207,10 +212,10 @@ impl Plan {
     /// Whether no machine loses power and no disk loses what it was told to write: processes die, and that is all.
     pub fn kills_only(&self) -> bool {
         let kills = |event: &Event| match &event.action {
-            Action::Crash(_, death)
-            | Action::CrashAt(_, death, ..)
-            | Action::CrashAtOp(_, death, _)
-            | Action::Blackout(death) => *death == Death::Kill,
+            Action::Crash(_, mode)
+            | Action::CrashAt(_, mode, ..)
+            | Action::CrashAtOp(_, mode, _)
+            | Action::Blackout(mode) => *mode == CrashMode::Kill,
             Action::FailSync(_, lose) => !lose,
             _ => true,
         };
@@ -220,16 +225,16 @@ impl Plan {
     /// Whether a node may refuse to start from then on.
     pub fn damages_disk(&self) -> bool {
         let damages =
-            |event: &Event| matches!(event.action, Action::Flip(..) | Action::LosePart(..));
+            |event: &Event| matches!(event.action, Action::FlipBit(..) | Action::DeletePart(..));
         self.events.iter().any(damages)
     }
 
     /// Whether not all nodes are members all the time.
     pub fn changes_members(&self) -> bool {
         let changes = |event: &Event| {
-            matches!(event.action, Action::Members(..) | Action::Empty(_) | Action::Backup(_))
+            matches!(event.action, Action::Members(..) | Action::Wipe(_) | Action::Backup(_))
         };
-        self.strangers > 0 || self.events.iter().any(changes)
+        self.non_members > 0 || self.events.iter().any(changes)
     }
 }
 
@@ -237,35 +242,35 @@ impl Action {
     /// The nodes that it names.
     pub fn nodes(&self) -> Vec<usize> {
         match self {
-            Self::Cut(from, to) | Self::Join(from, to) => vec![*from, *to],
+            Self::Cut(from, to) | Self::Reconnect(from, to) => vec![*from, *to],
             Self::Members(voters, learners) => [&voters[..], learners].concat(),
-            Self::Heal | Self::Split(_) | Self::Blackout(_) | Self::UntilWake => Vec::new(),
+            Self::Heal | Self::Split(_) | Self::Blackout(_) | Self::AdvanceToWakeup => Vec::new(),
             Self::Crash(node, _)
             | Self::CrashAt(node, ..)
             | Self::CrashAtOp(node, ..)
             | Self::Boot(node)
             | Self::Stop(node)
             | Self::Pause(node, _)
-            | Self::Hang(node, _)
+            | Self::StallDisk(node, _)
             | Self::Isolate(node)
             | Self::Bridge(node)
             | Self::FailSync(node, _)
             | Self::FailWrite(node)
             | Self::FailRead(node, _)
             | Self::FailMachine(node, _)
-            | Self::Room(node, _)
+            | Self::FreeSpace(node, _)
             | Self::SlowDisk(node, _)
             | Self::Drift(node, _)
-            | Self::Jump(node, _)
-            | Self::Date(node, _)
-            | Self::Empty(node)
+            | Self::ClockJump(node, _)
+            | Self::SkewWallClock(node, _)
+            | Self::Wipe(node)
             | Self::Backup(node)
             | Self::Snapshot(node)
             | Self::Transfer(node)
-            | Self::HangUp(node)
-            | Self::Meet(node)
-            | Self::LosePart(node, _)
-            | Self::Flip(node, ..) => vec![*node],
+            | Self::Disconnect(node)
+            | Self::ForeignGroup(node)
+            | Self::DeletePart(node, _)
+            | Self::FlipBit(node, ..) => vec![*node],
         }
     }
 }

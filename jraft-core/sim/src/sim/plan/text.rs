@@ -3,13 +3,13 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{Action, Death, Event, Load, Plan};
-use crate::sim::damage::PARTS;
-use crate::sim::net::links::NetPace;
-use crate::sim::policy::Policy;
-use crate::sim::store::DiskPace;
+use super::{Action, CrashMode, Event, Load, Plan};
+use crate::sim::executor::scheduler::Policy;
+use crate::sim::fault::corruption::PARTS;
+use crate::sim::net::links::NetProfile;
+use crate::sim::storage::log::DiskLatency;
 
-impl fmt::Display for Death {
+impl fmt::Display for CrashMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Kill => f.write_str("kill"),
@@ -19,7 +19,7 @@ impl fmt::Display for Death {
     }
 }
 
-impl FromStr for Death {
+impl FromStr for CrashMode {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -35,17 +35,17 @@ impl FromStr for Death {
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Crash(node, death) => write!(f, "crash {node} {death}"),
-            Self::CrashAt(node, death, nth, point) => {
-                write!(f, "crash-at {node} {death} {nth} {point}")
+            Self::Crash(node, mode) => write!(f, "crash {node} {mode}"),
+            Self::CrashAt(node, mode, nth, point) => {
+                write!(f, "crash-at {node} {mode} {nth} {point}")
             }
-            Self::CrashAtOp(node, death, nth) => write!(f, "crash-at-op {node} {death} {nth}"),
+            Self::CrashAtOp(node, mode, nth) => write!(f, "crash-at-op {node} {mode} {nth}"),
             Self::Boot(node) => write!(f, "boot {node}"),
             Self::Stop(node) => write!(f, "stop {node}"),
             Self::Pause(node, micros) => write!(f, "pause {node} {micros}"),
-            Self::Hang(node, micros) => write!(f, "hang {node} {micros}"),
+            Self::StallDisk(node, micros) => write!(f, "hang {node} {micros}"),
             Self::Cut(from, to) => write!(f, "cut {from} {to}"),
-            Self::Join(from, to) => write!(f, "join {from} {to}"),
+            Self::Reconnect(from, to) => write!(f, "join {from} {to}"),
             Self::Isolate(node) => write!(f, "isolate {node}"),
             Self::Split(side) => write!(f, "split {side}"),
             Self::Bridge(node) => write!(f, "bridge {node}"),
@@ -56,20 +56,20 @@ impl fmt::Display for Action {
             Self::FailRead(node, nth) => write!(f, "fail-read {node} {nth}"),
             Self::FailMachine(node, false) => write!(f, "fail-machine {node} error"),
             Self::FailMachine(node, true) => write!(f, "fail-machine {node} panic"),
-            Self::Room(node, bytes) => write!(f, "room {node} {bytes}"),
+            Self::FreeSpace(node, bytes) => write!(f, "room {node} {bytes}"),
             Self::SlowDisk(node, micros) => write!(f, "slow-disk {node} {micros}"),
             Self::Drift(node, drift) => write!(f, "drift {node} {drift}"),
-            Self::Jump(node, micros) => write!(f, "jump {node} {micros}"),
-            Self::Date(node, millis) => write!(f, "date {node} {millis}"),
-            Self::UntilWake => f.write_str("until-wake"),
-            Self::Flip(node, part, number) => write!(f, "flip {node} {part} {number}"),
-            Self::LosePart(node, part) => write!(f, "lose-part {node} {part}"),
-            Self::Meet(node) => write!(f, "meet {node}"),
-            Self::Empty(node) => write!(f, "empty {node}"),
+            Self::ClockJump(node, micros) => write!(f, "jump {node} {micros}"),
+            Self::SkewWallClock(node, millis) => write!(f, "date {node} {millis}"),
+            Self::AdvanceToWakeup => f.write_str("until-wake"),
+            Self::FlipBit(node, part, number) => write!(f, "flip {node} {part} {number}"),
+            Self::DeletePart(node, part) => write!(f, "lose-part {node} {part}"),
+            Self::ForeignGroup(node) => write!(f, "meet {node}"),
+            Self::Wipe(node) => write!(f, "empty {node}"),
             Self::Backup(node) => write!(f, "backup {node}"),
             Self::Snapshot(node) => write!(f, "snapshot {node}"),
             Self::Transfer(node) => write!(f, "transfer {node}"),
-            Self::HangUp(node) => write!(f, "hang-up {node}"),
+            Self::Disconnect(node) => write!(f, "hang-up {node}"),
             Self::Members(voters, learners) => {
                 write!(f, "members{}", numbers(voters))?;
                 if learners.is_empty() {
@@ -78,7 +78,7 @@ impl fmt::Display for Action {
                     write!(f, " learners{}", numbers(learners))
                 }
             }
-            Self::Blackout(death) => write!(f, "blackout {death}"),
+            Self::Blackout(mode) => write!(f, "blackout {mode}"),
         }
     }
 }
@@ -111,9 +111,9 @@ impl<'a> Words<'a> {
 
     fn range(&mut self) -> Result<(u64, u64), String> {
         let word = self.word()?;
-        let wrong = || format!("{word:?} is no range like 10..20");
-        let (from, to) = word.split_once("..").ok_or_else(wrong)?;
-        Ok((from.parse().map_err(|_| wrong())?, to.parse().map_err(|_| wrong())?))
+        let error = || format!("{word:?} is no range like 10..20");
+        let (from, to) = word.split_once("..").ok_or_else(error)?;
+        Ok((from.parse().map_err(|_| error())?, to.parse().map_err(|_| error())?))
     }
 
     fn expect(&mut self, name: &str) -> Result<(), String> {
@@ -123,12 +123,12 @@ impl<'a> Words<'a> {
 
     /// `0 1 learners 2`.
     fn members(&mut self) -> Result<Action, String> {
-        let (mut voters, mut learners, mut learns) = (Vec::new(), Vec::new(), false);
+        let (mut voters, mut learners, mut in_learners) = (Vec::new(), Vec::new(), false);
         for word in self.0.by_ref() {
             let node = word.parse().map_err(|_| format!("{word:?} is no node"));
             match word {
-                "learners" => learns = true,
-                _ if learns => learners.push(node?),
+                "learners" => in_learners = true,
+                _ if in_learners => learners.push(node?),
                 _ => voters.push(node?),
             }
         }
@@ -141,8 +141,8 @@ impl<'a> Words<'a> {
     /// A part of a data directory.
     fn part(&mut self) -> Result<String, String> {
         let word = self.word()?;
-        let wrong = || format!("{word:?} is no part of a data directory: {}", PARTS.join(", "));
-        PARTS.contains(&word).then(|| word.to_owned()).ok_or_else(wrong)
+        let error = || format!("{word:?} is no part of a data directory: {}", PARTS.join(", "));
+        PARTS.contains(&word).then(|| word.to_owned()).ok_or_else(error)
     }
 
     fn rest(&mut self) -> String {
@@ -158,8 +158,8 @@ impl FromStr for Action {
         let action = match words.word()? {
             "crash" => Self::Crash(words.value()?, words.word()?.parse()?),
             "crash-at" => {
-                let (node, death) = (words.value()?, words.word()?.parse()?);
-                Self::CrashAt(node, death, words.value()?, words.rest())
+                let (node, mode) = (words.value()?, words.word()?.parse()?);
+                Self::CrashAt(node, mode, words.value()?, words.rest())
             }
             "crash-at-op" => {
                 Self::CrashAtOp(words.value()?, words.word()?.parse()?, words.value()?)
@@ -167,9 +167,9 @@ impl FromStr for Action {
             "boot" => Self::Boot(words.value()?),
             "stop" => Self::Stop(words.value()?),
             "pause" => Self::Pause(words.value()?, words.value()?),
-            "hang" => Self::Hang(words.value()?, words.value()?),
+            "hang" => Self::StallDisk(words.value()?, words.value()?),
             "cut" => Self::Cut(words.value()?, words.value()?),
-            "join" => Self::Join(words.value()?, words.value()?),
+            "join" => Self::Reconnect(words.value()?, words.value()?),
             "isolate" => Self::Isolate(words.value()?),
             "split" => Self::Split(words.value()?),
             "bridge" => Self::Bridge(words.value()?),
@@ -178,20 +178,20 @@ impl FromStr for Action {
             "fail-write" => Self::FailWrite(words.value()?),
             "fail-read" => Self::FailRead(words.value()?, words.value()?),
             "fail-machine" => Self::FailMachine(words.value()?, words.word()? == "panic"),
-            "room" => Self::Room(words.value()?, words.value()?),
+            "room" => Self::FreeSpace(words.value()?, words.value()?),
             "slow-disk" => Self::SlowDisk(words.value()?, words.value()?),
             "drift" => Self::Drift(words.value()?, words.value()?),
-            "jump" => Self::Jump(words.value()?, words.value()?),
-            "date" => Self::Date(words.value()?, words.value()?),
-            "until-wake" => Self::UntilWake,
-            "flip" => Self::Flip(words.value()?, words.part()?, words.value()?),
-            "lose-part" => Self::LosePart(words.value()?, words.part()?),
-            "meet" => Self::Meet(words.value()?),
-            "empty" => Self::Empty(words.value()?),
+            "jump" => Self::ClockJump(words.value()?, words.value()?),
+            "date" => Self::SkewWallClock(words.value()?, words.value()?),
+            "until-wake" => Self::AdvanceToWakeup,
+            "flip" => Self::FlipBit(words.value()?, words.part()?, words.value()?),
+            "lose-part" => Self::DeletePart(words.value()?, words.part()?),
+            "meet" => Self::ForeignGroup(words.value()?),
+            "empty" => Self::Wipe(words.value()?),
             "backup" => Self::Backup(words.value()?),
             "snapshot" => Self::Snapshot(words.value()?),
             "transfer" => Self::Transfer(words.value()?),
-            "hang-up" => Self::HangUp(words.value()?),
+            "hang-up" => Self::Disconnect(words.value()?),
             "members" => words.members()?,
             "blackout" => Self::Blackout(words.word()?.parse()?),
             other => return Err(format!("{other:?} is no action")),
@@ -205,43 +205,44 @@ impl FromStr for Action {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for line in &self.story {
+        for line in &self.comments {
             writeln!(f, "# {line}")?;
         }
         writeln!(f, "seed {}\nnodes {}", self.seed, self.nodes)?;
         if self.learners > 0 {
             writeln!(f, "learners {}", self.learners)?;
         }
-        if self.strangers > 0 {
-            writeln!(f, "strangers {}", self.strangers)?;
+        if self.non_members > 0 {
+            writeln!(f, "strangers {}", self.non_members)?;
         }
         if !self.priorities.is_empty() {
             writeln!(f, "priorities{}", numbers(&self.priorities))?;
         }
-        if !self.plain.is_empty() {
-            writeln!(f, "plain{}", numbers(&self.plain))?;
+        if !self.sofajraft.is_empty() {
+            writeln!(f, "plain{}", numbers(&self.sofajraft))?;
         }
-        if self.routed {
+        if self.forwarding {
             writeln!(f, "routed")?;
         }
         if self.wire {
             writeln!(f, "wire")?;
         }
         writeln!(f, "policy {}", self.policy)?;
-        let NetPace { delay, tail, loss, twice, in_order, tells, uplink, one_queue } = self.net;
-        let (order, tells) = (
+        let NetProfile { delay, tail, loss, duplicate, in_order, reports_loss, uplink, one_queue } =
+            self.net;
+        let (order, reports_loss) = (
             if in_order { "in-order" } else { "any-order" },
-            if tells { "tells" } else { "silent" },
+            if reports_loss { "tells" } else { "silent" },
         );
         writeln!(
             f,
-            "net delay {}..{} tail {}..{} loss {loss} twice {twice} {order} {tells}",
+            "net delay {}..{} tail {}..{} loss {loss} twice {duplicate} {order} {reports_loss}",
             delay.0, delay.1, tail.0, tail.1
         )?;
         if uplink > 0 {
             writeln!(f, "uplink {uplink} {}", if one_queue { "one-queue" } else { "two-queues" })?;
         }
-        let DiskPace { log, meta } = self.disk;
+        let DiskLatency { log, meta } = self.disk;
         writeln!(
             f,
             "disk log {}..{} meta {}..{} segment {}",
@@ -256,18 +257,18 @@ impl fmt::Display for Plan {
         for (name, value) in &self.options {
             writeln!(f, "option {name} {value}")?;
         }
-        for (node, name, value) in &self.own_options {
+        for (node, name, value) in &self.node_overrides {
             writeln!(f, "option-of {node} {name} {value}")?;
         }
-        let Load { clients, keys, think, payload, patience, read_index } = self.load;
+        let Load { clients, keys, think, payload, timeout_ms, read_index } = self.load;
         let reads = if read_index { " read-index" } else { "" };
         writeln!(
             f,
-            "load clients {clients} keys {keys} think {}..{} payload {payload} patience {patience}{reads}",
+            "load clients {clients} keys {keys} think {}..{} payload {payload} patience {timeout_ms}{reads}",
             think.0, think.1
         )?;
-        writeln!(f, "hurt {}", self.hurt)?;
-        if self.partial {
+        writeln!(f, "hurt {}", self.fault_ms)?;
+        if self.healthy_quorum {
             writeln!(f, "partial")?;
         }
         if self.survivors > 0 {
@@ -289,8 +290,8 @@ impl FromStr for Plan {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut plan = Self::default();
         for (number, line) in text.lines().enumerate() {
-            plan.take_line(line.trim())
-                .map_err(|wrong| format!("line {} ({line:?}): {wrong}", number + 1))?;
+            plan.parse_line(line.trim())
+                .map_err(|error| format!("line {} ({line:?}): {error}", number + 1))?;
         }
         plan.check()?;
         Ok(plan)
@@ -298,9 +299,9 @@ impl FromStr for Plan {
 }
 
 impl Plan {
-    fn take_line(&mut self, line: &str) -> Result<(), String> {
-        if let Some(story) = line.strip_prefix('#') {
-            self.story.push(story.trim().to_owned());
+    fn parse_line(&mut self, line: &str) -> Result<(), String> {
+        if let Some(comments) = line.strip_prefix('#') {
+            self.comments.push(comments.trim().to_owned());
             return Ok(());
         }
         let mut words = Words(line.split_whitespace());
@@ -309,10 +310,10 @@ impl Plan {
             "seed" => self.seed = words.value()?,
             "nodes" => self.nodes = words.value()?,
             "learners" => self.learners = words.value()?,
-            "strangers" => self.strangers = words.value()?,
+            "strangers" => self.non_members = words.value()?,
             "priorities" => self.priorities = words.values()?,
-            "plain" => self.plain = words.values()?,
-            "routed" => self.routed = true,
+            "plain" => self.sofajraft = words.values()?,
+            "routed" => self.forwarding = true,
             "wire" => self.wire = true,
             "policy" => self.policy = words.policy()?,
             "net" => self.net = words.net()?,
@@ -332,11 +333,11 @@ impl Plan {
             "drifts" => self.drifts = words.values()?,
             "option" => self.options.push((words.value()?, words.rest())),
             "option-of" => {
-                self.own_options.push((words.value()?, words.value()?, words.rest()));
+                self.node_overrides.push((words.value()?, words.value()?, words.rest()));
             }
             "load" => self.load = words.load()?,
-            "hurt" => self.hurt = words.value()?,
-            "partial" => self.partial = true,
+            "hurt" => self.fault_ms = words.value()?,
+            "partial" => self.healthy_quorum = true,
             "survivors" => self.survivors = words.value()?,
             "at" => {
                 let at = words.value()?;
@@ -349,7 +350,7 @@ impl Plan {
     }
 
     /// Whether it can be carried out.
-    pub(in crate::sim) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         if !(1..=7).contains(&self.nodes) {
             return Err(format!("{} nodes: from 1 to 7 are possible", self.nodes));
         }
@@ -359,10 +360,10 @@ impl Plan {
                 self.learners, self.nodes
             ));
         }
-        if self.strangers >= self.nodes {
+        if self.non_members >= self.nodes {
             return Err(format!(
                 "{} strangers of {}: somebody must be a member",
-                self.strangers, self.nodes
+                self.non_members, self.nodes
             ));
         }
         if self.survivors > 0 && 2 * self.survivors >= self.nodes - self.learners {
@@ -372,17 +373,17 @@ impl Plan {
         if self.changes_members() && self.damages_disk() {
             return Err("members do not change in a plan that damages a disk".to_owned());
         }
-        if self.routed && !self.plain.is_empty() {
+        if self.forwarding && !self.sofajraft.is_empty() {
             return Err("SOFAJRaft cannot be a member of a routed group".to_owned());
         }
         // SOFAJRaft counts a member that lost its data.
-        let loses = |event: &Event| matches!(event.action, Action::Empty(_) | Action::Backup(_));
-        if !self.plain.is_empty() && (self.survivors > 0 || self.events.iter().any(loses)) {
+        let loses = |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
+        if !self.sofajraft.is_empty() && (self.survivors > 0 || self.events.iter().any(loses)) {
             return Err("no member is lost in a plan with plain members".to_owned());
         }
-        let beyond = |node: usize| node >= self.nodes;
+        let is_out_of_range = |node: usize| node >= self.nodes;
         for Event { action, .. } in &self.events {
-            if action.nodes().into_iter().any(beyond) {
+            if action.nodes().into_iter().any(is_out_of_range) {
                 return Err(format!("{action}: the nodes are 0 to {}", self.nodes - 1));
             }
         }
@@ -414,7 +415,7 @@ impl Words<'_> {
         })
     }
 
-    fn net(&mut self) -> Result<NetPace, String> {
+    fn net(&mut self) -> Result<NetProfile, String> {
         self.expect("delay")?;
         let delay = self.range()?;
         self.expect("tail")?;
@@ -422,10 +423,18 @@ impl Words<'_> {
         self.expect("loss")?;
         let loss = self.value()?;
         self.expect("twice")?;
-        let twice = self.value()?;
+        let duplicate = self.value()?;
         let in_order = self.word()? == "in-order";
-        let tells = self.word()? == "tells";
-        Ok(NetPace { delay, tail, loss, twice, in_order, tells, ..NetPace::default() })
+        let reports_loss = self.word()? == "tells";
+        Ok(NetProfile {
+            delay,
+            tail,
+            loss,
+            duplicate,
+            in_order,
+            reports_loss,
+            ..NetProfile::default()
+        })
     }
 
     fn load(&mut self) -> Result<Load, String> {
@@ -438,12 +447,12 @@ impl Words<'_> {
         self.expect("payload")?;
         let payload = self.value()?;
         self.expect("patience")?;
-        let patience = self.value()?;
+        let timeout_ms = self.value()?;
         let read_index = match self.0.next() {
             None => false,
             Some("read-index") => true,
             Some(word) => return Err(format!("{word:?} says nothing of reads")),
         };
-        Ok(Load { clients, keys, think, payload, patience, read_index })
+        Ok(Load { clients, keys, think, payload, timeout_ms, read_index })
     }
 }

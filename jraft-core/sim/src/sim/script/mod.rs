@@ -4,17 +4,17 @@
 //! a fixed seed and everything quiet unless it says otherwise, and all checks judge all of it. The commands are described in
 //! `tests/sim/scripts/README.md`.
 
-mod looks;
+mod inspect;
+mod interpreter;
+mod latency;
 mod messages;
 mod nodes;
-mod pace;
 mod proposals;
-mod stage;
 mod text;
 mod waits;
 mod words;
 
-use self::stage::Stage;
+use self::interpreter::Interpreter;
 use self::text::{Paragraph, Script};
 
 /// How much of the timeline is shown with a failure.
@@ -29,8 +29,8 @@ const LINES: usize = 80;
 pub fn run_script(text: &str) -> Result<(), String> {
     let script = Script::parse(text)?;
     let perform = |with_timeline| -> Result<(), String> {
-        let mut stage = Stage::new(with_timeline);
-        script.paragraphs().try_for_each(|paragraph| compare(&mut stage, paragraph))
+        let mut interpreter = Interpreter::new(with_timeline);
+        script.paragraphs().try_for_each(|paragraph| compare(&mut interpreter, paragraph))
     };
     let Err(first) = perform(false) else { return Ok(()) };
     perform(true)?;
@@ -43,43 +43,43 @@ pub fn run_script(text: &str) -> Result<(), String> {
 /// As [`run_script`], but for what is printed.
 pub fn rewrite(text: &str) -> Result<String, String> {
     let mut script = Script::parse(text)?;
-    let mut stage = Stage::new(true);
+    let mut interpreter = Interpreter::new(true);
     for paragraph in script.paragraphs_mut() {
-        paragraph.printed = print(&mut stage, paragraph)?;
+        paragraph.printed = print(&mut interpreter, paragraph)?;
     }
     Ok(script.to_string())
 }
 
-fn compare(stage: &mut Stage, paragraph: &Paragraph) -> Result<(), String> {
-    let printed = print(stage, paragraph)?;
+fn compare(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<(), String> {
+    let printed = print(interpreter, paragraph)?;
     if printed == paragraph.printed {
         return Ok(());
     }
-    let (line, wanted) = (paragraph.line, &paragraph.printed);
-    let timeline = stage.timeline(LINES);
+    let (line, expected) = (paragraph.line, &paragraph.printed);
+    let timeline = interpreter.timeline(LINES);
     Err(format!(
         "line {line}: printed is\n{}\nwhere the script says\n{}\n{timeline}",
         printed.join("\n"),
-        wanted.join("\n")
+        expected.join("\n")
     ))
 }
 
 /// Carries out a paragraph: the lines that it prints.
-fn print(stage: &mut Stage, paragraph: &Paragraph) -> Result<Vec<String>, String> {
+fn print(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<Vec<String>, String> {
     let mut printed = Vec::new();
     for block in &paragraph.blocks {
         let mut first: Option<Vec<String>> = None;
         for round in 1..=block.rounds {
             let mut lines = Vec::new();
             for command in &block.commands {
-                let said = stage.carry_out(&command.text).map_err(|wrong| {
+                let output = interpreter.execute(&command.text).map_err(|error| {
                     let (line, text, timeline) =
-                        (command.line, &command.text, stage.timeline(LINES));
+                        (command.line, &command.text, interpreter.timeline(LINES));
                     let round =
                         if block.rounds > 1 { format!(", round {round}") } else { String::new() };
-                    format!("{wrong}\n(line {line}: {text}{round})\n{timeline}")
+                    format!("{error}\n(line {line}: {text}{round})\n{timeline}")
                 })?;
-                lines.extend(said.lines().map(str::to_owned));
+                lines.extend(output.lines().map(str::to_owned));
             }
             let known = first.get_or_insert_with(|| lines.clone());
             if *known != lines {
@@ -88,7 +88,7 @@ fn print(stage: &mut Stage, paragraph: &Paragraph) -> Result<Vec<String>, String
                     paragraph.line,
                     lines.join("\n"),
                     known.join("\n"),
-                    stage.timeline(LINES)
+                    interpreter.timeline(LINES)
                 ));
             }
         }
@@ -104,24 +104,24 @@ mod tests {
     const GOOD: &str = "# One.\n\ngroup 1\nleader as L\nrepeat 2\n  propose L\n  ends\nend\n----\none leader\n1 committed\n";
 
     #[test]
-    fn what_is_printed_is_compared_and_written_anew() {
+    fn compares_and_rewrites_output() {
         run_script(GOOD).unwrap();
         let other = GOOD.replace("1 committed", "2 committed");
-        let wrong = run_script(&other).unwrap_err();
-        assert!(wrong.starts_with("line 3: printed is\none leader\n1 committed\n"), "{wrong}");
-        assert!(wrong.contains("leader of term 1"), "the timeline: {wrong}");
+        let error = run_script(&other).unwrap_err();
+        assert!(error.starts_with("line 3: printed is\none leader\n1 committed\n"), "{error}");
+        assert!(error.contains("leader of term 1"), "the timeline: {error}");
         assert_eq!(rewrite(&other).unwrap(), GOOD);
     }
 
     #[test]
-    fn rounds_of_a_block_print_the_same() {
-        let wrong = run_script("group 1\nelect a\nrepeat 2\n  propose a\n  ends\n  log a\nend\n");
-        assert!(wrong.unwrap_err().contains("round 2 prints"));
+    fn rejects_rounds_with_different_output() {
+        let error = run_script("group 1\nelect a\nrepeat 2\n  propose a\n  ends\n  log a\nend\n");
+        assert!(error.unwrap_err().contains("round 2 prints"));
     }
 
     #[test]
-    fn a_command_that_fails_names_its_line() {
-        for (script, complaint) in [
+    fn error_includes_line_number() {
+        for (script, message) in [
             ("run 1s\n", "a script begins with a group"),
             ("group 1\ngroup 1\n", "there is a group already"),
             ("group 9\n", "from 1 to 7"),
@@ -133,9 +133,9 @@ mod tests {
             ("group 1\nrelease vote\n", "0 such messages are held"),
             ("group 3\nuntil a failed within 1s\n", "it is not so within 1s"),
         ] {
-            let wrong = run_script(script).unwrap_err();
+            let error = run_script(script).unwrap_err();
             let line = format!("(line {}: ", script.lines().count());
-            assert!(wrong.contains(complaint) && wrong.contains(&line), "{script}: {wrong}");
+            assert!(error.contains(message) && error.contains(&line), "{script}: {error}");
         }
     }
 }

@@ -2,126 +2,128 @@
 
 use std::time::Duration;
 
-use super::stage::{Said, Scene};
+use super::interpreter::{CommandResult, Scenario};
 use super::words::Words;
-use crate::sim::plan::{Action, Death};
+use crate::sim::plan::{Action, CrashMode};
 
 /// A start, and a shutdown, take less than this.
-const LONGEST: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-const NOTHING: Said = Ok(String::new());
+const NO_OUTPUT: CommandResult = Ok(String::new());
 
-impl Scene {
+impl Scenario {
     /// Starts nodes, and waits until they run or die of it.
     pub(super) fn start(&self, nodes: &[usize]) {
         nodes.iter().for_each(|&node| self.world.boot(node));
-        let is_done =
-            |scene: &Self, node| scene.node(node).is_some() || scene.world.hub.life(node).is_none();
-        self.wait(LONGEST, |scene| nodes.iter().all(|&node| is_done(scene, node)));
+        let is_done = |scenario: &Self, node| {
+            scenario.node(node).is_some() || scenario.world.executor.pid(node).is_none()
+        };
+        self.wait(START_TIMEOUT, |scenario| nodes.iter().all(|&node| is_done(scenario, node)));
     }
 
     /// `crash a b power`.
-    pub(super) fn crash(&mut self, words: &mut Words<'_>) -> Said {
-        let nodes = self.some(words)?;
-        let death = death(words)?;
-        nodes.iter().for_each(|&node| self.world.act(&Action::Crash(node, death)));
-        NOTHING
+    pub(super) fn crash(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let nodes = self.nodes(words)?;
+        let mode = mode(words)?;
+        nodes.iter().for_each(|&node| self.world.inject(&Action::Crash(node, mode)));
+        NO_OUTPUT
     }
 
     /// `crash-at a power 1 before reply`.
-    pub(super) fn crash_at(&mut self, words: &mut Words<'_>) -> Said {
-        let (node, death, count) = (self.one(words)?, death(words)?, words.value()?);
+    pub(super) fn crash_at(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let (node, mode, count) = (self.one_node(words)?, mode(words)?, words.value()?);
         let point = words.rest().join(" ");
-        if !crate::sim::points::POINTS.contains(&point.as_str()) {
+        if !crate::sim::fault::points::POINTS.contains(&point.as_str()) {
             return Err(format!("no node passes {point:?}"));
         }
-        self.world.act(&Action::CrashAt(node, death, count, point));
-        NOTHING
+        self.world.inject(&Action::CrashAt(node, mode, count, point));
+        NO_OUTPUT
     }
 
     /// `crash-at-op a kill 3`.
-    pub(super) fn crash_at_op(&mut self, words: &mut Words<'_>) -> Said {
-        let (node, death, count) = (self.one(words)?, death(words)?, words.value()?);
-        self.world.act(&Action::CrashAtOp(node, death, count));
-        NOTHING
+    pub(super) fn crash_at_op(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let (node, mode, count) = (self.one_node(words)?, mode(words)?, words.value()?);
+        self.world.inject(&Action::CrashAtOp(node, mode, count));
+        NO_OUTPUT
     }
 
     /// `boot a b`.
-    pub(super) fn boot(&mut self, words: &mut Words<'_>) -> Said {
-        let nodes = self.some(words)?;
+    pub(super) fn boot(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let nodes = self.nodes(words)?;
         self.start(&nodes);
-        NOTHING
+        NO_OUTPUT
     }
 
     /// `stop a b`.
-    pub(super) fn stop(&mut self, words: &mut Words<'_>) -> Said {
-        let nodes = self.some(words)?;
-        nodes.iter().for_each(|&node| self.world.act(&Action::Stop(node)));
-        let is_down = |scene: &Self, node| scene.world.hub.life(node).is_none();
-        match self.wait(LONGEST, |scene| nodes.iter().all(|&node| is_down(scene, node))) {
-            true => NOTHING,
+    pub(super) fn stop(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let nodes = self.nodes(words)?;
+        nodes.iter().for_each(|&node| self.world.inject(&Action::Stop(node)));
+        let is_down = |scenario: &Self, node| scenario.world.executor.pid(node).is_none();
+        match self.wait(START_TIMEOUT, |scenario| nodes.iter().all(|&node| is_down(scenario, node)))
+        {
+            true => NO_OUTPUT,
             false => Err("a node does not shut down".to_owned()),
         }
     }
 
     /// `transfer a`.
-    pub(super) fn transfer(&mut self, words: &mut Words<'_>) -> Said {
-        let to = self.one(words)?;
-        self.world.act(&Action::Transfer(to));
-        NOTHING
+    pub(super) fn transfer(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let to = self.one_node(words)?;
+        self.world.inject(&Action::Transfer(to));
+        NO_OUTPUT
     }
 
     /// `members a b`, `members a b learners c`.
-    pub(super) fn members(&mut self, words: &mut Words<'_>) -> Said {
-        let voters = self.some(words)?;
-        let learners = if words.take("learners") { self.some(words)? } else { Vec::new() };
-        self.world.act(&Action::Members(voters, learners));
-        NOTHING
+    pub(super) fn members(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let voters = self.nodes(words)?;
+        let learners = if words.take("learners") { self.nodes(words)? } else { Vec::new() };
+        self.world.inject(&Action::Members(voters, learners));
+        NO_OUTPUT
     }
 
     /// `pause a b 200ms`.
-    pub(super) fn pause(&mut self, words: &mut Words<'_>) -> Said {
-        let nodes = self.some(words)?;
+    pub(super) fn pause(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let nodes = self.nodes(words)?;
         let micros = words.time()?.as_micros() as u64;
-        nodes.iter().for_each(|&node| self.world.act(&Action::Pause(node, micros)));
-        NOTHING
+        nodes.iter().for_each(|&node| self.world.inject(&Action::Pause(node, micros)));
+        NO_OUTPUT
     }
 
     /// `hang a b 3s`, or `hang a`, until `free a`.
-    pub(super) fn hang(&mut self, words: &mut Words<'_>) -> Said {
-        let nodes = self.some(words)?;
+    pub(super) fn stall_disk(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let nodes = self.nodes(words)?;
         let time = if words.peek().is_some() { Some(words.time()?) } else { None };
         for node in nodes {
             match time {
-                Some(time) => self.world.act(&Action::Hang(node, time.as_micros() as u64)),
-                None => _ = self.world.hub.hang_disk(node),
+                Some(time) => self.world.inject(&Action::StallDisk(node, time.as_micros() as u64)),
+                None => _ = self.world.executor.stall_disk(node),
             }
         }
-        NOTHING
+        NO_OUTPUT
     }
 
     /// `free a b`.
-    pub(super) fn free(&mut self, words: &mut Words<'_>) -> Said {
-        let nodes = self.some(words)?;
-        nodes.iter().for_each(|&node| self.world.hub.free_disk(node));
-        NOTHING
+    pub(super) fn resume_disk(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let nodes = self.nodes(words)?;
+        nodes.iter().for_each(|&node| self.world.executor.resume_disk(node));
+        NO_OUTPUT
     }
 
     /// `fail-sync a`, or `fail-sync a losing`.
-    pub(super) fn fail_sync(&mut self, words: &mut Words<'_>) -> Said {
-        let (node, loses) = (self.one(words)?, words.take("losing"));
-        self.world.act(&Action::FailSync(node, loses));
-        NOTHING
+    pub(super) fn fail_sync(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let (node, loses) = (self.one_node(words)?, words.take("losing"));
+        self.world.inject(&Action::FailSync(node, loses));
+        NO_OUTPUT
     }
 
     /// `fail-write a`.
-    pub(super) fn fail_write(&mut self, words: &mut Words<'_>) -> Said {
-        let node = self.one(words)?;
-        self.world.act(&Action::FailWrite(node));
-        NOTHING
+    pub(super) fn fail_write(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let node = self.one_node(words)?;
+        self.world.inject(&Action::FailWrite(node));
+        NO_OUTPUT
     }
 }
 
-fn death(words: &mut Words<'_>) -> Result<Death, String> {
+fn mode(words: &mut Words<'_>) -> Result<CrashMode, String> {
     words.word()?.parse()
 }

@@ -45,11 +45,11 @@ impl Script {
     /// # Errors
     /// A block that does not end, say.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let mut parts = Vec::new();
+        let mut context = Vec::new();
         let mut lines = text.lines().enumerate().peekable();
         while let Some((number, line)) = lines.next() {
             if line.trim().is_empty() || line.starts_with('#') {
-                parts.push(Part::Other(line.to_owned()));
+                context.push(Part::Other(line.to_owned()));
                 continue;
             }
             let mut written = vec![line.to_owned()];
@@ -65,9 +65,9 @@ impl Script {
             }
             let blocks = blocks(number + 1, &written)?;
             let paragraph = Paragraph { line: number + 1, blocks, printed, written };
-            parts.push(Part::Paragraph(paragraph));
+            context.push(Part::Paragraph(paragraph));
         }
-        Ok(Self(parts))
+        Ok(Self(context))
     }
 
     pub(super) fn paragraphs(&self) -> impl Iterator<Item = &Paragraph> {
@@ -136,7 +136,7 @@ mod tests {
     const TEXT: &str = "# A story.\n\ngroup 3\nleader\n----\none leader\n\nrepeat 3\n  run 1s\n  # Why.\n  terms\nend\n----\none term\n\nheal\n";
 
     #[test]
-    fn a_script_is_written_as_it_was_read() {
+    fn script_round_trips() {
         let script = Script::parse(TEXT).unwrap();
         assert_eq!(script.to_string(), TEXT);
         let paragraphs: Vec<_> = script.paragraphs().collect();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_answer_replaces_the_old_one() {
+    fn new_output_replaces_expected_output() {
         let mut script = Script::parse(TEXT).unwrap();
         for paragraph in script.paragraphs_mut() {
             paragraph.printed = vec!["new".to_owned()];
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_end_and_do_not_nest() {
+    fn rejects_unterminated_and_nested_blocks() {
         assert!(Script::parse("repeat 3\nrun 1s\n").is_err());
         assert!(Script::parse("repeat 3\nrepeat 3\nend\nend\n").is_err());
         assert!(Script::parse("repeat x\nend\n").is_err());

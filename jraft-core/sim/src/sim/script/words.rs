@@ -20,8 +20,8 @@ impl<'a> Words<'a> {
     }
 
     /// The next word, if there is one and it will do.
-    pub(super) fn word_if(&mut self, will_do: impl FnOnce(&str) -> bool) -> Option<&'a str> {
-        self.0.next_if(|word| will_do(word))
+    pub(super) fn word_if(&mut self, predicate: impl FnOnce(&str) -> bool) -> Option<&'a str> {
+        self.0.next_if(|word| predicate(word))
     }
 
     /// The next word, which stays.
@@ -65,8 +65,8 @@ impl<'a> Words<'a> {
     }
 
     /// `within 3s`, or this much.
-    pub(super) fn within(&mut self, usual: Duration) -> Result<Duration, String> {
-        if self.take("within") { self.time() } else { Ok(usual) }
+    pub(super) fn within(&mut self, default: Duration) -> Result<Duration, String> {
+        if self.take("within") { self.time() } else { Ok(default) }
     }
 
     /// All that is left.
@@ -118,18 +118,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_units() {
+    fn durations_require_a_unit() {
         assert_eq!(time("20us"), Ok(Duration::from_micros(20)));
         assert_eq!(time("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(times("1s..3s"), Ok((Duration::from_secs(1), Duration::from_secs(3))));
         assert_eq!(micros("7ms"), Ok((7_000, 7_000)));
-        for wrong in ["5", "s", "5m", "-5s"] {
-            assert!(time(wrong).is_err(), "{wrong}");
+        for error in ["5", "s", "5m", "-5s"] {
+            assert!(time(error).is_err(), "{error}");
         }
     }
 
     #[test]
-    fn words_are_taken_if_they_fit() {
+    fn consumes_only_matching_words() {
         let mut words = Words::new("run 3 within 5s end");
         assert_eq!((words.take("stop"), words.take("run")), (false, true));
         assert_eq!((words.number(), words.number()), (Some(3), None));
@@ -140,8 +140,8 @@ mod tests {
     }
 
     #[test]
-    fn kinds_have_names() {
-        assert_eq!(kinds("vote,beat-answer"), Ok(vec![Kind::Vote, Kind::BeatAnswer]));
+    fn parses_message_kinds() {
+        assert_eq!(kinds("vote,beat-answer"), Ok(vec![Kind::Vote, Kind::HeartbeatResponse]));
         assert!(kinds("votes").is_err());
     }
 }

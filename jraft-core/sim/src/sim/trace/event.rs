@@ -43,10 +43,10 @@ pub enum Event {
     /// A process of the node starts.
     Boot {
         /// 1 for the first process of the node, 2 for the next one.
-        life: u64,
+        pid: u64,
     },
     /// The process ended: killed, without power, or shut down.
-    Death,
+    Exit,
     /// The starting node has read its log.
     LogRead {
         /// The index of the first entry; those before it are in the snapshot.
@@ -62,14 +62,14 @@ pub enum Event {
         vote: String,
     },
     /// Entries are on the disk for good.
-    LogAdded {
+    LogAppended {
         /// The index of the first one.
         first: u64,
         /// The term of each.
         terms: Vec<u64>,
     },
     /// The end of the log is gone from the disk for good.
-    LogCut {
+    LogTruncated {
         /// The index of the last entry that is left.
         last: u64,
     },
@@ -121,22 +121,22 @@ pub enum Event {
         request: Request,
     },
     /// The answer to a request leaves the node.
-    AnswerSent {
+    ResponseSent {
         /// The sender of the request.
         to: String,
         /// The request that is answered.
         request: Request,
         /// The answer.
-        answer: Answer,
+        response: Response,
     },
     /// The answer to a request of the node has arrived.
-    AnswerReceived {
+    ResponseReceived {
         /// The node that answers.
         from: String,
         /// The request that is answered.
         request: Request,
         /// The answer.
-        answer: Answer,
+        response: Response,
     },
     /// The state machine of the node applies an entry of a client.
     Applied {
@@ -169,9 +169,9 @@ pub struct State {
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Request {
     /// Would you vote for me?
-    PreVote(Candidacy),
+    PreVote(VoteRequest),
     /// Vote for me.
-    Vote(Candidacy),
+    Vote(VoteRequest),
     /// The leader is alive.
     Heartbeat(Append),
     /// Do you have this entry?
@@ -187,7 +187,7 @@ pub enum Request {
 
 /// What a candidate says of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Candidacy {
+pub struct VoteRequest {
     /// The term in which it stands; for a pre-vote, in which it would stand.
     pub term: u64,
     /// The index of its last entry.
@@ -213,7 +213,7 @@ pub struct Append {
 
 /// The answer to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct Response {
     /// The vote is granted, or the request accepted.
     pub granted: bool,
     /// The term of the node that answers.
@@ -233,10 +233,10 @@ impl Message {
         let (from, to, request) = match request {
             RaftRequest::RequestVote(vote) => {
                 let (term, last) = (vote.term.0, vote.last_log);
-                let candidacy =
-                    Candidacy { term, last_index: last.index.0, last_term: last.term.0 };
+                let vote_request =
+                    VoteRequest { term, last_index: last.index.0, last_term: last.term.0 };
                 let kind = if vote.pre_vote { Request::PreVote } else { Request::Vote };
-                (&vote.server, &vote.peer, kind(candidacy))
+                (&vote.server, &vote.peer, kind(vote_request))
             }
             RaftRequest::AppendEntries(append) => {
                 let sent = Append {
@@ -267,10 +267,10 @@ impl Message {
     }
 }
 
-impl Answer {
+impl Response {
     /// An answer as the trace tells it.
-    pub(super) const fn of(answer: &RaftResponse) -> Option<Self> {
-        let (granted, term) = match answer {
+    pub(super) const fn of(response: &RaftResponse) -> Option<Self> {
+        let (granted, term) = match response {
             RaftResponse::RequestVote(vote) => (vote.granted, vote.term),
             RaftResponse::AppendEntries(append) => (append.success, append.term),
             RaftResponse::TimeoutNow(now) => (now.success, now.term),

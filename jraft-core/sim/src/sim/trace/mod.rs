@@ -14,8 +14,8 @@ use jraft_core::PeerId;
 use jraft_core::storage::RaftMeta;
 use parking_lot::Mutex;
 
-use self::event::{Answer, Event, Line, Message, State};
-use super::hub::Hub;
+use self::event::{Event, Line, Message, Response, State};
+use super::executor::Executor;
 use super::plan::Plan;
 use crate::checks::Seen;
 use crate::checks::disk_log::Part;
@@ -28,13 +28,13 @@ pub struct Trace(Option<Arc<Mutex<Writer>>>);
 
 struct Writer {
     out: Box<dyn Write + Send>,
-    nodes: Vec<Known>,
+    nodes: Vec<NodeInfo>,
     /// The first error; nothing is written behind it.
     failed: Option<io::Error>,
 }
 
 /// What the trace knows of a node.
-struct Known {
+struct NodeInfo {
     name: String,
     /// The state that was written last.
     state: Option<State>,
@@ -79,13 +79,13 @@ impl Trace {
     }
 
     /// The first line: the plan, and the names of the nodes.
-    pub(super) fn begins(&self, plan: &Plan, peers: &[PeerId]) {
+    pub(super) fn write_header(&self, plan: &Plan, peers: &[PeerId]) {
         let Some(writer) = &self.0 else { return };
         let names: Vec<String> = peers.iter().map(PeerId::to_string).collect();
-        let known = |name: &String| Known { name: name.clone(), state: None };
+        let known = |name: &String| NodeInfo { name: name.clone(), state: None };
         writer.lock().nodes = names.iter().map(known).collect();
         let (voters, learners) = names.split_at(plan.nodes - plan.learners);
-        let is_member = |name: &&String| names[..plan.nodes - plan.strangers].contains(name);
+        let is_member = |name: &&String| names[..plan.nodes - plan.non_members].contains(name);
         let members = |of: &[String]| of.iter().filter(is_member).cloned().collect();
         let event = Event::Group {
             seed: plan.seed,
@@ -97,7 +97,7 @@ impl Trace {
     }
 
     /// The last line.
-    pub(super) fn ends(&self, now: u64, violation: Option<String>) {
+    pub(super) fn write_footer(&self, now: u64, violation: Option<String>) {
         let violation = violation.unwrap_or_default();
         self.write(now, None, || Event::End { violation });
     }
@@ -109,16 +109,16 @@ impl Trace {
     }
 
     /// Something that the checks see, too.
-    pub(super) fn sees(&self, now: u64, seen: &Seen<'_>) {
+    pub(super) fn observe(&self, now: u64, seen: &Seen<'_>) {
         let Some(writer) = &self.0 else { return };
         let mut writer = writer.lock();
         let (node, event) = match seen {
             Seen::Looked { node, inside } => return writer.state(now, *node, *inside),
             Seen::Started { node, epoch } => {
                 writer.nodes[*node].state = None;
-                (*node, Event::Boot { life: *epoch })
+                (*node, Event::Boot { pid: *epoch })
             }
-            Seen::Died { node } => (*node, Event::Death),
+            Seen::Died { node } => (*node, Event::Exit),
             Seen::Applies { node, mark, .. } => {
                 let (index, term) = (mark.id.index.0, mark.id.term.0);
                 (*node, Event::Applied { index, term })
@@ -132,14 +132,14 @@ impl Trace {
                 (*node, Event::RequestReceived { from, request })
             }
             Seen::Answers { node, request, answer, .. } => {
-                let told = Message::of(request).zip(Answer::of(answer));
-                let Some((Message { from, request, .. }, answer)) = told else { return };
-                (*node, Event::AnswerSent { to: from, request, answer })
+                let converted = Message::of(request).zip(Response::of(answer));
+                let Some((Message { from, request, .. }, answer)) = converted else { return };
+                (*node, Event::ResponseSent { to: from, request, response: answer })
             }
             Seen::Answered { node, request, answer } => {
-                let told = Message::of(request).zip(Answer::of(answer));
-                let Some((Message { to, request, .. }, answer)) = told else { return };
-                (*node, Event::AnswerReceived { from: to, request, answer })
+                let converted = Message::of(request).zip(Response::of(answer));
+                let Some((Message { to, request, .. }, answer)) = converted else { return };
+                (*node, Event::ResponseReceived { from: to, request, response: answer })
             }
             Seen::Loads { node, last, .. } => {
                 (*node, Event::SnapshotLoaded { index: last.index.0, term: last.term.0 })
@@ -151,10 +151,15 @@ impl Trace {
     }
 
     /// From now on the disk of a node tells what it keeps.
-    pub(super) fn listen_to(&self, disk: &Mutex<Record>, node: usize, hub: &Arc<Hub>) {
+    pub(super) fn subscribe_to_disk(
+        &self,
+        disk: &Mutex<Record>,
+        node: usize,
+        executor: &Arc<Executor>,
+    ) {
         if self.is_on() {
-            let (trace, hub) = (self.clone(), Arc::clone(hub));
-            disk.lock().listen(move |change| trace.durable(hub.now(), node, change));
+            let (trace, executor) = (self.clone(), Arc::clone(executor));
+            disk.lock().listen(move |change| trace.durable(executor.now(), node, change));
         }
     }
 
@@ -162,9 +167,9 @@ impl Trace {
         self.write(now, Some(node), || match change {
             Durable::LogAdded(marks) => {
                 let first = marks.first().map_or(0, |mark| mark.id.index.0);
-                Event::LogAdded { first, terms: terms(marks) }
+                Event::LogAppended { first, terms: terms(marks) }
             }
-            Durable::LogCut(last) => Event::LogCut { last: last.0 },
+            Durable::LogCut(last) => Event::LogTruncated { last: last.0 },
             Durable::LogCompacted(first) => Event::LogCompacted { first: first.0 },
             Durable::LogReset(next) => Event::LogReset { next: next.0 },
             Durable::Snapshot(last) => {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
-use super::event::{Append, Candidacy, Request};
+use super::event::{Append, Request, VoteRequest};
 use super::*;
 use crate::sim::run::{run, run_traced};
 
@@ -57,7 +57,7 @@ fn trace() -> &'static (Vec<Line>, u64) {
         let trace = Trace::to(file.clone());
         let report = run_traced(&plan(), false, &trace).unwrap();
         trace.finish().unwrap();
-        assert_eq!(report.broken, None);
+        assert_eq!(report.violation, None);
         let text = String::from_utf8(file.0.lock().clone()).unwrap();
         (text.lines().map(|line| serde_json::from_str(line).unwrap()).collect(), report.digest)
     })
@@ -88,20 +88,20 @@ impl Node {
     }
 
     /// Takes over what happened to it, after a look at whether it could.
-    fn take(&mut self, me: &str, event: &Event) {
+    fn apply(&mut self, me: &str, event: &Event) {
         assert_eq!(self.up, !matches!(event, Event::Boot { .. }), "{me}: {event:?}");
         match event.clone() {
             Event::Boot { .. } => self.up = true,
-            Event::Death => self.up = false,
+            Event::Exit => self.up = false,
             Event::LogRead { first, terms } => {
                 assert_eq!((first, terms), (1, self.log.clone()), "{me}")
             }
             Event::VoteRead { term, vote } => assert_eq!((term, vote), self.vote, "{me}"),
-            Event::LogAdded { first, terms } => {
+            Event::LogAppended { first, terms } => {
                 assert_eq!(first, self.log.len() as u64 + 1, "{me}");
                 self.log.extend(terms);
             }
-            Event::LogCut { last } => {
+            Event::LogTruncated { last } => {
                 assert!(last < self.log.len() as u64, "{me}");
                 self.log.truncate(last as usize);
             }
@@ -111,11 +111,11 @@ impl Node {
             }
             Event::State(state) => self.committed = state.committed,
             Event::Applied { index, .. } => assert!(index <= self.committed, "{me}: {index}"),
-            Event::RequestSent { request: Request::Vote(Candidacy { term, .. }), .. } => {
+            Event::RequestSent { request: Request::Vote(VoteRequest { term, .. }), .. } => {
                 assert!(self.votes.contains(&(term, me.to_owned())), "{me}: {term}");
             }
-            Event::AnswerSent { to, request, answer } if answer.granted => match request {
-                Request::Vote(Candidacy { term, .. }) => {
+            Event::ResponseSent { to, request, response } if response.granted => match request {
+                Request::Vote(VoteRequest { term, .. }) => {
                     assert!(self.votes.contains(&(term, to)), "{me}: {event:?}");
                 }
                 Request::Entries(sent) => assert!(self.holds(&sent), "{me}: {event:?}"),
@@ -128,25 +128,25 @@ impl Node {
 
 #[test]
 #[ignore = "takes some seconds"]
-fn what_a_trace_says_of_disks_is_what_nodes_read_and_promise() {
+fn disk_events_match_recovery_and_acknowledgements() {
     let (lines, _) = trace();
     let mut nodes: BTreeMap<&str, Node> = BTreeMap::new();
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     for line in lines {
         let Some(me) = line.node.as_deref() else { continue };
         let node = nodes.entry(me).or_default();
-        node.take(me, &line.event);
+        node.apply(me, &line.event);
         let kind = match &line.event {
             Event::LogRead { terms, .. } if !terms.is_empty() => "read",
-            Event::LogCut { .. } => "cut",
+            Event::LogTruncated { .. } => "cut",
             Event::VoteSaved { .. } => "saved",
             Event::Applied { .. } => "applied",
             _ => continue,
         };
         *counts.entry(kind).or_default() += 1;
     }
-    let least = [("read", 5), ("cut", 1), ("saved", 6), ("applied", 300)];
-    assert!(least.iter().all(|(kind, least)| counts.get(kind) >= Some(least)), "{counts:?}");
+    let minimum = [("read", 5), ("cut", 1), ("saved", 6), ("applied", 300)];
+    assert!(minimum.iter().all(|(kind, minimum)| counts.get(kind) >= Some(minimum)), "{counts:?}");
     let logs: Vec<&Vec<u64>> = nodes.values().map(|node| &node.log).collect();
     assert!(logs.len() == 3 && logs.iter().all(|log| *log == logs[0]), "equal in the end");
 }
@@ -154,7 +154,7 @@ fn what_a_trace_says_of_disks_is_what_nodes_read_and_promise() {
 /// Nothing arrives that was not sent before.
 #[test]
 #[ignore = "takes some seconds"]
-fn a_trace_has_both_ends_of_a_message() {
+fn every_received_message_was_sent() {
     let (lines, _) = trace();
     let (mut sent, mut arrived) = (BTreeSet::new(), (0, 0));
     for Line { node, event, .. } in lines {
@@ -163,15 +163,15 @@ fn a_trace_has_both_ends_of_a_message() {
             Event::RequestSent { to, request } => {
                 sent.insert(format!("{me} {to} {request:?}"));
             }
-            Event::AnswerSent { to, request, answer } => {
-                sent.insert(format!("{me} {to} {request:?} {answer:?}"));
+            Event::ResponseSent { to, request, response } => {
+                sent.insert(format!("{me} {to} {request:?} {response:?}"));
             }
             Event::RequestReceived { from, request } => {
                 assert!(sent.contains(&format!("{from} {me} {request:?}")), "{request:?}");
                 arrived.0 += 1;
             }
-            Event::AnswerReceived { from, request, answer } => {
-                let message = format!("{from} {me} {request:?} {answer:?}");
+            Event::ResponseReceived { from, request, response } => {
+                let message = format!("{from} {me} {request:?} {response:?}");
                 assert!(sent.contains(&message), "{message}");
                 arrived.1 += 1;
             }
@@ -183,7 +183,7 @@ fn a_trace_has_both_ends_of_a_message() {
 
 #[test]
 #[ignore = "takes some seconds"]
-fn a_trace_has_a_first_and_a_last_line_and_changes_nothing() {
+fn has_header_and_footer_and_preserves_digest() {
     let (lines, digest) = trace();
     assert_eq!(run(&plan(), false).unwrap().digest, *digest);
     let Event::Group { seed: 5, voters, learners, options } = &lines[0].event else {
@@ -197,7 +197,7 @@ fn a_trace_has_a_first_and_a_last_line_and_changes_nothing() {
 }
 
 #[test]
-fn a_trace_that_cannot_be_written_is_an_error() {
+fn reports_write_error() {
     struct Full;
     impl Write for Full {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
@@ -208,7 +208,7 @@ fn a_trace_that_cannot_be_written_is_an_error() {
             Ok(())
         }
     }
-    let plan = Plan { hurt: 10, nodes: 1, ..Plan::default() };
+    let plan = Plan { fault_ms: 10, nodes: 1, ..Plan::default() };
     let trace = Trace::to(Full);
     run_traced(&plan, false, &trace).unwrap();
     assert_eq!(trace.finish().unwrap_err().to_string(), "no room");

@@ -1,7 +1,7 @@
 //! The ways to a verdict agree: on short histories with a search that tries every order and remembers nothing, on
 //! longer ones with each other.
 
-use super::support::{CounterOp, Dice, Load, RegisterOp, counter, register};
+use super::support::{CounterOp, Load, RegisterOp, SimRng, counter, register};
 use crate::checks::linear::counter::add_up;
 use crate::checks::linear::{
     Budget, Counter, End, Model, OpOf, Operation, Register, RegisterAnswer, RegisterCall, check,
@@ -48,58 +48,58 @@ pub(super) fn brute<M: Model>(model: &M, history: &[OpOf<M>]) -> bool {
     any_order(model, history, &mut vec![false; history.len()], &model.initial())
 }
 
-pub(super) fn load(dice: &mut Dice) -> Load {
-    let operations = 2 + dice.index(6);
-    Load { clients: 2 + dice.index(3), operations, unknown: 30, failed: 8 }
+pub(super) fn load(rng: &mut SimRng) -> Load {
+    let operations = 2 + rng.index(6);
+    Load { clients: 2 + rng.index(3), operations, unknown: 30, failed: 8 }
 }
 
 /// Makes other times, with many that are equal, or another end. Values stay unique.
 pub(super) fn spoil<C, A: Clone>(
     history: &mut [Operation<C, A>],
-    dice: &mut Dice,
-    lie: impl Fn(&mut Dice, &C) -> A,
+    rng: &mut SimRng,
+    lie: impl Fn(&mut SimRng, &C) -> A,
 ) {
     let latest = 2 * history.len() as u64;
-    for _ in 0..dice.below(4) {
-        let place = dice.index(history.len());
+    for _ in 0..rng.below(4) {
+        let place = rng.index(history.len());
         let operation = &mut history[place];
-        match dice.below(4) {
+        match rng.below(4) {
             0 => operation.ended = End::Failed,
             1 => operation.ended = End::Unknown,
             2 => {
-                let answer = lie(dice, &operation.call);
+                let answer = lie(rng, &operation.call);
                 operation.ended =
-                    End::Answered { at: operation.invoked + dice.below(latest), answer };
+                    End::Answered { at: operation.invoked + rng.below(latest), answer };
             }
             _ => {
-                operation.invoked = dice.below(latest);
+                operation.invoked = rng.below(latest);
                 if let End::Answered { at, .. } = &mut operation.ended {
-                    *at = operation.invoked + dice.below(latest);
+                    *at = operation.invoked + rng.below(latest);
                 }
             }
         }
     }
 }
 
-fn spoiled_register(load: Load, swaps: u64, dice: &mut Dice) -> Vec<RegisterOp> {
-    let mut history = register(load, swaps, dice);
+fn spoiled_register(load: Load, swaps: u64, rng: &mut SimRng) -> Vec<RegisterOp> {
+    let mut history = register(load, swaps, rng);
     let highest = history.len() as u64 + 1;
-    spoil(&mut history, dice, |dice, call| match call {
+    spoil(&mut history, rng, |rng, call| match call {
         RegisterCall::Read => {
-            let value = dice.below(highest + 1);
+            let value = rng.below(highest + 1);
             RegisterAnswer::Value((value > 0).then_some(value))
         }
         RegisterCall::Write(_) => RegisterAnswer::Written,
-        RegisterCall::CompareAndSet { .. } => RegisterAnswer::Swapped(dice.percent(50)),
+        RegisterCall::CompareAndSet { .. } => RegisterAnswer::Swapped(rng.percent(50)),
     });
     history
 }
 
-fn spoiled_counter(most: u64, dice: &mut Dice) -> Vec<CounterOp> {
-    let load = load(dice);
-    let mut history = counter(load, most, dice);
+fn spoiled_counter(most: u64, rng: &mut SimRng) -> Vec<CounterOp> {
+    let load = load(rng);
+    let mut history = counter(load, most, rng);
     let highest = history.len() as u64 * most;
-    spoil(&mut history, dice, |dice, _| dice.below(highest + 1));
+    spoil(&mut history, rng, |rng, _| rng.below(highest + 1));
     history
 }
 
@@ -118,8 +118,8 @@ pub(super) fn assert_mixed(right: u64, rounds: u64) {
 fn the_register_agrees_with_all_orders() {
     let mut right = 0;
     for seed in 0..ROUNDS {
-        let dice = &mut Dice::new(seed);
-        let history = spoiled_register(load(dice), [0, 30, 60][dice.index(3)], dice);
+        let rng = &mut SimRng::new(seed);
+        let history = spoiled_register(load(rng), [0, 30, 60][rng.index(3)], rng);
         let expected = brute(&Register, &history);
         right += u64::from(expected);
         let searched = check(&Register, &history, Budget::default());
@@ -137,7 +137,7 @@ fn the_register_agrees_with_all_orders() {
 fn the_counter_agrees_with_all_orders() {
     let mut right = 0;
     for seed in 0..ROUNDS {
-        let history = spoiled_counter(3, &mut Dice::new(seed));
+        let history = spoiled_counter(3, &mut SimRng::new(seed));
         let expected = brute(&Counter, &history);
         right += u64::from(expected);
         let searched = check(&Counter, &history, Budget::default());
@@ -152,7 +152,7 @@ fn the_counter_agrees_with_all_orders() {
 fn adding_up_ones_finds_what_all_orders_find() {
     let mut right = 0;
     for seed in 0..ROUNDS {
-        let history = spoiled_counter(1, &mut Dice::new(seed));
+        let history = spoiled_counter(1, &mut SimRng::new(seed));
         let expected = brute(&Counter, &history);
         right += u64::from(expected);
         let sums = add_up(&history);
@@ -165,8 +165,8 @@ fn adding_up_ones_finds_what_all_orders_find() {
 fn zones_of_reads_and_writes_find_what_all_orders_find() {
     let mut right = 0;
     for seed in 0..ROUNDS {
-        let dice = &mut Dice::new(seed);
-        let history = spoiled_register(load(dice), 0, dice);
+        let rng = &mut SimRng::new(seed);
+        let history = spoiled_register(load(rng), 0, rng);
         let expected = brute(&Register, &history);
         right += u64::from(expected);
         let zones = narrowed(&history);
@@ -180,9 +180,9 @@ fn search_and_zones_agree_on_longer_histories() {
     let rounds = 200;
     let mut right = 0;
     for seed in 0..rounds {
-        let dice = &mut Dice::new(seed);
-        let load = Load { clients: 3, operations: 60 + dice.index(100), unknown: 2, failed: 5 };
-        let history = spoiled_register(load, 0, dice);
+        let rng = &mut SimRng::new(seed);
+        let load = Load { clients: 3, operations: 60 + rng.index(100), unknown: 2, failed: 5 };
+        let history = spoiled_register(load, 0, rng);
         let expected = narrowed(&history).is_ok();
         right += u64::from(expected);
         let searched = check(&Register, &history, Budget::default());

@@ -1,7 +1,7 @@
 //! A model whose few states come back again and again by many ways: what the search remembers is put to the test.
 
 use super::agree::{assert_mixed, brute, load, spoil};
-use super::support::{Dice, Load, Object, play};
+use super::support::{Load, Object, SimRng, play};
 use crate::checks::linear::{Budget, Model, OpOf, Verdict, check};
 
 /// A number below three.
@@ -41,11 +41,11 @@ impl Object for Dial {
     }
 }
 
-fn dial(load: Load, dice: &mut Dice) -> Vec<OpOf<Dial>> {
-    play(&Dial, load, dice, |dice, _, _| match dice.below(10) {
+fn dial(load: Load, rng: &mut SimRng) -> Vec<OpOf<Dial>> {
+    play(&Dial, load, rng, |rng, _, _| match rng.below(10) {
         0..4 => DialCall::Read,
-        4..8 => DialCall::Turn(1 + dice.below(2)),
-        _ => DialCall::Set(dice.below(3)),
+        4..8 => DialCall::Turn(1 + rng.below(2)),
+        _ => DialCall::Set(rng.below(3)),
     })
 }
 
@@ -53,12 +53,12 @@ fn dial(load: Load, dice: &mut Dice) -> Vec<OpOf<Dial>> {
 fn the_search_agrees_with_all_orders_where_states_come_back() {
     let (rounds, mut right) = (20_000, 0);
     for seed in 0..rounds {
-        let dice = &mut Dice::new(seed);
-        let mut history = dial(Load { unknown: 15, ..load(dice) }, dice);
+        let rng = &mut SimRng::new(seed);
+        let mut history = dial(Load { unknown: 15, ..load(rng) }, rng);
         // One lie of three is true.
         for _ in 0..3 {
-            spoil(&mut history, dice, |dice, call| match call {
-                DialCall::Read => Some(dice.below(3)),
+            spoil(&mut history, rng, |rng, call| match call {
+                DialCall::Read => Some(rng.below(3)),
                 DialCall::Turn(_) | DialCall::Set(_) => None,
             });
         }
@@ -74,7 +74,7 @@ fn the_search_agrees_with_all_orders_where_states_come_back() {
 fn a_long_history_is_right_though_it_was_in_each_state_before() {
     for seed in 0..20 {
         let load = Load { clients: 3, operations: 400, unknown: 0, failed: 0 };
-        let history = dial(load, &mut Dice::new(seed));
+        let history = dial(load, &mut SimRng::new(seed));
         assert_eq!(check(&Dial, &history, Budget::default()), Verdict::Linearizable, "{seed}");
     }
 }

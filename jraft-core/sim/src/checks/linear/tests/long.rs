@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::support::{CounterOp, Dice, Load, RegisterOp, counter, register};
+use super::support::{CounterOp, Load, RegisterOp, SimRng, counter, register};
 use crate::checks::linear::{
     Budget, Counter, End, Register, RegisterAnswer, RegisterCall, Verdict, check, check_counter,
     check_registers,
@@ -43,7 +43,7 @@ fn loads() -> impl Iterator<Item = (String, Load, u64, u64)> {
 #[test]
 fn long_histories_that_are_right_are_found_right() {
     for (what, load, swaps, seed) in loads() {
-        let history = register(load, swaps, &mut Dice::new(seed));
+        let history = register(load, swaps, &mut SimRng::new(seed));
         assert_eq!(judge(&format!("right, {what}"), &history), Verdict::Linearizable, "{what}");
     }
 }
@@ -72,7 +72,7 @@ fn make_stale(history: &mut [RegisterOp]) {
 #[test]
 fn a_stale_read_at_the_end_of_a_long_history_is_found() {
     for (what, load, swaps, seed) in loads() {
-        let mut history = register(load, swaps, &mut Dice::new(seed));
+        let mut history = register(load, swaps, &mut SimRng::new(seed));
         make_stale(&mut history);
         assert!(judge(&format!("stale, {what}"), &history).is_violation(), "{what}");
     }
@@ -80,7 +80,7 @@ fn a_stale_read_at_the_end_of_a_long_history_is_found() {
 
 #[test]
 fn an_early_read_in_a_long_history_is_found_with_and_without_what_unique_values_tell() {
-    let mut history = register(Load { unknown: 0, ..LONG }, 30, &mut Dice::new(4));
+    let mut history = register(Load { unknown: 0, ..LONG }, 30, &mut SimRng::new(4));
     let last = history.iter().rev().find_map(|operation| operation.call.brings());
     let read = history.iter().position(|operation| operation.call == RegisterCall::Read).unwrap();
     let at = history[read].invoked + 1;
@@ -91,7 +91,7 @@ fn an_early_read_in_a_long_history_is_found_with_and_without_what_unique_values_
 
 #[test]
 fn two_winners_in_a_long_history_are_found() {
-    let mut history = register(LONG, 40, &mut Dice::new(5));
+    let mut history = register(LONG, 40, &mut SimRng::new(5));
     let winner = |operation: &&RegisterOp| {
         matches!(operation.ended, End::Answered { answer: RegisterAnswer::Swapped(true), .. })
     };
@@ -108,7 +108,7 @@ fn more_refusals_than_anything_explains_are_found() {
     // The worst for the search: all ways to use the unknown ones up are tried. It bears fewer of them.
     let bearable = |load: &Load, swaps| load.clients == 5 && load.unknown + swaps < 50;
     for (what, load, swaps, seed) in loads().filter(|(_, load, swaps, _)| bearable(load, *swaps)) {
-        let mut history = register(load, swaps, &mut Dice::new(seed));
+        let mut history = register(load, swaps, &mut SimRng::new(seed));
         let unknown = history.iter().filter(|operation| operation.ended == End::Unknown).count();
         let mut now = history.iter().filter_map(RegisterOp::answered_at).max().unwrap();
         for value in (10_000_u64..).step_by(2).take(unknown + 1) {
@@ -145,7 +145,7 @@ fn a_long_count_is_right_until_an_addition_is_lost_or_applied_twice() {
         let search = |kind: &str, history: &[CounterOp]| {
             timed(&what(kind), || check(&Counter, history, Budget::default()))
         };
-        let history = counter(Load { unknown, ..LONG }, most, &mut Dice::new(6));
+        let history = counter(Load { unknown, ..LONG }, most, &mut SimRng::new(6));
         assert_eq!(judge("right", &history), Verdict::Linearizable);
 
         let mut less = history.clone();
@@ -163,8 +163,11 @@ fn a_long_count_is_right_until_an_addition_is_lost_or_applied_twice() {
 #[test]
 fn too_much_at_once_is_inconclusive_and_nothing_else() {
     // 24 writes at once, and a read of what nobody wrote among them: all sets of them are tried.
-    let mut history =
-        register(Load { clients: 1, unknown: 0, failed: 0, operations: 24 }, 0, &mut Dice::new(7));
+    let mut history = register(
+        Load { clients: 1, unknown: 0, failed: 0, operations: 24 },
+        0,
+        &mut SimRng::new(7),
+    );
     for (value, operation) in (1..).zip(&mut history) {
         operation.call = RegisterCall::Write(value);
         operation.invoked = 1;

@@ -10,9 +10,9 @@ pub(super) type RegisterOp = OpOf<Register>;
 pub(super) type CounterOp = OpOf<Counter>;
 
 /// Numbers that are the same in every run.
-pub(super) struct Dice(Box<dyn FnMut() -> u64 + Send>);
+pub(super) struct SimRng(Box<dyn FnMut() -> u64 + Send>);
 
-impl Dice {
+impl SimRng {
     pub(super) fn new(seed: u64) -> Self {
         Self(SeededRng::new(seed).stream("histories"))
     }
@@ -72,8 +72,8 @@ pub(super) struct Load {
 pub(super) fn play<M: Object>(
     model: &M,
     load: Load,
-    dice: &mut Dice,
-    mut ask: impl FnMut(&mut Dice, &M::State, u64) -> M::Call,
+    rng: &mut SimRng,
+    mut ask: impl FnMut(&mut SimRng, &M::State, u64) -> M::Call,
 ) -> Vec<OpOf<M>> {
     let mut history: Vec<OpOf<M>> = Vec::new();
     let mut state = model.initial();
@@ -85,24 +85,24 @@ pub(super) fn play<M: Object>(
     let mut now = 0;
     while history.len() < load.operations || clients.iter().any(Option::is_some) {
         now += 1;
-        if !adrift.is_empty() && dice.percent(5) {
-            let operation = adrift.swap_remove(dice.index(adrift.len()));
+        if !adrift.is_empty() && rng.percent(5) {
+            let operation = adrift.swap_remove(rng.index(adrift.len()));
             state = model.act(&state, &history[operation].call).0;
         }
-        let client = dice.index(load.clients);
+        let client = rng.index(load.clients);
         clients[client] = match clients[client].take() {
             None if history.len() == load.operations => None,
             None => {
-                let call = ask(dice, &state, history.len() as u64 + 1);
+                let call = ask(rng, &state, history.len() as u64 + 1);
                 let client = u32::try_from(client).unwrap();
                 history.push(Operation { client, call, invoked: now, ended: End::Unknown });
                 Some((history.len() - 1, None))
             }
-            Some((operation, None)) if dice.percent(load.failed) => {
+            Some((operation, None)) if rng.percent(load.failed) => {
                 history[operation].ended = End::Failed;
                 None
             }
-            Some((operation, None)) if dice.percent(load.unknown.div_ceil(2)) => {
+            Some((operation, None)) if rng.percent(load.unknown.div_ceil(2)) => {
                 adrift.push(operation);
                 None
             }
@@ -111,7 +111,7 @@ pub(super) fn play<M: Object>(
                 state = after;
                 Some((operation, Some(answer)))
             }
-            Some((_, Some(_))) if dice.percent(load.unknown / 2) => None,
+            Some((_, Some(_))) if rng.percent(load.unknown / 2) => None,
             Some((operation, Some(answer))) => {
                 history[operation].ended = End::Answered { at: now, answer };
                 None
@@ -122,13 +122,13 @@ pub(super) fn play<M: Object>(
 }
 
 /// Reads and writes, and of a hundred so many compare-and-sets.
-pub(super) fn register(load: Load, swaps: u64, dice: &mut Dice) -> Vec<RegisterOp> {
-    play(&Register, load, dice, |dice, state, fresh| {
-        if dice.percent(swaps) {
-            let guess = Some(fresh.saturating_sub(1 + dice.below(20)).max(1));
-            let expected = if dice.percent(70) { *state } else { guess };
+pub(super) fn register(load: Load, swaps: u64, rng: &mut SimRng) -> Vec<RegisterOp> {
+    play(&Register, load, rng, |rng, state, fresh| {
+        if rng.percent(swaps) {
+            let guess = Some(fresh.saturating_sub(1 + rng.below(20)).max(1));
+            let expected = if rng.percent(70) { *state } else { guess };
             RegisterCall::CompareAndSet { expected, new: fresh }
-        } else if dice.percent(50) {
+        } else if rng.percent(50) {
             RegisterCall::Read
         } else {
             RegisterCall::Write(fresh)
@@ -137,9 +137,9 @@ pub(super) fn register(load: Load, swaps: u64, dice: &mut Dice) -> Vec<RegisterO
 }
 
 /// Additions of one up to `most`, and reads.
-pub(super) fn counter(load: Load, most: u64, dice: &mut Dice) -> Vec<CounterOp> {
-    play(&Counter, load, dice, |dice, _, _| match dice.percent(30) {
+pub(super) fn counter(load: Load, most: u64, rng: &mut SimRng) -> Vec<CounterOp> {
+    play(&Counter, load, rng, |rng, _, _| match rng.percent(30) {
         true => CounterCall::Read,
-        false => CounterCall::Add(1 + dice.below(most)),
+        false => CounterCall::Add(1 + rng.below(most)),
     })
 }

@@ -1,0 +1,133 @@
+//! A companion goes with each client that an application brings along. It gives every command a number before the client's member gets it. So the
+//! checks know of each command where it was applied, how often, and what its client was told.
+
+use std::sync::Arc;
+
+use jraft_core::sim::{ClientInterceptor, Tell};
+use jraft_core::task::{RawHandle, RawProposal};
+use jraft_core::{ProposeError, RaftError, Rejection, RequestId};
+use parking_lot::Mutex;
+
+use super::checker::hash_of;
+use crate::checks::linear::End;
+use crate::sim::executor::ProcessId;
+use crate::sim::observer::Observer;
+use crate::sim::workload::command::{Call, Command, Output};
+use crate::sim::workload::forwarding::{AttemptChecker, AttemptOutcome};
+use crate::sim::workload::history::History;
+use crate::sim::workload::requests::Attempt;
+
+/// See the [module](self).
+#[derive(Clone)]
+pub(crate) struct Interceptor {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) history: Arc<History>,
+    pub(crate) pid: ProcessId,
+    /// The number of the client.
+    pub(crate) client: u32,
+    pub(crate) member: RawHandle,
+    /// When it has asked its member last, as the number of a poll, and how often since then.
+    pub(crate) calls: Arc<Mutex<(u64, u32)>>,
+}
+
+/// A client that asks so often in one poll never ends it.
+const MAX_CALLS_PER_POLL: u32 = 10_000;
+
+impl Interceptor {
+    /// Counts what the client asks. A poll that never ends would stop the world.
+    fn count(&self) {
+        let (poll, mut calls) = (self.observer.executor.polls(), self.calls.lock());
+        *calls = if calls.0 == poll { (poll, calls.1 + 1) } else { (poll, 1) };
+        assert!(calls.1 < MAX_CALLS_PER_POLL, "it asks {MAX_CALLS_PER_POLL} times without a pause");
+    }
+
+    fn begin(&self, call: Call) -> u64 {
+        self.history.begin(self.client, 0, call, self.observer.executor.now())
+    }
+
+    /// Hears what becomes of an operation, and tells the client.
+    async fn await_result(self, proposal: RawProposal, proposed: Proposed, tell: Tell) {
+        let Self { observer, history, pid, client, member, .. } = self;
+        let Proposed { number, attempt, has_id } = proposed;
+        let result = proposal.with_index().await;
+        let at = observer.executor.now();
+        if let Err(error) = &result {
+            observer
+                .timeline
+                .note(at, Some(pid.node), || format!("client {client} is told: {error}"));
+        }
+        let outcome = result.clone().map(|(reply, at)| (Output::app_reply(&reply), at));
+        observer.executor.note(outcome.as_ref().map_or(0, |(answer, _)| hash_of(answer)));
+        tell(outcome);
+        if has_id && result.as_ref().is_err_and(is_client_error) {
+            return observer.requests.iter().for_each(|requests| requests.ended(attempt));
+        }
+        let checker = AttemptChecker {
+            observer,
+            history: Arc::clone(&history),
+            attempt,
+            pid,
+            number,
+            member,
+        };
+        match checker.check(result).await {
+            AttemptOutcome::Answered(answer) => history.end(number, End::Answered { at, answer }),
+            AttemptOutcome::Refused if !has_id => history.end(number, End::Failed),
+            // The client may repeat it.
+            AttemptOutcome::Refused | AttemptOutcome::Unknown => {}
+        }
+    }
+}
+
+/// A command that a member has been given.
+struct Proposed {
+    number: u64,
+    attempt: Attempt,
+    has_id: bool,
+}
+
+impl ClientInterceptor for Interceptor {
+    fn propose(&self, id: Option<RequestId>, command: &[u8], version: u32, tell: Tell) {
+        let (executor, Some(requests)) = (&self.observer.executor, &self.observer.requests) else {
+            return;
+        };
+        self.count();
+        // The same seed must give the same history.
+        executor.note(hash_of(command));
+        let begin = || self.begin(Call::App);
+        // A repeated request is the same operation.
+        let number = id.map_or_else(begin, |id| requests.number_of(id, begin));
+        let command = Command { number, key: 0, call: Call::App }.encode_with(command);
+        let attempt = requests.begin(number, id, self.pid, executor.now());
+        let proposal = self.member.propose_version(id, &command, version);
+        let proposed = Proposed { number, attempt, has_id: id.is_some() };
+        let task = self.clone().await_result(proposal, proposed, tell);
+        executor.spawn(Some(self.pid), "request", Box::pin(task));
+    }
+
+    /// Such a command is a mistake of its client, which may try it again for ever.
+    fn refused(&self, error: &Rejection) {
+        panic!("a command: {error}");
+    }
+
+    fn read(&self) -> Box<dyn FnOnce() + Send> {
+        self.count();
+        let (number, Self { observer, history, pid, .. }) =
+            (self.begin(Call::AppRead), self.clone());
+        Box::new(move || {
+            if let Some(answer) = observer.table(pid).and_then(|table| table.read(0, Call::AppRead))
+            {
+                history.end(number, End::Answered { at: observer.executor.now(), answer });
+            }
+        })
+    }
+}
+
+/// Whether a repeated request has no answer because of its client: the answer was too long to be kept, or the id belongs to another command.
+fn is_client_error(error: &ProposeError) -> bool {
+    match error {
+        ProposeError::ReplyGone { .. } => true,
+        ProposeError::Unknown { status } => status.is(RaftError::EINVAL),
+        _ => false,
+    }
+}

@@ -1,0 +1,145 @@
+//! Clients that an application brings along: its own code, in the processes of a simulated group, with handles of their members.
+//!
+//! What such a client does is called a *session*. When one has ended, the next one begins. A process that dies takes its clients along.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use jraft_core::env::BoxFuture;
+use jraft_core::task::RawHandle;
+use tokio::runtime::{Builder, Runtime};
+
+use super::interceptor::Interceptor;
+use crate::sim::executor::ProcessId;
+use crate::sim::executor::panics;
+use crate::sim::observer::Observer;
+use crate::sim::plan::Plan;
+use crate::sim::rng::SimRng;
+use crate::sim::workload::history::History;
+
+/// Begins a session with a handle of this member.
+pub type Session = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// A client in a process.
+struct Client {
+    interceptor: Arc<Interceptor>,
+    think: (u64, u64),
+    session: Session,
+}
+
+/// Starts the clients of a process. Those of a plan are spread over its nodes.
+pub(crate) fn start(
+    observer: &Arc<Observer>,
+    history: &Arc<History>,
+    pid: ProcessId,
+    member: &RawHandle,
+    session: &Session,
+    plan: &Plan,
+) {
+    for number in (pid.node..plan.load.clients as usize).step_by(plan.nodes) {
+        let interceptor = Interceptor {
+            observer: Arc::clone(observer),
+            history: Arc::clone(history),
+            pid,
+            client: number as u32,
+            member: member.clone(),
+            calls: Arc::default(),
+        };
+        let client = Client {
+            interceptor: Arc::new(interceptor),
+            think: plan.load.think,
+            session: Arc::clone(session),
+        };
+        observer.executor.spawn(Some(pid), "client", Box::pin(client.run()));
+    }
+}
+
+impl Client {
+    async fn run(self) {
+        let Interceptor { observer, history, pid, client: number, member, .. } = &*self.interceptor;
+        let executor = &observer.executor;
+        let name = format!("client {number} of process {}", pid.epoch);
+        let member = member.with_escort(Arc::<Interceptor>::clone(&self.interceptor));
+        let mut rng_for_pauses = SimRng::new(executor.seed, &name);
+        let runtime = Arc::new(paused_runtime());
+        for session in 0.. {
+            let pause = Duration::from_micros(rng_for_pauses.within(self.think.0, self.think.1));
+            executor.sleep(None, pause).await;
+            if history.is_stopped() {
+                return;
+            }
+            if history.is_paused() {
+                continue;
+            }
+            let rng = SimRng::new(executor.seed, &format!("session {session} of {name}"));
+            let (run, member) = (Arc::clone(&self.session), member.clone());
+            let session = Box::pin(async move { run(member, rng).await });
+            let begun = GuardedSession { session, runtime: Arc::clone(&runtime) };
+            let ended = tokio::select! {
+                biased;
+                ended = begun => ended,
+                () = history.stopped() => return,
+                () = self.advance_time(&runtime) => return,
+            };
+            if let Err(error) = ended {
+                let node = pid.node;
+                return executor.fail(format!("client: {error} (client {number} on node {node})"));
+            }
+            if let Some(app_checker) = observer.app_checker.get() {
+                app_checker.session_ended();
+            }
+        }
+    }
+
+    /// While a session runs, `tokio::time` goes as the clock of the member does. Tasks that the session has spawned run here, too.
+    async fn advance_time(&self, runtime: &Runtime) {
+        const STEP: Duration = Duration::from_millis(1);
+        loop {
+            let Interceptor { observer, pid, .. } = &*self.interceptor;
+            observer.executor.sleep(Some(pid.node), STEP).await;
+            without_tripwire(|| runtime.block_on(tokio::time::advance(STEP)));
+        }
+    }
+}
+
+/// A runtime whose clock stands still until it is told to go on: `tokio::time` needs one.
+fn paused_runtime() -> Runtime {
+    let build = || Builder::new_current_thread().enable_time().start_paused(true).build();
+    without_tripwire(build).expect("a runtime without sockets asks for nothing")
+}
+
+/// A runtime measures how busy it is, with the clock of the machine. Nothing follows from that.
+fn without_tripwire<T>(call: impl FnOnce() -> T) -> T {
+    jraft_tripwire::arm(false);
+    let result = call();
+    jraft_tripwire::arm(true);
+    result
+}
+
+/// A session. What it must not do is an error.
+struct GuardedSession {
+    session: BoxFuture<'static, ()>,
+    runtime: Arc<Runtime>,
+}
+
+impl Future for GuardedSession {
+    type Output = Result<(), String>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { session, runtime } = &mut *self;
+        let guard = runtime.enter();
+        let polled = catch_unwind(AssertUnwindSafe(|| session.as_mut().poll(context)));
+        drop(guard);
+        if let Some(calls) = jraft_tripwire::caught() {
+            return Poll::Ready(Err(format!(
+                "it asks for {calls}, so that no run can be repeated"
+            )));
+        }
+        polled.map(|polled| polled.map(Ok)).unwrap_or_else(|_| {
+            Poll::Ready(Err(format!("it panics: {}", panics::take().unwrap_or_default())))
+        })
+    }
+}

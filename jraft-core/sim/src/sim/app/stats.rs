@@ -1,0 +1,97 @@
+//! What runs have reached in the state machine of an application. A test that never comes to the interesting part cannot fail.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// See the [module](self).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AppStats {
+    /// How many groups ran.
+    pub groups: u64,
+    /// How often the state machine was woken by the time.
+    pub woken: u64,
+    /// How many clients of the application have done all they wanted, if it has some.
+    pub sessions: Option<u64>,
+    /// How often it gave each answer.
+    pub replies: BTreeMap<String, u64>,
+}
+
+/// So many answers are told.
+const MAX_REPLIES: usize = 8;
+/// A longer answer is cut.
+const MAX_REPLY_CHARS: usize = 60;
+
+impl AppStats {
+    /// Adds what another run has reached.
+    pub fn add(&mut self, other: &Self) {
+        self.groups += other.groups;
+        self.woken += other.woken;
+        if let Some(sessions) = other.sessions {
+            *self.sessions.get_or_insert_default() += sessions;
+        }
+        for (reply, count) in &other.replies {
+            *self.replies.entry(reply.clone()).or_default() += count;
+        }
+    }
+
+    /// Notes an answer to a command. All numbers count as the same.
+    pub fn record_reply(&mut self, reply: &str) {
+        let mut kind = String::new();
+        for letter in reply.chars() {
+            match letter {
+                '0'..='9' if kind.ends_with('#') => {}
+                '0'..='9' => kind.push('#'),
+                _ => kind.push(letter),
+            }
+        }
+        *self.replies.entry(kind).or_default() += 1;
+    }
+}
+
+/// The most frequent answers first.
+impl fmt::Display for AppStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { groups, woken, sessions, replies } = self;
+        let commands: u64 = replies.values().sum();
+        write!(f, "{groups} groups applied {commands} commands, and were woken {woken} times.")?;
+        if let Some(sessions) = sessions {
+            write!(f, " {sessions} clients came to their end.")?;
+        }
+        let mut sorted: Vec<_> = replies.iter().collect();
+        sorted.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
+        for (place, (reply, count)) in sorted.iter().take(MAX_REPLIES).enumerate() {
+            let reply: String = reply.chars().take(MAX_REPLY_CHARS).collect();
+            write!(f, "{} {count} x {reply}", if place == 0 { " Answers:" } else { "," })?;
+        }
+        match sorted.len().saturating_sub(MAX_REPLIES) {
+            0 => Ok(()),
+            others => {
+                let count: u64 = sorted.iter().skip(MAX_REPLIES).map(|(_, count)| **count).sum();
+                write!(f, ", and {count} answers of {others} other kinds")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_most_frequent_replies_first() {
+        let mut stats = AppStats { groups: 1, woken: 2, ..AppStats::default() };
+        ('a'..='l').for_each(|name| stats.record_reply(&format!("{name} 12")));
+        stats.record_reply("h 7");
+        let busy = AppStats { sessions: Some(3), ..stats.clone() };
+        assert!(busy.to_string().contains("woken 2 times. 3 clients came to their end. Answers: "));
+        let mut both = stats.clone();
+        both.add(&stats);
+        let text = both.to_string();
+        let begin =
+            "2 groups applied 26 commands, and were woken 4 times. Answers: 4 x h #, 2 x a #,";
+        assert!(
+            text.starts_with(begin) && text.ends_with(", and 8 answers of 4 other kinds"),
+            "{text}"
+        );
+    }
+}

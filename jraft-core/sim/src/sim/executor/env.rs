@@ -1,0 +1,96 @@
+//! The seams of one process of a node: its clock, its chance, its tasks.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, SystemTime};
+
+use jraft_core::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
+
+use super::clock::SleepHandle;
+use super::{Executor, ProcessId};
+use crate::sim::rng::KeyedRng;
+
+/// The seams for a process.
+pub fn env_of(executor: &Arc<Executor>, pid: ProcessId, log: slog::Logger) -> Env {
+    // Another process draws other numbers.
+    let seed = KeyedRng::new(executor.seed, 0xe_17).with(pid.node as u64).with(pid.epoch).number();
+    let process = ProcessEnv { executor: Arc::clone(executor), pid };
+    Env::new(Arc::new(process.clone()), Arc::new(SeededRng::new(seed)), Arc::new(process), log)
+}
+
+#[derive(Clone)]
+struct ProcessEnv {
+    executor: Arc<Executor>,
+    pid: ProcessId,
+}
+
+impl ProcessEnv {
+    fn local(&self) -> u64 {
+        self.executor.clock(Some(self.pid.node), |clock, now| clock.at(now))
+    }
+}
+
+impl Clock for ProcessEnv {
+    fn now(&self) -> MonoTime {
+        MonoTime::from_nanos(self.local())
+    }
+
+    fn wall(&self) -> SystemTime {
+        let wall_time = self.executor.clock(Some(self.pid.node), |clock, now| clock.wall_time(now));
+        SystemTime::UNIX_EPOCH + Duration::from_nanos(wall_time)
+    }
+
+    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
+        Box::pin(Sleep::new(&self.executor, Some(self.pid.node), at.as_nanos()))
+    }
+}
+
+impl Spawner for ProcessEnv {
+    /// Lanes are tasks, too: in this world nothing blocks.
+    fn spawn(&self, name: &'static str, _: &Place, task: BoxFuture<'static, ()>) {
+        self.executor.spawn(Some(self.pid), name, task);
+    }
+}
+
+/// Sleeps until a local time.
+pub struct Sleep {
+    executor: Arc<Executor>,
+    node: Option<usize>,
+    until: u64,
+    handle: Option<Arc<SleepHandle>>,
+}
+
+impl Sleep {
+    /// A sleep by the clock of `node`.
+    pub fn new(executor: &Arc<Executor>, node: Option<usize>, until: u64) -> Self {
+        Self { executor: Arc::clone(executor), node, until, handle: None }
+    }
+}
+
+impl Future for Sleep {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let this = &mut *self;
+        let executor = Arc::clone(&this.executor);
+        executor.clock(this.node, |clock, now| {
+            if clock.at(now) >= this.until {
+                return Poll::Ready(());
+            }
+            match &this.handle {
+                Some(handle) => handle.set_waker(context.waker()),
+                None => this.handle = Some(clock.sleep(this.until, context.waker())),
+            }
+            Poll::Pending
+        })
+    }
+}
+
+impl Drop for Sleep {
+    fn drop(&mut self) {
+        if let Some(handle) = &self.handle {
+            handle.cancel();
+        }
+    }
+}

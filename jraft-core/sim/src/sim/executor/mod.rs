@@ -1,0 +1,502 @@
+//! The executor of a simulated world. It keeps the time, the tasks, the events to come, and which processes are alive.
+//!
+//! A world runs on one thread. There are locks only because tasks must be `Send`. No lock is held while the code under test
+//! runs.
+
+pub mod clock;
+pub mod env;
+pub mod panics;
+pub mod scheduler;
+
+use std::cell::Cell;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
+
+use jraft_core::env::BoxFuture;
+use parking_lot::Mutex;
+
+use super::executor::clock::NodeClock;
+use super::executor::scheduler::{Candidate, Policy, Scheduler};
+use super::rng::Digest;
+
+/// One process of a node. A node that restarts gets a new one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProcessId {
+    /// The node.
+    pub node: usize,
+    /// 1 for the first process of the node, 2 for the next one.
+    pub epoch: u64,
+}
+
+type Call = Box<dyn FnOnce() + Send>;
+
+struct ScheduledEvent {
+    at: u64,
+    number: u64,
+    call: Call,
+}
+
+struct Task {
+    pid: Option<ProcessId>,
+    name: &'static str,
+    /// `None` while it is polled.
+    future: Option<BoxFuture<'static, ()>>,
+    waker: Arc<TaskWaker>,
+}
+
+struct TaskWaker {
+    task: u64,
+    queued: AtomicBool,
+    woken: Arc<Mutex<Vec<u64>>>,
+}
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if !self.queued.swap(true, Ordering::Relaxed) {
+            self.woken.lock().push(self.task);
+        }
+    }
+}
+
+/// The state of a node.
+#[derive(Clone, Debug, Default)]
+struct State {
+    epoch: u64,
+    up: bool,
+    paused: bool,
+    /// When its disk began to hang, if it hangs.
+    stalled_since: Option<u64>,
+    /// Tasks that are ready, and wait because the node is paused or its disk hangs.
+    parked: Vec<u64>,
+}
+
+#[derive(Default)]
+struct Tasks {
+    next: u64,
+    all: BTreeMap<u64, Task>,
+    ready: Vec<Candidate>,
+}
+
+/// See the [module](self).
+pub struct Executor {
+    /// The seed of the run.
+    pub seed: u64,
+    now: AtomicU64,
+    tasks: Mutex<Tasks>,
+    woken: Arc<Mutex<Vec<u64>>>,
+    events: Mutex<BinaryHeap<Reverse<ScheduledEvent>>>,
+    count: AtomicU64,
+    clocks: Mutex<Vec<NodeClock>>,
+    states: Mutex<Vec<State>>,
+    scheduler: Mutex<Scheduler>,
+    digest: Mutex<Digest>,
+    polls: AtomicU64,
+    violation: Mutex<Option<String>>,
+}
+
+/// The tasks that a hung disk blocks. In production they are threads.
+const DISK_TASKS: [&str; 6] =
+    ["log", "log disk", "log files", "log reader", "meta disk", "snapshots"];
+
+impl State {
+    fn blocks(&self, task: &str) -> bool {
+        self.paused || self.stalled_since.is_some() && DISK_TASKS.contains(&task)
+    }
+}
+
+/// The kind of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// A task was polled. It belongs to this process, or to none.
+    Polled(Option<ProcessId>),
+    /// An event outside the nodes happened.
+    Event,
+    /// Time passed.
+    Waited,
+    /// Nothing can happen any more.
+    Idle,
+}
+
+thread_local! {
+    static RUNNING: Cell<Option<ProcessId>> = const { Cell::new(None) };
+}
+
+/// The process whose code this thread runs at the moment.
+pub fn running() -> Option<ProcessId> {
+    RUNNING.get()
+}
+
+/// The simulated time of one poll, in nanoseconds.
+const POLL_NANOS: u64 = 1_000;
+
+impl Executor {
+    /// A world of this many nodes. None of them runs yet.
+    pub fn new(seed: u64, nodes: usize, policy: Policy) -> Arc<Self> {
+        let clocks = (0..=nodes).map(|_| NodeClock::new(1_000_000_000, 0)).collect();
+        Arc::new(Self {
+            seed,
+            now: AtomicU64::new(0),
+            tasks: Mutex::default(),
+            woken: Arc::default(),
+            events: Mutex::default(),
+            count: AtomicU64::new(0),
+            clocks: Mutex::new(clocks),
+            states: Mutex::new(vec![State::default(); nodes]),
+            scheduler: Mutex::new(Scheduler::new(policy, seed)),
+            digest: Mutex::default(),
+            polls: AtomicU64::new(0),
+            violation: Mutex::new(None),
+        })
+    }
+
+    /// Nanoseconds since the start of the world.
+    pub fn now(&self) -> u64 {
+        self.now.load(Ordering::Relaxed)
+    }
+
+    /// Calls `f` with the clock of a node, or with that of the world.
+    pub fn clock<R>(&self, node: Option<usize>, f: impl FnOnce(&mut NodeClock, u64) -> R) -> R {
+        let mut clocks = self.clocks.lock();
+        let place = node.unwrap_or(clocks.len() - 1);
+        f(&mut clocks[place], self.now())
+    }
+
+    /// Nanoseconds since 1970, as the latest clock of a node shows them that nobody has set wrong.
+    pub fn latest_wall_time(&self) -> Option<u64> {
+        let (clocks, now) = (self.clocks.lock(), self.now());
+        let nodes = &clocks[..clocks.len() - 1];
+        nodes.iter().filter_map(|clock| clock.correct_wall_time(now)).max()
+    }
+
+    /// Calls `call` after `nanos`.
+    pub fn after(&self, nanos: u64, call: impl FnOnce() + Send + 'static) {
+        let number = self.count.fetch_add(1, Ordering::Relaxed);
+        let due = ScheduledEvent { at: self.now() + nanos, number, call: Box::new(call) };
+        self.events.lock().push(Reverse(due));
+    }
+
+    /// Resolves after this time on the clock of a node, or on that of the world.
+    pub fn sleep(self: &Arc<Self>, node: Option<usize>, time: Duration) -> env::Sleep {
+        let until = self.clock(node, |clock, now| clock.at(now)) + time.as_nanos() as u64;
+        env::Sleep::new(self, node, until)
+    }
+
+    /// Starts a task of a process, or of the world. For a dead process it does nothing.
+    pub fn spawn(
+        self: &Arc<Self>,
+        pid: Option<ProcessId>,
+        name: &'static str,
+        future: BoxFuture<'static, ()>,
+    ) {
+        if pid.is_some_and(|pid| !self.is_alive(pid)) {
+            return;
+        }
+        let mut tasks = self.tasks.lock();
+        tasks.next += 1;
+        let task = tasks.next;
+        let waker =
+            TaskWaker { task, queued: AtomicBool::new(false), woken: Arc::clone(&self.woken) };
+        let waker = Arc::new(waker);
+        waker.wake_by_ref();
+        tasks.all.insert(task, Task { pid, name, future: Some(future), waker });
+    }
+
+    /// Removes the tasks of dead processes. The caller drops them.
+    pub fn take_dead(&self) -> Vec<BoxFuture<'static, ()>> {
+        let states = self.states.lock();
+        let dead = |task: &Task| {
+            task.pid.is_some_and(|pid| {
+                let state = &states[pid.node];
+                !state.up || state.epoch != pid.epoch
+            })
+        };
+        let mut tasks = self.tasks.lock();
+        let dead_tasks: Vec<u64> =
+            tasks.all.iter().filter(|(_, task)| dead(task)).map(|(&number, _)| number).collect();
+        dead_tasks.into_iter().filter_map(|number| tasks.all.remove(&number)?.future).collect()
+    }
+
+    /// Removes all tasks and events. The caller drops them: they refer to the hub, and the hub to them.
+    pub fn take_all(&self) -> (Vec<BoxFuture<'static, ()>>, usize) {
+        let tasks = std::mem::take(&mut self.tasks.lock().all);
+        let events = std::mem::take(&mut *self.events.lock());
+        self.clocks.lock().iter_mut().for_each(NodeClock::clear);
+        let count = events.len();
+        drop(events);
+        (tasks.into_values().filter_map(|task| task.future).collect(), count)
+    }
+
+    // Processes.
+
+    /// Starts a new process of a node.
+    pub fn start(&self, node: usize) -> ProcessId {
+        let mut states = self.states.lock();
+        let state = &mut states[node];
+        assert!(!state.up, "node {node} is up already");
+        state.epoch += 1;
+        state.up = true;
+        ProcessId { node, epoch: state.epoch }
+    }
+
+    /// Ends the process of a node at once. Returns false if there is none.
+    pub fn stop(&self, node: usize) -> bool {
+        let mut states = self.states.lock();
+        let state = &mut states[node];
+        state.parked.clear();
+        state.paused = false;
+        self.clocks.lock()[node].clear();
+        std::mem::replace(&mut state.up, false)
+    }
+
+    /// Whether this process is alive. A later one of the same node does not count.
+    pub fn is_alive(&self, pid: ProcessId) -> bool {
+        let states = self.states.lock();
+        let state = &states[pid.node];
+        state.up && state.epoch == pid.epoch
+    }
+
+    /// The process of a node, if there is one.
+    pub fn pid(&self, node: usize) -> Option<ProcessId> {
+        let states = self.states.lock();
+        let state = &states[node];
+        state.up.then_some(ProcessId { node, epoch: state.epoch })
+    }
+
+    /// The newest process of a node, dead or alive, if there ever was one.
+    pub fn last_pid(&self, node: usize) -> Option<ProcessId> {
+        let epoch = self.states.lock()[node].epoch;
+        (epoch > 0).then_some(ProcessId { node, epoch })
+    }
+
+    /// Whether a node is paused.
+    pub fn is_paused(&self, node: usize) -> bool {
+        self.states.lock()[node].paused
+    }
+
+    /// Pauses a node: none of its tasks runs.
+    pub fn pause(&self, node: usize) {
+        self.states.lock()[node].paused = true;
+    }
+
+    /// Lets a paused node go on.
+    pub fn resume(&self, node: usize) {
+        self.release(node, |state| state.paused = false);
+    }
+
+    /// Lets the disk of a node hang, also for its next processes. Returns the time.
+    pub fn stall_disk(&self, node: usize) -> u64 {
+        let since = self.now();
+        self.states.lock()[node].stalled_since = Some(since);
+        since
+    }
+
+    /// When the disk of a node began to hang, if it hangs.
+    pub fn stalled_since(&self, node: usize) -> Option<u64> {
+        self.states.lock()[node].stalled_since
+    }
+
+    /// Lets the disk work again.
+    pub fn resume_disk(&self, node: usize) {
+        self.release(node, |state| state.stalled_since = None);
+    }
+
+    /// Changes the state of a node, and tries the tasks again that had to wait.
+    fn release(&self, node: usize, change: impl FnOnce(&mut State)) {
+        let mut states = self.states.lock();
+        change(&mut states[node]);
+        let parked = std::mem::take(&mut states[node].parked);
+        self.tasks.lock().ready.extend(parked.into_iter().map(|task| Candidate { task }));
+    }
+
+    // The run.
+
+    /// Changes how the next task is chosen.
+    pub fn set_policy(&self, policy: Policy) {
+        self.scheduler.lock().set(policy);
+    }
+
+    /// Delays the tasks with this name on a node by so many microseconds, before each poll.
+    pub fn slow_down(&self, node: usize, name: &str, micros: u64) {
+        self.scheduler.lock().slow_down(node, name, micros);
+    }
+
+    /// Reports a violation, which ends the run. Only the first one counts.
+    pub fn fail(&self, message: impl Into<String>) {
+        self.violation.lock().get_or_insert_with(|| message.into());
+    }
+
+    /// The violation, if there was one.
+    pub fn violation(&self) -> Option<String> {
+        self.violation.lock().clone()
+    }
+
+    /// Adds an event to the digest of the run.
+    pub fn note(&self, part: u64) {
+        self.digest.lock().add(part);
+    }
+
+    /// The digest of the run so far.
+    pub fn digest(&self) -> u64 {
+        self.digest.lock().0
+    }
+
+    /// How many polls there were.
+    pub fn polls(&self) -> u64 {
+        self.polls.load(Ordering::Relaxed)
+    }
+
+    /// Does one step. The time does not pass `limit`.
+    pub fn step(self: &Arc<Self>, limit: u64) -> Step {
+        if let Some(call) = self.due_event() {
+            call();
+            return Step::Event;
+        }
+        self.wake_sleepers();
+        self.schedule_woken();
+        if let Some(task) = self.choose() {
+            return Step::Polled(self.poll(task));
+        }
+        self.wait(limit)
+    }
+
+    fn due_event(&self) -> Option<Call> {
+        let mut events = self.events.lock();
+        let due = events.peek().is_some_and(|Reverse(first)| first.at <= self.now());
+        due.then(|| events.pop()).flatten().map(|Reverse(due)| due.call)
+    }
+
+    /// Makes woken tasks ready, at once or after a delay.
+    fn schedule_woken(self: &Arc<Self>) {
+        loop {
+            let woken = std::mem::take(&mut *self.woken.lock());
+            if woken.is_empty() {
+                return;
+            }
+            let mut tasks = self.tasks.lock();
+            for number in woken {
+                let Some(task) = tasks.all.get(&number) else { continue };
+                let node = task.pid.map(|pid| pid.node);
+                let delay = self.scheduler.lock().delay(node, task.name);
+                if delay > 0 {
+                    let executor = Arc::clone(self);
+                    self.after(delay * 1000, move || executor.make_ready(number));
+                } else {
+                    tasks.ready.push(Candidate { task: number });
+                }
+            }
+        }
+    }
+
+    fn make_ready(&self, number: u64) {
+        self.tasks.lock().ready.push(Candidate { task: number });
+    }
+
+    fn choose(&self) -> Option<u64> {
+        let (mut states, mut tasks) = (self.states.lock(), self.tasks.lock());
+        while !tasks.ready.is_empty() {
+            let place = self.scheduler.lock().choose(&tasks.ready);
+            let candidate = tasks.ready.remove(place);
+            let Some(task) = tasks.all.get(&candidate.task) else { continue };
+            let state = task.pid.map(|pid| &mut states[pid.node]);
+            match state.filter(|state| state.blocks(task.name)) {
+                Some(state) => state.parked.push(candidate.task),
+                None => return Some(candidate.task),
+            }
+        }
+        None
+    }
+
+    fn poll(self: &Arc<Self>, number: u64) -> Option<ProcessId> {
+        let (mut future, pid, name, waker) = {
+            let mut tasks = self.tasks.lock();
+            let task = tasks.all.get_mut(&number)?;
+            let future = task.future.take()?;
+            (future, task.pid, task.name, Arc::clone(&task.waker))
+        };
+        waker.queued.store(false, Ordering::Relaxed);
+        self.note(number ^ (self.now() << 8));
+        self.polls.fetch_add(1, Ordering::Relaxed);
+        let waker = Waker::from(waker);
+        let outer = RUNNING.replace(pid);
+        jraft_tripwire::arm(true);
+        let polled = catch_unwind(AssertUnwindSafe(|| {
+            future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready()
+        }));
+        jraft_tripwire::arm(false);
+        RUNNING.set(outer);
+        if let Some(call) = jraft_tripwire::caught() {
+            self.fail(format!("I-34: task {name:?} of {pid:?} asked for {call}"));
+        }
+        let ready = polled.unwrap_or_else(|_| {
+            self.fail(format!("task {name:?} of {pid:?} panicked"));
+            true
+        });
+        self.now.fetch_add(POLL_NANOS, Ordering::Relaxed);
+        self.finish_poll(number, future, ready);
+        pid
+    }
+
+    fn finish_poll(&self, number: u64, future: BoxFuture<'static, ()>, ready: bool) {
+        let mut tasks = self.tasks.lock();
+        let mut dropped = Some(future);
+        if ready {
+            tasks.all.remove(&number);
+        } else if let Some(task) = tasks.all.get_mut(&number) {
+            // Gone if its process has ended meanwhile.
+            task.future = dropped.take();
+        }
+        drop(tasks);
+        drop(dropped);
+    }
+
+    /// Lets time pass until the next event.
+    fn wait(&self, limit: u64) -> Step {
+        let event = self.events.lock().peek().map(|Reverse(first)| first.at);
+        let mut clocks = self.clocks.lock();
+        let sleeper = clocks.iter_mut().filter_map(NodeClock::next_sleeper).min();
+        let Some(next) = event.into_iter().chain(sleeper).min() else {
+            self.now.fetch_max(limit, Ordering::Relaxed);
+            return Step::Idle;
+        };
+        self.now.fetch_max(next.min(limit), Ordering::Relaxed);
+        Step::Waited
+    }
+
+    fn wake_sleepers(&self) {
+        let (mut due, now) = (Vec::new(), self.now());
+        self.clocks.lock().iter_mut().for_each(|clock| clock.due(now, &mut due));
+        due.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl PartialEq for ScheduledEvent {
+    fn eq(&self, other: &Self) -> bool {
+        self.number == other.number
+    }
+}
+
+impl Eq for ScheduledEvent {}
+
+impl PartialOrd for ScheduledEvent {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for ScheduledEvent {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (self.at, self.number).cmp(&(other.at, other.number))
+    }
+}
+
+#[cfg(test)]
+mod tests;

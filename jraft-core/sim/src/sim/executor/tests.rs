@@ -1,0 +1,58 @@
+//! The hub by itself: who runs, who stands still, who never runs again, who is caught.
+
+use super::*;
+
+fn executor() -> Arc<Executor> {
+    Executor::new(1, 1, Policy::Fair)
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[expect(clippy::disallowed_methods, reason = "that is what must be caught")]
+fn system_call_in_task_is_a_violation() {
+    let cases: [(&str, fn()); 3] = [
+        ("clock", || _ = std::time::Instant::now()),
+        ("environment", || drop(std::env::var("HOME"))),
+        ("nothing", || drop(vec![1, 2, 3])),
+    ];
+    for (name, call) in cases {
+        let executor = executor();
+        executor.spawn(None, "curious", Box::pin(async move { call() }));
+        while executor.step(1_000) != Step::Idle {}
+        let violation = executor.violation().unwrap_or_else(|| "nothing".to_owned());
+        assert!(violation.contains(name), "{name}: {violation}");
+    }
+}
+
+#[test]
+fn panic_in_task_is_a_violation() {
+    let executor = executor();
+    executor.spawn(None, "clumsy", Box::pin(async { panic!("on purpose") }));
+    while executor.step(1_000) != Step::Idle {}
+    assert!(executor.violation().is_some_and(|violation| violation.contains("clumsy")));
+}
+
+#[test]
+fn paused_and_dead_processes_do_not_run() {
+    let (executor, ran) = (executor(), Arc::new(AtomicU64::new(0)));
+    let pid = executor.start(0);
+    let count = |executor: &Arc<Executor>| {
+        let ran = Arc::clone(&ran);
+        let task = Box::pin(async move { _ = ran.fetch_add(1, Ordering::Relaxed) });
+        executor.spawn(Some(pid), "counts", task);
+    };
+    executor.pause(0);
+    count(&executor);
+    while executor.step(1_000) != Step::Idle {}
+    assert_eq!(ran.load(Ordering::Relaxed), 0);
+    executor.resume(0);
+    while executor.step(1_000) != Step::Idle {}
+    assert_eq!(ran.load(Ordering::Relaxed), 1);
+    count(&executor);
+    executor.stop(0);
+    assert_eq!(executor.take_dead().len(), 1, "the caller drops what is left of it");
+    count(&executor);
+    assert!(executor.take_dead().is_empty(), "nothing is taken for the dead");
+    while executor.step(1_000) != Step::Idle {}
+    assert_eq!(ran.load(Ordering::Relaxed), 1);
+}

@@ -1,0 +1,30 @@
+//! Connections end, because a process has ended or for no reason. The others ask its machine whether it refuses new ones.
+
+use std::sync::Weak;
+
+use crate::sim::rng::KeyedRng;
+use crate::sim::world::World;
+
+/// How long it takes at most until another machine hears that a connection has ended, in microseconds.
+const MAX_DELAY_MICROS: u64 = 5_000;
+
+impl World {
+    /// The connections end on which a node sends to others. Those that it reaches hear of it.
+    pub(crate) fn disconnect(&self, node: usize) {
+        let key = KeyedRng::new(self.executor.seed, 77).with(node as u64).with(self.executor.now());
+        for other in (0..self.nodes.len()).filter(|other| *other != node) {
+            let server = self.nodes[other].server.lock().as_ref().and_then(Weak::upgrade);
+            let Some((pid, server)) = self.executor.pid(other).zip(server) else { continue };
+            if self.net.links.lock().is_cut(node, other) {
+                continue;
+            }
+            let (executor, from) = (self.executor.clone(), self.peers()[node].endpoint().clone());
+            let delay = key.with(other as u64).within(0, MAX_DELAY_MICROS) * 1000;
+            self.executor.after(delay, move || {
+                if executor.is_alive(pid) {
+                    server.on_leader_disconnected(&from);
+                }
+            });
+        }
+    }
+}

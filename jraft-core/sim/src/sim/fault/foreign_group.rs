@@ -1,0 +1,102 @@
+//! Another group of the same name, whose people have named one of our nodes as a member by mistake.
+
+use std::sync::{Arc, Weak};
+
+use jraft_core::members::{ConfigurationEntry, GroupId};
+use jraft_core::message::{
+    AppendEntriesRequest, AppendKind, EntryBatch, RaftRequest, RaftResponse, RequestVoteRequest,
+    TimeoutNowRequest,
+};
+use jraft_core::rpc::RaftServerService;
+use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
+use jraft_core::{PeerId, Status};
+
+use crate::sim::executor::ProcessId;
+use crate::sim::world::{GROUP, World};
+
+/// No group of ours ever comes to such a term.
+const TERM: Term = Term(1 << 50);
+
+/// Answers requests of the protocol, as long as its process lives.
+pub(crate) type ServerRef = Weak<dyn RaftServerService>;
+
+impl World {
+    /// The leader of that group sends a node all that a leader sends, and a candidate asks it for votes. It must refuse (I-38), as soon as
+    /// it knows its own group. One that runs SOFAJRaft does not.
+    pub(crate) fn send_foreign_requests(self: &Arc<Self>, node: usize) {
+        let server = self.nodes[node].server.lock().as_ref().and_then(Weak::upgrade);
+        let Some((pid, server)) = self.executor.pid(node).zip(server) else { return };
+        if self.plan().sofajraft.contains(&node) || !self.has_cluster_id(node) {
+            return;
+        }
+        self.faults.lock().count("another group");
+        for request in requests(&self.peers()[node]) {
+            let task = expect_rejection(Arc::clone(self), pid, server.handle_async(request));
+            self.executor.spawn(Some(pid), "another group", Box::pin(task));
+        }
+    }
+}
+
+async fn expect_rejection(
+    world: Arc<World>,
+    pid: ProcessId,
+    response: impl Future<Output = Result<RaftResponse, Status>>,
+) {
+    if let Ok(response) = response.await {
+        world.executor.fail(format!("I-38: node {} obeys another group: {response:?}", pid.node));
+    }
+}
+
+/// What comes from the other group. Its log is newer than any of ours.
+fn requests(to: &PeerId) -> Vec<RaftRequest> {
+    let (Ok(group), Ok(server)) = (GROUP.parse::<GroupId>(), "z:1".parse::<PeerId>()) else {
+        return Vec::new();
+    };
+    let (peer, mut cluster_id) = (to.clone(), ConfigurationEntry::default().cluster_id);
+    cluster_id.current = 1;
+    let last_log = LogId::new(LogIndex(1 << 40), TERM);
+    let vote = |pre_vote| {
+        let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
+        let (term, needs_all_votes) = (TERM, false);
+        RaftRequest::RequestVote(RequestVoteRequest {
+            group,
+            server,
+            peer,
+            term,
+            cluster_id,
+            last_log,
+            pre_vote,
+            needs_all_votes,
+        })
+    };
+    let append = |kind, entries| {
+        let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
+        let (term, prev, committed, lease) = (TERM, last_log, last_log.index, None);
+        let entries = EntryBatch::new(entries);
+        RaftRequest::AppendEntries(AppendEntriesRequest {
+            group,
+            server,
+            peer,
+            term,
+            cluster_id,
+            prev,
+            committed,
+            kind,
+            entries,
+            lease,
+            versions: Default::default(),
+        })
+    };
+    let entry = LogEntry::no_op(LogId::new(last_log.index.next(), TERM));
+    let (votes, heartbeat) = ([vote(true), vote(false)], append(AppendKind::Heartbeat, vec![]));
+    let entries = append(AppendKind::Entries, vec![entry]);
+    let timeout_now = TimeoutNowRequest {
+        group,
+        server,
+        peer,
+        term: TERM,
+        cluster_id,
+        cause: Default::default(),
+    };
+    votes.into_iter().chain([heartbeat, entries, RaftRequest::TimeoutNow(timeout_now)]).collect()
+}

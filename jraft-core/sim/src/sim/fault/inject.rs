@@ -1,0 +1,235 @@
+//! What plans do to a world, and how all of it is taken back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_core::GroupTime;
+
+use crate::checks::Seen;
+use crate::sim::executor::scheduler::Policy;
+use crate::sim::net::links::NetProfile;
+use crate::sim::plan::Action;
+use crate::sim::storage::log::DiskLatency;
+use crate::sim::world::World;
+
+/// Nobody waits longer at once.
+const MAX_ADVANCE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const HOUR: Duration = Duration::from_secs(3600);
+
+impl World {
+    /// Does what a plan says.
+    pub fn inject(self: &Arc<Self>, action: &Action) {
+        self.note(None, || action.to_string());
+        match action {
+            Action::Crash(node, mode) => self.crash(*node, *mode),
+            Action::CrashAt(node, mode, nth, point) => {
+                let armed = (point.clone(), (*nth).max(1), *mode);
+                self.nodes[*node].armed.lock().points.push(armed);
+            }
+            Action::CrashAtOp(node, mode, nth) => {
+                self.nodes[*node].armed.lock().at_op = Some(((*nth).max(1), *mode));
+            }
+            Action::Boot(node) => self.boot(*node),
+            Action::Stop(node) => self.stop(*node),
+            Action::Pause(node, micros) => self.pause(*node, *micros),
+            Action::StallDisk(node, micros) => self.stall_disk_for(*node, *micros),
+            Action::Wipe(node) => self.wipe(*node),
+            Action::Backup(node) => self.back_up(*node),
+            Action::FlipBit(node, part, number) => self.flip(*node, part, *number),
+            Action::DeletePart(node, part) => self.delete_part(*node, part),
+            Action::ForeignGroup(node) => self.send_foreign_requests(*node),
+            Action::Snapshot(node) => self.request_snapshot(*node),
+            Action::Transfer(node) => self.request_transfer(*node),
+            Action::Disconnect(node) => {
+                self.faults.lock().count("hang-up");
+                self.disconnect(*node);
+            }
+            Action::Members(voters, learners) => self.request_members(voters, learners),
+            Action::Blackout(mode) => {
+                (0..self.nodes.len()).for_each(|node| self.crash(node, *mode));
+            }
+            Action::Drift(node, drift) => {
+                self.executor.clock(Some(*node), |clock, now| clock.set_drift(now, *drift));
+                self.faults.lock().count("drift");
+            }
+            Action::ClockJump(node, micros) => {
+                self.executor.clock(Some(*node), |clock, now| clock.jump(now, micros * 1000));
+                self.observer.see(&Seen::Jumps { node: *node });
+                self.faults.lock().count("clock jump");
+            }
+            Action::SkewWallClock(node, millis) => {
+                self.executor
+                    .clock(Some(*node), |clock, _| clock.skew_wall_time(millis * 1_000_000));
+                self.faults.lock().count("wrong date");
+            }
+            Action::AdvanceToWakeup => self.advance_to_wakeup(),
+            Action::FailMachine(node, panics) => {
+                self.nodes[*node].armed.lock().fail_machine = Some(*panics);
+            }
+            Action::FailSync(..)
+            | Action::FailWrite(_)
+            | Action::FailRead(..)
+            | Action::FreeSpace(..)
+            | Action::SlowDisk(..) => self.inject_disk_fault(action),
+            _ => self.inject_net_fault(action),
+        }
+    }
+
+    /// The dates of all nodes move to the time at which the state machine wants to be woken, or by an hour. A run is too short to wait for it.
+    fn advance_to_wakeup(&self) {
+        let Some((app_checker, latest)) =
+            self.observer.app_checker.get().zip(self.executor.latest_wall_time())
+        else {
+            return;
+        };
+        let now = GroupTime(latest / 1_000_000);
+        let left = app_checker.wake_at().map_or(HOUR, |alarm| (alarm - now).min(MAX_ADVANCE));
+        if left.is_zero() {
+            return;
+        }
+        for node in 0..self.nodes.len() {
+            self.executor.clock(Some(node), |clock, _| clock.advance_wall_time(left));
+        }
+        self.faults.lock().count("time passes");
+    }
+
+    fn request_snapshot(&self, node: usize) {
+        let Some((pid, handle)) = self.executor.pid(node).zip(self.observer.node(node)) else {
+            return;
+        };
+        // It may refuse, or die before it answers.
+        let task = async move { drop(handle.snapshot().await) };
+        self.executor.spawn(Some(pid), "caller", Box::pin(task));
+    }
+
+    fn pause(self: &Arc<Self>, node: usize, micros: u64) {
+        let Some(pid) = self.executor.pid(node).filter(|_| !self.executor.is_paused(node)) else {
+            return;
+        };
+        self.faults.lock().count("pause");
+        self.executor.pause(node);
+        let executor = Arc::clone(&self.executor);
+        self.executor.after(micros * 1000, move || {
+            if executor.is_alive(pid) {
+                executor.resume(node);
+            }
+        });
+    }
+
+    /// Its disk answers nothing for so long, unless all is healed before.
+    fn stall_disk_for(self: &Arc<Self>, node: usize, micros: u64) {
+        self.faults.lock().count("disk hangs");
+        let (since, executor) = (self.executor.stall_disk(node), Arc::clone(&self.executor));
+        self.executor.after(micros * 1000, move || {
+            // It may have been freed, and hang again.
+            if executor.stalled_since(node) == Some(since) {
+                executor.resume_disk(node);
+            }
+        });
+    }
+
+    fn inject_net_fault(&self, action: &Action) {
+        let mut links = self.net.links.lock();
+        let nodes = self.nodes.len();
+        let all = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+        let cut: Box<dyn Fn(usize, usize) -> bool> = match action {
+            Action::Heal => return links.heal(),
+            Action::Reconnect(from, to) => return links.set_cut(*from, *to, false),
+            Action::Cut(from, to) => {
+                links.set_cut(*from, *to, true);
+                return self.faults.lock().count("link cut");
+            }
+            Action::Isolate(node) => Box::new(move |from, to| from == *node || to == *node),
+            Action::Split(side) => Box::new(move |from, to| (side >> from ^ side >> to) & 1 == 1),
+            Action::Bridge(node) => {
+                let side = move |one: usize| (one < nodes / 2, one == *node);
+                Box::new(move |from, to| {
+                    let ((from, bridge), (to, also)) = (side(from), side(to));
+                    from != to && !bridge && !also
+                })
+            }
+            _ => return,
+        };
+        for (from, to) in all.filter(|&(from, to)| from != to && cut(from, to)) {
+            links.set_cut(from, to, true);
+        }
+        drop(links);
+        self.faults.lock().count("partition");
+    }
+
+    fn inject_disk_fault(&self, action: &Action) {
+        let kind = match *action {
+            Action::FailSync(node, lose) => {
+                self.nodes[node].armed.lock().fail_sync = Some(lose);
+                return;
+            }
+            Action::FailWrite(node) => {
+                self.nodes[node].armed.lock().fail_write = true;
+                return;
+            }
+            Action::FailRead(node, nth) => {
+                self.nodes[node].armed.lock().fail_read = nth;
+                return;
+            }
+            Action::FreeSpace(node, bytes) => {
+                let disk = &self.nodes[node].disk;
+                let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
+                disk.set_capacity(Some(used + bytes));
+                self.nodes[node].armed.lock().mark_disk_full();
+                "little room"
+            }
+            Action::SlowDisk(node, micros) => {
+                let latency = (micros / 2, micros);
+                *self.nodes[node].latency.lock() = DiskLatency { log: latency, meta: latency };
+                "slow disk"
+            }
+            _ => return,
+        };
+        self.faults.lock().count(kind);
+    }
+
+    /// Everything is well from now on, and everybody up.
+    pub fn heal(self: &Arc<Self>) {
+        self.note(None, || "all is healed".to_owned());
+        self.heal_network();
+        (0..self.nodes.len()).for_each(|node| self.heal_node(node));
+        self.observer.see(&Seen::Healed);
+    }
+
+    /// All links are whole and quiet, and no task waits for its turn longer than others.
+    pub(crate) fn heal_network(&self) {
+        self.executor.set_policy(Policy::Fair);
+        self.net.links.lock().heal();
+        self.set_net(NetProfile::default());
+        self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.down.set_rate(0));
+        let last = self.net.links.lock().last_arrival;
+        self.observer.checker.lock().facts.quiet_at = last;
+    }
+
+    /// Lines are as slow as the plan has them, and all else about the network is well.
+    pub(crate) fn keep_bandwidth_limits(&self) {
+        let NetProfile { uplink, one_queue, .. } = self.plan().net;
+        self.set_net(NetProfile { uplink, one_queue, ..NetProfile::default() });
+    }
+
+    /// A node is well from now on, and up unless its disk is damaged.
+    pub(crate) fn heal_node(self: &Arc<Self>, node: usize) {
+        let sim_node = &self.nodes[node];
+        sim_node.armed.lock().disarm();
+        *sim_node.latency.lock() = DiskLatency { log: (100, 400), meta: (100, 400) };
+        sim_node.disk.set_capacity(None);
+        let wall_time = self.executor.latest_wall_time().filter(|_| self.plan().forwarding);
+        self.executor.clock(Some(node), |clock, now| {
+            clock.set_drift(now, 0);
+            // Somebody sets it by a better one. Else the time of the group might stand still until this one has caught up.
+            wall_time.inspect(|wall_time| clock.set_wall_time(now, wall_time.cast_signed()));
+        });
+        self.executor.resume_disk(node);
+        if self.executor.is_paused(node) {
+            self.executor.resume(node);
+        }
+        if sim_node.start_error.lock().is_none() {
+            self.boot(node);
+        }
+    }
+}

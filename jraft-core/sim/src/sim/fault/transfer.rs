@@ -1,0 +1,62 @@
+//! Leaders are asked to hand over: at any time by the plan, and at the end, when nothing can keep them from it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_core::PeerId;
+use parking_lot::Mutex;
+
+use crate::sim::rng::SimRng;
+use crate::sim::run::await_convergence;
+use crate::sim::world::World;
+
+/// How long a leader that is asked to hand over may try to.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl World {
+    /// Asks whoever leads to hand over to this node; and this node, if it leads, to the best follower.
+    pub(crate) fn request_transfer(&self, to: usize) {
+        for node in 0..self.nodes.len() {
+            let known = self.executor.pid(node).zip(self.observer.node(node));
+            let Some((pid, handle)) = known.filter(|(_, handle)| handle.is_leader()) else {
+                continue;
+            };
+            let to = (to != node).then(|| self.peers()[to].clone());
+            let task = async move { drop(handle.transfer_leadership(to, TRANSFER_TIMEOUT).await) };
+            self.executor.spawn(Some(pid), "caller", Box::pin(task));
+        }
+    }
+}
+
+/// The leader of a healthy group at rest hands over to any voter that should lead.
+pub(crate) fn check_transfer(world: &Arc<World>) {
+    let leads = |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());
+    let Some(leader) = (0..world.voters()).find(leads) else { return };
+    let should_lead = |node: &usize| {
+        let is_up = *node != leader && world.observer.node(*node).is_some();
+        is_up && world.peers()[*node].priority() != PeerId::PRIORITY_NEVER
+    };
+    let targets: Vec<usize> = (0..world.voters()).filter(should_lead).collect();
+    // One that hands over by itself may be about to.
+    if targets.is_empty() || world.may_transfer(leader) {
+        return;
+    }
+    let to = targets[SimRng::new(world.executor.seed, "heir").index(targets.len())];
+    let known = world.executor.pid(leader).zip(world.observer.node(leader));
+    let (Some((pid, handle)), target) = (known, world.peers()[to].clone()) else { return };
+    let result = Arc::new(Mutex::new(None));
+    let slot = Arc::clone(&result);
+    let task = async move {
+        *slot.lock() = Some(handle.transfer_leadership(Some(target), TRANSFER_TIMEOUT).await);
+    };
+    world.executor.spawn(Some(pid), "caller", Box::pin(task));
+    let until = world.executor.now() + 2 * TRANSFER_TIMEOUT.as_nanos() as u64;
+    world.run_until(until, |_| result.lock().is_some());
+    let response = result.lock().take();
+    if !matches!(&response, Some(Ok(_))) {
+        world
+            .executor
+            .fail(format!("I-27: leader {leader} does not hand over to {to}: {response:?}"));
+    }
+    await_convergence(world, 2 * world.election_bound());
+}

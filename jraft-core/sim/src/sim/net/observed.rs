@@ -1,0 +1,143 @@
+//! A transport that shows all messages of a node to the checks and the trace. Another transport carries them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_core::env::{BoxFuture, Clock, MonoTime};
+use jraft_core::members::Endpoint;
+use jraft_core::message::{RaftRequest, RaftResponse};
+use jraft_core::rpc::{
+    RaftClientService, RaftRpcFactory, RaftServerService, Replier, RpcError, RpcListener,
+    UserMessage, UserProcessors,
+};
+use parking_lot::Mutex;
+
+use super::sofajraft::{strip_inbound_request, strip_request, strip_response};
+use crate::checks::Seen;
+use crate::sim::executor::ProcessId;
+use crate::sim::fault::foreign_group::ServerRef;
+use crate::sim::observer::Observer;
+use crate::sim::rng::KeyedRng;
+
+/// The transport of one process.
+pub struct ObservedTransport {
+    /// Carries the messages.
+    pub inner: Arc<dyn RaftRpcFactory>,
+    /// Is shown the messages.
+    pub observer: Arc<Observer>,
+    /// The process.
+    pub pid: ProcessId,
+    /// Its clock.
+    pub clock: Arc<dyn Clock>,
+    /// Whether it neither sends nor reads the fields that SOFAJRaft lacks.
+    pub is_sofajraft: bool,
+    /// Where it leaves what answers its requests.
+    pub(crate) server: Arc<Mutex<Option<ServerRef>>>,
+}
+
+impl RaftRpcFactory for ObservedTransport {
+    fn client(&self) -> Arc<dyn RaftClientService> {
+        let (observer, pid, is_sofajraft) =
+            (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
+        let clock = Arc::clone(&self.clock);
+        Arc::new(Client { inner: self.inner.client(), clock, observer, pid, is_sofajraft })
+    }
+
+    fn listen(
+        &self,
+        at: &Endpoint,
+        raft: Arc<dyn RaftServerService>,
+        user: Arc<dyn UserProcessors>,
+    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
+        let (observer, pid, is_sofajraft) =
+            (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
+        *self.server.lock() = Some(Arc::downgrade(&raft));
+        self.inner.listen(at, Arc::new(Server { inner: raft, observer, pid, is_sofajraft }), user)
+    }
+}
+
+struct Client {
+    inner: Arc<dyn RaftClientService>,
+    clock: Arc<dyn Clock>,
+    observer: Arc<Observer>,
+    pid: ProcessId,
+    is_sofajraft: bool,
+}
+
+impl RaftClientService for Client {
+    fn call(
+        &self,
+        to: &Endpoint,
+        request: RaftRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
+        let request = if self.is_sofajraft { strip_request(request) } else { request };
+        self.observer.request_sent(self.pid, &request);
+        let (observer, pid, is_sofajraft) =
+            (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
+        let answer = self.inner.call(to, request.clone(), timeout);
+        Box::pin(async move {
+            let answer = answer.await;
+            let answer = if is_sofajraft { answer.map(strip_response) } else { answer };
+            if let Ok(answer) = &answer {
+                observer.response_received(pid, &request, answer);
+            }
+            answer
+        })
+    }
+
+    fn invoke(
+        &self,
+        to: &Endpoint,
+        request: UserMessage,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
+        self.inner.invoke(to, request, timeout)
+    }
+
+    /// One of ten answers is a refusal, though the process lives: a proxy or a firewall may say so.
+    fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
+        let (observer, node, tried) = (Arc::clone(&self.observer), self.pid.node, self.clock.now());
+        let false_positive = KeyedRng::new(observer.executor.seed, 78)
+            .with(node as u64)
+            .with(observer.executor.now());
+        let refusal = self.inner.probe_port_closed(to);
+        Box::pin(async move {
+            let refused = refusal.await.or_else(|| false_positive.chance(100).then_some(tried));
+            if refused.is_some() {
+                observer.see(&Seen::Refused { node });
+            }
+            refused
+        })
+    }
+}
+
+struct Server {
+    inner: Arc<dyn RaftServerService>,
+    observer: Arc<Observer>,
+    pid: ProcessId,
+    is_sofajraft: bool,
+}
+
+impl RaftServerService for Server {
+    fn on_leader_disconnected(&self, leader: &Endpoint) {
+        self.inner.on_leader_disconnected(leader);
+    }
+
+    fn handle(&self, request: RaftRequest, reply: Replier<RaftResponse>) {
+        let request = if self.is_sofajraft { strip_inbound_request(request) } else { request };
+        self.observer.request_received(self.pid, &request);
+        let heard = self.observer.executor.now();
+        let (observer, pid, is_sofajraft) =
+            (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
+        let received = request.clone();
+        let observed = Replier::new(move |answer| {
+            let answer = if is_sofajraft { answer.map(strip_response) } else { answer };
+            if let Ok(answer) = &answer {
+                observer.response_sent(pid, &received, heard, answer);
+            }
+            reply.send(answer);
+        });
+        self.inner.handle(request, observed);
+    }
+}

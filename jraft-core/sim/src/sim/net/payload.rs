@@ -1,0 +1,91 @@
+//! What nodes send each other: requests of Raft, and commands that a member of a routed group brings to its leader.
+
+use std::sync::Arc;
+
+use jraft_core::env::{BoxFuture, ready};
+use jraft_core::message::{RaftRequest, RaftResponse};
+use jraft_core::rpc::{RaftServerService, Replier, UserMessage, UserProcessors, UserRequest};
+use jraft_core::{RaftError, Status};
+
+use super::links::{Kind, MessageHeader};
+
+/// A request.
+#[derive(Clone)]
+pub(super) enum Request {
+    Raft(RaftRequest),
+    User(UserMessage),
+}
+
+/// What is answered.
+#[derive(Clone)]
+pub(super) enum Response {
+    Raft(RaftResponse),
+    User(UserMessage),
+}
+
+/// About the bytes of a request or an answer without entries.
+pub(super) const HEADER_BYTES: u64 = 150;
+
+impl Request {
+    pub(super) fn header(&self, from: usize, to: usize) -> MessageHeader {
+        match self {
+            Self::Raft(request) => MessageHeader::of(from, to, request),
+            Self::User(_) => MessageHeader { from, to, kind: Kind::Command, term: 0, index: 0 },
+        }
+    }
+
+    /// About its bytes: each entry has a few beside its own.
+    pub(super) fn length(&self) -> u64 {
+        match self {
+            Self::Raft(RaftRequest::AppendEntries(append)) => {
+                HEADER_BYTES + 30 * append.entries.len() as u64 + self.entry_bytes()
+            }
+            Self::Raft(_) => HEADER_BYTES,
+            Self::User(message) => HEADER_BYTES + message.body.len() as u64,
+        }
+    }
+
+    pub(super) fn entry_bytes(&self) -> u64 {
+        let Self::Raft(RaftRequest::AppendEntries(append)) = self else { return 0 };
+        append.entries.entries().iter().map(|entry| entry.data.len() as u64).sum()
+    }
+}
+
+/// The two sides of a node that answer.
+#[derive(Clone)]
+pub(super) struct Services {
+    pub(super) raft: Arc<dyn RaftServerService>,
+    pub(super) user: Arc<dyn UserProcessors>,
+}
+
+impl Services {
+    pub(super) fn ask(&self, request: Request) -> BoxFuture<'static, Result<Response, Status>> {
+        match request {
+            Request::Raft(request) => {
+                let response = self.raft.handle_async(request);
+                Box::pin(async move { response.await.map(Response::Raft) })
+            }
+            Request::User(UserMessage { name, body }) => {
+                let Some(processor) = self.user.find(&name) else {
+                    return ready(Err(Status::new(RaftError::ENOENT, format!("no {name} here"))));
+                };
+                let (reply, response) = Replier::channel();
+                processor.handle(UserRequest::new(body), reply);
+                Box::pin(async move { response.await.map(Response::User) })
+            }
+        }
+    }
+}
+
+impl Response {
+    /// What a script calls it.
+    pub(super) const fn summary(&self) -> &'static str {
+        let is_accepted = match self {
+            Self::Raft(RaftResponse::RequestVote(response)) => response.granted,
+            Self::Raft(RaftResponse::AppendEntries(response)) => response.success,
+            Self::Raft(RaftResponse::TimeoutNow(response)) => response.success,
+            _ => return "an error",
+        };
+        if is_accepted { "yes" } else { "no" }
+    }
+}

@@ -1,0 +1,57 @@
+//! What a member that runs SOFAJRaft leaves out of its messages, and does not read in those of others: all fields that only this library has.
+
+use std::sync::Arc;
+
+use jraft_core::message::{EntryBatch, RaftRequest, RaftResponse};
+use jraft_core::storage::LogEntry;
+
+/// A request without those fields.
+pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
+    match &mut request {
+        RaftRequest::RequestVote(vote) => {
+            (vote.cluster_id, vote.needs_all_votes) = (Default::default(), false)
+        }
+        RaftRequest::AppendEntries(append) => {
+            (append.cluster_id, append.lease) = (Default::default(), None);
+            let names = |entry: &LogEntry| {
+                entry.conf.as_ref().is_some_and(|conf| !conf.incarnations.is_empty())
+            };
+            if append.entries.entries().iter().any(names) {
+                let entries = append.entries.entries().iter().cloned().map(strip_entry);
+                append.entries = EntryBatch::new(entries.collect());
+            }
+        }
+        RaftRequest::TimeoutNow(request) => {
+            (request.cluster_id, request.cause) = (Default::default(), Default::default());
+        }
+        RaftRequest::InstallSnapshot(request) => request.cluster_id = Default::default(),
+        _ => {}
+    }
+    request
+}
+
+fn strip_entry(mut entry: LogEntry) -> LogEntry {
+    if let Some(conf) = &mut entry.conf {
+        Arc::make_mut(conf).incarnations.clear();
+    }
+    entry
+}
+
+/// The same, as the member reads it. It votes for each candidate that would found a group.
+pub fn strip_inbound_request(request: RaftRequest) -> RaftRequest {
+    let mut request = strip_request(request);
+    if let RaftRequest::RequestVote(vote) = &mut request {
+        vote.needs_all_votes = true;
+    }
+    request
+}
+
+/// An answer without those fields.
+pub const fn strip_response(mut response: RaftResponse) -> RaftResponse {
+    match &mut response {
+        RaftResponse::RequestVote(vote) => (vote.incarnation, vote.rejection) = (0, None),
+        RaftResponse::AppendEntries(append) => (append.incarnation, append.lease) = (0, 0),
+        _ => {}
+    }
+    response
+}

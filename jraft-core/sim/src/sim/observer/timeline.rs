@@ -1,0 +1,212 @@
+//! The timeline of a run, for a person: one column a node, one line an event.
+
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use jraft_core::PeerId;
+use jraft_core::message::{AppendKind, RaftRequest, RaftResponse};
+use jraft_core::sim::Inspector;
+use jraft_core::status::Role;
+use jraft_core::storage::{LogId, Term};
+use parking_lot::Mutex;
+
+use super::columns::{self, Line};
+use crate::sim::executor::Executor;
+
+/// What is kept: the last so many lines.
+const MAX_LINES: usize = 100_000;
+
+/// What is shown to who does not say how much.
+const DEFAULT_LINES: usize = 400;
+
+struct Lines {
+    names: Vec<PeerId>,
+    roles: Vec<Option<(Role, Term)>>,
+    confs: Vec<LogId>,
+    lines: std::collections::VecDeque<Line>,
+}
+
+/// Writes nothing unless it is switched on: text costs. Clones share their lines.
+#[derive(Clone)]
+pub struct Timeline(Option<Arc<Mutex<Lines>>>);
+
+impl Timeline {
+    /// A timeline that keeps nothing.
+    pub const fn off() -> Self {
+        Self(None)
+    }
+
+    /// A timeline of nodes with these names.
+    pub fn of(names: &[PeerId]) -> Self {
+        let roles = vec![None; names.len()];
+        let confs = vec![LogId::NONE; names.len()];
+        let lines = Lines { names: names.to_vec(), roles, confs, lines: Default::default() };
+        Self(Some(Arc::new(Mutex::new(lines))))
+    }
+
+    /// Something that happens to a node, or to the world.
+    pub fn note(&self, at: u64, node: Option<usize>, text: impl FnOnce() -> String) {
+        if let Some(lines) = &self.0 {
+            lines.lock().push(Line { at, node, text: text() });
+        }
+    }
+
+    /// Where a node writes its log lines: they become lines here.
+    pub fn logger(&self, executor: &Arc<Executor>, node: usize) -> slog::Logger {
+        match &self.0 {
+            None => slog::Logger::root(slog::Discard, slog::o!()),
+            Some(lines) => {
+                let world = AssertUnwindSafe((Arc::clone(lines), Arc::clone(executor)));
+                let drain = Drain { world, node };
+                slog::Logger::root(drain, slog::o!())
+            }
+        }
+    }
+
+    pub(crate) fn role(&self, at: u64, node: usize, inspector: &Inspector<'_>) {
+        let Some(lines) = &self.0 else { return };
+        let mut lines = lines.lock();
+        let now = (inspector.role(), inspector.term());
+        if lines.roles[node].replace(now) != Some(now) {
+            let text = format!("= {} t{}", now.0.to_string().to_uppercase(), now.1);
+            lines.push(Line { at, node: Some(node), text });
+        }
+        let conf = inspector.conf();
+        if std::mem::replace(&mut lines.confs[node], conf.id) != conf.id {
+            let before = if conf.is_stable() { "" } else { " before " };
+            let text = format!("members {}{before}{}", conf.conf, conf.old_conf);
+            lines.push(Line { at, node: Some(node), text });
+        }
+    }
+
+    pub(crate) fn request_sent(&self, at: u64, node: usize, request: &RaftRequest) {
+        self.note(at, Some(node), || format!("-> {}", format_request(request)));
+    }
+
+    pub(crate) fn response_sent(
+        &self,
+        at: u64,
+        node: usize,
+        request: &RaftRequest,
+        response: &RaftResponse,
+    ) {
+        self.note(at, Some(node), || format_response(request, response));
+    }
+
+    /// The names of the nodes, and all lines.
+    pub fn lines(&self) -> (Vec<PeerId>, Vec<Line>) {
+        let Some(lines) = &self.0 else { return Default::default() };
+        let lines = lines.lock();
+        (lines.names.clone(), lines.lines.iter().cloned().collect())
+    }
+
+    /// The last lines, in columns.
+    pub fn show(&self, last: usize) -> String {
+        let Some(lines) = &self.0 else { return String::new() };
+        let lines = lines.lock();
+        let name = |(node, name): (usize, &PeerId)| format!("{node} is {name}");
+        let heads: Vec<String> = lines.names.iter().enumerate().map(name).collect();
+        let skipped = lines.lines.len().saturating_sub(last);
+        columns::table(&heads, lines.lines.iter().skip(skipped))
+    }
+}
+
+impl fmt::Display for Timeline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.show(DEFAULT_LINES))
+    }
+}
+
+impl fmt::Debug for Timeline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lines = self.0.as_ref().map_or(0, |lines| lines.lock().lines.len());
+        write!(f, "Timeline of {lines} lines")
+    }
+}
+
+impl Lines {
+    fn push(&mut self, line: Line) {
+        if self.lines.len() == MAX_LINES {
+            self.lines.pop_front();
+        }
+        self.lines.push_back(line);
+    }
+}
+
+struct Drain {
+    world: AssertUnwindSafe<(Arc<Mutex<Lines>>, Arc<Executor>)>,
+    node: usize,
+}
+
+impl slog::Drain for Drain {
+    type Ok = ();
+    type Err = slog::Never;
+
+    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
+        let text = format!("\"{}\"", record.msg());
+        let (lines, executor) = &*self.world;
+        lines.lock().push(Line { at: executor.now(), node: Some(self.node), text });
+        Ok(())
+    }
+}
+
+/// A request in a few words: `Vote b 3 last 7@2`.
+pub fn format_request(request: &RaftRequest) -> String {
+    match request {
+        RaftRequest::RequestVote(vote) => {
+            let kind = if vote.pre_vote { "PreVote" } else { "Vote" };
+            format!("{kind} {} t{} last {}", vote.peer, vote.term, format_id(vote.last_log))
+        }
+        RaftRequest::AppendEntries(append) => {
+            let kind = match append.kind {
+                AppendKind::Heartbeat => "Beat",
+                AppendKind::Probe => "Probe",
+                AppendKind::Entries => "Append",
+            };
+            let (count, prev) = (append.entries.len(), format_id(append.prev));
+            let entries = if count > 0 { format!(" +{count}") } else { String::new() };
+            let (term, committed) = (append.term, append.committed);
+            format!("{kind} {} t{term} {prev}{entries} c{committed}", append.peer)
+        }
+        RaftRequest::InstallSnapshot(install) => {
+            let (peer, term, last) = (&install.peer, install.term, format_id(install.last.id));
+            format!("Install {peer} t{term} upto {last}")
+        }
+        RaftRequest::GetFile(part) => format!("GetFile {:?} at {}", part.name, part.offset),
+        RaftRequest::TimeoutNow(now) => format!("TimeoutNow {} t{}", now.peer, now.term),
+        other => other.name().to_owned(),
+    }
+}
+
+/// `7@2`: index and term.
+fn format_id(id: LogId) -> String {
+    format!("{}@{}", id.index, id.term)
+}
+
+fn format_response(request: &RaftRequest, response: &RaftResponse) -> String {
+    let verdict = |verdict: bool| if verdict { "yes" } else { "no" };
+    match (request, response) {
+        (RaftRequest::RequestVote(vote), RaftResponse::RequestVote(response)) => {
+            let kind = if vote.pre_vote { "prevote" } else { "vote" };
+            format!("{kind} {} for {} t{}", verdict(response.granted), vote.server, response.term)
+        }
+        (RaftRequest::AppendEntries(append), RaftResponse::AppendEntries(response)) => {
+            let last = append.entries.entries().last().map_or(append.prev.index, |e| e.id.index);
+            format!(
+                "{} to {} t{} upto {last}",
+                verdict(response.success),
+                append.server,
+                response.term
+            )
+        }
+        (RaftRequest::InstallSnapshot(install), RaftResponse::InstallSnapshot(response)) => {
+            let (verdict, last) = (verdict(response.success), format_id(install.last.id));
+            format!("install {verdict} to {} t{} upto {last}", install.server, response.term)
+        }
+        (RaftRequest::ReadIndex(read), RaftResponse::ReadIndex(response)) => {
+            format!("index {} to {}", response.index, read.server)
+        }
+        _ => "answers".to_owned(),
+    }
+}

@@ -1,0 +1,105 @@
+//! Plans for the state machine of an application. What can hurt it happens often: processes that die, snapshots, new leaders. Faults that
+//! only hurt the library are left out; `swarm.rs` has them.
+
+use super::{Action, CrashMode, Event, Load, Plan};
+use crate::sim::executor::scheduler::Policy;
+use crate::sim::fault::points::SNAPSHOT_POINTS;
+use crate::sim::net::links::NetProfile;
+use crate::sim::rng::SimRng;
+
+/// The plan of a seed.
+pub fn app_plan(seed: u64) -> Plan {
+    let mut rng = SimRng::new(seed, "guest");
+    let nodes = rng.choose(&[3, 3, 3, 3, 5]);
+    let fault_ms = rng.choose(&[1_500, 3_000]);
+    let mut plan = Plan {
+        seed,
+        nodes,
+        forwarding: true,
+        snapshots: true,
+        policy: if rng.chance(500) { Policy::Fair } else { Policy::Uniform },
+        net: NetProfile { loss: rng.choose(&[0, 10, 50]), ..NetProfile::default() },
+        options: options(&mut rng),
+        load: Load {
+            clients: rng.choose(&[2, 4]),
+            keys: 1,
+            think: rng.choose(&[(10_000, 40_000), (20_000, 100_000)]),
+            payload: 0,
+            timeout_ms: 1_000,
+            read_index: true,
+        },
+        fault_ms,
+        ..Plan::default()
+    };
+    let only_kills = rng.chance(500);
+    let mut at = rng.within(300_000, 1_000_000);
+    while at < fault_ms * 1000 {
+        add_fault(&mut plan, &mut rng, at, only_kills);
+        at += rng.within(50_000, 800_000);
+    }
+    let mut rng = SimRng::new(seed, "time");
+    for _ in 0..rng.below(4) {
+        let at = rng.within(200_000, fault_ms * 1000);
+        plan.events.push(Event { at, action: Action::AdvanceToWakeup });
+    }
+    plan.events.retain(|event| event.at < fault_ms * 1000);
+    plan.events.sort_by_key(|event| event.at);
+    plan
+}
+
+/// The plan of a seed for clients that run code of their application, one on each member. In many groups members soon give a command up. So clients
+/// are often told that nobody knows what became of it: their code must be right then, too.
+pub fn session_plan(seed: u64) -> Plan {
+    let mut plan = app_plan(seed);
+    let mut rng = SimRng::new(seed, "sessions");
+    plan.load.clients = plan.nodes as u64;
+    plan.load.think = rng.choose(&[(100_000, 300_000), (200_000, 600_000)]);
+    let timeout_ms: u64 = rng.choose(&[100, 100, 1_000]);
+    plan.options.push(("rpc.rpc_default_timeout".to_owned(), timeout_ms.to_string()));
+    plan
+}
+
+/// Snapshots are frequent, and the log is short: who restarts or lags behind gets a snapshot.
+fn options(rng: &mut SimRng) -> Vec<(String, String)> {
+    let all = [
+        ("election_timeout_ms", 200),
+        ("raft.max_election_delay_ms", 100),
+        ("raft.snapshot_log_bytes", rng.choose(&[1_000, 4_000])),
+        ("raft.log_retention_bytes", 0),
+        ("snapshot_interval_secs", 1),
+        ("raft.apply_batch", rng.choose(&[1, 32])),
+    ];
+    all.map(|(name, value)| (name.to_owned(), value.to_string())).into()
+}
+
+fn add_fault(plan: &mut Plan, rng: &mut SimRng, at: u64, only_kills: bool) {
+    let nodes = plan.nodes;
+    let node = rng.index(nodes);
+    let mode = if only_kills {
+        CrashMode::Kill
+    } else {
+        rng.choose(&[CrashMode::Kill, CrashMode::Power, CrashMode::Tear(at)])
+    };
+    let back = at + rng.choose(&[5_000, 100_000, 1_000_000]);
+    let mut add = |at: u64, action: Action| plan.events.push(Event { at, action });
+    match rng.below(10) {
+        0..=3 => {
+            add(at, Action::Crash(node, mode));
+            add(back, Action::Boot(node));
+        }
+        4 => {
+            add(at, Action::CrashAt(node, mode, 1, rng.choose(&SNAPSHOT_POINTS).to_owned()));
+            add(back + 500_000, Action::Boot(node));
+        }
+        5 => {
+            add(at, Action::Blackout(mode));
+            (0..nodes).for_each(|node| add(back, Action::Boot(node)));
+        }
+        6 | 7 if nodes > 1 => {
+            add(at, Action::Isolate(node));
+            add(back + 300_000, Action::Heal);
+        }
+        8 => add(at, Action::Pause(node, rng.choose(&[5_000, 500_000]))),
+        _ => add(at, Action::Transfer(node)),
+    }
+}

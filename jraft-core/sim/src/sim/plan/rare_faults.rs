@@ -1,0 +1,382 @@
+//! Rare faults, which only a few seeds have. Each has a random stream of its own, so that the plans of all other seeds stay as
+//! they were before the fault was added.
+
+use super::{Action, CrashMode, Event, Plan};
+use crate::sim::fault::corruption::PARTS;
+use crate::sim::fault::points::SNAPSHOT_POINTS;
+use crate::sim::rng::SimRng;
+
+/// Gives some plans what the plans of most seeds do not have.
+pub(crate) fn add_to(plan: &mut Plan) {
+    slow_uplink(plan);
+    stalled_disks(plan);
+    snapshots(plan);
+    damage(plan);
+    transfers(plan);
+    disconnects(plan);
+    members(plan);
+    wiped(plan);
+    stale_backups(plan);
+    leases(plan);
+    priorities(plan);
+    sofajraft(plan);
+    node_overrides(plan);
+    survivors(plan);
+    node_failures(plan);
+    foreign_group(plan);
+    forwarding(plan);
+}
+
+/// Clients bring more than the line of a leader carries within its lease: what is answered was sent long ago.
+fn slow_uplink(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "slow lines");
+    if plan.nodes < 2 || !rng.chance(80) {
+        return;
+    }
+    let timeout = option(plan, "election_timeout_ms").unwrap_or(1000);
+    plan.load.clients = 8;
+    plan.load.payload = rng.choose(&[300, 1_000]);
+    plan.load.think = (10_000, 40_000);
+    plan.load.timeout_ms = 3_000;
+    // What one entry takes, to all others: a part of the time in which a leader must be heard of.
+    let one = timeout / rng.choose(&[4, 8]);
+    plan.net.uplink = (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / one;
+    plan.net.one_queue = rng.chance(500);
+    // A request of several entries would take longer than that.
+    plan.options.retain(|(name, _)| name != "raft.max_entries_size");
+    plan.options.push(("raft.max_entries_size".to_owned(), "1".to_owned()));
+}
+
+/// About the bytes that travel with the padding of a command.
+const OVERHEAD_BYTES: u64 = 220;
+
+fn option(plan: &Plan, name: &str) -> Option<u64> {
+    plan.options.iter().find(|(known, _)| known == name)?.1.parse().ok()
+}
+
+/// Half of all groups save snapshots, often and in small steps, and some nodes die while they do. Not rare, but added later than the
+/// rest.
+fn snapshots(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "snapshots");
+    if !rng.chance(500) {
+        return;
+    }
+    plan.snapshots = true;
+    let mut set = |name: &str, value: u64| plan.options.push((name.to_owned(), value.to_string()));
+    set("raft.snapshot_log_bytes", rng.choose(&[1_000, 4_000, 16_000]));
+    set("raft.log_retention_bytes", rng.choose(&[0, 0, 1_000, 8_000]));
+    set("snapshot_interval_secs", rng.choose(&[1, 1, 3600]));
+    if rng.chance(300) {
+        set("raft.log_retention_for_peer_bytes", rng.choose(&[0, 2_000, 20_000]));
+    }
+    if rng.chance(500) {
+        set("raft.max_byte_count_per_rpc", rng.choose(&[50, 1_000]));
+    }
+    if rng.chance(300) {
+        set("raft.max_snapshots", 2);
+    }
+    // A log that is not synced may end before a snapshot when the power fails.
+    let unsynced = plan.options.iter().any(|(name, _)| name == "raft.sync");
+    let kills = unsynced || plan.kills_only();
+    for _ in 0..rng.choose(&[0, 2, 6]) {
+        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        let mode = match rng.below(3) {
+            1 if !kills => CrashMode::Power,
+            2 if !kills => CrashMode::Tear(rng.below(1 << 20)),
+            _ => CrashMode::Kill,
+        };
+        let (nth, point) = (rng.choose(&[1, 1, 2]), rng.choose(&SNAPSHOT_POINTS).to_owned());
+        let restart_at = at + rng.choose(&[200_000, 1_000_000, 3_000_000]);
+        plan.events.push(Event { at, action: Action::CrashAt(node, mode, nth, point) });
+        plan.events.push(Event { at: restart_at, action: Action::Boot(node) });
+    }
+    for _ in 0..rng.choose(&[0, 0, 3]) {
+        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        plan.events.push(Event { at, action: Action::Snapshot(node) });
+    }
+    if rng.chance(500) {
+        plan.options.push(("filter_before_copy_remote".to_owned(), "true".to_owned()));
+    }
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// A part of one data directory is damaged or lost while its node is down. Only one, since a majority must stay intact.
+fn damage(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "damage");
+    if plan.nodes - plan.learners < 3 || plan.damages_disk() || !rng.chance(70) {
+        return;
+    }
+    let part = rng.choose(if plan.snapshots { &PARTS[..] } else { &PARTS[..2] }).to_owned();
+    let (at, node) = (rng.within(1_000_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+    let fault = if rng.chance(700) {
+        Action::FlipBit(node, part, rng.below(1 << 30))
+    } else {
+        Action::DeletePart(node, part)
+    };
+    let all = [(0, Action::Stop(node)), (400_000, fault), (600_000, Action::Boot(node))];
+    plan.events.extend(all.map(|(after, action)| Event { at: at + after, action }));
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// Leaders are asked to hand over, now and then or again and again.
+fn transfers(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "transfers");
+    if plan.nodes < 2 || !rng.chance(300) {
+        return;
+    }
+    for _ in 0..rng.choose(&[1, 3, 10, 30]) {
+        let (at, to) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        plan.events.push(Event { at, action: Action::Transfer(to) });
+    }
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// Connections end though both processes live, now and then or again and again.
+fn disconnects(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "hang-ups");
+    if plan.nodes < 2 || !rng.chance(300) {
+        return;
+    }
+    for _ in 0..rng.choose(&[1, 10, 100]) {
+        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        plan.events.push(Event { at, action: Action::Disconnect(node) });
+    }
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// Nodes join, leave and learn, now and then or again and again. Some do not belong to the group at first.
+fn members(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "members");
+    // So many that a third of all groups change.
+    if plan.nodes < 3 || plan.damages_disk() || !rng.chance(450) {
+        return;
+    }
+    if rng.chance(400) {
+        plan.non_members = rng.within(1, plan.nodes as u64 - 1) as usize;
+    }
+    let changes = rng.choose(&[2, 6, 20, 60]);
+    add_changes(plan, changes, &mut rng);
+}
+
+/// Gives a plan a change of members for every 100 ms. Most of them are made, unless other faults are many.
+pub(crate) fn change_members_always(plan: &mut Plan) {
+    plan.events.retain(|event| !loses_data(&event.action));
+    // With room for a few entries only, a new member needs minutes to catch up.
+    plan.options.retain(|(name, _)| name != "raft.max_logs_in_memory_bytes");
+    if plan.nodes >= 3 {
+        let mut rng = SimRng::new(plan.seed, "many changes");
+        add_changes(plan, plan.fault_ms / 100, &mut rng);
+    }
+}
+
+/// Whether a node may not come back with what it had.
+const fn loses_data(action: &Action) -> bool {
+    matches!(action, Action::FlipBit(..) | Action::DeletePart(..) | Action::Wipe(_))
+}
+
+fn add_changes(plan: &mut Plan, changes: u64, rng: &mut SimRng) {
+    for _ in 0..changes {
+        let at = rng.within(500_000, plan.fault_ms * 1000);
+        let (mut voters, mut learners) = (Vec::new(), Vec::new());
+        for node in 0..plan.nodes {
+            match rng.below(5) {
+                0 => {}
+                1 => learners.push(node),
+                _ => voters.push(node),
+            }
+        }
+        if voters.is_empty() {
+            voters = std::mem::take(&mut learners);
+        }
+        if !voters.is_empty() {
+            plan.events.push(Event { at, action: Action::Members(voters, learners) });
+        }
+    }
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// A member loses its disk, and comes back under its name.
+fn wiped(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "emptied");
+    let unsynced = plan.options.iter().any(|(name, _)| name == "raft.sync");
+    let voters = plan.nodes - plan.learners;
+    // Without the member a majority must be left, whatever else becomes of the members.
+    if voters < 3 || plan.damages_disk() || unsynced || plan.non_members > 0 || !rng.chance(700) {
+        return;
+    }
+    plan.events.retain(|event| match &event.action {
+        Action::Members(voters, _) => voters.len() > 2,
+        _ => true,
+    });
+    for _ in 0..rng.choose(&[1, 1, 4, 12]) {
+        let (at, node) = (rng.within(plan.fault_ms * 200, plan.fault_ms * 900), rng.index(voters));
+        plan.events.push(Event { at, action: Action::Wipe(node) });
+    }
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// Data directories are copied, and an old copy is put back.
+fn stale_backups(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "old copies");
+    let voters = plan.nodes - plan.learners;
+    if voters < 3 || plan.damages_disk() || !rng.chance(100) {
+        return;
+    }
+    let at = rng.within(plan.fault_ms * 200, plan.fault_ms * 900);
+    plan.events.extend((0..voters).map(|node| Event { at, action: Action::Backup(node) }));
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// Leaders answer reads alone while they have a lease. All clocks run alike then, up to the bound that leases have.
+fn leases(plan: &mut Plan) {
+    if !plan.load.read_index || !SimRng::new(plan.seed, "leases").chance(400) {
+        return;
+    }
+    plan.options.push(("raft.read_only_options".to_owned(), "lease_based".to_owned()));
+    let bounded = |drift: i64| drift.clamp(-MAX_LEASE_DRIFT, MAX_LEASE_DRIFT);
+    plan.drifts.iter_mut().for_each(|drift| *drift = bounded(*drift));
+    plan.events.retain(|event| !matches!(event.action, Action::ClockJump(..)));
+    for event in &mut plan.events {
+        if let Action::Drift(_, drift) = &mut event.action {
+            *drift = bounded(*drift);
+        }
+    }
+}
+
+/// Some members should lead rather than others. Some should not lead at all, perhaps none.
+fn priorities(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "priorities");
+    if plan.nodes < 2 || !rng.chance(300) {
+        return;
+    }
+    let known =
+        rng.choose(&[&[100, 50, 0][..], &[100, 0], &[100, 50, 20, 10], &[100, -1, 0], &[0]]);
+    plan.priorities = (0..plan.nodes).map(|_| rng.choose(known)).collect();
+    if rng.chance(400) {
+        plan.options.push(("raft.prefer_higher_priority".to_owned(), "true".to_owned()));
+    }
+}
+
+/// Some members, or all, run SOFAJRaft as far as their messages tell.
+fn sofajraft(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "plain");
+    if plan.nodes < 2 || !rng.chance(100) {
+        return;
+    }
+    plan.sofajraft = (0..plan.nodes).filter(|_| rng.chance(500)).collect();
+    // SOFAJRaft counts a member that lost its data.
+    let loses = |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
+    plan.events.retain(|event| !loses(event));
+}
+
+/// Members have different options.
+fn node_overrides(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "own options");
+    if plan.nodes < 2 || !rng.chance(150) {
+        return;
+    }
+    let timeout = option(plan, "election_timeout_ms").unwrap_or(1000);
+    let leases = plan.options.iter().any(|(name, _)| name == "raft.read_only_options");
+    for node in 0..plan.nodes {
+        let mut set =
+            |name: &str, value: &str| plan.node_overrides.push((node, name.into(), value.into()));
+        if rng.chance(500) {
+            let longer = timeout * rng.choose(&[5, 6, 8]) / 4;
+            set("election_timeout_ms", &longer.to_string());
+        }
+        if rng.chance(300) {
+            set("raft.max_entries_size", &rng.choose(&[1, 5]).to_string());
+        }
+        if rng.chance(300) {
+            set("raft.replicator_pipeline", "false");
+        }
+        if leases && rng.chance(500) {
+            set("raft.read_only_options", "safe");
+        }
+    }
+}
+
+/// At the end most members are lost.
+fn survivors(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "survivors");
+    let voters = plan.nodes - plan.learners;
+    if voters > 2 && plan.sofajraft.is_empty() && rng.chance(100) {
+        plan.survivors = rng.within(1, (voters as u64 - 1) / 2) as usize;
+    }
+}
+
+/// A read of a disk fails, or a state machine does, on one member at a time.
+fn node_failures(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "failures of one");
+    if !rng.chance(100) {
+        return;
+    }
+    for _ in 0..rng.choose(&[1, 3, 8]) {
+        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        let action = match rng.below(4) {
+            0 => Action::FailMachine(node, true),
+            1 => Action::FailMachine(node, false),
+            _ => Action::FailRead(node, rng.choose(&[1, 2, 5, 20])),
+        };
+        let restart_at = at + rng.choose(&[400_000, 1_000_000, 3_000_000]);
+        plan.events.push(Event { at, action });
+        plan.events.push(Event { at: restart_at, action: Action::Boot(node) });
+    }
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// Another group of the same name takes some nodes for its members.
+fn foreign_group(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "another group");
+    if !rng.chance(100) {
+        return;
+    }
+    for _ in 0..rng.choose(&[1, 5, 20]) {
+        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        plan.events.push(Event { at, action: Action::ForeignGroup(node) });
+    }
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// In a third of all groups members take commands for each other.
+fn forwarding(plan: &mut Plan) {
+    // SOFAJRaft cannot be a member of such a group.
+    plan.forwarding = plan.sofajraft.is_empty() && SimRng::new(plan.seed, "routed").chance(360);
+    let mut rng = SimRng::new(plan.seed, "dates");
+    let voters = plan.nodes - plan.learners;
+    if !plan.forwarding || voters < 3 || plan.changes_members() || !rng.chance(300) {
+        return;
+    }
+    // One clock that is wrong moves nothing.
+    let node = rng.index(voters);
+    for _ in 0..rng.choose(&[1, 1, 3]) {
+        let at = rng.within(500_000, plan.fault_ms * 1000);
+        let action = Action::SkewWallClock(node, rng.choose(&[HOUR, -HOUR, 63 * YEAR]));
+        plan.events.push(Event { at, action });
+    }
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// In milliseconds.
+const HOUR: i64 = 3_600_000;
+const YEAR: i64 = 365 * 24 * HOUR;
+
+/// In parts per million. A lease lasts 90 percent of the time for which it is granted: one clock may run faster than another by 1/0.9,
+/// and 1.05/0.95 is less.
+const MAX_LEASE_DRIFT: i64 = 50_000;
+
+/// Disks answer nothing for a while, one of them or all at once.
+fn stalled_disks(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "hung disks");
+    if !rng.chance(80) {
+        return;
+    }
+    for _ in 0..rng.within(1, 4) {
+        let at = rng.within(500_000, plan.fault_ms * 1000);
+        let micros = rng.choose(&[20_000, 300_000, 3_000_000, 60_000_000]);
+        let (all, one) = (rng.chance(300), rng.index(plan.nodes));
+        let nodes = (0..plan.nodes).filter(|&node| all || node == one);
+        plan.events.extend(nodes.map(|node| Event { at, action: Action::StallDisk(node, micros) }));
+    }
+    plan.events.sort_by_key(|event| event.at);
+}

@@ -1,0 +1,367 @@
+//! From a plan that breaks a rule to a small one that breaks the same rule.
+//!
+//! Chance is keyed, so that what is taken out of a plan leaves the rest as it was. What is tried is kept if the same rule
+//! breaks, wherever and with whatever numbers.
+
+use super::{Action, CrashMode, Event, Plan};
+use crate::sim::executor::scheduler::Policy;
+use crate::sim::net::links::NetProfile;
+
+/// A rule that broke.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// What must not be.
+    pub text: String,
+    /// When, in nanoseconds of the world.
+    pub at: u64,
+}
+
+impl Violation {
+    /// Which rule it is: `I-5`.
+    pub fn invariant(&self) -> String {
+        invariant_of(&self.text)
+    }
+}
+
+/// Which rule a text speaks of: what stands before the first colon, as one word.
+pub fn invariant_of(text: &str) -> String {
+    let invariant = text.split(':').next().unwrap_or(text);
+    invariant.split_whitespace().collect::<Vec<_>>().join("-")
+}
+
+/// What came of it.
+#[derive(Clone, Debug)]
+pub struct ShrinkResult {
+    /// The small plan, with a story, and with the rule that it breaks.
+    pub plan: Plan,
+    /// How it breaks it.
+    pub violation: Violation,
+    /// How many runs it took.
+    pub runs: usize,
+}
+
+/// Carries a plan out, and says what broke.
+type RunPlan<'a> = &'a mut dyn FnMut(&Plan) -> Option<Violation>;
+
+/// Makes a plan small, in not more than `budget` runs. `tell` hears about each step forward.
+///
+/// # Errors
+/// The plan breaks nothing.
+pub fn shrink(
+    plan: &Plan,
+    budget: usize,
+    run: RunPlan<'_>,
+    report: &mut dyn FnMut(&str),
+) -> Result<ShrinkResult, String> {
+    let violation = run(plan).ok_or("the plan breaks nothing: there is nothing to make small")?;
+    let (invariant, best) = (violation.invariant(), plan.clone());
+    let tried_in_vain = Vec::new();
+    let mut shrinker =
+        Shrinker { best, violation, invariant, tried_in_vain, runs: 1, budget, run, report };
+    shrinker.all();
+    let Shrinker { mut best, violation, invariant, runs, .. } = shrinker;
+    let (before, after) = (plan.events.len(), best.events.len());
+    best.comments = vec![
+        violation.text.clone(),
+        format!("Made small in {runs} runs: {before} events to {after}."),
+    ];
+    best.expect = Some(invariant);
+    Ok(ShrinkResult { plan: best, violation, runs })
+}
+
+struct Shrinker<'a> {
+    best: Plan,
+    violation: Violation,
+    invariant: String,
+    /// Plans that do not break the rule. Different steps come to the same ones.
+    tried_in_vain: Vec<Plan>,
+    runs: usize,
+    budget: usize,
+    run: RunPlan<'a>,
+    report: &'a mut dyn FnMut(&str),
+}
+
+/// A setting that can be simpler.
+type Setting = (&'static str, fn(&mut Plan));
+
+const SETTINGS: [Setting; 26] = [
+    ("all healed at once", |plan| plan.healthy_quorum = false),
+    ("no survivors", |plan| plan.survivors = 0),
+    ("the same options", |plan| plan.node_overrides.clear()),
+    ("no learners", |plan| plan.learners = 0),
+    ("all members from the beginning", |plan| plan.non_members = 0),
+    ("no priorities", |plan| plan.priorities.clear()),
+    ("no plain members", |plan| plan.sofajraft.clear()),
+    ("one client", |plan| plan.load.clients = 1),
+    ("half of the clients", |plan| plan.load.clients = plan.load.clients.div_ceil(2)),
+    ("one key", |plan| plan.load.keys = 1),
+    ("no padding", |plan| plan.load.payload = 0),
+    ("usual pauses of clients", |plan| plan.load.think = Plan::default().load.think),
+    ("usual patience", |plan| plan.load.timeout_ms = Plan::default().load.timeout_ms),
+    ("reads as entries", |plan| plan.load.read_index = false),
+    ("the usual net", |plan| plan.net = NetProfile::default()),
+    ("no loss", |plan| plan.net.loss = 0),
+    ("nothing twice", |plan| plan.net.duplicate = 0),
+    ("nothing late", |plan| plan.net.tail = NetProfile::default().tail),
+    ("usual delays", |plan| plan.net.delay = NetProfile::default().delay),
+    ("messages in order", |plan| plan.net.in_order = true),
+    ("a fast line", |plan| plan.net.uplink = 0),
+    ("heartbeats apart", |plan| plan.net.one_queue = false),
+    ("usual disks", |plan| plan.disk = Plan::default().disk),
+    ("usual segments", |plan| plan.segment = Plan::default().segment),
+    ("fair order of tasks", |plan| plan.policy = Policy::Fair),
+    ("clocks without drift", |plan| plan.drifts.clear()),
+];
+
+impl Shrinker<'_> {
+    fn all(&mut self) {
+        loop {
+            let before = self.best.clone();
+            self.end_early();
+            self.fewer_events();
+            // Early, since fewer nodes make all later runs short.
+            self.fewer_nodes();
+            self.shorter();
+            self.simpler_settings();
+            if self.best == before || self.runs >= self.budget {
+                break;
+            }
+        }
+        self.simpler_events();
+    }
+
+    /// Whether the same rule breaks under this plan, too: then it is the best one.
+    fn try_plan(&mut self, step: &str, plan: Plan) -> bool {
+        if plan == self.best || self.tried_in_vain.contains(&plan) || self.runs >= self.budget {
+            return false;
+        }
+        self.runs += 1;
+        let Some(violation) =
+            (self.run)(&plan).filter(|violation| violation.invariant() == self.invariant)
+        else {
+            self.tried_in_vain.push(plan);
+            return false;
+        };
+        (self.best, self.violation) = (plan, violation);
+        let Plan { nodes, events, fault_ms, .. } = &self.best;
+        let events = events.len();
+        (self.report)(&format!(
+            "run {}: {events} events, {nodes} nodes, {fault_ms} ms ({step})",
+            self.runs
+        ));
+        true
+    }
+
+    fn with(&mut self, step: &str, change: impl FnOnce(&mut Plan)) -> bool {
+        let mut plan = self.best.clone();
+        change(&mut plan);
+        self.try_plan(step, plan)
+    }
+
+    /// What happens after the break does not matter.
+    fn end_early(&mut self) {
+        let at = self.violation.at;
+        self.with("nothing after the break", |plan| {
+            plan.events.retain(|event| event.at * 1000 <= at);
+            plan.fault_ms = plan.fault_ms.min((at / 1_000_000).saturating_add(1));
+        });
+    }
+
+    /// Delta debugging: takes out pieces, large ones first.
+    fn fewer_events(&mut self) {
+        let mut size = self.best.events.len();
+        while size > 0 {
+            let mut from = 0;
+            while from < self.best.events.len() {
+                let to = (from + size).min(self.best.events.len());
+                if !self.with("fewer events", |plan| drop(plan.events.drain(from..to))) {
+                    from = to;
+                }
+            }
+            size /= 2;
+        }
+    }
+
+    fn shorter(&mut self) {
+        for (part, of) in [(1, 2), (1, 2), (1, 2), (3, 4), (3, 4), (9, 10)] {
+            self.with("shorter", |plan| {
+                plan.fault_ms = plan.fault_ms * part / of;
+                let end = plan.fault_ms * 1000;
+                plan.events.retain(|event| event.at < end);
+            });
+        }
+    }
+
+    fn fewer_nodes(&mut self) {
+        for nodes in 1..self.best.nodes {
+            if self.with("fewer nodes", |plan| keep_nodes(plan, nodes)) {
+                return;
+            }
+        }
+    }
+
+    fn simpler_settings(&mut self) {
+        for (step, change) in SETTINGS {
+            self.with(step, change);
+        }
+        for (name, _) in self.best.options.clone() {
+            let step = format!("usual {name}");
+            self.with(&step, |plan| plan.options.retain(|(other, _)| *other != name));
+        }
+    }
+
+    fn simpler_events(&mut self) {
+        for place in 0..self.best.events.len() {
+            for action in simpler(&self.best.events[place].action) {
+                if self.with("a simpler event", |plan| plan.events[place].action = action) {
+                    break;
+                }
+            }
+            for step in [1_000_000, 100_000, 10_000, 1_000] {
+                // Those before it stay before it.
+                let round = |event: &mut Event, before: u64| {
+                    event.at = (event.at / step * step).max(before);
+                };
+                let before = place.checked_sub(1).map_or(0, |last| self.best.events[last].at);
+                if self.with("a round time", |plan| round(&mut plan.events[place], before)) {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// Leaves only the first nodes.
+fn keep_nodes(plan: &mut Plan, nodes: usize) {
+    plan.nodes = nodes;
+    plan.learners = plan.learners.min(nodes - 1);
+    plan.non_members = plan.non_members.min(nodes - 1);
+    plan.drifts.truncate(nodes);
+    plan.priorities.truncate(nodes);
+    plan.sofajraft.retain(|&node| node < nodes);
+    plan.node_overrides.retain(|(node, ..)| *node < nodes);
+    plan.survivors = plan.survivors.min((nodes - plan.learners - 1) / 2);
+    if matches!(plan.policy, Policy::StarveNode(node, _) if node >= nodes) {
+        plan.policy = Policy::Fair;
+    }
+    plan.events.retain(|event| event.action.nodes().into_iter().all(|node| node < nodes));
+    for event in &mut plan.events {
+        if let Action::Split(side) = &mut event.action {
+            *side &= (1 << nodes) - 1;
+        }
+    }
+}
+
+/// Simpler things that could happen instead.
+fn simpler(action: &Action) -> Vec<Action> {
+    let simpler_modes = |mode: &CrashMode| match mode {
+        CrashMode::Kill => vec![],
+        CrashMode::Power => vec![CrashMode::Kill],
+        CrashMode::Tear(_) => vec![CrashMode::Kill, CrashMode::Power],
+    };
+    let with = |mode: &CrashMode, make: &dyn Fn(CrashMode) -> Action| -> Vec<Action> {
+        simpler_modes(mode).into_iter().map(make).collect()
+    };
+    match action {
+        Action::Crash(node, mode) => with(mode, &|mode| Action::Crash(*node, mode)),
+        Action::Blackout(mode) => with(mode, &Action::Blackout),
+        Action::CrashAt(node, mode, nth, point) => {
+            let mut all = vec![Action::Crash(*node, *mode)];
+            all.extend(with(mode, &|mode| Action::CrashAt(*node, mode, *nth, point.clone())));
+            all.push(Action::CrashAt(*node, *mode, 1, point.clone()));
+            all
+        }
+        Action::CrashAtOp(node, mode, nth) => {
+            let mut all = vec![Action::Crash(*node, *mode)];
+            all.extend(with(mode, &|mode| Action::CrashAtOp(*node, mode, *nth)));
+            all
+        }
+        Action::Stop(node) => vec![Action::Crash(*node, CrashMode::Kill)],
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::swarm::plan_of;
+    use super::*;
+
+    fn at(time: u64, action: Action) -> Event {
+        Event { at: time, action }
+    }
+
+    /// A world in which a rule breaks when node 1 has crashed and then the power of node 0 was lost.
+    fn violation(plan: &Plan) -> Option<Violation> {
+        let find = |wanted: fn(&Action) -> bool| plan.events.iter().find(|e| wanted(&e.action));
+        let first = find(|action| matches!(action, Action::Crash(1, _)))?;
+        let second = find(|action| matches!(action, Action::Crash(0, CrashMode::Power)))?;
+        let text = format!("I-12: broken after {} us", second.at);
+        (first.at < second.at && plan.load.clients >= 2)
+            .then(|| Violation { text, at: second.at * 1000 })
+    }
+
+    fn long_plan() -> Plan {
+        let noise = (0..200).map(|n| at(n * 31, Action::Pause(n as usize % 5, 7)));
+        let mut events: Vec<Event> = noise.collect();
+        events.push(at(2_345_678, Action::Crash(1, CrashMode::Tear(9))));
+        events.push(at(2_900_123, Action::Heal));
+        events.push(at(3_456_789, Action::Crash(0, CrashMode::Power)));
+        events.push(at(4_000_000, Action::Boot(0)));
+        events.sort_by_key(|event| event.at);
+        let mut plan = Plan { nodes: 5, events, ..plan_of(77) };
+        plan.load.clients = 8;
+        plan
+    }
+
+    #[test]
+    fn removes_irrelevant_events_and_settings() {
+        let plan = long_plan();
+        let mut reports = 0;
+        let small = shrink(&plan, 500, &mut violation, &mut |_| reports += 1).unwrap();
+        let defaults = Plan::default();
+        assert_eq!(small.plan.events.len(), 2, "{}", small.plan);
+        assert_eq!(small.plan.events[0], at(2_000_000, Action::Crash(1, CrashMode::Kill)));
+        assert_eq!(small.plan.events[1], at(3_000_000, Action::Crash(0, CrashMode::Power)));
+        assert_eq!((small.plan.nodes, small.plan.load.clients), (2, 2));
+        assert_eq!((small.plan.net, small.plan.disk), (defaults.net, defaults.disk));
+        assert!(small.plan.options.is_empty() && small.plan.seed == 77);
+        assert_eq!(small.plan.expect.as_deref(), Some("I-12"));
+        assert!(reports > 5 && small.runs <= 500);
+        let again: Plan = small.plan.to_string().parse().unwrap();
+        assert_eq!(again, small.plan);
+    }
+
+    #[test]
+    fn never_runs_a_plan_twice() {
+        let mut tried = Vec::new();
+        let mut run = |plan: &Plan| {
+            assert!(!tried.contains(plan), "{plan}");
+            tried.push(plan.clone());
+            violation(plan)
+        };
+        shrink(&long_plan(), 500, &mut run, &mut |_| {}).unwrap();
+    }
+
+    #[test]
+    fn respects_budget_and_ignores_other_invariants() {
+        let mut runs = 0;
+        let mut count = |plan: &Plan| {
+            runs += 1;
+            violation(plan).or_else(|| Some(Violation { text: "I-3: other".to_owned(), at: 0 }))
+        };
+        let small = shrink(&long_plan(), 9, &mut count, &mut |_| {}).unwrap();
+        assert_eq!((runs, small.runs), (9, 9));
+        assert_eq!(small.violation.invariant(), "I-12");
+    }
+
+    #[test]
+    fn rejects_plan_without_violation() {
+        assert!(shrink(&Plan::default(), 9, &mut violation, &mut |_| {}).is_err());
+    }
+
+    #[test]
+    fn extracts_invariant_name() {
+        let rules = ["I-5: two: leaders", "a panic: x", "a node stays"].map(invariant_of);
+        assert_eq!(rules, ["I-5", "a-panic", "a-node-stays"]);
+    }
+}

@@ -1,0 +1,67 @@
+//! Commands that say how fast disks, tasks and messages are.
+
+use super::interpreter::{CommandResult, Scenario};
+use super::words::{Words, micros};
+
+const NO_OUTPUT: CommandResult = Ok(String::new());
+
+impl Scenario {
+    /// `disk a b log 500ms meta 1ms..5ms`: twice so long, before a write and before the node hears of it.
+    pub(super) fn disk(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let nodes = self.nodes(words)?;
+        loop {
+            let is_log = match words.word_if(|_| true) {
+                Some("log") => true,
+                Some("meta") => false,
+                Some(other) => return Err(format!("{other:?} is no disk: log, meta")),
+                None => return NO_OUTPUT,
+            };
+            let latency = micros(words.word()?)?;
+            for &node in &nodes {
+                let mut disk = self.world.nodes[node].latency.lock();
+                *(if is_log { &mut disk.log } else { &mut disk.meta }) = latency;
+            }
+        }
+    }
+
+    /// `slow-task a 300ms log`: before each turn of the tasks of this name.
+    pub(super) fn slow_task(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let (node, time) = (self.one_node(words)?, words.time()?);
+        let name = words.rest().join(" ");
+        self.world.executor.slow_down(node, &name, time.as_micros() as u64);
+        NO_OUTPUT
+    }
+
+    /// `net delay=1ms..20ms loss=100 twice=50 tail=20/300ms order=any tells=no`: chances in a thousand.
+    pub(super) fn net(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let mut profile = self.world.net.links.lock().profile;
+        for word in words.rest() {
+            let error = || format!("{word:?} says nothing of a network");
+            let (name, value) = word.split_once('=').ok_or_else(error)?;
+            let number = |value: &str| value.parse::<u64>().map_err(|_| error());
+            match name {
+                "delay" => profile.delay = micros(value)?,
+                "loss" => profile.loss = number(value)?,
+                "twice" => profile.duplicate = number(value)?,
+                "tail" => {
+                    let (chance, longest) = value.split_once('/').ok_or_else(error)?;
+                    profile.tail = (number(chance)?, micros(longest)?.1);
+                }
+                "order" => profile.in_order = value == "kept",
+                "tells" => profile.reports_loss = value == "yes",
+                "uplink" => profile.uplink = number(value)?,
+                "queues" => profile.one_queue = value == "one",
+                _ => return Err(error()),
+            }
+        }
+        self.world.set_net(profile);
+        NO_OUTPUT
+    }
+
+    /// `downlink a b 200000`: bytes of requests that reach each of them in a second.
+    pub(super) fn downlink(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let (nodes, rate) = (self.nodes(words)?, words.value()?);
+        nodes.iter().for_each(|&node| self.world.net.bandwidth[node].down.set_rate(rate));
+        NO_OUTPUT
+    }
+}

@@ -1,0 +1,374 @@
+//! The storage of a node: the real write-ahead log and the real `raft_meta`, on a simulated disk that takes its time.
+//!
+//! A record notes what was written, and what of that is durable. It asks the simulated disk, and does not believe the log.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use jraft_core::members::GroupId;
+use jraft_core::storage::{
+    Durable, LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, RaftMeta,
+    RaftMetaStorage, ReadLimit, StorageError, Term,
+};
+use jraft_storage::sim_disk::SimDisk;
+use jraft_storage::{DataDir, DataDirEngine, FileMetaStorage, WalOptions};
+use parking_lot::Mutex;
+
+use crate::checks::Seen;
+use crate::checks::disk_log::DiskLog;
+use crate::checks::record::{Mark, Record};
+use crate::sim::executor::env::{Sleep, env_of};
+use crate::sim::executor::{Executor, ProcessId};
+use crate::sim::fault::armed::ArmedFaults;
+use crate::sim::observer::Observer;
+use crate::sim::rng::KeyedRng;
+
+/// The data directory of each node, on its own disk.
+pub const DATA: &str = "/data";
+
+/// How long the disks of a node take, in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskLatency {
+    /// The shortest and the longest time until a sync of the log is done. As much again passes until the node is told.
+    pub log: (u64, u64),
+    /// The same for a save of term and vote.
+    pub meta: (u64, u64),
+}
+
+/// What the storage of a process needs.
+#[derive(Clone)]
+pub struct StorageContext {
+    /// Time and tasks.
+    pub executor: Arc<Executor>,
+    /// Shows all events to the checks.
+    pub observer: Arc<Observer>,
+    /// The process.
+    pub pid: ProcessId,
+    /// Its disk.
+    pub disk: SimDisk,
+    /// What was written to it.
+    pub record: Arc<Mutex<Record>>,
+    /// How long it takes. This may change while the node runs.
+    pub latency: Arc<Mutex<DiskLatency>>,
+    /// The size of segments.
+    pub segment_bytes: u64,
+    /// Tells whether a read failed.
+    pub armed: Arc<Mutex<ArmedFaults>>,
+}
+
+impl StorageContext {
+    fn wait(&self, purpose: u64, number: u64, latency: (u64, u64)) -> Sleep {
+        let key = KeyedRng::new(self.executor.seed, purpose).with(self.pid.node as u64);
+        let micros = key.with(self.pid.epoch).with(number).within(latency.0, latency.1);
+        self.executor.sleep(Some(self.pid.node), Duration::from_micros(micros))
+    }
+}
+
+/// The part of the data directory that holds the log.
+pub fn log_dir() -> PathBuf {
+    Path::new(DATA).join("log")
+}
+
+/// The part that holds term and vote.
+pub fn meta_dir() -> PathBuf {
+    Path::new(DATA).join("raft_meta")
+}
+
+/// Work for the disk thread.
+struct Jobs<T>(Mutex<(VecDeque<T>, Option<Waker>)>);
+
+impl<T> Default for Jobs<T> {
+    fn default() -> Self {
+        Self(Mutex::new((VecDeque::new(), None)))
+    }
+}
+
+impl<T> Jobs<T> {
+    fn push(&self, job: T) {
+        let mut jobs = self.0.lock();
+        jobs.0.push_back(job);
+        let waker = jobs.1.take();
+        drop(jobs);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    async fn take(&self) -> Vec<T> {
+        std::future::poll_fn(|context| {
+            let mut jobs = self.0.lock();
+            if jobs.0.is_empty() {
+                jobs.1 = Some(context.waker().clone());
+                return Poll::Pending;
+            }
+            Poll::Ready(jobs.0.drain(..).collect())
+        })
+        .await
+    }
+}
+
+/// The log engine of a process.
+pub struct SimLogEngine {
+    context: StorageContext,
+    wal: Arc<Mutex<DataDirEngine>>,
+    /// Whether the thread of the disk runs: from the first group on.
+    has_thread: bool,
+    syncs: Arc<Jobs<Durable>>,
+    /// Whether the node was told that a sync failed.
+    has_failed: Arc<AtomicBool>,
+}
+
+impl SimLogEngine {
+    /// An engine that opens the data directory with its first group.
+    pub fn new(context: StorageContext) -> Self {
+        let options = WalOptions { segment_bytes: context.segment_bytes, ..WalOptions::default() };
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let env = env_of(&context.executor, context.pid, log.clone());
+        let wal = DataDirEngine::new(Arc::new(context.disk.clone()), Path::new(DATA), options, log);
+        let wal = wal.prepare_on(env);
+        let wal = Arc::new(Mutex::new(wal));
+        Self { context, wal, has_thread: false, syncs: Arc::default(), has_failed: Arc::default() }
+    }
+
+    fn start_thread(&self) {
+        let (wal, syncs, has_failed) =
+            (self.wal.clone(), self.syncs.clone(), self.has_failed.clone());
+        let task = Box::pin(run_syncs(self.context.clone(), wal, syncs, has_failed));
+        self.context.executor.spawn(Some(self.context.pid), "log disk", task);
+    }
+}
+
+/// The thread of the disk. One sync serves all that wait for one.
+async fn run_syncs(
+    context: StorageContext,
+    wal: Arc<Mutex<DataDirEngine>>,
+    jobs: Arc<Jobs<Durable>>,
+    has_failed: Arc<AtomicBool>,
+) {
+    let mut number = 0;
+    loop {
+        let waiting = jobs.take().await;
+        number += 1;
+        let latency = context.latency.lock().log;
+        context.wait(0x109, number, latency).await;
+        let (result, op) = run_to_completion(&context.disk, |done| wal.lock().sync(done));
+        if !context.executor.is_alive(context.pid) {
+            return;
+        }
+        context.record.lock().log_synced(op, &result);
+        context.wait(0x10a, number, latency).await;
+        context.record.lock().tells(&result);
+        for done in waiting {
+            done.finish(result.clone());
+        }
+        has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
+    }
+}
+
+/// Calls `start` with a token. Returns its result, and the last operation of the disk at that moment: the log may write more
+/// after it. The real storage always completes the token before it returns.
+fn run_to_completion(
+    disk: &SimDisk,
+    start: impl FnOnce(Durable),
+) -> (Result<(), StorageError>, u64) {
+    let has_failed = Arc::new(Mutex::new((Ok(()), 0)));
+    let (slot, disk) = (Arc::clone(&has_failed), disk.clone());
+    start(Durable::new(move |end| *slot.lock() = (end, disk.last_op())));
+    let has_failed = has_failed.lock();
+    has_failed.clone()
+}
+
+impl LogEngine for SimLogEngine {
+    fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
+        let inner = self.wal.lock().open(group)?;
+        if !std::mem::replace(&mut self.has_thread, true) {
+            self.start_thread();
+        }
+        let (first, last) = (inner.recovered.first, inner.recovered.last);
+        let found = DiskLog::new(first, read_all(&*inner.reader, first, last)?);
+        let context = &self.context;
+        context.record.lock().log_opened(&found, context.disk.last_op());
+        context.observer.trace.log_read(context.executor.now(), context.pid.node, found.part());
+        // The entry before the first one of a compacted log is gone.
+        let newest = inner.recovered.terms.last().map(|&(_, term)| term);
+        let newest = newest.or_else(|| (first == LogIndex(1)).then_some(Term::ZERO));
+        let storage = SimLog {
+            inner: inner.storage,
+            context: self.context.clone(),
+            newest,
+            has_failed: Arc::clone(&self.has_failed),
+        };
+        Ok(OpenedLog::new(Box::new(storage), inner.reader, inner.recovered))
+    }
+
+    fn sync(&mut self, done: Durable) {
+        self.syncs.push(done);
+    }
+
+    fn flush(&mut self) -> Result<(), StorageError> {
+        let result = self.wal.lock().flush();
+        if self.context.executor.is_alive(self.context.pid) {
+            self.context.record.lock().log_flushed(self.context.disk.last_op(), &result);
+        }
+        result
+    }
+
+    fn check_files(&mut self) -> Result<(), StorageError> {
+        self.wal.lock().check_files()
+    }
+
+    fn close(&mut self) -> Result<(), StorageError> {
+        self.wal.lock().close()
+    }
+}
+
+fn read_all(
+    reader: &dyn LogReader,
+    first: LogIndex,
+    last: LogIndex,
+) -> Result<Vec<Mark>, StorageError> {
+    const ALL: ReadLimit = ReadLimit { entries: 4096, bytes: 1 << 22 };
+    let (mut marks, mut next, mut some) = (Vec::new(), first, Vec::new());
+    while next <= last {
+        some.clear();
+        reader.read(next, ALL, &mut some)?;
+        let Some(newest) = some.last() else { break };
+        next = newest.id.index.next();
+        marks.extend(some.iter().map(Mark::of));
+    }
+    Ok(marks)
+}
+
+struct SimLog {
+    inner: Box<dyn LogStorage>,
+    context: StorageContext,
+    /// The term of the last entry, if it is known.
+    newest: Option<Term>,
+    has_failed: Arc<AtomicBool>,
+}
+
+impl SimLog {
+    /// Notes a failed write. It may be there in part, and never counts as durable. The log must not be used again.
+    fn record_failure(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
+        let Err(error) = &result else { return result };
+        if !self.context.executor.is_alive(self.context.pid) {
+            return result;
+        }
+        let mut record = self.context.record.lock();
+        if let StorageError::Full { appended: taken, .. } = error {
+            record.log_refused(*taken);
+        } else {
+            record.log_failed();
+            record.tells(&result);
+            self.has_failed.store(true, Ordering::Relaxed);
+        }
+        drop(record);
+        result
+    }
+}
+
+impl LogStorage for SimLog {
+    fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
+        if self.has_failed.load(Ordering::Relaxed) {
+            self.context.executor.fail("I-14: a log that has failed is used again");
+        }
+        let (node, before) = (self.context.pid.node, self.newest);
+        self.context.observer.see(&Seen::Appends { node, before, entries });
+        self.context.record.lock().log_appends(entries);
+        let result = self.inner.append(entries);
+        let taken = if let Err(StorageError::Full { appended: taken, .. }) = &result {
+            &entries[..*taken]
+        } else {
+            entries
+        };
+        self.newest = taken.last().map(|entry| entry.id.term).or(before);
+        self.record_failure(result)
+    }
+
+    fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
+        let node = self.context.pid.node;
+        self.context.observer.see(&Seen::Compacts { node, first_kept });
+        self.context.record.lock().log_compacts(first_kept);
+        let result = self.inner.truncate_prefix(first_kept);
+        self.record_failure(result)
+    }
+
+    fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
+        let node = self.context.pid.node;
+        self.context.observer.see(&Seen::Truncates { node, last_kept });
+        self.newest = None;
+        self.context.record.lock().log_truncates(last_kept);
+        let result = self.inner.truncate_suffix(last_kept);
+        self.record_failure(result)
+    }
+
+    fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
+        let node = self.context.pid.node;
+        self.context.observer.see(&Seen::Resets { node, next });
+        self.newest = None;
+        self.context.record.lock().log_resets(next);
+        let result = self.inner.reset(next);
+        self.record_failure(result)
+    }
+}
+
+/// Term and vote of a process.
+pub struct SimMeta {
+    context: StorageContext,
+    file: Arc<Mutex<FileMetaStorage>>,
+    saves: Arc<Jobs<(RaftMeta, Durable)>>,
+}
+
+impl SimMeta {
+    /// The metadata of `group` in the data directory.
+    pub fn new(context: StorageContext, group: &GroupId) -> Self {
+        let file = DataDir::meta(Arc::new(context.disk.clone()), Path::new(DATA), group);
+        let (file, saves) = (Arc::new(Mutex::new(file)), Arc::<Jobs<_>>::default());
+        let task = run_saves(context.clone(), Arc::clone(&file), Arc::clone(&saves));
+        context.executor.spawn(Some(context.pid), "meta disk", Box::pin(task));
+        Self { context, file, saves }
+    }
+}
+
+async fn run_saves(
+    context: StorageContext,
+    file: Arc<Mutex<FileMetaStorage>>,
+    jobs: Arc<Jobs<(RaftMeta, Durable)>>,
+) {
+    let mut number = 0;
+    loop {
+        for (meta, done) in jobs.take().await {
+            number += 1;
+            let latency = context.latency.lock().meta;
+            context.wait(0x3e7a, number, latency).await;
+            context.record.lock().meta_saving(&meta);
+            let (result, op) =
+                run_to_completion(&context.disk, |done| file.lock().save(&meta, done));
+            if !context.executor.is_alive(context.pid) {
+                return;
+            }
+            context.record.lock().meta_saved(op, &result);
+            context.wait(0x3e7b, number, latency).await;
+            context.record.lock().tells(&result);
+            done.finish(result);
+        }
+    }
+}
+
+impl RaftMetaStorage for SimMeta {
+    fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
+        let meta = self.file.lock().load()?;
+        let context = &self.context;
+        context.record.lock().meta_loaded(meta.as_ref(), context.disk.last_op());
+        context.observer.trace.vote_read(context.executor.now(), context.pid.node, meta.as_ref());
+        Ok(meta)
+    }
+
+    fn save(&mut self, meta: &RaftMeta, done: Durable) {
+        self.saves.push((meta.clone(), done));
+    }
+}

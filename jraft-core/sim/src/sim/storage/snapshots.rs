@@ -1,0 +1,133 @@
+//! The snapshots of a node: the real storage, on its simulated disk. The checks are shown what it keeps.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use jraft_core::members::GroupId;
+use jraft_core::snapshot::{
+    OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
+};
+use jraft_core::storage::StorageError;
+use jraft_storage::{DataDir, FileSnapshotStorage};
+use parking_lot::Mutex;
+
+use super::log::{DATA, StorageContext};
+use crate::checks::Seen;
+use crate::checks::record::Record;
+use crate::sim::workload::machine::Table;
+
+/// The part of the data directory that holds snapshots.
+pub fn snapshot_dir() -> PathBuf {
+    Path::new(DATA).join("snapshot")
+}
+
+/// The snapshots of a process.
+pub struct SimSnapshots {
+    inner: FileSnapshotStorage,
+    context: StorageContext,
+}
+
+impl SimSnapshots {
+    /// The snapshots of `group` in the data directory. The newest `kept` stay.
+    pub fn new(context: StorageContext, group: &GroupId, max_snapshots: usize) -> Self {
+        let (disk, log) =
+            (Arc::new(context.disk.clone()), slog::Logger::root(slog::Discard, slog::o!()));
+        Self {
+            inner: DataDir::snapshots(disk, Path::new(DATA), group, max_snapshots, log),
+            context,
+        }
+    }
+
+    fn check_published(&self, files: &dyn SnapshotFiles, installed: bool) {
+        let (node, last) = (self.context.pid.node, &files.table().last);
+        match Table::load(|name| read(files, name)) {
+            Ok(table) => {
+                let state = table.hash();
+                self.context.observer.see(&Seen::Publishes { node, last, state, installed });
+            }
+            // The check itself met the read that had to fail.
+            Err(_) if self.context.armed.lock().has_failed() => {}
+            Err(error) => {
+                let text = format!("I-21: node {node} has a snapshot that cannot be read: {error}");
+                self.context.executor.fail(text);
+            }
+        }
+    }
+}
+
+fn read(files: &dyn SnapshotFiles, name: &str) -> io::Result<Vec<u8>> {
+    let size = files.table().find(name).and_then(|file| file.size_and_crc).map(|(size, _)| size);
+    let mut bytes = vec![0; size.ok_or(io::ErrorKind::NotFound)? as usize];
+    let read = files.read_at(name, 0, &mut bytes)?;
+    bytes.truncate(read);
+    Ok(bytes)
+}
+
+/// A draft that tells the record what may be found after a crash.
+struct SimDraft {
+    inner: Box<dyn SnapshotDraft>,
+    record: Arc<Mutex<Record>>,
+}
+
+impl SnapshotDraft for SimDraft {
+    fn create(&mut self, name: &str) -> io::Result<Box<dyn io::Write + Send>> {
+        self.inner.create(name)
+    }
+
+    fn read(&self, name: &str) -> io::Result<Box<dyn io::Read + Send>> {
+        self.inner.read(name)
+    }
+
+    fn dir(&self) -> Option<&Path> {
+        self.inner.dir()
+    }
+
+    fn seal(&mut self, table: &SnapshotTable) -> Result<(), StorageError> {
+        self.inner.seal(table)?;
+        self.record.lock().snapshot_sealed(table.last.id);
+        Ok(())
+    }
+}
+
+impl SnapshotStorage for SimSnapshots {
+    fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
+        let opened = self.inner.open()?;
+        let last = opened.newest.as_ref().map(|newest| newest.table().last.id);
+        let op = self.context.disk.last_op();
+        self.context.record.lock().snapshot_opened(last.unwrap_or_default(), op);
+        Ok(opened)
+    }
+
+    fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
+        let (inner, record) = (self.inner.create()?, Arc::clone(&self.context.record));
+        Ok(Box::new(SimDraft { inner, record }))
+    }
+
+    fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
+        let (inner, record) = (self.inner.resume(files)?, Arc::clone(&self.context.record));
+        Ok(Box::new(SimDraft { inner, record }))
+    }
+
+    fn publish(
+        &mut self,
+        draft: Box<dyn SnapshotDraft>,
+        installed: bool,
+    ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
+        let files = self.inner.publish(draft, installed)?;
+        if self.context.executor.is_alive(self.context.pid) {
+            self.check_published(&*files, installed);
+            let op = self.context.disk.last_op();
+            self.context.record.lock().snapshot_published(op);
+        }
+        Ok(files)
+    }
+
+    fn finish_install(&mut self) -> Result<(), StorageError> {
+        self.inner.finish_install()
+    }
+
+    fn prune(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
+        self.inner.prune(removed)
+    }
+}

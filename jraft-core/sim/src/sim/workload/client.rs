@@ -1,0 +1,308 @@
+//! The clients. Each sends one operation after the other to the node that it takes for the leader, and records the outcome.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jraft_core::{Outcome, RaftError, Task};
+use tokio::sync::oneshot;
+
+use super::command::{Call, Command, Output};
+use super::history::History;
+use super::machine::Table;
+use crate::checks::linear::End;
+use crate::sim::executor::ProcessId;
+use crate::sim::observer::Observer;
+use crate::sim::plan::Load;
+use crate::sim::rng::SimRng;
+
+/// The shortest and the longest pause of clients after the faults of the plan, in microseconds, unless the plan has longer ones.
+/// Most of the simulated time comes then, and more operations would only cost time.
+const THROTTLED_THINK_MICROS: (u64, u64) = (10_000, 40_000);
+
+/// Starts the clients of a run.
+pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Load) {
+    // Where an application has clients of its own (`sessions.rs`), one of these looks at the state beside them.
+    let clients = if has_sessions(observer) { 1 } else { load.clients };
+    history.set_client_count(clients);
+    for number in 0..clients {
+        let client = Client {
+            observer: Arc::clone(observer),
+            history: Arc::clone(history),
+            load,
+            number: number as u32,
+            rng: SimRng::new(observer.executor.seed, &format!("client {number}")),
+            command_rng: SimRng::new(
+                observer.executor.seed,
+                &format!("commands of client {number}"),
+            ),
+            target: 0,
+            last_read: None,
+            last_call_failed: false,
+            written: 0,
+        };
+        observer.executor.spawn(None, "client", Box::pin(client.run()));
+    }
+}
+
+/// Whether the clients are those of an application.
+fn has_sessions(observer: &Observer) -> bool {
+    observer.app_checker.get().is_some_and(|app_checker| app_checker.spec().command.is_none())
+}
+
+/// Proposes an operation to a node, without waiting. Returns its number in the history.
+pub fn submit(
+    observer: &Arc<Observer>,
+    history: &Arc<History>,
+    to: usize,
+    call: Call,
+    pad: u64,
+) -> u64 {
+    let client = 1000 + history.counts().begun as u32;
+    let number = history.begin(client, 0, call, observer.executor.now());
+    let command = Command { number, key: 0, call }.encode(pad);
+    let (history_ref, observer_ref) = (Arc::clone(history), Arc::clone(observer));
+    let on_outcome = move |outcome| history_ref.end(number, end_of(&observer_ref, number, outcome));
+    let Some(node) = observer.node(to) else {
+        history.end(number, End::Failed);
+        return number;
+    };
+    let pid = observer.executor.pid(to);
+    match node.apply(task(observer, history, pid, number, command, on_outcome)) {
+        Ok(()) => history.accepted_by(number, pid),
+        Err(rejected) => rejected.refuse(),
+    }
+    number
+}
+
+/// A task for a process. If the process is dead, its closure is ignored: a destructor runs it.
+fn task(
+    observer: &Arc<Observer>,
+    history: &Arc<History>,
+    pid: Option<ProcessId>,
+    number: u64,
+    command: Bytes,
+    on_outcome: impl FnOnce(Outcome) + Send + 'static,
+) -> Task {
+    let (history, observer, executor) =
+        (Arc::clone(history), Arc::clone(observer), Arc::clone(&observer.executor));
+    Task::new(command).done(move |outcome| {
+        if pid.is_some_and(|pid| !executor.is_alive(pid)) {
+            return;
+        }
+        if history.closure_runs(number) > 1 {
+            executor.fail(format!("I-29: the closure of operation {number} ran twice"));
+        }
+        history.count_outcome(&outcome);
+        match &outcome {
+            Outcome::Refused(_) => history.refused(number),
+            Outcome::Unknown(status)
+                if matches!(status.error(), RaftError::ESTATEMACHINE | RaftError::EIO) => {}
+            Outcome::Unknown(status) => {
+                if let Some(error) = history.unjustified_unknown(number, pid, &observer) {
+                    executor.fail(format!("I-29: {error}: {status}"));
+                }
+            }
+            Outcome::Committed(_) => {}
+        }
+        on_outcome(outcome);
+    })
+}
+
+fn end_of(observer: &Observer, number: u64, outcome: Outcome) -> End<Output> {
+    match outcome {
+        Outcome::Committed(mut committed) => match committed.reply.take::<(u64, Output)>() {
+            Some((of, answer)) if of == number => {
+                End::Answered { at: observer.executor.now(), answer }
+            }
+            other => {
+                let of = other.map(|(of, _)| of);
+                observer
+                    .executor
+                    .fail(format!("I-24: operation {number} got the answer of {of:?}"));
+                End::Unknown
+            }
+        },
+        Outcome::Refused(_) => End::Failed,
+        Outcome::Unknown(_) => End::Unknown,
+    }
+}
+
+pub(crate) struct Client {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) history: Arc<History>,
+    pub(crate) load: Load,
+    pub(crate) number: u32,
+    pub(crate) rng: SimRng,
+    /// Draws the commands for a guest.
+    pub(crate) command_rng: SimRng,
+    /// The node that the client takes for the leader.
+    pub(crate) target: usize,
+    /// The value that it read last. A swap uses it, or it would hardly ever succeed.
+    pub(crate) last_read: Option<u64>,
+    /// Its last read failed.
+    pub(crate) last_call_failed: bool,
+    written: u64,
+}
+
+impl Client {
+    async fn run(mut self) {
+        while !self.history.is_stopped() {
+            let think = self.think();
+            self.observer.executor.sleep(None, think).await;
+            if self.history.is_paused() {
+                continue;
+            }
+            let key = self.rng.below(self.load.keys);
+            let call = self.call();
+            self.operate(key, call).await;
+        }
+        // Reads everything at the end, so that a lost write shows (I-23).
+        if self.observer.app_checker.get().is_some() {
+            self.retry_until_success(0, Call::AppRead).await;
+        }
+        for key in 0..self.load.keys {
+            self.retry_until_success(key, Call::Read).await;
+            self.retry_until_success(key, Call::Add(0)).await;
+        }
+        self.history.client_finished();
+    }
+
+    /// The time until its next operation.
+    fn think(&mut self) -> Duration {
+        let (mut from, mut to) = self.load.think;
+        if self.history.is_throttled() {
+            (from, to) = (from.max(THROTTLED_THINK_MICROS.0), to.max(THROTTLED_THINK_MICROS.1));
+        }
+        Duration::from_micros(self.rng.within(from, to))
+    }
+
+    fn call(&mut self) -> Call {
+        if self.observer.app_checker.get().is_some() {
+            let is_read = self.rng.chance(200) || has_sessions(&self.observer);
+            return if is_read { Call::AppRead } else { Call::App };
+        }
+        match self.rng.below(10) {
+            0..=2 => Call::Write(self.value()),
+            3..=5 => Call::Read,
+            6 => Call::Swap(self.last_read, self.value()),
+            7..=8 => Call::Add(self.rng.within(1, 3)),
+            _ => Call::Add(0),
+        }
+    }
+
+    /// A value that is written only once in a run.
+    fn value(&mut self) -> u64 {
+        self.written += 1;
+        (u64::from(self.number) + 1) << 32 | self.written
+    }
+
+    /// Repeats an operation until it is answered.
+    async fn retry_until_success(&mut self, key: u64, call: Call) {
+        for _ in 0..200 {
+            if self.operate(key, call).await {
+                return;
+            }
+            self.observer.executor.sleep(None, Duration::from_millis(50)).await;
+        }
+        self.observer.executor.fail(format!("I-27: client {} gets no answer", self.number));
+    }
+
+    /// Reads without an entry in the log. Returns whether it was answered. Any node may be asked, but after a failure it is the one that
+    /// the client takes for the leader: some of the others may be cut off.
+    async fn read(&mut self, key: u64, call: Call) -> bool {
+        let nodes = self.observer.checker.lock().facts.peers.len();
+        let any = !self.last_call_failed && self.rng.chance(500);
+        let at = if any { self.rng.index(nodes) } else { self.target };
+        let number = self.history.begin(self.number, key, call, self.observer.executor.now());
+        let table = read_index(&self.observer, at, self.load.timeout_ms).await;
+        let answer = table.and_then(|table| table.read(key, call));
+        self.last_call_failed = answer.is_none();
+        if let Some(Output::Value(value)) = answer {
+            self.last_read = value;
+        }
+        let now = self.observer.executor.now();
+        // A read without an answer has no effect.
+        let end = answer.map_or(End::Failed, |answer| End::Answered { at: now, answer });
+        self.history.end(number, end);
+        if self.last_call_failed && at == self.target {
+            self.switch_target();
+        }
+        !self.last_call_failed
+    }
+
+    /// Does one operation. Returns whether it was answered.
+    async fn operate(&mut self, key: u64, call: Call) -> bool {
+        let may_be_read = matches!(call, Call::Read | Call::Add(0));
+        if call == Call::AppRead || self.load.read_index && may_be_read {
+            return self.read(key, call).await;
+        }
+        let observer = Arc::clone(&self.observer);
+        if let Some(requests) = &observer.requests {
+            return self.request(requests, key, call).await;
+        }
+        let executor = &observer.executor;
+        let number = self.history.begin(self.number, key, call, executor.now());
+        let Some(node) = self.observer.node(self.target) else {
+            self.history.end(number, End::Failed);
+            self.switch_target();
+            return false;
+        };
+        let (sender, ended) = oneshot::channel();
+        let command = Command { number, key, call }.encode(self.load.payload);
+        // The client may have given up.
+        let on_outcome = |outcome| drop(sender.send(outcome));
+        let pid = self.observer.executor.pid(self.target);
+        if node
+            .apply(task(&self.observer, &self.history, pid, number, command, on_outcome))
+            .is_err()
+        {
+            self.history.end(number, End::Failed);
+            self.switch_target();
+            return false;
+        }
+        self.history.accepted_by(number, pid);
+        let deadline = executor.sleep(None, Duration::from_millis(self.load.timeout_ms));
+        let outcome = tokio::select! {
+            biased;
+            outcome = ended => outcome.ok(),
+            () = deadline => None,
+        };
+        let end = outcome.map_or(End::Unknown, |outcome| end_of(&self.observer, number, outcome));
+        if let End::Answered { answer: Output::Value(value), .. } = end {
+            self.last_read = value;
+        }
+        let answered = matches!(end, End::Answered { .. });
+        self.history.end(number, end);
+        if !answered {
+            self.switch_target();
+        }
+        answered
+    }
+
+    /// The leader that the node knows, or any node.
+    fn switch_target(&mut self) {
+        if self.observer.requests.is_some() {
+            return self.next_member();
+        }
+        let nodes = self.observer.checker.lock().facts.peers.len();
+        let leader_hint = self.observer.node(self.target).and_then(|node| node.leader());
+        let leader_hint =
+            leader_hint.and_then(|peer| self.observer.checker.lock().facts.node_of(&peer));
+        let other =
+            leader_hint.filter(|&leader_hint| leader_hint != self.target && self.rng.chance(900));
+        self.target = other.unwrap_or_else(|| self.rng.index(nodes));
+    }
+}
+
+/// The state of a node, when it has all that was acknowledged before.
+async fn read_index(observer: &Observer, at: usize, timeout_ms: u64) -> Option<Table> {
+    let (pid, node) = (observer.executor.pid(at)?, observer.node(at)?);
+    let deadline = observer.executor.sleep(None, Duration::from_millis(timeout_ms));
+    tokio::select! {
+        biased;
+        index = node.read_index() => drop(index.ok()?),
+        () = deadline => return None,
+    };
+    observer.table(pid)
+}

@@ -1,0 +1,226 @@
+//! Clients of a routed group. They give their commands to any member. Some name their requests, and repeat them at other members until they are
+//! answered.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jraft_core::status::Role;
+use jraft_core::storage::LogIndex;
+use jraft_core::task::RawHandle;
+use jraft_core::{ProposeError, RequestId};
+use tokio::sync::oneshot;
+
+use super::client::Client;
+use super::command::{Call, Command, Output};
+use super::history::History;
+use super::requests::{Attempt, Requests};
+use crate::checks::linear::End;
+use crate::sim::executor::ProcessId;
+use crate::sim::observer::Observer;
+
+/// It is the 14th of November 2023 when a world begins, in nanoseconds since 1970.
+pub(crate) const START_WALL_NANOS: i64 = 1_700_000_000_000_000_000;
+/// A client gives a request up after so many attempts.
+const MAX_ATTEMPTS: u32 = 6;
+/// A member that fails says so in less than this, in nanoseconds.
+const FAILURE_DELAY: Duration = Duration::from_millis(50);
+/// So much earlier than other clocks may a member think that its time is over, in percent: its own clock may run fast.
+const MIN_TIMEOUT_PERCENT: u64 = 60;
+
+/// What a client hears.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AttemptOutcome {
+    Answered(Output),
+    Refused,
+    Unknown,
+}
+
+impl Client {
+    /// Does one operation. Returns whether it was answered.
+    pub(crate) async fn request(&mut self, requests: &Requests, key: u64, call: Call) -> bool {
+        let number = self.history.begin(self.number, key, call, self.observer.executor.now());
+        let command = self.command(Command { number, key, call });
+        let id = self.rng.chance(600).then(|| self.new_request_id());
+        let mut end = End::Failed;
+        for _ in 0..if id.is_some() { MAX_ATTEMPTS } else { 1 } {
+            match self.attempt(requests, number, id, &command).await {
+                AttemptOutcome::Answered(answer) => {
+                    end = End::Answered { at: self.observer.executor.now(), answer };
+                    break;
+                }
+                AttemptOutcome::Refused => {}
+                AttemptOutcome::Unknown => end = End::Unknown,
+            }
+            self.next_member();
+            if self.history.is_paused() {
+                break;
+            }
+            self.pause().await;
+        }
+        self.history.end(number, end);
+        let End::Answered { answer, .. } = end else { return false };
+        if let Output::Value(value) = answer {
+            self.last_read = value;
+        }
+        self.last_call_failed = false;
+        if self.rng.chance(500) {
+            self.target = self.rng.index(self.members());
+        }
+        if id.is_some() && self.rng.chance(150) {
+            // Its answer got lost, say. What comes back is compared with the first one.
+            self.attempt(requests, number, id, &command).await;
+        }
+        true
+    }
+
+    fn command(&mut self, command: Command) -> Bytes {
+        let app_checker = self.observer.app_checker.get();
+        match app_checker.and_then(|app_checker| app_checker.spec().command.as_ref()) {
+            Some(draw) => command.encode_with(&draw(&mut self.command_rng)),
+            None => command.encode(self.load.payload),
+        }
+    }
+
+    /// After a failure, clients try all members in turn. They pass over those that know no leader.
+    pub(crate) fn next_member(&mut self) {
+        self.last_call_failed = true;
+        let members = self.members();
+        let mut others = (1..=members).map(|steps| (self.target + steps) % members);
+        let next = (self.target + 1) % members;
+        let follows =
+            |node: usize| self.observer.node(node).and_then(|node| node.leader()).is_some();
+        self.target = others.find(|&node| follows(node)).unwrap_or(next);
+    }
+
+    fn members(&self) -> usize {
+        self.observer.checker.lock().facts.peers.len()
+    }
+
+    /// Some repeat a request much later: members may have restarted, or loaded a snapshot.
+    async fn pause(&mut self) {
+        let millis = self.rng.choose(&[0, 10, 10, 100, 100, 3_000]);
+        let millis = if self.history.is_throttled() { 10 } else { millis };
+        self.observer.executor.sleep(None, Duration::from_millis(millis)).await;
+    }
+
+    /// Some clients let a member name their requests. Others do it themselves, and some send a request long after they have named it.
+    fn new_request_id(&mut self) -> RequestId {
+        let forwarder = self.observer.forwarder(self.target).filter(|_| self.rng.chance(300));
+        if let Some((_, member)) = forwarder {
+            return member.new_request_id();
+        }
+        let age = if self.rng.chance(200) { self.rng.below(5_000) } else { 0 };
+        let wall_time =
+            (START_WALL_NANOS.cast_unsigned() + self.observer.executor.now()) / 1_000_000 - age;
+        let chance = u128::from(self.rng.below(u64::MAX));
+        // A UUID of version 7: 48 bits of time, the version, chance, the variant, chance.
+        let uuid = u128::from(wall_time) << 80 | 7 << 76 | 2 << 62 | chance >> 2;
+        uuid.try_into().expect("it is a UUID of version 7")
+    }
+
+    /// Gives the command to a member.
+    async fn attempt(
+        &mut self,
+        requests: &Requests,
+        number: u64,
+        id: Option<RequestId>,
+        command: &Bytes,
+    ) -> AttemptOutcome {
+        let executor = Arc::clone(&self.observer.executor);
+        let Some((pid, member)) = self.observer.forwarder(self.target) else {
+            return AttemptOutcome::Refused;
+        };
+        let attempt = requests.begin(number, id, pid, executor.now());
+        let proposal = match id {
+            Some(id) => member.propose_once(id, command),
+            None => member.propose(command),
+        };
+        let (sender, outcome) = oneshot::channel();
+        let (observer, history) = (Arc::clone(&self.observer), Arc::clone(&self.history));
+        let task = async move {
+            let result = proposal.with_index().await;
+            let checker = AttemptChecker { observer, history, attempt, pid, number, member };
+            // The client may have given up.
+            let _ = sender.send(checker.check(result).await);
+        };
+        executor.spawn(Some(pid), "request", Box::pin(task));
+        let deadline = executor.sleep(None, Duration::from_millis(self.load.timeout_ms));
+        tokio::select! {
+            biased;
+            outcome = outcome => outcome.unwrap_or(AttemptOutcome::Unknown),
+            () = deadline => AttemptOutcome::Unknown,
+        }
+    }
+}
+
+/// What a member says of an attempt.
+pub(crate) struct AttemptChecker {
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) history: Arc<History>,
+    pub(crate) attempt: Attempt,
+    pub(crate) pid: ProcessId,
+    pub(crate) number: u64,
+    pub(crate) member: RawHandle,
+}
+
+impl AttemptChecker {
+    pub(crate) async fn check(
+        self,
+        result: Result<(Bytes, LogIndex), ProposeError>,
+    ) -> AttemptOutcome {
+        let executor = &self.observer.executor;
+        let Some(requests) = &self.observer.requests else { return AttemptOutcome::Unknown };
+        let (verdict, outcome) = match result {
+            Ok((reply, at)) => match Output::decode(&reply) {
+                Some((of, output)) if of == self.number => {
+                    (requests.answered(self.attempt, at, output), AttemptOutcome::Answered(output))
+                }
+                other => {
+                    let number = self.number;
+                    (
+                        Err(format!("I-24: request {number} gets the answer {other:?}")),
+                        AttemptOutcome::Unknown,
+                    )
+                }
+            },
+            Err(ProposeError::Refused(_)) => {
+                let refused = requests.rejected(self.attempt);
+                if refused == Ok(true) {
+                    self.history.refused(self.number);
+                }
+                (refused.map(drop), AttemptOutcome::Refused)
+            }
+            Err(ProposeError::Unknown { status }) => {
+                let now = executor.now();
+                executor.sleep(None, FAILURE_DELAY).await;
+                let verdict = requests.unknown(self.attempt, &status, now, self.min_wait());
+                (if self.is_stopping() { Ok(()) } else { verdict }, AttemptOutcome::Unknown)
+            }
+            Err(other) => (
+                Err(format!("I-39: request {} has no answer: {other}", self.number)),
+                AttemptOutcome::Unknown,
+            ),
+        };
+        requests.ended(self.attempt);
+        if let Err(error) = verdict {
+            executor.fail(format!("{error} (node {})", self.pid.node));
+        }
+        outcome
+    }
+
+    /// How long it must try to find out, in nanoseconds.
+    fn min_wait(&self) -> u64 {
+        let checker = self.observer.checker.lock();
+        let has_jumped = checker.facts.nodes[self.pid.node].jumped_at.is_some();
+        let millis = checker.facts.options.rpc.rpc_default_timeout;
+        if has_jumped { 0 } else { millis * 10_000 * MIN_TIMEOUT_PERCENT }
+    }
+
+    /// Whether the member has failed, or halted, or shuts down.
+    fn is_stopping(&self) -> bool {
+        let status = self.member.node().status();
+        status.halted.is_some()
+            || matches!(status.role, Role::Error | Role::Shutting | Role::Shutdown)
+    }
+}

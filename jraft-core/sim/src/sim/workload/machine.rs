@@ -1,0 +1,413 @@
+//! The state machine of the runs: registers and counters, by number.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, SnapshotWriter};
+use jraft_core::storage::{LogEntry, LogId, LogIndex};
+use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime, StateMachine};
+
+use super::command::{COMMAND_BYTES, Call, Command, Output, words};
+use crate::checks::Seen;
+use crate::checks::record::Mark;
+use crate::sim::app::checker::{AppChecker, AppState, AppUnderTest, Step, hash_of};
+use crate::sim::app::sessions::Session;
+use crate::sim::executor::ProcessId;
+use crate::sim::executor::panics::INJECTED_PANIC;
+use crate::sim::fault::armed::ArmedFaults;
+use crate::sim::observer::Observer;
+use crate::sim::rng::Digest;
+
+/// Registers and counters.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Table {
+    registers: BTreeMap<u64, u64>,
+    counters: BTreeMap<u64, u64>,
+    /// A hash over all commands in their order.
+    pub history: u64,
+    /// Only in a routed group.
+    pub alarm: Alarm,
+    /// The state of the guest.
+    pub app_state: AppState,
+}
+
+/// Rings when the time of the group has come so far. Additions to counters set it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Alarm {
+    /// When, in milliseconds; 0 if it is not set.
+    due: u64,
+    /// How often it has rung.
+    fired: u64,
+}
+
+/// So long after an addition.
+const ALARM_DELAY: Duration = Duration::from_millis(250);
+
+impl Alarm {
+    /// Whether it will ring.
+    pub const fn is_set(self) -> bool {
+        self.due > 0
+    }
+
+    const fn advance_time(&mut self, time: GroupTime) {
+        if self.is_set() && self.due <= time.0 {
+            (self.due, self.fired) = (0, self.fired + 1);
+        }
+    }
+
+    fn set(&mut self, time: GroupTime) {
+        if !self.is_set() {
+            self.due = (time + ALARM_DELAY).0;
+        }
+    }
+}
+
+impl Table {
+    /// What a read finds.
+    pub fn read(&self, key: u64, call: Call) -> Option<Output> {
+        match call {
+            Call::Read => Some(Output::Value(self.registers.get(&key).copied())),
+            Call::Add(0) => Some(Output::Total(self.counters.get(&key).copied().unwrap_or(0))),
+            Call::AppRead => Some(Output::AppliedIndex(self.app_state.last)),
+            _ => None,
+        }
+    }
+
+    fn execute(&mut self, command: &Command) -> Output {
+        match command.call {
+            Call::Write(value) => {
+                self.registers.insert(command.key, value);
+                Output::Written
+            }
+            Call::Read => Output::Value(self.registers.get(&command.key).copied()),
+            Call::Swap(expected, value) => {
+                let swaps = self.registers.get(&command.key).copied() == expected;
+                if swaps {
+                    self.registers.insert(command.key, value);
+                }
+                Output::Swapped(swaps)
+            }
+            Call::Add(count) => {
+                let counter = self.counters.entry(command.key).or_default();
+                *counter += count;
+                Output::Total(*counter)
+            }
+            Call::App | Call::AppRead => Output::AppliedIndex(self.app_state.last),
+        }
+    }
+}
+
+/// The files of a snapshot.
+const REGISTERS: &str = "registers";
+const COUNTERS: &str = "more/counters";
+const HISTORY: &str = "more/history";
+/// Bytes that follow from the state. Its length differs from snapshot to snapshot.
+const PADDING: &str = "ballast";
+
+impl Table {
+    /// A hash of all that only commands change. Time changes the guest, too, which `guest.rs` compares.
+    pub fn hash(&self) -> u64 {
+        let mut digest = Digest(self.history);
+        for map in [&self.registers, &self.counters] {
+            digest.add(map.len() as u64);
+            map.iter().flat_map(|(key, value)| [key, value]).for_each(|word| digest.add(*word));
+        }
+        digest.0
+    }
+
+    fn padding(&self) -> Vec<u8> {
+        const LENGTHS: [usize; 4] = [0, 100, 900, 6_000];
+        let length = LENGTHS[self.history as usize % LENGTHS.len()];
+        self.history.to_le_bytes().into_iter().cycle().take(length).collect()
+    }
+
+    fn save(&self, files: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        files.write(PADDING, &self.padding())?;
+        files.write(REGISTERS, &to_bytes(&self.registers))?;
+        files.write(COUNTERS, &to_bytes(&self.counters))?;
+        let mut history = vec![self.history];
+        if self.alarm != Alarm::default() || self.app_state != AppState::default() {
+            history.extend([self.alarm.due, self.alarm.fired]);
+        }
+        if self.app_state != AppState::default() {
+            history.extend([self.app_state.last, self.app_state.state]);
+        }
+        files.write(HISTORY, &to_words(history))
+    }
+
+    /// The table of a snapshot, of which `read` reads a file.
+    ///
+    /// # Errors
+    /// A file cannot be read, or is not what was written.
+    pub fn load(read: impl Fn(&str) -> io::Result<Vec<u8>>) -> io::Result<Self> {
+        let bytes = read(HISTORY)?;
+        let [history] = words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
+        let [_, due, fired] = words(&bytes).unwrap_or_default();
+        let [_, _, _, last, state] = words(&bytes).unwrap_or_default();
+        let table = Self {
+            registers: to_map(&read(REGISTERS)?),
+            counters: to_map(&read(COUNTERS)?),
+            history,
+            alarm: Alarm { due, fired },
+            app_state: AppState { last, state },
+        };
+        if read(PADDING)? == table.padding() {
+            Ok(table)
+        } else {
+            Err(io::Error::new(io::ErrorKind::InvalidData, "the ballast is of another state"))
+        }
+    }
+}
+
+fn to_bytes(map: &BTreeMap<u64, u64>) -> Vec<u8> {
+    to_words(map.iter().flat_map(|(key, value)| [*key, *value]))
+}
+
+fn to_words(words: impl IntoIterator<Item = u64>) -> Vec<u8> {
+    words.into_iter().flat_map(u64::to_le_bytes).collect()
+}
+
+fn to_map(bytes: &[u8]) -> BTreeMap<u64, u64> {
+    let word = |bytes: &[u8]| bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
+    bytes.chunks(16).map(|pair| (word(&pair[..8]), word(&pair[8..]))).collect()
+}
+
+/// The state machine of one process.
+pub struct Machine {
+    observer: Arc<Observer>,
+    pid: ProcessId,
+    table: Table,
+    /// The state machine of an application, which gets commands of its own.
+    app: Option<Box<dyn AppUnderTest>>,
+    /// Up to where its last snapshot reaches.
+    loaded: Option<LogIndex>,
+    /// Where the state is shown after every batch.
+    published: Arc<parking_lot::Mutex<Table>>,
+    /// Tells it when to fail.
+    armed: Arc<parking_lot::Mutex<ArmedFaults>>,
+}
+
+impl Machine {
+    /// An empty machine.
+    pub fn new(
+        observer: Arc<Observer>,
+        pid: ProcessId,
+        published: Arc<parking_lot::Mutex<Table>>,
+        armed: Arc<parking_lot::Mutex<ArmedFaults>>,
+    ) -> Self {
+        *published.lock() = Table::default();
+        let app = observer.app_checker.get().map(|app_checker| (app_checker.spec().fresh)());
+        Self { observer, pid, table: Table::default(), app, loaded: None, published, armed }
+    }
+
+    /// The version of the application.
+    pub fn version(&self) -> u32 {
+        self.observer.app_checker.get().map_or(1, |app_checker| app_checker.spec().version)
+    }
+
+    /// Something for the timeline.
+    fn note(&self, text: impl FnOnce() -> String) {
+        self.observer.timeline.note(self.observer.executor.now(), Some(self.pid.node), text);
+    }
+
+    /// Which member it is, and what sets it apart from others.
+    fn describe(&self) -> String {
+        let node = self.pid.node;
+        match self.loaded {
+            Some(last) => format!("node {node}, which has loaded a snapshot up to entry {last}"),
+            None => format!("node {node}, which has loaded no snapshot"),
+        }
+    }
+
+    /// What the clients of the application do, if it has some.
+    pub fn session(&self) -> Option<Session> {
+        self.app.as_ref().and_then(|app| app.session())
+    }
+
+    /// Lets the guest do a step. Returns its answer; nothing if there is no guest.
+    fn step_app(&mut self, step: &Step) -> Result<Option<Bytes>, ApplyError> {
+        let (Some(app), Some(app_checker)) = (&mut self.app, self.observer.app_checker.get())
+        else {
+            return Ok(None);
+        };
+        // What a dead process does has no effect.
+        if !self.observer.executor.is_alive(self.pid) {
+            return Err(ApplyError::new("the process is dead"));
+        }
+        let (app_reply, app_state) = app_checker.step(&mut **app, step).map_err(|error| {
+            self.note(|| format!("breaks a rule {}", app_checker.describe(step)));
+            self.observer.executor.fail(format!("{error} ({})", self.describe()));
+            ApplyError::new(error)
+        })?;
+        if let Step::Command(now, command) = step {
+            let display = app_checker.spec().display;
+            self.note(|| {
+                format!("entry {}: {} → {}", now.id.index, display(command), display(&app_reply))
+            });
+            self.table.app_state.last = app_state.last;
+        }
+        self.table.app_state.state = app_state.state;
+        Ok(Some(app_reply))
+    }
+
+    /// The reply to a command. Clients of the application want to know what its state machine answered.
+    fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
+        let wants_reply = |app_checker: &AppChecker| app_checker.spec().command.is_none();
+        match app_reply.filter(|_| self.observer.app_checker.get().is_some_and(wants_reply)) {
+            Some(app_reply) => [output.encode(number), app_reply].concat().into(),
+            None => output.encode(number),
+        }
+    }
+
+    /// Tells that a request counts.
+    fn record_applied(&self, request: u64, at: LogId, output: Output) {
+        if let Some(requests) = &self.observer.requests
+            && self.observer.executor.is_alive(self.pid)
+            && let Err(error) = requests.applied(request, at, output, self.observer.executor.now())
+        {
+            self.observer.executor.fail(format!("{error} (node {})", self.pid.node));
+        }
+    }
+
+    /// Hears the time of the group.
+    fn advance_time(&mut self, at: LogId, time: GroupTime) {
+        self.table.alarm.advance_time(time);
+        if self.observer.executor.is_alive(self.pid) {
+            let latest = self.observer.executor.latest_wall_time().unwrap_or(u64::MAX) / 1_000_000;
+            let (node, latest) = (self.pid.node, GroupTime(latest));
+            self.observer.see(&Seen::Tells { node, at, time, latest });
+        }
+    }
+}
+
+impl StateMachine for Machine {
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        let injected = self.armed.lock().on_apply();
+        match injected {
+            Some(true) => panic!("{INJECTED_PANIC}"),
+            Some(false) => return Err(ApplyError::new("told to fail")),
+            None => {}
+        }
+        for entry in entries {
+            let mark = Mark::of(&LogEntry::data(entry.id(), entry.data().clone()));
+            let command = Command::decode(entry.data())
+                .ok_or_else(|| ApplyError::new("an entry that nobody proposed"))?;
+            let app_reply = if command.call == Call::App {
+                self.step_app(&Step::Command(entry.moment(), entry.data().slice(COMMAND_BYTES..)))?
+            } else {
+                None
+            };
+            let app_part = app_reply.as_ref().map(|app_reply| Output::App(hash_of(app_reply)));
+            let output = app_part.unwrap_or_else(|| self.table.execute(&command));
+            self.table.history = self.table.history.rotate_left(7) ^ mark.hash;
+            if self.observer.executor.is_alive(self.pid) {
+                let (node, state) = (self.pid.node, self.table.hash());
+                self.observer.see(&Seen::Applies { node, mark, state });
+            }
+            if self.observer.requests.is_none() {
+                entry.reply((command.number, output));
+                continue;
+            }
+            self.record_applied(command.number, entry.id(), output);
+            self.advance_time(entry.id(), entry.time());
+            if matches!(command.call, Call::Add(1..)) {
+                self.table.alarm.set(entry.time());
+            }
+            entry.reply(self.reply(command.number, output, app_reply));
+        }
+        self.published.lock().clone_from(&self.table);
+        Ok(())
+    }
+
+    fn on_time(&mut self, now: &ApplyContext) {
+        self.advance_time(now.id, now.time);
+        // What is wrong is told already.
+        let _ = self.step_app(&Step::Time(*now));
+        self.published.lock().clone_from(&self.table);
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        if let Some(app) = &self.app {
+            return app.wake_at();
+        }
+        self.table.alarm.is_set().then_some(GroupTime(self.table.alarm.due))
+    }
+
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        let table = self.table.clone();
+        let Some(app) = &mut self.app else {
+            return Some(SaveSnapshot::new(move |files| Ok(table.save(files)?)));
+        };
+        let app_part = app.machine().on_snapshot_save()?;
+        Some(SaveSnapshot::new(move |files| {
+            table.save(files)?;
+            app_part.run(files)
+        }))
+    }
+
+    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        self.table = Table::load(|name| snapshot.read(name))?;
+        self.loaded = Some(snapshot.last().index);
+        if let Some((app, app_checker)) = self.app.as_mut().zip(self.observer.app_checker.get()) {
+            app.machine().on_snapshot_load(snapshot)?;
+            let last = snapshot.last().index;
+            let loaded = app_checker.loaded(&mut **app, last);
+            self.note(|| format!("loads the snapshot up to entry {last}"));
+            if let Err(error) = loaded {
+                self.note(|| format!("breaks a rule with the snapshot up to entry {last}"));
+                self.observer.executor.fail(format!("{error} ({})", self.describe()));
+            }
+        }
+        if self.observer.executor.is_alive(self.pid) {
+            let (node, last, state) = (self.pid.node, snapshot.last(), self.table.hash());
+            self.observer.see(&Seen::Loads { node, last, state });
+            if let Some(requests) = &self.observer.requests {
+                requests.loaded(node, self.observer.executor.now());
+            }
+        }
+        self.published.lock().clone_from(&self.table);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_round_trips_through_snapshot_files() {
+        let mut files = BTreeMap::new();
+        let table = Table {
+            registers: BTreeMap::from([(1, u64::MAX), (300, 0)]),
+            counters: BTreeMap::from([(2, 1 << 40)]),
+            history: 0x1234_5678_9abc_def3,
+            alarm: Alarm { due: 9, fired: 1 },
+            app_state: AppState { last: 5, state: 6 },
+        };
+        files.insert(REGISTERS, to_bytes(&table.registers));
+        files.insert(COUNTERS, to_bytes(&table.counters));
+        files.insert(HISTORY, to_words([table.history, 9, 1, 5, 6]));
+        files.insert(PADDING, table.padding());
+        let load = |files: &BTreeMap<&str, Vec<u8>>| Table::load(|name| Ok(files[name].clone()));
+        assert_eq!(load(&files).unwrap(), table);
+        assert_ne!(Table { history: 0, ..table.clone() }.hash(), table.hash());
+        files.insert(PADDING, b"short".to_vec());
+        assert!(load(&files).is_err());
+    }
+
+    #[test]
+    fn swap_requires_expected_value() {
+        let mut table = Table::default();
+        let mut execute = |call| table.execute(&Command { number: 0, key: 1, call });
+        assert_eq!(execute(Call::Swap(Some(1), 2)), Output::Swapped(false));
+        assert_eq!(execute(Call::Swap(None, 2)), Output::Swapped(true));
+        assert_eq!(execute(Call::Read), Output::Value(Some(2)));
+        assert_eq!(
+            (execute(Call::Add(2)), execute(Call::Add(3))),
+            (Output::Total(2), Output::Total(5))
+        );
+    }
+}

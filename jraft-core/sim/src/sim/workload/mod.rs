@@ -1,0 +1,8 @@
+//! TODO
+
+pub mod client;
+pub mod command;
+pub(crate) mod forwarding;
+pub mod history;
+pub mod machine;
+pub mod requests;

@@ -1,0 +1,269 @@
+//! What clients and state machines of a routed group tell of each request: it counts once (I-24), never if it was refused (I-26), and has one
+//! answer (I-39).
+
+use std::collections::BTreeMap;
+
+use jraft_core::storage::{LogId, LogIndex};
+use jraft_core::{RaftError, RequestId, Status};
+use parking_lot::Mutex;
+
+use super::command::Output;
+use crate::sim::executor::ProcessId;
+
+/// So many ids the library remembers in a simulation.
+const DEDUP_CAPACITY: usize = 200;
+
+/// See the [module](self).
+#[derive(Default)]
+pub struct Requests(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    all: BTreeMap<u64, Request>,
+    /// The numbers of requests that clients of an application have named.
+    by_id: BTreeMap<RequestId, u64>,
+    /// Ids that clients have used.
+    ids: usize,
+    /// Attempts without an end, by their number.
+    open: BTreeMap<u64, (ProcessId, u64)>,
+    last: u64,
+    /// When a state machine has loaded a snapshot last, by node.
+    loaded: BTreeMap<usize, u64>,
+    /// Since when nothing keeps a member from learning what became of a command.
+    healthy: Option<u64>,
+}
+
+/// An operation of a client.
+#[derive(Debug, Default)]
+struct Request {
+    id: Option<RequestId>,
+    attempts: u32,
+    rejected: u32,
+    /// Where state machines have applied it.
+    at: Option<LogId>,
+    /// What it got, and when the first of them had applied it.
+    output: Option<(Output, u64)>,
+    reply: Option<(LogIndex, Output)>,
+}
+
+/// A member has been given a command.
+#[derive(Clone, Copy, Debug)]
+pub struct Attempt {
+    request: u64,
+    number: u64,
+    pid: ProcessId,
+    since: u64,
+}
+
+type Verdict = Result<(), String>;
+
+impl Requests {
+    /// The number of a request that its client has named. It gets one if it is new.
+    pub fn number_of(&self, id: RequestId, new: impl FnOnce() -> u64) -> u64 {
+        *self.0.lock().by_id.entry(id).or_insert_with(new)
+    }
+
+    /// A client gives a member a command.
+    pub fn begin(&self, request: u64, id: Option<RequestId>, pid: ProcessId, now: u64) -> Attempt {
+        let state = &mut *self.0.lock();
+        let known = state.all.entry(request).or_default();
+        known.attempts += 1;
+        state.ids += usize::from(id.is_some() && known.id.is_none());
+        known.id = id;
+        state.last += 1;
+        state.open.insert(state.last, (pid, request));
+        Attempt { request, number: state.last, pid, since: now }
+    }
+
+    /// The member says something.
+    pub fn ended(&self, attempt: Attempt) {
+        self.0.lock().open.remove(&attempt.number);
+    }
+
+    /// The first request for which a living member has no answer, whatever it is.
+    pub fn open(&self, is_alive: impl Fn(ProcessId) -> bool) -> Option<u64> {
+        let state = self.0.lock();
+        state.open.values().find(|(pid, _)| is_alive(*pid)).map(|(_, request)| *request)
+    }
+
+    /// A state machine applies a command.
+    ///
+    /// # Errors
+    /// It counts twice, or was refused.
+    pub fn applied(&self, request: u64, at: LogId, output: Output, now: u64) -> Verdict {
+        let state = &mut *self.0.lock();
+        let known = state.all.entry(request).or_default();
+        known.output.get_or_insert((output, now));
+        let first = *known.at.get_or_insert(at);
+        if first != at {
+            return Err(format!("I-24: request {request} is applied at {first} and at {at}"));
+        }
+        known.check_rejection(request)
+    }
+
+    /// What a request got, and a time at which it counted already. Nothing if no state machine has applied it.
+    pub fn outcome(&self, request: u64) -> Option<(Output, u64)> {
+        self.0.lock().all.get(&request)?.output
+    }
+
+    /// Where state machines have applied a request.
+    pub fn place(&self, request: u64) -> Option<LogId> {
+        self.0.lock().all.get(&request)?.at
+    }
+
+    /// A member refuses a command. Returns whether all have refused that were given it.
+    ///
+    /// # Errors
+    /// It counts nevertheless.
+    pub fn rejected(&self, attempt: Attempt) -> Result<bool, String> {
+        let state = &mut *self.0.lock();
+        let known = state.all.entry(attempt.request).or_default();
+        known.rejected += 1;
+        known.check_rejection(attempt.request)?;
+        Ok(known.rejected == known.attempts)
+    }
+
+    /// A member answers.
+    ///
+    /// # Errors
+    /// The answer is not that of another attempt, or not what the state machines said when they applied it.
+    pub fn answered(&self, attempt: Attempt, at: LogIndex, output: Output) -> Verdict {
+        let (request, state) = (attempt.request, &mut *self.0.lock());
+        let known = state.all.entry(request).or_default();
+        let first = *known.reply.get_or_insert((at, output));
+        if first != (at, output) {
+            let reply = (at, output);
+            return Err(format!("I-39: request {request} is answered {first:?}, then {reply:?}"));
+        }
+        if let Some((actual, _)) = known.output.filter(|(actual, _)| *actual != output) {
+            return Err(format!(
+                "I-39: request {request} is answered {output:?}, and the state machines said {actual:?}"
+            ));
+        }
+        match known.at.filter(|applied| applied.index != at) {
+            Some(applied) => Err(format!(
+                "I-39: request {request} is answered as entry {at}, and applied at {applied}"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// A member that is well does not know what became of a command.
+    ///
+    /// # Errors
+    /// It has none of the reasons that `RawHandle::propose` names. `patience` is how long it must try, in nanoseconds.
+    pub fn unknown(&self, attempt: Attempt, status: &Status, now: u64, min_wait: u64) -> Verdict {
+        let (request, state) = (attempt.request, self.0.lock());
+        let has_id = state.all.get(&request).is_some_and(|known| known.id.is_some());
+        let is_evicted = status.is(RaftError::ESTALE) && has_id && state.ids > DEDUP_CAPACITY;
+        let loaded = state.loaded.get(&attempt.pid.node);
+        let has_tried = now - attempt.since >= min_wait;
+        let is_healthy = state.healthy.is_some_and(|since| attempt.since >= since);
+        if is_evicted
+            || loaded.is_some_and(|loaded| *loaded >= attempt.since)
+            || has_tried && !is_healthy
+        {
+            return Ok(());
+        }
+        let millis = (now - attempt.since) / 1_000_000;
+        let node = attempt.pid.node;
+        Err(format!(
+            "I-40: node {node} does not know after {millis} ms what became of request {request}: {status}"
+        ))
+    }
+
+    /// The state machine of a node has loaded a snapshot.
+    pub fn loaded(&self, node: usize, now: u64) {
+        self.0.lock().loaded.insert(node, now);
+    }
+
+    /// From now on nothing keeps members from finding out.
+    pub fn mark_healthy(&self, now: u64) {
+        self.0.lock().healthy = Some(now);
+    }
+}
+
+impl Request {
+    fn check_rejection(&self, request: u64) -> Verdict {
+        match self.at {
+            Some(at) if self.attempts > 0 && self.rejected == self.attempts => {
+                Err(format!("I-26: request {request} was refused, and is applied at {at}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_core::storage::Term;
+
+    use super::*;
+
+    const PID: ProcessId = ProcessId { node: 0, epoch: 1 };
+
+    fn at(index: u64) -> LogId {
+        LogId::new(LogIndex(index), Term(1))
+    }
+
+    fn assert_violates(verdict: Verdict, rule: &str) {
+        let actual = verdict.unwrap_err();
+        assert!(actual.starts_with(rule), "{actual}");
+    }
+
+    #[test]
+    fn detects_duplicate_apply_and_conflicting_replies() {
+        let requests = Requests::default();
+        let first = requests.begin(7, None, PID, 0);
+        let second = requests.begin(7, None, PID, 0);
+        requests.applied(7, at(3), Output::Total(1), 9).unwrap();
+        requests.applied(7, at(3), Output::Total(1), 9).unwrap();
+        assert_eq!(requests.outcome(7), Some((Output::Total(1), 9)));
+        requests.answered(first, LogIndex(3), Output::Total(1)).unwrap();
+        requests.answered(second, LogIndex(3), Output::Total(1)).unwrap();
+        assert_violates(requests.answered(second, LogIndex(3), Output::Total(2)), "I-39");
+        assert_violates(requests.answered(second, LogIndex(4), Output::Total(1)), "I-39");
+        assert_violates(requests.applied(7, at(4), Output::Written, 9), "I-24");
+        requests.applied(8, at(5), Output::Total(3), 9).unwrap();
+        let other = requests.begin(8, None, PID, 0);
+        assert_violates(requests.answered(other, LogIndex(5), Output::Total(4)), "I-39");
+    }
+
+    #[test]
+    fn detects_apply_of_rejected_request() {
+        let requests = Requests::default();
+        let first = requests.begin(7, None, PID, 0);
+        let second = requests.begin(7, None, PID, 0);
+        assert_eq!(requests.rejected(first), Ok(false));
+        requests.applied(7, at(3), Output::Written, 9).unwrap();
+        assert_violates(requests.rejected(second).map(drop), "I-26");
+        assert_eq!(requests.rejected(requests.begin(8, None, PID, 0)), Ok(true));
+        assert_violates(requests.applied(8, at(4), Output::Written, 9), "I-26");
+    }
+
+    #[test]
+    fn unknown_outcome_needs_a_reason() {
+        let requests = Requests::default();
+        let status = Status::new(RaftError::ETIMEDOUT, "");
+        let attempt = requests.begin(7, None, PID, 10);
+        assert_violates(requests.unknown(attempt, &status, 109, 100), "I-40");
+        requests.unknown(attempt, &status, 110, 100).unwrap();
+        requests.loaded(0, 20);
+        requests.unknown(attempt, &status, 30, 100).unwrap();
+        requests.mark_healthy(50);
+        assert_violates(
+            requests.unknown(requests.begin(8, None, PID, 50), &status, 200, 100),
+            "I-40",
+        );
+    }
+
+    #[test]
+    fn attempt_is_open_until_completion_or_crash() {
+        let requests = Requests::default();
+        let attempt = requests.begin(7, None, PID, 0);
+        assert_eq!(requests.open(|pid| pid == PID), Some(7));
+        assert_eq!(requests.open(|_| false), None);
+        requests.ended(attempt);
+        assert_eq!(requests.open(|_| true), None);
+    }
+}

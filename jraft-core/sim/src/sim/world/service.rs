@@ -1,0 +1,73 @@
+//! The service of a simulated process, in a group of either kind.
+
+use std::sync::Arc;
+
+use jraft_core::rpc::{Access, Replier, UserProcessor, UserRequest};
+use jraft_core::task::RawHandle;
+use jraft_core::{RaftGroupBuilder, RaftGroupService, StartError};
+
+use crate::sim::app::sessions::{self, Session};
+use crate::sim::executor::ProcessId;
+use crate::sim::observer::Observer;
+use crate::sim::plan::Plan;
+use crate::sim::workload::history::History;
+use crate::sim::workload::machine::Machine;
+
+/// See the [module](self).
+pub(crate) enum Service {
+    Plain(RaftGroupService),
+    /// With what clients of the application do, if it has some.
+    Forwarding(RaftGroupService<RawHandle>, Option<Session>),
+}
+
+impl Service {
+    pub(crate) async fn start(
+        builder: RaftGroupBuilder,
+        machine: Machine,
+        is_forwarding: bool,
+    ) -> Result<Self, StartError> {
+        if is_forwarding {
+            let (version, session) = (machine.version(), machine.session());
+            let service = builder.start_version(machine, version).await?;
+            return Ok(Self::Forwarding(service, session));
+        }
+        builder.start(machine).await.map(Self::Plain)
+    }
+
+    /// Clients may come.
+    pub(crate) fn open(
+        &self,
+        observer: &Arc<Observer>,
+        history: &Arc<History>,
+        pid: ProcessId,
+        plan: &Plan,
+    ) {
+        let Self::Forwarding(service, session) = self else { return };
+        if let Some(session) = session {
+            sessions::start(observer, history, pid, service.handle(), session, plan);
+        }
+        observer.set_forwarder(pid, service.handle().clone());
+    }
+
+    pub(crate) async fn shutdown(self) {
+        match self {
+            Self::Plain(service) => service.shutdown().await,
+            Self::Forwarding(service, _) => service.shutdown().await,
+        }
+    }
+}
+
+/// Handles requests of an application. There are none here.
+pub(crate) struct NoopProcessor;
+
+impl UserProcessor for NoopProcessor {
+    fn request_name(&self) -> &str {
+        "nothing"
+    }
+
+    fn access(&self) -> Access {
+        Access::Anyone
+    }
+
+    fn handle(&self, _: UserRequest, _: Replier) {}
+}

@@ -1,0 +1,182 @@
+//! Many runs, one on each thread. Results are taken in the order of the seeds, so that the output does not depend on the
+//! number of threads.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::Duration;
+
+use jraft_tests::sim::plan::Plan;
+use jraft_tests::sim::run::{Report, run_traced};
+use jraft_tests::sim::trace::Trace;
+
+use crate::progress::Progress;
+use crate::real_time::{Stopwatch, thread_cpu_time};
+use crate::summary::Summary;
+
+/// When to stop.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Until {
+    /// Before this seed.
+    Seed(u64),
+    /// After this much simulated time, in nanoseconds.
+    Simulated(u64),
+    /// After this much real time.
+    Real(Duration),
+}
+
+/// The runs to do.
+#[derive(Clone)]
+pub(crate) struct Batch {
+    /// Makes the plan of a seed.
+    pub(crate) plan: fn(u64) -> Plan,
+    pub(crate) first: u64,
+    pub(crate) until: Until,
+    pub(crate) threads: usize,
+    /// Stop after the first violation.
+    pub(crate) fail_fast: bool,
+    /// Where to write the trace. Only for a single seed.
+    pub(crate) trace: Trace,
+}
+
+/// A run that has ended.
+pub(crate) struct RunResult {
+    pub(crate) seed: u64,
+    /// An error is a violation, too, since the plan of a seed is always valid.
+    pub(crate) outcome: Result<Report, String>,
+    /// The processor time of the run.
+    pub(crate) cpu_time: Duration,
+}
+
+impl RunResult {
+    /// The violation, if there was one.
+    pub(crate) fn violation(&self) -> Option<&str> {
+        match &self.outcome {
+            Ok(report) => report.violation.as_deref(),
+            Err(error) => Some(error),
+        }
+    }
+}
+
+impl Batch {
+    /// Runs all of it. `look` sees each result, in the order of the seeds.
+    pub(crate) fn run(
+        &self,
+        progress: &mut Progress,
+        mut on_result: impl FnMut(&RunResult, &mut Progress),
+    ) -> Summary {
+        let (next, stop) = (AtomicU64::new(self.first), AtomicBool::new(false));
+        let (sender, results) = channel();
+        let stopwatch = Stopwatch::start();
+        let mut summary = std::thread::scope(|scope| {
+            for _ in 0..self.threads {
+                let (sender, next, stop) = (sender.clone(), &next, &stop);
+                scope.spawn(move || self.work(next, stop, &sender));
+            }
+            drop(sender);
+            let summary = self.collect(&results, &stopwatch, &stop, progress, &mut on_result);
+            stop.store(true, Ordering::Relaxed);
+            summary
+        });
+        summary.real = stopwatch.elapsed();
+        summary.threads = self.threads;
+        summary
+    }
+
+    fn work(&self, next: &AtomicU64, stop: &AtomicBool, results: &Sender<RunResult>) {
+        while !stop.load(Ordering::Relaxed) {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if matches!(self.until, Until::Seed(end) if seed >= end) {
+                return;
+            }
+            let begun = thread_cpu_time();
+            let outcome = run_plan(&(self.plan)(seed), false, &self.trace);
+            let outcome = outcome.map_err(|error| error.to_string());
+            let cpu_time = thread_cpu_time().saturating_sub(begun);
+            if results.send(RunResult { seed, outcome, cpu_time }).is_err() {
+                return;
+            }
+        }
+    }
+
+    fn collect(
+        &self,
+        results: &Receiver<RunResult>,
+        stopwatch: &Stopwatch,
+        stop: &AtomicBool,
+        progress: &mut Progress,
+        on_result: &mut impl FnMut(&RunResult, &mut Progress),
+    ) -> Summary {
+        let mut summary = Summary::new(self.first);
+        let mut out_of_order = BTreeMap::new();
+        loop {
+            match results.recv_timeout(Duration::from_millis(250)) {
+                Ok(result) => drop(out_of_order.insert(result.seed, result)),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return summary,
+            }
+            while let Some(result) = out_of_order.remove(&summary.next_seed()) {
+                summary.take(&result);
+                on_result(&result, progress);
+                if self.is_done(&summary) {
+                    return summary;
+                }
+            }
+            if matches!(self.until, Until::Real(limit) if stopwatch.elapsed() >= limit) {
+                // Runs that have begun still count.
+                stop.store(true, Ordering::Relaxed);
+            }
+            progress.tick(&summary, stopwatch.elapsed(), self.share(&summary, stopwatch));
+        }
+    }
+
+    fn is_done(&self, summary: &Summary) -> bool {
+        let simulated = matches!(self.until, Until::Simulated(time) if summary.time >= time);
+        simulated || self.fail_fast && !summary.violations.is_empty()
+    }
+
+    /// How much of it is done, from 0 to 1.
+    fn share(&self, summary: &Summary, stopwatch: &Stopwatch) -> f64 {
+        match self.until {
+            Until::Seed(end) => summary.seeds as f64 / (end - self.first) as f64,
+            Until::Simulated(time) => summary.time as f64 / time as f64,
+            Until::Real(limit) => stopwatch.elapsed().as_secs_f64() / limit.as_secs_f64(),
+        }
+    }
+}
+
+/// Why there is no report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RunError {
+    /// The plan cannot be carried out.
+    Plan(String),
+    /// The simulator itself panicked.
+    Panic(String),
+}
+
+impl fmt::Display for RunError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Plan(reason) => write!(f, "the plan cannot be carried out: {reason}"),
+            Self::Panic(text) => write!(f, "the simulator panicked: {text}"),
+        }
+    }
+}
+
+/// Runs a plan.
+pub(crate) fn run_plan(
+    plan: &Plan,
+    with_timeline: bool,
+    trace: &Trace,
+) -> Result<Report, RunError> {
+    let result = catch_unwind(AssertUnwindSafe(|| run_traced(plan, with_timeline, trace)));
+    result.map_err(|panic| RunError::Panic(panic_message(&*panic)))?.map_err(RunError::Plan)
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no text").to_owned()
+}
