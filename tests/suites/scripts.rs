@@ -39,7 +39,21 @@ macro_rules! scripts {
 }
 
 scripts! {
-    fn members_come_and_go() {}
+    fn add_and_remove_members() {}
+    fn append_truncated_before_fsync() {}
+    fn dead_peer_does_not_delay_commits() {}
+    fn dead_peers_do_not_delay_election() {}
+    fn duplicate_append_waits_for_fsync() {}
+    fn duplicate_vote_waits_for_fsync() {}
+    fn figure_8() {}
+    fn follower_in_error_state() {}
+    fn isolated_candidate_stops_campaigning() {}
+    fn isolated_leader_rejoins() {}
+    fn isolated_node_keeps_its_term() {}
+    fn leader_counts_itself_after_fsync() {}
+    fn leader_fail() {}
+    fn leader_should_not_change() {}
+    fn longer_log_of_older_term_loses() {}
     fn mit_3a_initial_election() {}
     fn mit_3a_many_elections() {}
     fn mit_3a_re_election() {}
@@ -61,55 +75,41 @@ scripts! {
     fn mit_3c_reliable_churn() {}
     fn mit_3c_unreliable_agree() {}
     fn mit_3c_unreliable_churn() {}
+    fn one_pre_vote_per_timeout() {}
     fn partition_bridge() {}
     fn partition_chain() {}
-    fn partition_quorum_lost_and_back() {}
-    fn pinned_duplicate_append() {}
-    fn pinned_figure_8() {}
-    fn pinned_late_acceptance() {}
-    fn pinned_log_after_kill() {}
-    fn pinned_longer_log() {}
-    fn pinned_old_acknowledgement() {}
-    fn pinned_old_vote() {}
-    fn pinned_own_sync() {}
-    fn pinned_repeated_vote() {}
-    fn pinned_same_term_twice() {}
-    fn pinned_saves_in_order() {}
-    fn pinned_stale_read() {}
-    fn pinned_term_before_log() {}
-    fn pinned_term_not_durable() {}
-    fn pinned_vote_after_kill() {}
-    fn priority_0_alone() {}
+    fn paused_follower() {}
+    fn pre_vote_is_not_binding() {}
     fn priority_0_has_the_last_entry() {}
+    fn priority_0_members_take_over() {}
     fn priority_killed_leader() {}
     fn priority_preferred_cannot_lead() {}
-    fn s0_02_two_candidates_of_one_term() {}
-    fn s0_03_to_05_a_leader_that_was_cut_off_returns() {}
-    fn s0_04_a_deaf_leader_resigns() {}
-    fn s0_05_a_mute_leader_resigns() {}
-    fn s0_15_small_queues() {}
-    fn s0_18_one_election_for_each_timeout() {}
-    fn s0_21_a_dead_peer_costs_its_requests_only() {}
-    fn s4_02_the_term_of_an_isolated_node_stays() {}
-    fn s4_03_a_candidate_that_is_cut_off_rests() {}
-    fn s4_18_a_deaf_follower_deposes_nobody() {}
-    fn s4_19_a_won_pre_vote_is_no_promise() {}
-    fn s4_21_dead_peers_are_not_waited_for() {}
-    fn slow_disk_of_a_follower() {}
-    fn slow_disk_of_all() {}
-    fn slow_disk_of_the_leader() {}
+    fn quorum_lost_and_restored() {}
+    fn receive_only_leader_steps_down() {}
+    fn recover_follower() {}
+    fn recovered_log_is_fsynced() {}
+    fn recovered_vote_is_fsynced() {}
+    fn responses_wait_for_term_fsync() {}
+    fn restarted_leader_uses_new_term() {}
+    fn send_only_follower_does_not_disrupt() {}
+    fn send_only_leader_steps_down() {}
+    fn single_node_with_learner() {}
     fn slow_follower() {}
-    fn slow_frozen_follower() {}
     fn slow_uplink() {}
     fn slow_uplink_on_the_wire() {}
     fn slow_uplink_with_one_queue() {}
-    fn t_node_10_single_node_with_learner() {}
-    fn t_node_30_leader_fail() {}
-    fn t_node_45_leader_should_not_change() {}
-    fn t_node_46_recover_follower() {}
-    fn t_node_54_append_entries_to_a_node_that_failed() {}
+    fn small_queues_do_not_deadlock() {}
+    fn split_vote_resolves() {}
+    fn stale_append_response_is_ignored() {}
+    fn stale_vote_is_ignored() {}
+    fn stalled_follower_disk() {}
+    fn stalled_leader_disk() {}
+    fn stalled_shared_storage() {}
+    fn term_persists_before_entries() {}
+    fn terms_persist_in_order() {}
     fn transfer_late_timeout_now() {}
     fn transfer_to_lagging() {}
+    fn truncated_entries_are_not_replicated() {}
 }
 
 #[test]

@@ -192,7 +192,7 @@ fn invalid_input_exits_with_status_2() {
     let unknown = folder.path().join("unknown.plan");
     fs::write(&unknown, "seed 1\noption no_such_option 1\n").unwrap();
     let clean = folder.path().join("clean.plan");
-    fs::write(&clean, "seed 1\nhurt 100\n").unwrap();
+    fs::write(&clean, "seed 1\nfault-ms 100\n").unwrap();
     let path = |path: &Path| path.to_str().unwrap().to_owned();
     assert_eq!(code(&sim(&["run", "--seed", "1"])), 0);
     assert_eq!(code(&sim(&["--help"])), 0);

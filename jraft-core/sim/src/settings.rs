@@ -32,7 +32,7 @@ impl FromStr for Plan {
         if plan.forwarding {
             Ok(Self(plan))
         } else {
-            Err("the line \"routed\" is missing".to_owned())
+            Err("the line \"forwarding\" is missing".to_owned())
         }
     }
 }
@@ -82,6 +82,6 @@ mod tests {
     fn a_plan_that_is_none_is_refused() {
         assert!(read_plan("no/such.plan").unwrap_err().starts_with("no/such.plan: "));
         assert!("seed 1\nhurry 5\n".parse::<Plan>().unwrap_err().contains("hurry"));
-        assert!(plan::Plan::default().to_string().parse::<Plan>().unwrap_err().contains("routed"));
+        assert!(plan::Plan::default().to_string().parse::<Plan>().unwrap_err().contains("forwarding"));
     }
 }

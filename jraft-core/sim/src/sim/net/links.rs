@@ -100,19 +100,19 @@ impl Kind {
     pub const NAMES: [(Self, &'static str); 15] = [
         (Self::PreVote, "prevote"),
         (Self::Vote, "vote"),
-        (Self::Heartbeat, "beat"),
+        (Self::Heartbeat, "heartbeat"),
         (Self::Probe, "probe"),
         (Self::Append, "append"),
         (Self::TimeoutNow, "timeoutnow"),
         (Self::Other, "other"),
-        (Self::PreVoteResponse, "prevote-answer"),
-        (Self::VoteResponse, "vote-answer"),
-        (Self::HeartbeatResponse, "beat-answer"),
-        (Self::ProbeResponse, "probe-answer"),
-        (Self::AppendResponse, "append-answer"),
-        (Self::OtherResponse, "other-answer"),
+        (Self::PreVoteResponse, "prevote-response"),
+        (Self::VoteResponse, "vote-response"),
+        (Self::HeartbeatResponse, "heartbeat-response"),
+        (Self::ProbeResponse, "probe-response"),
+        (Self::AppendResponse, "append-response"),
+        (Self::OtherResponse, "other-response"),
         (Self::Command, "command"),
-        (Self::CommandResponse, "command-answer"),
+        (Self::CommandResponse, "command-response"),
     ];
 
     /// The kind of a request.

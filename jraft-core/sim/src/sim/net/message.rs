@@ -238,7 +238,7 @@ impl MessageNet {
         match delivery {
             Delivery::Lost => {}
             Delivery::Held => {
-                let summary = response.as_ref().map_or("an error", Response::summary);
+                let summary = response.as_ref().map_or("error", Response::summary);
                 let net = Arc::clone(self);
                 let deliver = Box::new(move || net.complete(&rpc, response.clone()));
                 self.held.lock().push_back(HeldMessage { header: back, summary, deliver });

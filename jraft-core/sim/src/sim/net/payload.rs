@@ -84,8 +84,8 @@ impl Response {
             Self::Raft(RaftResponse::RequestVote(response)) => response.granted,
             Self::Raft(RaftResponse::AppendEntries(response)) => response.success,
             Self::Raft(RaftResponse::TimeoutNow(response)) => response.success,
-            _ => return "an error",
+            _ => return "error",
         };
-        if is_accepted { "yes" } else { "no" }
+        if is_accepted { "accepted" } else { "rejected" }
     }
 }

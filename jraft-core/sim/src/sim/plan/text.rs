@@ -43,9 +43,9 @@ impl fmt::Display for Action {
             Self::Boot(node) => write!(f, "boot {node}"),
             Self::Stop(node) => write!(f, "stop {node}"),
             Self::Pause(node, micros) => write!(f, "pause {node} {micros}"),
-            Self::StallDisk(node, micros) => write!(f, "hang {node} {micros}"),
+            Self::StallDisk(node, micros) => write!(f, "stall-disk {node} {micros}"),
             Self::Cut(from, to) => write!(f, "cut {from} {to}"),
-            Self::Reconnect(from, to) => write!(f, "join {from} {to}"),
+            Self::Reconnect(from, to) => write!(f, "reconnect {from} {to}"),
             Self::Isolate(node) => write!(f, "isolate {node}"),
             Self::Split(side) => write!(f, "split {side}"),
             Self::Bridge(node) => write!(f, "bridge {node}"),
@@ -56,20 +56,20 @@ impl fmt::Display for Action {
             Self::FailRead(node, nth) => write!(f, "fail-read {node} {nth}"),
             Self::FailMachine(node, false) => write!(f, "fail-machine {node} error"),
             Self::FailMachine(node, true) => write!(f, "fail-machine {node} panic"),
-            Self::FreeSpace(node, bytes) => write!(f, "room {node} {bytes}"),
+            Self::FreeSpace(node, bytes) => write!(f, "free-space {node} {bytes}"),
             Self::SlowDisk(node, micros) => write!(f, "slow-disk {node} {micros}"),
             Self::Drift(node, drift) => write!(f, "drift {node} {drift}"),
-            Self::ClockJump(node, micros) => write!(f, "jump {node} {micros}"),
-            Self::SkewWallClock(node, millis) => write!(f, "date {node} {millis}"),
-            Self::AdvanceToWakeup => f.write_str("until-wake"),
-            Self::FlipBit(node, part, number) => write!(f, "flip {node} {part} {number}"),
-            Self::DeletePart(node, part) => write!(f, "lose-part {node} {part}"),
-            Self::ForeignGroup(node) => write!(f, "meet {node}"),
-            Self::Wipe(node) => write!(f, "empty {node}"),
+            Self::ClockJump(node, micros) => write!(f, "clock-jump {node} {micros}"),
+            Self::SkewWallClock(node, millis) => write!(f, "skew-wall-clock {node} {millis}"),
+            Self::AdvanceToWakeup => f.write_str("advance-to-wakeup"),
+            Self::FlipBit(node, part, number) => write!(f, "flip-bit {node} {part} {number}"),
+            Self::DeletePart(node, part) => write!(f, "delete-part {node} {part}"),
+            Self::ForeignGroup(node) => write!(f, "foreign-group {node}"),
+            Self::Wipe(node) => write!(f, "wipe {node}"),
             Self::Backup(node) => write!(f, "backup {node}"),
             Self::Snapshot(node) => write!(f, "snapshot {node}"),
             Self::Transfer(node) => write!(f, "transfer {node}"),
-            Self::Disconnect(node) => write!(f, "hang-up {node}"),
+            Self::Disconnect(node) => write!(f, "disconnect {node}"),
             Self::Members(voters, learners) => {
                 write!(f, "members{}", numbers(voters))?;
                 if learners.is_empty() {
@@ -167,9 +167,9 @@ impl FromStr for Action {
             "boot" => Self::Boot(words.value()?),
             "stop" => Self::Stop(words.value()?),
             "pause" => Self::Pause(words.value()?, words.value()?),
-            "hang" => Self::StallDisk(words.value()?, words.value()?),
+            "stall-disk" => Self::StallDisk(words.value()?, words.value()?),
             "cut" => Self::Cut(words.value()?, words.value()?),
-            "join" => Self::Reconnect(words.value()?, words.value()?),
+            "reconnect" => Self::Reconnect(words.value()?, words.value()?),
             "isolate" => Self::Isolate(words.value()?),
             "split" => Self::Split(words.value()?),
             "bridge" => Self::Bridge(words.value()?),
@@ -178,20 +178,20 @@ impl FromStr for Action {
             "fail-write" => Self::FailWrite(words.value()?),
             "fail-read" => Self::FailRead(words.value()?, words.value()?),
             "fail-machine" => Self::FailMachine(words.value()?, words.word()? == "panic"),
-            "room" => Self::FreeSpace(words.value()?, words.value()?),
+            "free-space" => Self::FreeSpace(words.value()?, words.value()?),
             "slow-disk" => Self::SlowDisk(words.value()?, words.value()?),
             "drift" => Self::Drift(words.value()?, words.value()?),
-            "jump" => Self::ClockJump(words.value()?, words.value()?),
-            "date" => Self::SkewWallClock(words.value()?, words.value()?),
-            "until-wake" => Self::AdvanceToWakeup,
-            "flip" => Self::FlipBit(words.value()?, words.part()?, words.value()?),
-            "lose-part" => Self::DeletePart(words.value()?, words.part()?),
-            "meet" => Self::ForeignGroup(words.value()?),
-            "empty" => Self::Wipe(words.value()?),
+            "clock-jump" => Self::ClockJump(words.value()?, words.value()?),
+            "skew-wall-clock" => Self::SkewWallClock(words.value()?, words.value()?),
+            "advance-to-wakeup" => Self::AdvanceToWakeup,
+            "flip-bit" => Self::FlipBit(words.value()?, words.part()?, words.value()?),
+            "delete-part" => Self::DeletePart(words.value()?, words.part()?),
+            "foreign-group" => Self::ForeignGroup(words.value()?),
+            "wipe" => Self::Wipe(words.value()?),
             "backup" => Self::Backup(words.value()?),
             "snapshot" => Self::Snapshot(words.value()?),
             "transfer" => Self::Transfer(words.value()?),
-            "hang-up" => Self::Disconnect(words.value()?),
+            "disconnect" => Self::Disconnect(words.value()?),
             "members" => words.members()?,
             "blackout" => Self::Blackout(words.word()?.parse()?),
             other => return Err(format!("{other:?} is no action")),
@@ -213,16 +213,16 @@ impl fmt::Display for Plan {
             writeln!(f, "learners {}", self.learners)?;
         }
         if self.non_members > 0 {
-            writeln!(f, "strangers {}", self.non_members)?;
+            writeln!(f, "non-members {}", self.non_members)?;
         }
         if !self.priorities.is_empty() {
             writeln!(f, "priorities{}", numbers(&self.priorities))?;
         }
         if !self.sofajraft.is_empty() {
-            writeln!(f, "plain{}", numbers(&self.sofajraft))?;
+            writeln!(f, "sofajraft{}", numbers(&self.sofajraft))?;
         }
         if self.forwarding {
-            writeln!(f, "routed")?;
+            writeln!(f, "forwarding")?;
         }
         if self.wire {
             writeln!(f, "wire")?;
@@ -232,11 +232,11 @@ impl fmt::Display for Plan {
             self.net;
         let (order, reports_loss) = (
             if in_order { "in-order" } else { "any-order" },
-            if reports_loss { "tells" } else { "silent" },
+            if reports_loss { "report-loss" } else { "silent-loss" },
         );
         writeln!(
             f,
-            "net delay {}..{} tail {}..{} loss {loss} twice {duplicate} {order} {reports_loss}",
+            "net delay {}..{} tail {}..{} loss {loss} duplicate {duplicate} {order} {reports_loss}",
             delay.0, delay.1, tail.0, tail.1
         )?;
         if uplink > 0 {
@@ -258,18 +258,18 @@ impl fmt::Display for Plan {
             writeln!(f, "option {name} {value}")?;
         }
         for (node, name, value) in &self.node_overrides {
-            writeln!(f, "option-of {node} {name} {value}")?;
+            writeln!(f, "node-option {node} {name} {value}")?;
         }
         let Load { clients, keys, think, payload, timeout_ms, read_index } = self.load;
         let reads = if read_index { " read-index" } else { "" };
         writeln!(
             f,
-            "load clients {clients} keys {keys} think {}..{} payload {payload} patience {timeout_ms}{reads}",
+            "load clients {clients} keys {keys} think {}..{} payload {payload} timeout {timeout_ms}{reads}",
             think.0, think.1
         )?;
-        writeln!(f, "hurt {}", self.fault_ms)?;
+        writeln!(f, "fault-ms {}", self.fault_ms)?;
         if self.healthy_quorum {
-            writeln!(f, "partial")?;
+            writeln!(f, "healthy-quorum")?;
         }
         if self.survivors > 0 {
             writeln!(f, "survivors {}", self.survivors)?;
@@ -310,10 +310,10 @@ impl Plan {
             "seed" => self.seed = words.value()?,
             "nodes" => self.nodes = words.value()?,
             "learners" => self.learners = words.value()?,
-            "strangers" => self.non_members = words.value()?,
+            "non-members" => self.non_members = words.value()?,
             "priorities" => self.priorities = words.values()?,
-            "plain" => self.sofajraft = words.values()?,
-            "routed" => self.forwarding = true,
+            "sofajraft" => self.sofajraft = words.values()?,
+            "forwarding" => self.forwarding = true,
             "wire" => self.wire = true,
             "policy" => self.policy = words.policy()?,
             "net" => self.net = words.net()?,
@@ -332,12 +332,12 @@ impl Plan {
             "snapshots" => self.snapshots = true,
             "drifts" => self.drifts = words.values()?,
             "option" => self.options.push((words.value()?, words.rest())),
-            "option-of" => {
+            "node-option" => {
                 self.node_overrides.push((words.value()?, words.value()?, words.rest()));
             }
             "load" => self.load = words.load()?,
-            "hurt" => self.fault_ms = words.value()?,
-            "partial" => self.healthy_quorum = true,
+            "fault-ms" => self.fault_ms = words.value()?,
+            "healthy-quorum" => self.healthy_quorum = true,
             "survivors" => self.survivors = words.value()?,
             "at" => {
                 let at = words.value()?;
@@ -422,10 +422,10 @@ impl Words<'_> {
         let tail = self.range()?;
         self.expect("loss")?;
         let loss = self.value()?;
-        self.expect("twice")?;
+        self.expect("duplicate")?;
         let duplicate = self.value()?;
         let in_order = self.word()? == "in-order";
-        let reports_loss = self.word()? == "tells";
+        let reports_loss = self.word()? == "report-loss";
         Ok(NetProfile {
             delay,
             tail,
@@ -446,7 +446,7 @@ impl Words<'_> {
         let think = self.range()?;
         self.expect("payload")?;
         let payload = self.value()?;
-        self.expect("patience")?;
+        self.expect("timeout")?;
         let timeout_ms = self.value()?;
         let read_index = match self.0.next() {
             None => false,

@@ -70,7 +70,7 @@ impl Scenario {
                 let place = self.world.peers().iter().position(|peer| Some(peer) == leader);
                 match place {
                     Some(node) => format!("of {}", self.name_of(node)),
-                    None => "of nobody".to_owned(),
+                    None => "of none".to_owned(),
                 }
             }
             "last" => format!("last {}@{}", status.last_log.index, status.last_log.term),
@@ -104,7 +104,7 @@ impl Scenario {
             let vote = meta
                 .voted_for
                 .and_then(|peer| self.world.peers().iter().position(|known| *known == peer));
-            let vote = vote.map_or_else(|| "nobody".to_owned(), |node| self.name_of(node));
+            let vote = vote.map_or_else(|| "none".to_owned(), |node| self.name_of(node));
             let log = format_terms(record.durable_log().marks.iter().map(|mark| mark.id.term.0));
             format!("{name}: term {} vote for {vote}, log {log}", meta.term)
         };
@@ -138,7 +138,7 @@ impl Scenario {
     pub(super) fn term_change(&mut self) -> CommandResult {
         let term = (0..self.count()).filter_map(|node| self.term_of(node)).max();
         let rises = term > Some(self.mark.term);
-        Ok(if rises { "the term rose" } else { "the term stays" }.to_owned())
+        Ok(if rises { "term increased" } else { "term unchanged" }.to_owned())
     }
 
     /// `requests at-most 30`, `requests prevote,vote at-most 4`: since the mark.

@@ -86,13 +86,13 @@ impl Interpreter {
         while let Ok(word) = words.word() {
             match (word, word.split_once('=')) {
                 ("learners", _) => plan.learners = words.value()?,
-                ("strangers", _) => plan.non_members = words.value()?,
+                ("non-members", _) => plan.non_members = words.value()?,
                 ("seed", _) => plan.seed = words.value()?,
                 ("priorities", _) => plan.priorities = words.numbers(),
-                ("plain", _) => plan.sofajraft = words.numbers(),
+                ("sofajraft", _) => plan.sofajraft = words.numbers(),
                 ("wire", _) => plan.wire = true,
                 ("down", _) => boots = false,
-                ("founded", _) => is_bootstrapped = true,
+                ("bootstrapped", _) => is_bootstrapped = true,
                 (_, Some((name, value))) => plan.options.push((name.to_owned(), value.to_owned())),
                 _ => return Err(format!("{word:?} says nothing of a group")),
             }
@@ -119,7 +119,7 @@ impl Scenario {
     /// Lets the nodes elect their first leader, for which all must be up, and starts them again without one.
     fn bootstrap(&mut self, nodes: usize) -> CommandResult {
         let all = ["a", "b", "c", "d", "e"][..nodes].join(" ");
-        for line in ["elect a", "until-even", &format!("crash {all} power"), &format!("boot {all}")]
+        for line in ["elect a", "until-converged", &format!("crash {all} power"), &format!("boot {all}")]
         {
             let mut words = Words::new(line);
             self.command(words.word()?, &mut words)?;
@@ -137,8 +137,8 @@ impl Scenario {
             "transfer" => self.transfer(words),
             "members" => self.members(words),
             "pause" => self.pause(words),
-            "hang" => self.stall_disk(words),
-            "free" => self.resume_disk(words),
+            "stall-disk" => self.stall_disk(words),
+            "resume-disk" => self.resume_disk(words),
             "fail-sync" => self.fail_sync(words),
             "fail-write" => self.fail_write(words),
             "disk" => self.disk(words),
@@ -149,14 +149,14 @@ impl Scenario {
             "cut-one-way" => self.cut(words, false),
             "isolate" => self.isolate(words),
             "heal" => self.heal(),
-            "hold" | "lose" | "pass" => self.rule(name, words),
+            "hold" | "drop" | "pass" => self.rule(name, words),
             "release" => self.release(words),
             "discard" => self.discard(words),
             "held" => self.held(words),
             "run" => self.run(words),
             "until" => self.until(words),
             "until-held" => self.until_held(words),
-            "until-even" => self.until_converged(words),
+            "until-converged" => self.until_converged(words),
             "elect" => self.elect(words),
             "leader" => self.find_leader(words),
             "no-leader" => self.no_leader(words),
@@ -167,11 +167,11 @@ impl Scenario {
             "durable" => self.durable(words),
             "terms" => self.terms(),
             "mark" => self.set_mark(),
-            "risen" => self.term_change(),
+            "term-change" => self.term_change(),
             "requests" => self.requests(words),
             "bytes" => self.bytes(words),
             "propose" => self.propose(words),
-            "ends" => self.outcomes(words),
+            "outcomes" => self.outcomes(words),
             "load" => self.load(words),
             "finish" => self.finish(),
             other => Err(format!("{other:?} is no command")),

@@ -42,13 +42,13 @@ impl Scenario {
             match name {
                 "delay" => profile.delay = micros(value)?,
                 "loss" => profile.loss = number(value)?,
-                "twice" => profile.duplicate = number(value)?,
+                "duplicate" => profile.duplicate = number(value)?,
                 "tail" => {
                     let (chance, longest) = value.split_once('/').ok_or_else(error)?;
                     profile.tail = (number(chance)?, micros(longest)?.1);
                 }
                 "order" => profile.in_order = value == "kept",
-                "tells" => profile.reports_loss = value == "yes",
+                "report-loss" => profile.reports_loss = value == "yes",
                 "uplink" => profile.uplink = number(value)?,
                 "queues" => profile.one_queue = value == "one",
                 _ => return Err(error()),

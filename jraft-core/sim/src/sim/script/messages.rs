@@ -57,7 +57,7 @@ impl Scenario {
     pub(super) fn rule(&mut self, name: &str, words: &mut Words<'_>) -> CommandResult {
         let action = match name {
             "hold" => RuleAction::Hold,
-            "lose" => RuleAction::Drop,
+            "drop" => RuleAction::Drop,
             _ => RuleAction::Pass,
         };
         let filter = self.filter(words)?;

@@ -101,7 +101,7 @@ fn print(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<Vec<Str
 mod tests {
     use super::*;
 
-    const GOOD: &str = "# One.\n\ngroup 1\nleader as L\nrepeat 2\n  propose L\n  ends\nend\n----\none leader\n1 committed\n";
+    const GOOD: &str = "# One.\n\ngroup 1\nleader as L\nrepeat 2\n  propose L\n  outcomes\nend\n----\none leader\n1 committed\n";
 
     #[test]
     fn compares_and_rewrites_output() {
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn rejects_rounds_with_different_output() {
-        let error = run_script("group 1\nelect a\nrepeat 2\n  propose a\n  ends\n  log a\nend\n");
+        let error = run_script("group 1\nelect a\nrepeat 2\n  propose a\n  outcomes\n  log a\nend\n");
         assert!(error.unwrap_err().contains("round 2 prints"));
     }
 

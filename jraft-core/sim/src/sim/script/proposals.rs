@@ -39,9 +39,9 @@ impl Scenario {
         let states: Vec<OperationState> = states.collect();
         let kinds = [
             (OperationState::Answered, "committed"),
-            (OperationState::Failed, "refused"),
+            (OperationState::Failed, "rejected"),
             (OperationState::Unknown, "unknown"),
-            (OperationState::Open, "open"),
+            (OperationState::Open, "pending"),
         ];
         let count = |kind| states.iter().filter(|&&state| state == kind).count();
         let summary = kinds.into_iter().map(|(kind, name)| (count(kind), name));
@@ -66,7 +66,7 @@ impl Scenario {
                 "keys" => load.keys = number()?,
                 "payload" => load.payload = number()?,
                 "think" => load.think = micros(value)?,
-                "patience" => load.timeout_ms = micros(value)?.1 / 1000,
+                "timeout" => load.timeout_ms = micros(value)?.1 / 1000,
                 _ => return Err(error()),
             }
         }
@@ -88,7 +88,7 @@ impl Scenario {
         }
         self.converge()?;
         run::conclude(&self.world);
-        Ok("well".to_owned())
+        Ok("ok".to_owned())
     }
 
     fn converge(&self) -> Result<(), String> {

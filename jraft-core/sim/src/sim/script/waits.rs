@@ -63,7 +63,7 @@ impl Scenario {
     pub(super) fn until_converged(&mut self, words: &mut Words<'_>) -> CommandResult {
         let limit = words.within(DEFAULT_TIMEOUT)?;
         if self.wait(limit, |scenario| is_converged(&scenario.world)) {
-            return Ok("even".to_owned());
+            return Ok("converged".to_owned());
         }
         Ok(describe(&self.world))
     }

@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn parses_message_kinds() {
-        assert_eq!(kinds("vote,beat-answer"), Ok(vec![Kind::Vote, Kind::HeartbeatResponse]));
+        assert_eq!(kinds("vote,heartbeat-response"), Ok(vec![Kind::Vote, Kind::HeartbeatResponse]));
         assert!(kinds("votes").is_err());
     }
 }

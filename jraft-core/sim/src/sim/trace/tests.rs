@@ -25,8 +25,8 @@ impl Write for Shared {
 const PLAN: &str = "\
 seed 5
 nodes 3
-load clients 1 keys 1 think 5000..20000 payload 0 patience 500
-hurt 7000
+load clients 1 keys 1 think 5000..20000 payload 0 timeout 500
+fault-ms 7000
 option election_timeout_ms 300
 option raft.max_election_delay_ms 100
 at 2000000 isolate 0
