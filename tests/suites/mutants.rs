@@ -168,7 +168,7 @@ fn a_planted_bug_is_found_replayed_and_made_small() {
     assert_eq!(code, Some(0), "{said}");
     let (code, said) = sim(&["replay", small]);
     assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("as the plan says: "), "{said}");
+    assert!(said.contains("reproduced the expected violation: "), "{said}");
     let (before, after) = (fs::metadata(plan).unwrap().len(), fs::metadata(small).unwrap().len());
     assert!(after < before, "{after} bytes instead of {before}");
 }

@@ -1,4 +1,4 @@
-//! Scenario scripts in the simulator: one test for each file of `tests/sim/scripts`.
+//! Runs the scenario scripts in `tests/sim/scripts`, with one test per file.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::fs;
@@ -15,7 +15,7 @@ fn text_of(name: &str) -> String {
     fs::read_to_string(folder().join(name).with_extension("txt")).unwrap()
 }
 
-/// With `JRAFT_WRITE_SCRIPTS=1` what the commands print is written anew.
+/// Runs a script. With `JRAFT_WRITE_SCRIPTS=1`, first rewrites its expected output.
 #[track_caller]
 fn check_script(name: &str) {
     let text = text_of(name);
@@ -26,7 +26,7 @@ fn check_script(name: &str) {
     run_script(&text_of(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
 }
 
-/// A test for each script, of its name.
+/// Defines one test per script, with the name of the script.
 macro_rules! scripts {
     ($(fn $name:ident() {})*) => {
         $(#[test]
@@ -124,7 +124,6 @@ fn every_script_has_a_test() {
     assert_eq!(found, listed);
 }
 
-/// Every script says what it is about before anything else.
 #[test]
 fn every_script_starts_with_a_description() {
     for name in NAMES {

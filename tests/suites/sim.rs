@@ -1,5 +1,5 @@
-//! The simulator as a gate: it repeats itself, knows the bugs of the past, and finds no new one in
-//! ten hours of simulated groups.
+//! Runs the simulator: it must be deterministic, replay the corpus without violations, and find
+//! none in ten simulated hours.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::collections::BTreeSet;
@@ -14,67 +14,67 @@ use jraft_tests::sources::files;
 use jraft_tests::{record, setting};
 use serde_json::Value;
 
-/// Simulated hours of groups; another number is in `JRAFT_SIM_HOURS`.
+/// The simulated hours to run. `JRAFT_SIM_HOURS` overrides it.
 const HOURS: f64 = 10.0;
 
-/// What ten hours may miss, and why.
+/// Coverage counters that may remain 0 after ten hours, with the reason.
 const RARE: [(&str, &str); 2] = [
-    ("late_leaders", "a vote would have to travel for longer than a whole later election takes"),
+    ("late_leaders", "a vote would have to be delayed for longer than a whole later election"),
     (
         "overtaken_entries",
-        "a state machine would have to read its log more slowly than a snapshot comes",
+        "a state machine would have to read its log more slowly than a snapshot arrives",
     ),
 ];
 
-/// What must have gone wrong on purpose.
+/// The faults that ten hours must inject at least once.
 const FAULTS: [&str; 37] = [
-    "another group",
+    "foreign group",
     "bit flip",
     "clock jump",
-    "disk hangs",
-    "drift",
+    "disk stall",
+    "clock drift",
     "kill",
-    "left bridged",
-    "left cut off",
-    "left deaf",
-    "left down",
-    "left mute",
-    "left with a hung disk",
+    "minority bridged",
+    "minority isolated",
+    "minority send-only",
+    "minority down",
+    "minority receive-only",
+    "minority disk stall",
     "link cut",
-    "machine fails",
-    "machine panics",
-    "little room",
-    "message cut",
-    "message late",
+    "state machine error",
+    "state machine panic",
+    "disk full",
+    "message on cut link",
+    "message delayed",
     "message lost",
-    "message twice",
-    "most members lost",
-    "old copy",
-    "own options",
-    "part lost",
+    "message duplicated",
+    "quorum lost",
+    "stale backup",
+    "per-node options",
+    "part deleted",
     "partition",
     "pause",
-    "plain member",
+    "SOFAJRaft member",
     "power loss",
-    "read fails",
+    "read error",
     "shutdown",
     "slow disk",
     "start refused",
-    "sync fails",
-    "sync fails and loses",
+    "fsync error",
+    "fsync error with data loss",
     "torn power loss",
-    "write fails",
-    "wrong date",
+    "write error",
+    "wall clock skew",
 ];
 
-/// The simulator under these arguments, and where it leaves plans of failures.
+/// Runs the simulator from the repository root.
 fn sim(arguments: &[&str]) -> Output {
     let mut command = Command::new(simulator());
     command.args(arguments).current_dir(root()).stdin(Stdio::null()).output().unwrap()
 }
 
 fn code(output: &Output) -> i32 {
-    output.status.code().expect("it was not killed")
+    output.status.code().expect("the simulator was killed by a signal")
 }
 
 fn text(output: &Output) -> String {
@@ -82,10 +82,10 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(out), String::from_utf8_lossy(err))
 }
 
-/// The object in the last line.
+/// Parses the JSON object in the last line of the output.
 fn json(output: &Output) -> Value {
     let out = String::from_utf8_lossy(&output.stdout);
-    serde_json::from_str(out.lines().next_back().expect("it says something")).unwrap()
+    serde_json::from_str(out.lines().next_back().expect("no output")).unwrap()
 }
 
 fn corpus() -> Vec<PathBuf> {
@@ -97,7 +97,7 @@ fn corpus() -> Vec<PathBuf> {
     plans
 }
 
-/// Plans of bugs that were fixed, and of bugs that are planted in a copy of the sources only (`mutants.rs`).
+/// The corpus has the plans of fixed bugs, and plans that fail only with a mutant (`mutants.rs`).
 #[test]
 #[ignore = "builds the simulator, and takes minutes"]
 fn corpus_replays_without_violation() {
@@ -105,19 +105,20 @@ fn corpus_replays_without_violation() {
     assert!(!plans.is_empty());
     for path in plans {
         let plan: Plan = fs::read_to_string(&path).unwrap().parse().unwrap();
-        assert!(!plan.comments.is_empty(), "{}: a plan tells its story", path.display());
+        assert!(!plan.comments.is_empty(), "{}: the plan has no description", path.display());
         let output = sim(&["replay", path.to_str().unwrap(), "--timeline", "60"]);
         assert_eq!(code(&output), 0, "{}:\n{}", path.display(), text(&output));
     }
 }
 
-/// The bound on how much clocks may differ is real: beyond it, a leader that is cut off answers with stale values, and that is noticed.
+/// With more drift than leases tolerate, a partitioned leader serves stale reads, and the simulator
+/// detects them.
 #[test]
 #[ignore = "builds the simulator, and takes minutes"]
 fn excessive_clock_drift_breaks_lease_reads() {
     let within = fs::read_to_string(root().join("tests/sim/corpus/leases-within-their-bound.plan"));
     let mut plan: Plan = within.unwrap().parse().unwrap();
-    // Other checks allow for voters whose clocks run up to 1.3 times as fast.
+    // The other checks tolerate voters whose clocks run up to 1.3 times as fast.
     plan.drifts = vec![-500_000, 290_000, 290_000];
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), plan.to_string()).unwrap();
@@ -126,7 +127,7 @@ fn excessive_clock_drift_breaks_lease_reads() {
     assert!(text(&output).contains("I-22"), "{}", text(&output));
 }
 
-/// The same seeds are the same runs: in another process, and whatever runs beside them.
+/// Results depend neither on the process nor on concurrent runs (I-34).
 #[test]
 #[ignore = "builds the simulator, and takes minutes"]
 fn runs_are_deterministic_across_processes() {
@@ -141,8 +142,8 @@ fn runs_are_deterministic_across_processes() {
     assert_eq!(run("1"), run("2"));
 }
 
-/// The figures are in the log: what was simulated, what went wrong on purpose, which dangerous states were reached. What is
-/// rare needs all ten hours.
+/// Logs the simulated time, the injected faults and the coverage. Rare states are required only
+/// with the full ten hours.
 #[test]
 #[ignore = "builds the simulator, and takes minutes"]
 fn ten_simulated_hours_pass_with_full_coverage() {
@@ -150,7 +151,11 @@ fn ten_simulated_hours_pass_with_full_coverage() {
     let output = sim(&["run", "--hours", &hours.to_string(), "--json"]);
     record(&String::from_utf8_lossy(&output.stdout));
     let all = json(&output);
-    assert_eq!(all["violations"].as_array().unwrap().len(), 0, "the lines above tell how to go on");
+    assert_eq!(
+        all["violations"].as_array().unwrap().len(),
+        0,
+        "see the output above for the next steps"
+    );
     assert_eq!(code(&output), 0);
     assert!(all["simulated_hours"].as_f64().unwrap() >= hours);
     if hours < HOURS {
@@ -169,13 +174,13 @@ fn ten_simulated_hours_pass_with_full_coverage() {
     assert_eq!(all["points_missed"], serde_json::json!([]));
 }
 
-/// Five hundred leaders are deposed, each by one fault. The counts are in the log.
+/// Deposes 500 leaders with one fault each, and logs the results.
 #[test]
 #[ignore = "builds the simulator, and takes a minute"]
 fn diagnoses_leader_changes() {
     let output = sim(&["causes", "0..500"]);
     record(&text(&output));
-    assert_eq!(code(&output), 0, "a cause is wrong: see above");
+    assert_eq!(code(&output), 0, "incorrect diagnosis: see above");
     let all = text(&output);
     let all = all.lines().next_back().unwrap().split_whitespace().skip(1);
     let counts: Vec<u64> = all.map(|count| count.parse().unwrap()).collect();
@@ -187,7 +192,7 @@ fn diagnoses_leader_changes() {
 #[ignore = "builds the simulator, and takes minutes"]
 fn invalid_input_exits_with_status_2() {
     let folder = tempfile::tempdir().unwrap();
-    let invalid = folder.path().join("nonsense.plan");
+    let invalid = folder.path().join("invalid.plan");
     fs::write(&invalid, "seed 1\nat 5 explode 1\n").unwrap();
     let unknown = folder.path().join("unknown.plan");
     fs::write(&unknown, "seed 1\noption no_such_option 1\n").unwrap();
@@ -211,7 +216,7 @@ fn invalid_input_exits_with_status_2() {
     }
 }
 
-/// The texts between `begin` and the next quote, in the code of the library.
+/// Returns the text between `begin` and the next quote, for each occurrence in the library.
 fn named_in_code(begin: &str) -> BTreeSet<String> {
     let packages = ["jraft-core/src", "jraft-core/spi/src", "jraft-storage/src", "jraft-rpc/src"];
     let is_code = |path: &PathBuf| {
@@ -230,7 +235,7 @@ fn named_in_code(begin: &str) -> BTreeSet<String> {
     names
 }
 
-/// All points of the code can be died at.
+/// The simulator must be able to crash a node at every `sim_point!`.
 #[test]
 fn crash_points_match_the_source() {
     let listed: BTreeSet<String> = POINTS.iter().map(|point| (*point).to_owned()).collect();
@@ -238,7 +243,7 @@ fn crash_points_match_the_source() {
     named.extend(named_in_code("(\"before ").into_iter().map(|name| format!("before {name}")));
     let after = named_in_code("\", \"after ").into_iter().map(|name| format!("after {name}"));
     named.extend(after);
-    // Passed after a broken invariant only, which no world reaches.
+    // These are reached only after a broken invariant, so no run reaches them.
     named.retain(|point| !point.ends_with(" abandoned"));
     assert_eq!(listed, named);
 }

@@ -85,7 +85,7 @@ const KEY: &str = "<h2>All events</h2>\n\
     <span class=\"down\">down</span><span class=\"fault\">fault</span><span class=\"broken\">broken rule</span></p>\n\
     <p><label><input type=\"checkbox\" id=\"details\"> Show messages between nodes, and their logs</label></p>\n\
     <p class=\"help\"><code>-&gt; Append b:1 t4 7@2 +3 c5</code>: sends three entries to b:1, in term 4. The entry before them has \
-    index 7 and term 2, and the commit index is 5. <code>yes</code> and <code>no</code> are answers. What stands in quotes is the log of the node.</p>\n";
+    index 7 and term 2, and the commit index is 5. <code>ack</code> and <code>nack</code> are responses. What stands in quotes is the log of the node.</p>\n";
 
 /// Milliseconds of the run.
 pub(crate) fn time(nanos: u64) -> String {
@@ -164,7 +164,7 @@ mod tests {
             (Some(1), "-> Vote"),
             (Some(1), "entry 3: Buy \"<tea>\" → 1"),
             (None, "isolate 1"),
-            (Some(1), "breaks a rule after entry 4"),
+            (Some(1), "violation after entry 4"),
         ]);
         for part in [
             "<p class=\"bad\">a &lt; b</p>",
@@ -173,7 +173,7 @@ mod tests {
             "<tr class=\"detail\"",
             "data-node=\"1\">entry 3: Buy &quot;&lt;tea&gt;&quot; → 1</td></tr>",
             "colspan=\"2\">node 1 is cut off from the others</td></tr>",
-            "<a href=\"#4\">1.5 ms</a> node 1: breaks a rule after entry 4</li>",
+            "<a href=\"#4\">1.5 ms</a> node 1: violation after entry 4</li>",
         ] {
             assert!(text.contains(part), "{part} is not in {text}");
         }
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn many_messages_do_not_hide_what_happened_before() {
-        let mut lines = vec![(Some(0), "starts, life 1"), (Some(0), "dies: kill")];
+        let mut lines = vec![(Some(0), "starts, process 1"), (Some(0), "crashes: kill")];
         lines.resize(ROWS + 100, (Some(1), "-> Vote"));
         let text = render(&lines);
         assert!(text.contains(">killed</td>") && !text.contains("left out"));

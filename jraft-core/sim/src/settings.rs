@@ -82,6 +82,8 @@ mod tests {
     fn a_plan_that_is_none_is_refused() {
         assert!(read_plan("no/such.plan").unwrap_err().starts_with("no/such.plan: "));
         assert!("seed 1\nhurry 5\n".parse::<Plan>().unwrap_err().contains("hurry"));
-        assert!(plan::Plan::default().to_string().parse::<Plan>().unwrap_err().contains("forwarding"));
+        assert!(
+            plan::Plan::default().to_string().parse::<Plan>().unwrap_err().contains("forwarding")
+        );
     }
 }

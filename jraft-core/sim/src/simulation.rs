@@ -347,7 +347,7 @@ mod tests {
         let reports = run(&program, &[plan.clone(), plan], false);
         let [first, second] = &reports[..] else { panic!("there are two reports") };
         assert!(
-            first.violation.as_ref().is_some_and(|broken| broken.starts_with("equal answers: "))
+            first.violation.as_ref().is_some_and(|broken| broken.starts_with("reply divergence: "))
         );
         assert_eq!((&first.violation, first.digest), (&second.violation, second.digest));
     }

@@ -171,7 +171,7 @@ impl<'a> Teller<'a> {
 }
 
 /// From here on all is well.
-const HEALED: &str = "all is healed";
+const HEALED: &str = "all faults healed";
 
 /// Actions of the plan, and how the run ends.
 fn told_of_all(text: &str) -> (Kind, String) {
@@ -205,8 +205,9 @@ fn told_of_all(text: &str) -> (Kind, String) {
 }
 
 /// How the events begin that only few people want to see.
-const DETAILS: [&str; 10] =
-    ["\"", "-> ", "yes ", "no ", "vote ", "prevote ", "install ", "index ", "answers", "members "];
+const DETAILS: [&str; 10] = [
+    "\"", "-> ", "ack ", "nack ", "vote ", "prevote ", "install ", "index ", "responds", "members ",
+];
 
 /// What a member does, and its role from now on if it is another one.
 fn told_of_one(text: &str, role: &str) -> (Kind, String, Option<&'static str>) {
@@ -216,18 +217,18 @@ fn told_of_one(text: &str, role: &str) -> (Kind, String, Option<&'static str>) {
     }
     match text.split([' ', ':', ',']).next().unwrap_or_default() {
         "entry" => (Kind::Command, same, None),
-        "breaks" => (Kind::Broken, same, None),
+        "violation" => (Kind::Broken, same, None),
         "loads" => (Kind::Turn, text.replacen("loads the snapshot", "snapshot loaded,", 1), None),
         "cannot" => (Kind::Fault, same, Some("down")),
         // The simulator ends a process that cannot start.
-        "dies" if role == "down" => (Kind::Detail, same, None),
-        "starts" if text.ends_with(" life 1") => (Kind::Event, "started".to_owned(), Some("")),
+        "crashes" if role == "down" => (Kind::Detail, same, None),
+        "starts" if text.ends_with(" process 1") => (Kind::Event, "started".to_owned(), Some("")),
         "starts" => (Kind::Turn, "started again".to_owned(), Some("")),
         "shuts" => (Kind::Event, same, Some("down")),
-        "dies" => {
+        "crashes" => {
             let text = match text {
-                "dies: kill" => "killed",
-                "dies: power" => "power lost",
+                "crashes: kill" => "killed",
+                "crashes: power" => "power lost",
                 _ => "power lost during a write",
             };
             (Kind::Fault, text.to_owned(), Some("down"))
@@ -281,8 +282,8 @@ mod tests {
     fn members_that_do_the_same_share_a_row_unless_something_else_came_between() {
         let (first, second) = ("entry 2: 7 → true", "entry 3: 8 → true");
         let rows = told(&[
-            (0, Some(0), "starts, life 1"),
-            (0, Some(1), "starts, life 1"),
+            (0, Some(0), "starts, process 1"),
+            (0, Some(1), "starts, process 1"),
             (5, Some(0), first),
             (6, Some(0), second),
             (7, Some(1), first),
@@ -302,12 +303,12 @@ mod tests {
     #[test]
     fn a_crash_stands_in_the_column_of_its_node_and_colours_it() {
         let lines = [
-            (Some(0), "starts, life 1"),
-            (Some(1), "starts, life 1"),
+            (Some(0), "starts, process 1"),
+            (Some(1), "starts, process 1"),
             (None, "blackout kill"),
-            (Some(0), "dies: kill"),
-            (Some(1), "dies: kill"),
-            (Some(1), "starts, life 2"),
+            (Some(0), "crashes: kill"),
+            (Some(1), "crashes: kill"),
+            (Some(1), "starts, process 2"),
         ];
         let lines = lines.map(|(node, text)| Line { at: 0, node, text: text.to_owned() });
         let rows = tell(&lines, 2);

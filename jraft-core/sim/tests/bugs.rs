@@ -93,20 +93,20 @@ fn a_healthy_application_passes() {
 #[test]
 fn a_clock_is_found() {
     let said = said(Bug::Clock);
-    assert!(said.starts_with("deterministic: "), "{said}");
+    assert!(said.starts_with("nondeterministic call: "), "{said}");
 }
 
 #[test]
 fn the_order_of_a_hash_map_is_found() {
     let said = said(Bug::Order);
-    assert!(said.starts_with("equal states: "), "{said}");
+    assert!(said.starts_with("state divergence: "), "{said}");
 }
 
 #[test]
 #[ignore = "takes long in a debug build"]
 fn a_field_that_is_not_saved_is_found() {
     let said = said(Bug::Skipped);
-    assert!(said.starts_with("equal states: "), "{said}");
+    assert!(said.starts_with("state divergence: "), "{said}");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_field_that_is_not_saved_is_found() {
 fn a_rule_of_the_owner_is_checked() {
     let said = said(Bug::Overdrawn);
     assert!(
-        said.starts_with("no account is negative: this does not hold for {accounts: "),
+        said.starts_with("no account is negative: invariant violated in state {accounts: "),
         "{said}"
     );
     assert!(said.contains(" becomes leader of term 1\n"), "{said}");
@@ -123,7 +123,7 @@ fn a_rule_of_the_owner_is_checked() {
 #[test]
 fn a_panic_is_found() {
     let said = said(Bug::Panic);
-    assert!(said.starts_with("no panic: ") && said.contains("too many names"), "{said}");
+    assert!(said.starts_with("state machine panic: ") && said.contains("too many names"), "{said}");
 }
 
 /// Seats that are free again after two minutes: longer than any simulated group lives.
@@ -171,7 +171,7 @@ fn seats(forgets: bool, sleeps: bool) {
 #[ignore = "takes long in a debug build"]
 fn minutes_pass() {
     seats(false, false);
-    for (sleeps, rule) in [(false, "woken once: "), (true, "seats are free in time: ")] {
+    for (sleeps, rule) in [(false, "repeated wakeup: "), (true, "seats are free in time: ")] {
         let panic = catch_unwind(|| seats(true, sleeps)).expect_err("the bug is not found");
         let said = panic.downcast::<String>().expect("a panic has a text");
         assert!(said.starts_with(rule), "{said}");

@@ -83,7 +83,7 @@ fn who_repeats_an_unknown_command_without_an_id_is_found() {
             sleep(PAUSE).await;
         }
     }));
-    assert!(said.starts_with("client: it panics: ") && said.contains("what is in the account"));
+    assert!(said.starts_with("client: panic: ") && said.contains("what is in the account"));
     assert!(said.contains("JRAFT_SIM_PLAN=") && said.contains("The plan of seed "), "{said}");
 }
 
@@ -138,7 +138,12 @@ fn who_asks_the_operating_system_is_found() {
         _ = std::time::Instant::now();
     });
     let said = said(wrong);
-    assert!(said.starts_with("client: it asks for the clock of the operating system"), "{said}");
+    assert!(
+        said.starts_with(
+            "client: nondeterministic call: accessed the clock of the operating system"
+        ),
+        "{said}"
+    );
 }
 
 /// A request that takes too long, and a task that works on: both go by the clock of the member.
@@ -167,5 +172,5 @@ fn who_never_pauses_is_found() {
         bank.node().shutdown().await;
         while bank.read(|bank| bank.0.len()).await.is_err() {}
     }));
-    assert!(said.starts_with("client: it panics: it asks 10000 times without a pause"), "{said}");
+    assert!(said.starts_with("client: panic: 10000 calls without yielding"), "{said}");
 }

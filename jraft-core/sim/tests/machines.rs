@@ -62,13 +62,13 @@ fn a_failure_leaves_a_plan_that_repeats_it_and_a_page() {
     };
     // It is made small in few runs.
     let said = fails(tape(true).seeds(23..24));
-    assert!(said.starts_with("equal states: "), "{said}");
+    assert!(said.starts_with("state divergence: "), "{said}");
     let file = |end: &str| {
         let name = format!("a_failure_leaves_a_plan_that_repeats_it_and_a_page.{end}");
         let path = said.split_whitespace().find(|word| word.ends_with(&name)).unwrap();
         fs::read_to_string(path.trim_start_matches("JRAFT_SIM_PLAN=")).unwrap()
     };
-    assert!(file("html").contains("equal states: "));
+    assert!(file("html").contains("state divergence: "));
     let plan: Plan = file("plan").parse().unwrap();
     assert_eq!(plan.to_string(), file("plan"));
     let again = fails(tape(true).plan(plan.clone()));

@@ -1,4 +1,5 @@
-//! One fault deposes a leader. Then all members are asked what they remember, and the explanation must name that fault.
+//! Tests the diagnosis of leader changes. Each seed deposes a leader with one fault, collects the
+//! flight recorders of all members, and checks that `explain` reports that fault.
 
 use std::sync::Arc;
 
@@ -12,44 +13,44 @@ use super::trace::Trace;
 use super::workload::client;
 use super::world::World;
 
-/// What is done to a leader, and the cause that must be found.
+/// A fault that deposes the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// A write or a sync of its disk fails.
+    /// A write or fsync on the leader fails.
     FailDisk,
-    /// Its state machine fails.
+    /// The leader's state machine fails.
     FailMachine,
-    /// Its disk has little room.
+    /// The leader's disk fills up.
     FillDisk,
-    /// Its disk finishes nothing.
+    /// The leader's disk stalls.
     HangDisk,
-    /// Its clock jumps ahead.
+    /// The leader's clock jumps forward.
     ClockJump,
-    /// Its process stands still.
+    /// The leader's process is paused.
     Pause,
-    /// Somebody wants another leader.
+    /// A leadership transfer is requested.
     Transfer,
-    /// A member of higher priority starts.
+    /// A member with a higher priority starts.
     HigherPriority,
-    /// It is shut down.
+    /// The leader shuts down.
     Stop,
-    /// It is removed.
+    /// The leader is removed from the group.
     Remove,
-    /// Its process is killed.
+    /// The leader's process is killed.
     Kill,
-    /// It does not hear the others.
+    /// Messages to the leader are dropped.
     BlockInbound,
-    /// The others do not hear it.
+    /// Messages from the leader are dropped.
     BlockOutbound,
-    /// Both.
+    /// Messages are dropped in both directions.
     Isolate,
-    /// Most of the others are killed.
+    /// A majority of the voters is killed, but not the leader.
     KillOthers,
-    /// Its machine loses power.
+    /// The leader's host loses power.
     PowerOff,
 }
 
-/// All of them.
+/// Every fault, with the cause that must be reported for it.
 pub const FAULTS: [(Fault, Cause); 16] = [
     (Fault::FailDisk, Cause::StorageFailed),
     (Fault::FailMachine, Cause::StateMachineFailed),
@@ -69,28 +70,29 @@ pub const FAULTS: [(Fault, Cause); 16] = [
     (Fault::PowerOff, Cause::Unresponsive),
 ];
 
-/// What came of a seed.
+/// The result of one seed.
 #[derive(Debug)]
 pub struct CauseResult {
-    /// What was done.
+    /// The injected fault.
     pub fault: Fault,
-    /// What should be told.
+    /// The cause that should be reported.
     pub expected: Cause,
-    /// What is told; nothing if the leader did not change.
+    /// The reported diagnosis, or `None` if the leader did not change.
     pub reported: Option<Diagnosis>,
-    /// Why nobody leads, while the fault lasts: what is true, and what is told. Nothing if somebody leads.
+    /// The expected and the reported cause for having no leader during the fault. `None` means that
+    /// there is a leader.
     pub no_leader: [Option<Cause>; 2],
 }
 
 impl CauseResult {
-    /// Whether another cause is told than the one that is true.
+    /// Returns whether an incorrect cause was reported. [`Cause::Unknown`] is not incorrect.
     pub fn is_wrong(&self) -> bool {
         let reported = self.reported.as_ref().map_or(self.expected, |diagnosis| diagnosis.code);
         let [expected, reported_now] = self.no_leader;
         reported != self.expected && reported != Cause::Unknown || reported_now != expected
     }
 
-    /// Whether it is told that nobody knows.
+    /// Returns whether the cause was reported as unknown.
     pub fn is_unknown(&self) -> bool {
         self.reported.as_ref().is_some_and(|diagnosis| diagnosis.code == Cause::Unknown)
     }
@@ -98,10 +100,10 @@ impl CauseResult {
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Deposes a leader in the way of this seed.
+/// Deposes a leader with the fault that `seed` selects, and diagnoses the change.
 ///
 /// # Errors
-/// The group has no leader, or breaks a rule.
+/// Returns a message if no leader is elected before the fault, or an invariant is violated.
 pub fn run_seed(seed: u64) -> Result<CauseResult, String> {
     let (fault, expected) = FAULTS[seed as usize % FAULTS.len()];
     let mut rng = SimRng::new(seed, "causes");
@@ -139,27 +141,28 @@ fn plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
     if fault == Fault::HigherPriority {
         options.push(("raft.prefer_higher_priority".to_owned(), "true".to_owned()));
     }
-    // In an idle group a full disk stays as it is.
+    // An idle group would not write to its full disk.
     let idle = fault != Fault::FillDisk && rng.chance(500);
     let think = if idle { (300_000, 900_000) } else { (5_000, 20_000) };
     let load = Load { clients: rng.choose(&[1, 3]), think, payload: 300, ..Plan::default().load };
     let drifts = (0..nodes).map(|_| rng.within(0, 2000) as i64 - 1000).collect();
-    // Over a line that works in one direction no connection is made, so a mute leader would hear nobody either.
+    // A connection cannot be established over a one-way link, so with the real transport a leader
+    // that cannot send could not receive either.
     let wire = fault != Fault::BlockOutbound && rng.chance(250);
     Plan { seed, nodes, priorities, wire, net, drifts, options, load, ..Plan::default() }
 }
 
-/// What is told in the end, and what is true and told of the time without a leader.
+/// The diagnosis of the leader change, and [`CauseResult::no_leader`].
 type Diagnoses = (Option<Diagnosis>, [Option<Cause>; 2]);
 
 fn depose(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<Diagnoses, String> {
     let timeout = world.election_timeout().as_nanos() as u64;
-    // All have to vote for the first leader.
+    // Bootstrap needs the votes of all members.
     (0..world.nodes.len()).for_each(|node| world.boot(node));
     client::start(&world.observer, &world.history, world.plan().load);
     world.run_until(world.executor.now() + 20 * timeout, |world| leader(world).is_some());
     if fault == Fault::HigherPriority {
-        // The others must have its first entry: without a log they would wait for all.
+        // Let the first entry replicate. With empty logs, the others would wait for all members.
         world.run_until(world.executor.now() + timeout, |_| false);
         world.inject(&Action::Crash(0, CrashMode::Kill));
         world.run_until(world.executor.now() + 20 * timeout, |world| leader(world).is_some());
@@ -167,14 +170,14 @@ fn depose(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<Diagnose
     let settled = world.executor.now() + 3 * timeout + rng.within(0, SECOND);
     world.run_until(settled, |_| false);
     let old = leader(world)
-        .ok_or_else(|| format!("nobody leads before the fault: {}", super::run::describe(world)))?;
+        .ok_or_else(|| format!("no leader before the fault: {}", super::run::describe(world)))?;
     let begin = wall_ms(world);
     for action in actions(fault, old, world, rng) {
         world.inject(&action);
     }
     let changes = |world: &Arc<World>| leader(world).is_some_and(|new| new != old);
     world.run_until(world.executor.now() + 15 * timeout, changes);
-    // Others notice some things later, such as a member that answers nothing.
+    // Some symptoms, such as an unresponsive member, are recorded later.
     world.run_until(world.executor.now() + 2 * timeout, |_| false);
     let expected_now = (fault == Fault::KillOthers).then_some(Cause::NoQuorum);
     let reported_now = explain_no_leader(&records(world)).map(|diagnosis| diagnosis.code);
@@ -226,15 +229,15 @@ fn leader(world: &Arc<World>) -> Option<usize> {
     leaders.max().map(|(_, node)| node)
 }
 
-/// The time to which all records are moved.
+/// Returns the global time in milliseconds, to which all record timestamps are converted.
 fn wall_ms(world: &World) -> u64 {
     world.executor.now() / 1_000_000 + EPOCH_MS
 }
 
-/// The simulated world begins in 2001. Clocks of its nodes begin anywhere.
+/// The origin of the global time, in 2001. Node clocks start at arbitrary times.
 const EPOCH_MS: u64 = 1_000_000_000_000;
 
-/// What all members together can tell.
+/// Collects the flight recorder records of all running members.
 fn records(world: &World) -> Vec<Record> {
     let world_ms = wall_ms(world);
     let mut records = Vec::new();
@@ -242,7 +245,7 @@ fn records(world: &World) -> Vec<Record> {
         let Some(handle) = world.observer.node(node) else { continue };
         let node_ms =
             world.executor.clock(Some(node), |clock, now| clock.wall_time(now)) / 1_000_000;
-        // A tool does not know their clocks better.
+        // A real tool can only estimate the clock offset, so add up to 20 ms of error.
         let error = KeyedRng::new(world.executor.seed, 5).with(node as u64).within(0, 20);
         records.extend(handle.recorder().into_iter().map(|mut record| {
             record.at = (record.at + world_ms + error).saturating_sub(node_ms);
@@ -256,9 +259,9 @@ fn records(world: &World) -> Vec<Record> {
 mod tests {
     use super::*;
 
-    /// `sim causes` judges many more.
+    /// Runs one seed per fault. `sim causes` runs many more.
     #[test]
-    #[ignore = "takes long in a debug build"]
+    #[ignore = "slow in a debug build"]
     fn diagnoses_each_fault() {
         for seed in 0..FAULTS.len() as u64 {
             let result = run_seed(seed).unwrap();

@@ -1,5 +1,18 @@
-//! A deterministic simulator: whole groups of the real library in one thread, with virtual time, network and disks, from
-//! one seed.
+//! A deterministic simulator. It runs whole groups of the real library on one thread, with virtual
+//! time, network and disks, all derived from one seed.
+//!
+//! Start with [`plan`], which describes a run, and [`run`], which executes it in a [`world`].
+//! `tests/sim/SIMULATOR.md` is the user guide.
+//!
+//! | Module | Contents |
+//! | - | - |
+//! | [`executor`], [`net`], [`storage`], [`rng`] | The simulated environment |
+//! | [`workload`] | Clients and the state machine |
+//! | [`fault`] | Fault injection |
+//! | [`observer`], [`trace`] | Events for the checks, the timeline and other programs |
+//! | [`app`] | Testing the state machine of an application |
+//! | [`script`] | Scenarios written step by step |
+//! | [`causes`] | Testing the diagnosis of leader changes |
 
 pub mod app;
 pub mod causes;

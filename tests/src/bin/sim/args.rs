@@ -1,4 +1,4 @@
-//! The command line and its help.
+//! Command-line arguments and help.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -6,54 +6,58 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 const LONG_ABOUT: &str = "\
-Runs groups of nodes in a simulated world, and checks the rules of Raft
+Runs Raft groups in a deterministic simulation and checks their invariants
 
-The code of the nodes is the code that runs in production. Time, network, disks and the order of tasks are simulated.
-Nodes crash, disks lose data that was not synced, messages get lost, arrive late or twice, links break, clocks drift, and
-clients work all the time. In half of the runs a majority gets healthy before the rest: it must elect a leader that
-stays. At the end all faults stop. Then all nodes must become equal, and one order of all operations must
-explain every answer.
+The nodes run the production code. Time, network, disks and task scheduling are simulated. Under
+client load, nodes crash, disks lose unsynced data, messages are lost, delayed or duplicated, links
+are cut, and clocks drift. In half of the runs a quorum recovers before the other nodes, and must
+elect a stable leader. Finally all faults end, all nodes must converge, and the client history must
+be linearizable.
 
-A SEED is a number that decides everything in a run. The same seed is the same run, on any machine, as long as the code
-is the same.
+A SEED is a number that determines the whole run. For a given version of the code, a seed produces
+the same run on any machine.
 
-A PLAN is the run as text: the seed, the options, and what happens when. `show` prints the plan of a seed. You can edit
-a plan: if you remove a line, the rest stays as similar as possible. `hurt 5000` means 5000 milliseconds with faults.
-`partial` adds the phase with a healthy majority.
+A PLAN is a run as text: the seed, the options and the scheduled faults. `show` prints the plan of a
+seed. Plans can be edited, and removing a line leaves the rest of the run as similar as possible.
+`fault-ms 5000` sets the length of the fault phase, and `healthy-quorum` adds the phase in which
+only a quorum is healthy.
 
-A VIOLATION is a broken rule, such as `I-1: 0 and 2 both lead term 7`. Each one is a bug, in the library or in the
-simulator. tests/sim/INVARIANTS.md lists the rules.
+A VIOLATION is a failed invariant check, reported with its number, such as `I-1`. It is always a
+bug, in the library or in the simulator. tests/sim/INVARIANTS.md lists the invariants.
 
-A TRACE has each event of each node as a line of JSON: elections, messages, what is on each disk, what is applied. Another
-program can check with it whether the run is legal, such as a model of Raft in TLA+. tests/sim/TRACE.md has the format.";
+A TRACE has one JSON line per event: state changes, messages, durable writes and applied entries. An
+external tool, such as a TLA+ model of Raft, can validate it. tests/sim/TRACE.md has the format.";
 
 const HELP_AFTER_FAILURE: &str = "\
 After a violation:
-  1. The run prints the command that replays it, and the last lines of its timeline. The plan is in target/sim/.
-       cargo run --release -p jraft-tests --bin sim -- replay target/sim/seed-17.plan --timeline 200
-  2. Make the plan small: most of it has nothing to do with the bug.
-       cargo run --release -p jraft-tests --bin sim -- shrink target/sim/seed-17.plan -o small.plan
+  1. The run prints the end of its timeline, and saves its plan in target/sim/. Replay it:
+       sim replay target/sim/seed-17.plan --timeline 200
+  2. Shrink the plan, since most of it is unrelated to the bug:
+       sim shrink target/sim/seed-17.plan -o small.plan
   3. Fix the bug, and replay the plan again.
-  4. Move the plan to tests/sim/corpus/, where every test run replays it, and add a row to tests/sim/TRACK-RECORD.md.
+  4. Move the plan to tests/sim/corpus/, where the tests replay it, and add a row to
+     tests/sim/TRACK-RECORD.md.
 
-Examples:
-  sim run                              100 seeds from 1
+Examples (`sim` is `cargo run --release -p jraft-tests --bin sim --`):
+  sim run                              seeds 1 to 100
   sim run --seed 17                    one seed
   sim run --seed 17 --trace 17.ndjson  one seed, with a trace
   sim run --seeds 1..5000 --json       a range; the last line is a JSON object
-  sim run --hours 10                   from seed 1, until ten hours were simulated
-  sim soak --minutes 60                new seeds, for an hour
+  sim run --hours 10                   from seed 1, for ten simulated hours
+  sim soak --minutes 60                fresh seeds, for an hour
   sim show 17 > mine.plan              a plan to edit
 
-Exit status: 0 without a violation, 1 with one, 2 if the command line or a plan is invalid, or a file cannot be written.";
+Exit status: 0 without a violation, 1 with a violation, 2 if the arguments or the plan are invalid
+or a file cannot be written.";
 
 /// The command line.
 #[derive(Parser, Debug)]
 #[command(
     name = "sim",
-    about = "Runs groups of nodes in a simulated world, and checks the rules of Raft",
+    about = "Runs Raft groups in a deterministic simulation and checks their invariants",
     long_about = LONG_ABOUT,
-    after_help = "`--help` explains seeds, plans, violations and traces, and what to do after a violation.",
+    after_help = "Use `--help` for an explanation of seeds, plans, violations and traces, and how to \
+     debug a violation.",
     after_long_help = HELP_AFTER_FAILURE
 )]
 pub(crate) struct Arguments {
@@ -63,15 +67,15 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Run many seeds
+    /// Run a range of seeds
     Run(RunArgs),
-    /// Run new seeds for some time
+    /// Run fresh seeds for a given time
     Soak(SoakArgs),
     /// Run one plan, and show its timeline after a violation
     Replay(ReplayArgs),
-    /// Find a small plan that breaks the same rule
+    /// Minimize a failing plan
     Shrink(ShrinkArgs),
-    /// Depose leaders, each by one fault, and count how often the true cause is told
+    /// Depose leaders with known faults, and count how often the cause is diagnosed correctly
     Causes(CausesArgs),
     /// Print the plan of a seed
     Show {
@@ -82,16 +86,16 @@ pub(crate) enum Command {
 
 #[derive(Args, Debug)]
 pub(crate) struct RunArgs {
-    /// This seed only
+    /// Run only this seed
     #[arg(long, group = "which")]
     pub(crate) seed: Option<u64>,
-    /// The seeds from A to B, without B
+    /// Run the seeds from A up to, but not including, B
     #[arg(long, group = "which", value_name = "A..B", value_parser = seeds)]
     pub(crate) seeds: Option<Seeds>,
-    /// Seeds from 1, until this many hours are simulated
+    /// Run seeds from 1 until this many hours have been simulated
     #[arg(long, group = "which", value_name = "H", value_parser = hours)]
     pub(crate) hours: Option<f64>,
-    /// With --seed: write a JSON line for each event of each node to this file (tests/sim/TRACE.md)
+    /// With --seed: write a JSON trace to this file (see tests/sim/TRACE.md)
     #[arg(long, value_name = "FILE", requires = "seed", conflicts_with_all = ["seeds", "hours"])]
     pub(crate) trace: Option<PathBuf>,
     #[command(flatten)]
@@ -100,10 +104,10 @@ pub(crate) struct RunArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct SoakArgs {
-    /// How long, in real time
+    /// Duration in minutes of real time
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub(crate) minutes: u64,
-    /// Begin with this seed instead of one from the clock
+    /// First seed [default: derived from the current time]
     #[arg(long)]
     pub(crate) from: Option<u64>,
     #[command(flatten)]
@@ -115,56 +119,56 @@ pub(crate) struct CommonArgs {
     /// Print a JSON object as the last line
     #[arg(long)]
     pub(crate) json: bool,
-    /// Change the members of each group all the time
+    /// Change the membership of each group continuously
     #[arg(long)]
     pub(crate) members: bool,
-    /// How many runs at the same time [default: one for each core]
+    /// Number of parallel runs [default: one per core]
     #[arg(long, value_name = "N")]
     pub(crate) threads: Option<NonZeroUsize>,
     /// Stop at the first violation
     #[arg(long)]
     pub(crate) fail_fast: bool,
-    /// Where plans of failures are written [default: target/sim]
+    /// Directory for the plans of failed runs [default: target/sim]
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
-    /// How many lines of the timeline to show for the first failure
+    /// Number of timeline lines to show for the first failure
     #[arg(long, value_name = "LINES", default_value_t = 60)]
     pub(crate) timeline: usize,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ReplayArgs {
-    /// A file with a plan
+    /// Plan file
     pub(crate) plan: PathBuf,
-    /// Show this many lines of the timeline, also without a violation [default: 60 after one]
+    /// Number of timeline lines to show [default: 60 after a violation, otherwise none]
     #[arg(long, value_name = "LINES")]
     pub(crate) timeline: Option<usize>,
-    /// Write a JSON line for each event of each node to this file (tests/sim/TRACE.md)
+    /// Write a JSON trace to this file (see tests/sim/TRACE.md)
     #[arg(long, value_name = "FILE")]
     pub(crate) trace: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ShrinkArgs {
-    /// A file with a plan that breaks a rule
+    /// Plan file that causes a violation
     pub(crate) plan: PathBuf,
-    /// Where to write the small plan [default: next to the plan, with `.small` in the name]
+    /// Output file [default: next to the plan, with `.small` in the name]
     #[arg(short, long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
-    /// The most runs that it may take
+    /// Maximum number of runs
     #[arg(long, value_name = "RUNS", default_value_t = 500)]
     pub(crate) budget: usize,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct CausesArgs {
-    /// The seeds from A to B, without B
+    /// Run the seeds from A up to, but not including, B
     #[arg(value_name = "A..B", value_parser = seeds, default_value = "0..500")]
     pub(crate) seeds: Seeds,
-    /// Show all stories, not only the wrong ones
+    /// Show all diagnoses, not only the incorrect ones
     #[arg(long)]
     pub(crate) all: bool,
-    /// How many runs at the same time [default: one for each core]
+    /// Number of parallel runs [default: one per core]
     #[arg(long, value_name = "N")]
     pub(crate) threads: Option<NonZeroUsize>,
 }
@@ -173,7 +177,7 @@ pub(crate) struct CausesArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seeds {
     pub(crate) first: u64,
-    /// The first seed behind the range.
+    /// The exclusive end.
     pub(crate) end: u64,
 }
 
@@ -182,11 +186,7 @@ fn seeds(text: &str) -> Result<Seeds, String> {
     let (first, end) = text.split_once("..").ok_or_else(error)?;
     let first = first.parse().map_err(|_| error())?;
     let end = end.parse().map_err(|_| error())?;
-    if first < end {
-        Ok(Seeds { first, end })
-    } else {
-        Err(format!("the range {text} has no seeds"))
-    }
+    if first < end { Ok(Seeds { first, end }) } else { Err(format!("the range {text} is empty")) }
 }
 
 fn hours(text: &str) -> Result<f64, String> {
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_and_conflicting_arguments() {
-        let Some(Command::Run(args)) = parsed("sim run --seeds 3..7") else { panic!("not taken") };
+        let Some(Command::Run(args)) = parsed("sim run --seeds 3..7") else { panic!("not parsed") };
         assert_eq!(args.seeds, Some(Seeds { first: 3, end: 7 }));
         for error in [
             "sim run --seeds 7..3",

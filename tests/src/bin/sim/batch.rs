@@ -1,5 +1,5 @@
-//! Many runs, one on each thread. Results are taken in the order of the seeds, so that the output does not depend on the
-//! number of threads.
+//! Runs many seeds in parallel. Results are processed in seed order, so the output does not depend
+//! on the number of threads.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -28,10 +28,10 @@ pub(crate) enum Until {
     Real(Duration),
 }
 
-/// The runs to do.
+/// A sequence of seeds to run.
 #[derive(Clone)]
 pub(crate) struct Batch {
-    /// Makes the plan of a seed.
+    /// Generates the plan of a seed.
     pub(crate) plan: fn(u64) -> Plan,
     pub(crate) first: u64,
     pub(crate) until: Until,
@@ -42,17 +42,16 @@ pub(crate) struct Batch {
     pub(crate) trace: Trace,
 }
 
-/// A run that has ended.
+/// The result of one seed.
 pub(crate) struct RunResult {
     pub(crate) seed: u64,
-    /// An error is a violation, too, since the plan of a seed is always valid.
+    /// An error also counts as a violation, since generated plans are always valid.
     pub(crate) outcome: Result<Report, String>,
-    /// The processor time of the run.
     pub(crate) cpu_time: Duration,
 }
 
 impl RunResult {
-    /// The violation, if there was one.
+    /// Returns the violation, if there was one.
     pub(crate) fn violation(&self) -> Option<&str> {
         match &self.outcome {
             Ok(report) => report.violation.as_deref(),
@@ -62,7 +61,7 @@ impl RunResult {
 }
 
 impl Batch {
-    /// Runs all of it. `look` sees each result, in the order of the seeds.
+    /// Runs the batch, and calls `on_result` for each result in seed order.
     pub(crate) fn run(
         &self,
         progress: &mut Progress,
@@ -126,7 +125,7 @@ impl Batch {
                 }
             }
             if matches!(self.until, Until::Real(limit) if stopwatch.elapsed() >= limit) {
-                // Runs that have begun still count.
+                // Runs in progress still count.
                 stop.store(true, Ordering::Relaxed);
             }
             progress.tick(&summary, stopwatch.elapsed(), self.share(&summary, stopwatch));
@@ -138,7 +137,7 @@ impl Batch {
         simulated || self.fail_fast && !summary.violations.is_empty()
     }
 
-    /// How much of it is done, from 0 to 1.
+    /// Returns the completed fraction, from 0 to 1.
     fn share(&self, summary: &Summary, stopwatch: &Stopwatch) -> f64 {
         match self.until {
             Until::Seed(end) => summary.seeds as f64 / (end - self.first) as f64,
@@ -148,10 +147,10 @@ impl Batch {
     }
 }
 
-/// Why there is no report.
+/// The reason why a run produced no report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RunError {
-    /// The plan cannot be carried out.
+    /// The plan is invalid.
     Plan(String),
     /// The simulator itself panicked.
     Panic(String),
@@ -160,13 +159,13 @@ pub(crate) enum RunError {
 impl fmt::Display for RunError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Plan(reason) => write!(f, "the plan cannot be carried out: {reason}"),
+            Self::Plan(reason) => write!(f, "invalid plan: {reason}"),
             Self::Panic(text) => write!(f, "the simulator panicked: {text}"),
         }
     }
 }
 
-/// Runs a plan.
+/// Runs a plan, and catches panics of the simulator.
 pub(crate) fn run_plan(
     plan: &Plan,
     with_timeline: bool,
@@ -178,5 +177,5 @@ pub(crate) fn run_plan(
 
 fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no text").to_owned()
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message").to_owned()
 }

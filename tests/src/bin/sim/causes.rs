@@ -1,4 +1,4 @@
-//! Many leaders are deposed, each by one fault, and the causes that are told are counted.
+//! `sim causes`: deposes leaders with known faults, and counts the correct diagnoses.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,17 +8,17 @@ use jraft_tests::sim::causes::{CauseResult, Fault, run_seed};
 
 use crate::args::CausesArgs;
 
-/// Of one kind of fault.
+/// The results for one kind of fault.
 #[derive(Default)]
 struct Count {
     right: u64,
     wrong: u64,
     unknown: u64,
-    /// The leader stayed.
+    /// The leader did not change.
     unchanged: u64,
 }
 
-/// Prints each wrong story, and a table. Returns whether a cause was wrong.
+/// Prints each incorrect diagnosis and a summary table. Returns whether any was incorrect.
 pub(crate) fn run(args: &CausesArgs, threads: usize) -> Result<bool, String> {
     let next = AtomicU64::new(args.seeds.first);
     let (sender, results) = channel();
@@ -59,7 +59,7 @@ fn print_result(seed: u64, result: &CauseResult) {
     let [expected, reported] = result.no_leader;
     if reported != expected {
         outln!(
-            "seed {seed}, {:?}: nobody leads: {reported:?} instead of {expected:?}",
+            "seed {seed}, {:?}: no leader: reported {reported:?}, expected {expected:?}",
             result.fault
         );
     }

@@ -1,4 +1,4 @@
-//! Shows a violation: the end of the timeline, and the plan that replays it.
+//! Reports a violation: prints the end of the timeline, and saves the plan.
 
 use std::fs;
 use std::io;
@@ -11,17 +11,17 @@ use jraft_tests::sim::trace::Trace;
 
 use crate::batch::run_plan;
 
-/// The beginning of all commands that are shown.
+/// The prefix of the suggested commands.
 pub(crate) const COMMAND: &str = "cargo run --release -p jraft-tests --bin sim --";
 
-/// The default folder for plans of failures: `target/sim` for `target/release/sim`.
+/// Returns the default directory for failing plans: `target/sim` for `target/release/sim`.
 pub(crate) fn default_folder() -> PathBuf {
     let program = std::env::current_exe().ok();
     let target = program.as_deref().and_then(|program| program.ancestors().nth(2));
     target.map_or_else(|| Path::new("target").join("sim"), |target| target.join("sim"))
 }
 
-/// Writes the plan of a failure, and returns the path as a person would type it.
+/// Saves a failing plan, and returns its path for display.
 pub(crate) fn save_plan(plan: &Plan, violation: &str, folder: &Path) -> io::Result<PathBuf> {
     let mut plan = plan.clone();
     plan.comments.extend(violation.lines().map(str::to_owned));
@@ -32,19 +32,20 @@ pub(crate) fn save_plan(plan: &Plan, violation: &str, folder: &Path) -> io::Resu
     Ok(short(&path))
 }
 
-/// The path relative to the current folder, if it is in there.
+/// Returns `path` relative to the current directory, if it is inside it.
 pub(crate) fn short(path: &Path) -> PathBuf {
     let here = std::env::current_dir().unwrap_or_default();
     path.strip_prefix(&here).unwrap_or(path).to_owned()
 }
 
-/// The commands for the next steps.
+/// Returns the commands that replay and shrink a plan.
 pub(crate) fn next_steps(path: &Path) -> String {
     let path = path.display();
     format!("replay: {COMMAND} replay {path}\nshrink: {COMMAND} shrink {path}")
 }
 
-/// Runs the plan again, and shows the end of its timeline. If the run differs this time, it says so: that is a worse bug.
+/// Reruns the plan and returns the end of its timeline. A different digest is reported too, since
+/// nondeterminism is the more serious bug.
 pub(crate) fn rerun_with_timeline(plan: &Plan, before: Option<&Report>, lines: usize) -> String {
     match run_plan(plan, true, &Trace::off()) {
         Err(error) => error.to_string(),
@@ -52,7 +53,7 @@ pub(crate) fn rerun_with_timeline(plan: &Plan, before: Option<&Report>, lines: u
             let timeline = report.timeline.show(lines);
             match before.filter(|before| before.digest != report.digest) {
                 None => timeline,
-                Some(_) => format!("I-34: the same plan ran another way this time\n{timeline}"),
+                Some(_) => format!("I-34: the rerun of the same plan diverged\n{timeline}"),
             }
         }
     }

@@ -1,12 +1,12 @@
-//! `sim`: runs simulated groups, replays failures, and makes their plans small. `--help` explains it.
-#![allow(clippy::print_stderr, reason = "a program tells what it found")]
+//! `sim`: runs simulated groups, and replays and shrinks failing plans. See `sim --help`.
+#![allow(clippy::print_stderr, reason = "a command-line tool")]
 
-/// As `print!`, but ends the program without a message if standard output is closed, as `head` does.
+/// Like `print!`, but exits silently if standard output is closed, for example by `head`.
 macro_rules! out {
     ($($args:tt)*) => { crate::output::write(format_args!($($args)*)) };
 }
 
-/// The same with the end of a line.
+/// Like `out!`, with a newline.
 macro_rules! outln {
     ($($args:tt)*) => { crate::output::write(format_args!("{}\n", format_args!($($args)*))) };
 }
@@ -44,7 +44,7 @@ const EXIT_VIOLATION: u8 = 1;
 /// The exit status if the command line or a plan is invalid.
 const EXIT_USAGE: u8 = 2;
 
-/// How many failures are shown and kept as plans. Of all others only the seed is shown.
+/// The maximum number of failures that are reported in full and saved. The others are only listed.
 const MAX_REPORTED: usize = 20;
 
 fn main() -> ExitCode {
@@ -69,14 +69,15 @@ fn main() -> ExitCode {
     }
 }
 
-/// Opens the file of the trace, if there is one.
+/// Creates the trace file, if one was requested.
 fn trace_to(path: Option<&Path>) -> Result<Trace, String> {
     let Some(path) = path else { return Ok(Trace::off()) };
-    Trace::create(path).map_err(|error| format!("no trace in {}: {error}", path.display()))
+    Trace::create(path)
+        .map_err(|error| format!("cannot create the trace {}: {error}", path.display()))
 }
 
 fn finish(trace: &Trace) -> Result<(), String> {
-    trace.finish().map_err(|error| format!("the trace is not whole: {error}"))
+    trace.finish().map_err(|error| format!("the trace is incomplete: {error}"))
 }
 
 fn batch_of(args: &RunArgs) -> Result<Batch, String> {
@@ -118,7 +119,8 @@ fn soak(args: &SoakArgs) -> Result<bool, String> {
     )
 }
 
-/// Runs all seeds, shows failures at once and the sums at the end. Returns whether there was a violation.
+/// Runs a batch, printing failures immediately and a summary at the end. Returns whether there was
+/// a violation.
 fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
     let folder = common.out.clone().unwrap_or_else(failure::default_folder);
     let mut failures = 0;
@@ -148,7 +150,7 @@ fn print_failure(plan: &Plan, result: &RunResult, error: &str, folder: &Path, li
     }
     match failure::save_plan(plan, error, folder) {
         Ok(path) => outln!("{}\n", failure::next_steps(&path)),
-        Err(error) => outln!("the plan cannot be written to {}: {error}\n", folder.display()),
+        Err(error) => outln!("cannot write the plan to {}: {error}\n", folder.display()),
     }
 }
 
@@ -180,13 +182,14 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
     out!("{}", summary.counts());
     let expected = plan.expect.as_deref();
     match &report.violation {
-        None => outln!("nothing broke"),
+        None => outln!("no violation"),
         Some(violation) => outln!("{violation}"),
     }
     let violation = report.violation.as_deref().map(invariant_of);
     if let Some(expected) = expected {
-        let verdict = if violation.as_deref() == Some(expected) { "as" } else { "not as" };
-        outln!("{verdict} the plan says: {expected}");
+        let verdict =
+            if violation.as_deref() == Some(expected) { "reproduced" } else { "did not reproduce" };
+        outln!("{verdict} the expected violation: {expected}");
     }
     Ok(report.violation.is_some())
 }

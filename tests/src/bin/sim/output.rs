@@ -1,12 +1,12 @@
-//! Standard output, which its reader may close.
+//! Writes to standard output, tolerating a closed pipe.
 
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write};
 
-/// What a shell tells of a program that wrote to a closed pipe.
+/// The exit status that a shell reports for SIGPIPE.
 const EXIT_BROKEN_PIPE: i32 = 128 + 13;
 
-/// Writes, or ends the program: nobody reads what follows either.
+/// Writes to standard output, or exits if the pipe is closed.
 pub(crate) fn write(args: Arguments<'_>) {
     let mut out = io::stdout().lock();
     match out.write_fmt(args).and_then(|()| out.flush()) {

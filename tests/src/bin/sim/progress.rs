@@ -1,26 +1,26 @@
-//! What a person sees while it takes long: one line that changes on a terminal, a line now and then elsewhere.
+//! Progress output: one updating line on a terminal, periodic lines otherwise.
 
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
 
 use crate::summary::{Summary, thousands};
 
-/// See the [module](self).
+/// The state of the progress output.
 pub(crate) struct Progress {
     terminal: bool,
     /// When the next line is due.
     due: Duration,
-    /// A line stands on the terminal.
+    /// Whether a progress line is on the terminal.
     is_visible: bool,
 }
 
 impl Progress {
-    /// Nothing is shown in the first seconds.
+    /// Creates the progress output, which starts after two seconds.
     pub(crate) fn new() -> Self {
         Self { terminal: stderr().is_terminal(), due: Duration::from_secs(2), is_visible: false }
     }
 
-    /// Shows a line, if it is time. `share` of all is done.
+    /// Prints a line if one is due. `share` is the completed fraction.
     pub(crate) fn tick(&mut self, summary: &Summary, passed: Duration, share: f64) {
         if passed < self.due {
             return;
@@ -44,7 +44,7 @@ impl Progress {
         }
     }
 
-    /// A line that changes makes room.
+    /// Erases the progress line before other output.
     pub(crate) fn clear(&mut self) {
         if std::mem::take(&mut self.is_visible) {
             eprint!("\r\x1b[K");

@@ -1,4 +1,4 @@
-//! The sum of many runs, for a person and for a program.
+//! Aggregates the reports of many runs, as a table or as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 
 use crate::batch::RunResult;
 
-/// See the [module](self).
+/// The totals of a batch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) first: u64,
-    /// How many runs.
+    /// The number of runs.
     pub(crate) seeds: u64,
     /// Simulated nanoseconds.
     pub(crate) time: u64,
@@ -31,7 +31,7 @@ pub(crate) struct Summary {
     /// The seed and the violation.
     pub(crate) violations: Vec<(u64, String)>,
     digest: Digest,
-    /// Time of all cores.
+    /// The CPU time of all threads.
     cpu_time: Duration,
     /// Real time.
     pub(crate) real: Duration,
@@ -39,17 +39,17 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// An empty sum. `first` is the first seed.
+    /// Creates an empty summary that starts at seed `first`.
     pub(crate) fn new(first: u64) -> Self {
         Self { first, ..Self::default() }
     }
 
-    /// The seed of the next run.
+    /// Returns the seed of the next run.
     pub(crate) const fn next_seed(&self) -> u64 {
         self.first + self.seeds
     }
 
-    /// Adds a run. Runs come in the order of the seeds.
+    /// Adds a run. Runs must be added in seed order.
     pub(crate) fn take(&mut self, result: &RunResult) {
         self.seeds += 1;
         self.cpu_time += result.cpu_time;
@@ -79,18 +79,18 @@ impl Summary {
         self.digest.add(report.digest);
     }
 
-    /// Simulated hours. An hour of a group counts once, not once for each node.
+    /// Returns the simulated hours, counted per group rather than per node.
     pub(crate) fn hours(&self) -> f64 {
         self.time as f64 / 3600e9
     }
 
-    /// Simulated seconds for each second of real time, and of processor time.
+    /// Returns the simulated seconds per second of real time, and of CPU time.
     fn speeds(&self) -> (f64, f64) {
         let over = |time: Duration| self.time as f64 / 1e9 / time.as_secs_f64().max(1e-9);
         (over(self.real), over(self.cpu_time))
     }
 
-    /// For a person.
+    /// Formats the full summary as a table.
     pub(crate) fn table(&self) -> String {
         let last = self.next_seed().saturating_sub(1);
         let mut text = String::new();
@@ -98,11 +98,11 @@ impl Summary {
         text.push_str(&self.counts());
         let missed = self.missed_points();
         let (passed, of) = (POINTS.len() - missed.len(), POINTS.len());
-        row(&mut text, "points passed", format!("{passed} of {of}{}", never(&missed)));
+        row(&mut text, "crash points reached", format!("{passed} of {of}{}", never(&missed)));
         let (real, core) = self.speeds();
         let (real, core) = (thousands(real as u64), thousands(core as u64));
         row(&mut text, "speed", format!("{real} x real time with {} threads", self.threads));
-        row(&mut text, "speed per core", format!("{core} x the time of the core"));
+        row(&mut text, "speed per core", format!("{core} x CPU time"));
         row(&mut text, "violations", thousands(self.violations.len() as u64));
         for (seed, error) in &self.violations {
             row(&mut text, &format!("  seed {seed}"), error.clone());
@@ -110,7 +110,7 @@ impl Summary {
         text
     }
 
-    /// The counts, for a person.
+    /// Formats only the counters.
     pub(crate) fn counts(&self) -> String {
         let mut text = String::new();
         row(&mut text, "simulated hours", format!("{:.3}", self.hours()));
@@ -123,7 +123,7 @@ impl Summary {
         text
     }
 
-    /// All counts with their names: operations, faults, coverage.
+    /// Returns the named counters for operations, faults and coverage.
     fn rows(&self) -> Vec<(String, u64)> {
         let mut rows = vec![("operations".to_owned(), self.operations.begun)];
         rows.extend(self.outcomes().into_iter().skip(1).map(|(name, n)| (format!("  {name}"), n)));
@@ -136,7 +136,7 @@ impl Summary {
 
     const fn outcomes(&self) -> [(&'static str, u64); 4] {
         let OperationCounts { begun, answered, failed, unknown } = self.operations;
-        [("begun", begun), ("answered", answered), ("refused", failed), ("unknown", unknown)]
+        [("started", begun), ("succeeded", answered), ("rejected", failed), ("unknown", unknown)]
     }
 
     fn missed_points(&self) -> Vec<&'static str> {
@@ -147,7 +147,7 @@ impl Summary {
         format!("{:016x}", self.digest.0)
     }
 
-    /// For a program.
+    /// Returns the summary as JSON.
     pub(crate) fn json(&self) -> Value {
         let (real, core) = self.speeds();
         let violations = self.violations.iter();
@@ -185,7 +185,7 @@ fn never(points: &[&str]) -> String {
     if points.is_empty() { String::new() } else { format!("; never: {}", points.join(", ")) }
 }
 
-/// `1,234,567`.
+/// Formats a number as `1,234,567`.
 pub(crate) fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();

@@ -1,7 +1,8 @@
-//! A guest: the state machine of an application, in a simulated group.
+//! Checks that the application under test is deterministic.
 //!
-//! Each process has one. Another one is never interrupted: it gets each command once, in the order of the log. All others must answer as it does,
-//! and be in the same state.
+//! Each process has its own instance of the application. A *reference instance* never crashes or
+//! loads a snapshot, and applies each command once, in log order. All other instances must return
+//! the same replies and reach the same states.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -21,67 +22,68 @@ use crate::sim::executor::panics;
 use crate::sim::rng::SimRng;
 use crate::value::Value;
 
-/// A state machine, and what its owner says about it.
+/// One instance of an application's state machine, with the invariants that its test defines.
 pub trait AppUnderTest: Send {
-    /// The state machine.
+    /// Returns the state machine.
     fn machine(&mut self) -> &mut dyn StateMachine;
 
-    /// When it changes by itself next.
+    /// Returns the group time of its next wakeup.
     fn wake_at(&self) -> Option<GroupTime>;
 
-    /// What its clients do, if its owner says that.
+    /// Returns the client code, if the test has its own clients.
     fn session(&self) -> Option<Session> {
         None
     }
 
-    /// Looks at the state.
+    /// Checks the invariants and hashes the state.
     ///
     /// # Errors
-    /// A rule of the owner does not hold: its name.
+    /// Returns the name of the violated invariant.
     fn check_state(&mut self) -> Result<StateHash, String>;
 
-    /// The state, if it can be read without its type.
+    /// Returns the state as an untyped value, if it can be represented as one.
     fn value(&mut self) -> Option<Value> {
         None
     }
 
-    /// Whether the same state may have lists in another order: it has sets.
+    /// Returns whether the state contains sets, whose serialization order may vary.
     fn has_sets(&mut self) -> bool {
         false
     }
 }
 
-/// What tells a state from others.
+/// Hashes of an application state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateHash {
-    /// A hash of all of it.
+    /// The hash of the exact state.
     pub exact: u64,
-    /// A hash in which the order of lists does not count.
+    /// A hash that ignores the order of sequences.
     pub without_order: u64,
 }
 
-/// Draws a command.
+/// Generates a random command.
 pub type CommandGenerator = Box<dyn Fn(&mut SimRng) -> Bytes + Send + Sync>;
 
-/// What an application gives to a simulation.
+/// Describes an application to the simulator.
 pub struct AppSpec {
-    /// Makes a state machine.
+    /// Creates an instance in its initial state.
     pub fresh: Box<dyn Fn() -> Box<dyn AppUnderTest> + Send + Sync>,
-    /// What clients send. Nothing if the application has clients of its own: [`AppUnderTest::session`].
+    /// Generates commands. `None` if the test has its own clients; see [`AppUnderTest::session`].
     pub command: Option<CommandGenerator>,
-    /// Shows a command or an answer to people.
+    /// Formats a command or a reply for display.
     pub display: fn(&[u8]) -> String,
     /// The version of the application.
     pub version: u32,
 }
 
-/// Where a step stands in the log. An entry may tell the time first, and have a command, too.
+/// The position of a step: its log index, and whether it is a command. One entry can carry both a
+/// time step and a command, in that order.
 type Position = (LogIndex, bool);
 
-/// What a state machine is given.
+/// One input to the state machine.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// The time has come at which it wanted to wake up.
+    /// The group time advances.
     Time(ApplyContext),
     /// A command.
     Command(ApplyContext, Bytes),
@@ -99,48 +101,48 @@ impl Step {
     }
 }
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Clone, Debug)]
 struct Outcome {
     reply: Bytes,
     state: StateHash,
 }
 
-/// The guests of a run.
+/// Compares all instances of the application in one run with the reference instance.
 pub struct AppChecker {
     spec: Arc<AppSpec>,
     reference: Mutex<Reference>,
-    /// How many sessions of clients have ended.
+    /// The number of completed client sessions.
     sessions: AtomicU64,
 }
 
-/// The one that is never interrupted.
+/// The reference instance and its results.
 struct Reference {
-    /// Not there while it is at work.
+    /// `None` while it executes a step.
     app: Option<Box<dyn AppUnderTest>>,
     steps: Vec<Step>,
     outcomes: BTreeMap<Position, Outcome>,
-    /// How often the time had come at which it wanted to wake up.
+    /// The number of steps at which a wakeup was due.
     woken: u64,
 }
 
-/// So many characters of a state stand in a message.
+/// States in messages are truncated to this many characters.
 const MAX_STATE_CHARS: usize = 400;
 
-/// So often the log is replayed to find out in what two states differ.
+/// The maximum number of log replays to locate the difference between two states.
 const MAX_REPLAYS: usize = 20;
 
-/// What the checks know of a state machine after a step.
+/// What the checks track of an instance after a step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppState {
-    /// The entry of its last command.
+    /// The index of the last applied command.
     pub last: u64,
     /// A hash of the state.
     pub state: u64,
 }
 
 impl AppChecker {
-    /// The guests of one run.
+    /// Creates the checker for one run.
     pub fn new(spec: &Arc<AppSpec>) -> Self {
         let app = Some((spec.fresh)());
         let reference = Reference { app, steps: Vec::new(), outcomes: BTreeMap::new(), woken: 0 };
@@ -151,22 +153,22 @@ impl AppChecker {
         }
     }
 
-    /// What the application gave.
+    /// Returns the description of the application.
     pub fn spec(&self) -> &AppSpec {
         &self.spec
     }
 
-    /// When the state machine changes by itself next.
+    /// Returns the next wakeup of the reference instance.
     pub fn wake_at(&self) -> Option<GroupTime> {
         self.reference.lock().app.as_ref().and_then(|app| app.wake_at())
     }
 
-    /// A client of the application has done all it wanted.
+    /// Counts a completed client session.
     pub fn session_ended(&self) {
         self.sessions.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What the state machine has done.
+    /// Returns the statistics of the run.
     pub fn stats(&self) -> AppStats {
         let reference = self.reference.lock();
         let sessions = self.spec.command.is_none().then(|| self.sessions.load(Ordering::Relaxed));
@@ -177,10 +179,11 @@ impl AppChecker {
         stats
     }
 
-    /// Lets a state machine do a step. Returns the answer that all give, and the state.
+    /// Executes `step` on `app` and compares the result with the reference instance. Returns the
+    /// reference reply and the new state.
     ///
     /// # Errors
-    /// The rule that is broken.
+    /// Returns a description of the violation.
     pub fn step(
         &self,
         app: &mut dyn AppUnderTest,
@@ -189,13 +192,15 @@ impl AppChecker {
         let at = |error: String| format!("{error}, {}", self.describe(step));
         let outcome = execute(app, step).map_err(at)?;
         let expected = self.reference_outcome(step).map_err(at)?;
-        // Two encodings of a map may differ; what is told of them does not.
+        // Equal maps may be encoded differently, but are displayed identically.
         let [ours, theirs] = [&outcome, &expected].map(|all| &all.reply);
         let display = self.spec.display;
         if ours != theirs && display(ours) != display(theirs) {
             let [ours, theirs] = [ours, theirs].map(|reply| display(reply));
             return Err(at(format!(
-                "equal answers: one member answers {ours} and another one {theirs} to the same command (the order of a `HashMap`, or a field that is not saved?)"
+                "reply divergence: members replied {ours} and {theirs} to the same \
+                 command; check for `HashMap` iteration order and for fields missing from \
+                 snapshots"
             )));
         }
         self.compare(app, outcome.state, step.position()).map_err(at)?;
@@ -203,19 +208,20 @@ impl AppChecker {
         Ok((expected.reply, app_state))
     }
 
-    /// The state of a snapshot must be that which all others had after its last entry.
+    /// Checks a state loaded from a snapshot against the reference state at index `last`.
     ///
     /// # Errors
-    /// It is another one.
+    /// Returns a description of the violation if they differ or an invariant does not hold.
     pub fn loaded(&self, app: &mut dyn AppUnderTest, last: LogIndex) -> Result<(), String> {
-        let at = |error: String| format!("{error}, with the snapshot up to entry {last}");
+        let at = |error: String| format!("{error}, after loading the snapshot at index {last}");
         let state = check_state(app).map_err(at)?;
         let expected =
             self.reference.lock().outcomes.range(..=(last, true)).next_back().map(|it| *it.0);
         expected.map_or(Ok(()), |position| self.compare(app, state, position)).map_err(at)
     }
 
-    /// What the one that is never interrupted made of a step. It does the step now if no other has done it before.
+    /// Returns the reference result of `step`, executing it first if no instance has reached it
+    /// yet.
     fn reference_outcome(&self, step: &Step) -> Result<Outcome, String> {
         let mut app = {
             let mut reference = self.reference.lock();
@@ -223,10 +229,10 @@ impl AppChecker {
                 return Ok(expected.clone());
             }
             if reference.steps.last().is_some_and(|last| last.position() > step.position()) {
-                return Err("I-5: a state machine is given what others were not".to_owned());
+                return Err("I-5: a state machine received an entry that others skipped".to_owned());
             }
             reference.steps.push(step.clone());
-            reference.app.take().ok_or("a state machine is used within another one")?
+            reference.app.take().ok_or("a state machine was called from within another")?
         };
         let is_woken = app.wake_at().is_some_and(|alarm| alarm <= step.context().time);
         let outcome = execute(&mut *app, step)?;
@@ -249,7 +255,7 @@ impl AppChecker {
         if is_same {
             return Ok(());
         }
-        // Where it depends on chance, the state is another one in some replays only.
+        // A nondeterministic state may differ in only some of the replays.
         let ours = app.value().map(|value| value.without_order());
         let differs = ours.and_then(|ours| {
             let replays = (0..MAX_REPLAYS).map_while(|_| self.replay(position)?.value());
@@ -257,12 +263,12 @@ impl AppChecker {
         });
         let differs = differs.map(|position| format!(" ({})", position.trim_start_matches(": ")));
         Err(format!(
-            "equal states: two members that have applied the same commands are in different states{}",
+            "state divergence: two members applied the same commands but have different states{}",
             differs.unwrap_or_default()
         ))
     }
 
-    /// A new state machine that has done all steps up to this place.
+    /// Returns a new instance that has executed all steps up to `last`.
     fn replay(&self, last: Position) -> Option<Box<dyn AppUnderTest>> {
         let steps = self.reference.lock().steps.clone();
         let mut app = (self.spec.fresh)();
@@ -272,10 +278,10 @@ impl AppChecker {
         Some(app)
     }
 
-    /// After which entry a step leaves the state machine, and the command.
+    /// Describes `step` for a violation message.
     pub fn describe(&self, step: &Step) -> String {
         match step {
-            Step::Time(now) => format!("at the time in entry {}", now.id.index),
+            Step::Time(now) => format!("after the time update in entry {}", now.id.index),
             Step::Command(now, command) => {
                 let command = (self.spec.display)(command);
                 format!("after entry {}: {command}", now.id.index)
@@ -284,7 +290,7 @@ impl AppChecker {
     }
 }
 
-/// A short form of an answer.
+/// Hashes a reply or a command.
 pub fn hash_of(reply: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     reply.hash(&mut hasher);
@@ -302,16 +308,14 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
     }));
     if let Some(call) = jraft_tripwire::caught() {
         return Err(format!(
-            "deterministic: the state machine asks for {call}, so that members may disagree"
+            "nondeterministic call: the state machine accessed {call}, so members may diverge"
         ));
     }
     let reply = match applied {
-        Ok(applied) => {
-            applied.map_err(|error| format!("no error: the state machine fails: {error}"))?
-        }
+        Ok(applied) => applied.map_err(|error| format!("state machine error: {error}"))?,
         Err(_) => {
             let text = panics::take().unwrap_or_default();
-            return Err(format!("no panic: the state machine panics: {text}"));
+            return Err(format!("state machine panic: {text}"));
         }
     };
     if let (Step::Time(now), Some(alarm)) = (step, alarm)
@@ -319,7 +323,8 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
         && app.wake_at() == Some(alarm)
     {
         return Err(format!(
-            "woken once: `wake_at` is {alarm}, also after the state machine was told that it is {}; so it would be woken for ever",
+            "repeated wakeup: `wake_at` still returns {alarm} after the group time \
+             reached {}, so the state machine would be woken forever",
             now.time
         ));
     }
@@ -328,12 +333,14 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
 
 fn check_state(app: &mut dyn AppUnderTest) -> Result<StateHash, String> {
     app.check_state().map_err(|rule| match app.value() {
-        Some(state) => format!("{rule}: this does not hold for {}", truncated(&state.to_string())),
-        None => format!("{rule}: this does not hold"),
+        Some(state) => {
+            format!("{rule}: invariant violated in state {}", truncated(&state.to_string()))
+        }
+        None => format!("{rule}: invariant violated"),
     })
 }
 
-/// Whoever reads a message wants to see the state, but not pages of it.
+/// Truncates `state` to [`MAX_STATE_CHARS`].
 fn truncated(state: &str) -> String {
     match state.char_indices().nth(MAX_STATE_CHARS) {
         Some((end, _)) => format!("{}…", &state[..end]),

@@ -1,5 +1,6 @@
-//! A companion goes with each client that an application brings along. It gives every command a number before the client's member gets it. So the
-//! checks know of each command where it was applied, how often, and what its client was told.
+//! Intercepts the calls of the application's own clients. Each command is numbered before it is
+//! proposed, so that the checks know where and how often it was applied, and which result its
+//! client received.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::sim::workload::forwarding::{AttemptChecker, AttemptOutcome};
 use crate::sim::workload::history::History;
 use crate::sim::workload::requests::Attempt;
 
-/// See the [module](self).
+/// The interceptor of one client.
 #[derive(Clone)]
 pub(crate) struct Interceptor {
     pub(crate) observer: Arc<Observer>,
@@ -26,26 +27,26 @@ pub(crate) struct Interceptor {
     /// The number of the client.
     pub(crate) client: u32,
     pub(crate) member: RawHandle,
-    /// When it has asked its member last, as the number of a poll, and how often since then.
+    /// The executor poll of the client's last call, and the number of calls in that poll.
     pub(crate) calls: Arc<Mutex<(u64, u32)>>,
 }
 
-/// A client that asks so often in one poll never ends it.
+/// A client that makes this many calls in one poll is assumed to be in a busy loop.
 const MAX_CALLS_PER_POLL: u32 = 10_000;
 
 impl Interceptor {
-    /// Counts what the client asks. A poll that never ends would stop the world.
+    /// Counts a call, and panics in a busy loop, which would hang the simulation.
     fn count(&self) {
         let (poll, mut calls) = (self.observer.executor.polls(), self.calls.lock());
         *calls = if calls.0 == poll { (poll, calls.1 + 1) } else { (poll, 1) };
-        assert!(calls.1 < MAX_CALLS_PER_POLL, "it asks {MAX_CALLS_PER_POLL} times without a pause");
+        assert!(calls.1 < MAX_CALLS_PER_POLL, "{MAX_CALLS_PER_POLL} calls without yielding");
     }
 
     fn begin(&self, call: Call) -> u64 {
         self.history.begin(self.client, 0, call, self.observer.executor.now())
     }
 
-    /// Hears what becomes of an operation, and tells the client.
+    /// Waits for the result of a proposal, passes it to the client, and checks it.
     async fn await_result(self, proposal: RawProposal, proposed: Proposed, tell: Tell) {
         let Self { observer, history, pid, client, member, .. } = self;
         let Proposed { number, attempt, has_id } = proposed;
@@ -54,7 +55,7 @@ impl Interceptor {
         if let Err(error) = &result {
             observer
                 .timeline
-                .note(at, Some(pid.node), || format!("client {client} is told: {error}"));
+                .note(at, Some(pid.node), || format!("client {client} receives an error: {error}"));
         }
         let outcome = result.clone().map(|(reply, at)| (Output::app_reply(&reply), at));
         observer.executor.note(outcome.as_ref().map_or(0, |(answer, _)| hash_of(answer)));
@@ -73,13 +74,13 @@ impl Interceptor {
         match checker.check(result).await {
             AttemptOutcome::Answered(answer) => history.end(number, End::Answered { at, answer }),
             AttemptOutcome::Refused if !has_id => history.end(number, End::Failed),
-            // The client may repeat it.
+            // The client may retry.
             AttemptOutcome::Refused | AttemptOutcome::Unknown => {}
         }
     }
 }
 
-/// A command that a member has been given.
+/// A command that has been proposed to a member.
 struct Proposed {
     number: u64,
     attempt: Attempt,
@@ -92,10 +93,10 @@ impl ClientInterceptor for Interceptor {
             return;
         };
         self.count();
-        // The same seed must give the same history.
+        // Include the command in the digest, which exposes nondeterministic clients.
         executor.note(hash_of(command));
         let begin = || self.begin(Call::App);
-        // A repeated request is the same operation.
+        // A retry is the same operation.
         let number = id.map_or_else(begin, |id| requests.number_of(id, begin));
         let command = Command { number, key: 0, call: Call::App }.encode_with(command);
         let attempt = requests.begin(number, id, self.pid, executor.now());
@@ -105,9 +106,9 @@ impl ClientInterceptor for Interceptor {
         executor.spawn(Some(self.pid), "request", Box::pin(task));
     }
 
-    /// Such a command is a mistake of its client, which may try it again for ever.
+    /// Panics: an invalid command is a bug in the client, which might otherwise retry forever.
     fn refused(&self, error: &Rejection) {
-        panic!("a command: {error}");
+        panic!("invalid command: {error}");
     }
 
     fn read(&self) -> Box<dyn FnOnce() + Send> {
@@ -123,7 +124,8 @@ impl ClientInterceptor for Interceptor {
     }
 }
 
-/// Whether a repeated request has no answer because of its client: the answer was too long to be kept, or the id belongs to another command.
+/// Returns whether a retry failed because of the client: the reply was too large for the dedup
+/// table, or the request ID was reused for another command.
 fn is_client_error(error: &ProposeError) -> bool {
     match error {
         ProposeError::ReplyGone { .. } => true,

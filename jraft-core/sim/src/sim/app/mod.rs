@@ -1,4 +1,4 @@
-//! TODO
+//! Support for testing the state machine and the client code of an application.
 
 pub mod checker;
 pub(crate) mod interceptor;

@@ -1,31 +1,32 @@
-//! I-22 for a guest: what ended before something else began stands before it. The log says in which order commands were carried out, so nobody
-//! has to search for one.
+//! Linearizability (I-22) for the application under test. The log already gives the order of
+//! commands, so no search is needed: an operation that completed before another began must not come
+//! after it in the log.
 
-/// An operation on a guest.
+/// An operation with its real-time interval and its position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogPosition {
-    /// Its number.
+    /// The number of the operation.
     pub(crate) number: u64,
-    /// When its client began it.
+    /// The invocation time.
     pub(crate) begun: u64,
-    /// When its client had an answer.
+    /// The time of the reply, if there was one.
     pub(crate) ended: Option<u64>,
-    /// The entry of a command, or the last one that a read has seen.
+    /// The log index of a command, or of the last command that a read observed.
     pub(crate) at: u64,
-    /// Whether it only reads.
+    /// Whether the operation is a read.
     pub(crate) reads: bool,
 }
 
-/// Compares the order in the log with the time.
+/// Checks that the log order is consistent with the real-time order.
 ///
 /// # Errors
-/// Two operations that stand in the wrong order.
+/// Describes two operations that are in the wrong order.
 pub(crate) fn check_order(mut all: Vec<LogPosition>) -> Result<(), String> {
     let mut ended: Vec<LogPosition> = all.iter().filter(|op| op.ended.is_some()).copied().collect();
     ended.sort_by_key(|op| op.ended);
     all.sort_by_key(|op| op.begun);
     let mut before = ended.into_iter().peekable();
-    // The one that stands last in the log of all that have ended.
+    // The completed operation with the highest log index.
     let mut last: Option<LogPosition> = None;
     for op in all {
         while let Some(next) = before.next_if(|other| other.ended < Some(op.begun)) {
@@ -34,7 +35,8 @@ pub(crate) fn check_order(mut all: Vec<LogPosition>) -> Result<(), String> {
         if let Some(last) = last.filter(|last| op.at < last.at) {
             let verb = if op.reads { "reads the state at" } else { "is applied at" };
             return Err(format!(
-                "I-22: operation {} {verb} entry {}, though operation {} had ended before, at entry {}",
+                "I-22: operation {} {verb} entry {}, but began after operation {} had \
+                 completed at entry {}",
                 op.number, op.at, last.number, last.at
             ));
         }

@@ -1,6 +1,8 @@
-//! Clients that an application brings along: its own code, in the processes of a simulated group, with handles of their members.
+//! Runs an application's own client code inside the simulated processes, with a handle of the local
+//! member.
 //!
-//! What such a client does is called a *session*. When one has ended, the next one begins. A process that dies takes its clients along.
+//! One execution of that code is a *session*. Each client runs sessions one after another, until
+//! its process dies.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -20,7 +22,7 @@ use crate::sim::plan::Plan;
 use crate::sim::rng::SimRng;
 use crate::sim::workload::history::History;
 
-/// Begins a session with a handle of this member.
+/// Starts a session with a handle of the local member.
 pub type Session = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A client in a process.
@@ -30,7 +32,7 @@ struct Client {
     session: Session,
 }
 
-/// Starts the clients of a process. Those of a plan are spread over its nodes.
+/// Starts the clients of a process. The clients of a plan are distributed over its nodes.
 pub(crate) fn start(
     observer: &Arc<Observer>,
     history: &Arc<History>,
@@ -94,7 +96,7 @@ impl Client {
         }
     }
 
-    /// While a session runs, `tokio::time` goes as the clock of the member does. Tasks that the session has spawned run here, too.
+    /// Advances `tokio::time` with the member's clock, and runs the tasks that the session spawned.
     async fn advance_time(&self, runtime: &Runtime) {
         const STEP: Duration = Duration::from_millis(1);
         loop {
@@ -105,13 +107,14 @@ impl Client {
     }
 }
 
-/// A runtime whose clock stands still until it is told to go on: `tokio::time` needs one.
+/// Builds a runtime with a paused clock, which `tokio::time` requires.
 fn paused_runtime() -> Runtime {
     let build = || Builder::new_current_thread().enable_time().start_paused(true).build();
-    without_tripwire(build).expect("a runtime without sockets asks for nothing")
+    without_tripwire(build).expect("a runtime without I/O can always be built")
 }
 
-/// A runtime measures how busy it is, with the clock of the machine. Nothing follows from that.
+/// Runs `call` with the tripwire disarmed. The tokio runtime reads the system clock for its
+/// metrics, which does not affect the run.
 fn without_tripwire<T>(call: impl FnOnce() -> T) -> T {
     jraft_tripwire::arm(false);
     let result = call();
@@ -119,7 +122,7 @@ fn without_tripwire<T>(call: impl FnOnce() -> T) -> T {
     result
 }
 
-/// A session. What it must not do is an error.
+/// Wraps a session, and turns panics and nondeterministic calls into errors.
 struct GuardedSession {
     session: BoxFuture<'static, ()>,
     runtime: Arc<Runtime>,
@@ -135,11 +138,11 @@ impl Future for GuardedSession {
         drop(guard);
         if let Some(calls) = jraft_tripwire::caught() {
             return Poll::Ready(Err(format!(
-                "it asks for {calls}, so that no run can be repeated"
+                "nondeterministic call: accessed {call}, so runs cannot be replayed"
             )));
         }
         polled.map(|polled| polled.map(Ok)).unwrap_or_else(|_| {
-            Poll::Ready(Err(format!("it panics: {}", panics::take().unwrap_or_default())))
+            Poll::Ready(Err(format!("panic: {}", panics::take().unwrap_or_default())))
         })
     }
 }

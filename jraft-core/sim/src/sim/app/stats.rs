@@ -1,28 +1,29 @@
-//! What runs have reached in the state machine of an application. A test that never comes to the interesting part cannot fail.
+//! Statistics on what the application did, so that its author can see whether a test reached the
+//! interesting cases.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// See the [module](self).
+/// Application statistics, summed over runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppStats {
-    /// How many groups ran.
+    /// The number of simulated groups.
     pub groups: u64,
-    /// How often the state machine was woken by the time.
+    /// The number of wakeups by the group time.
     pub woken: u64,
-    /// How many clients of the application have done all they wanted, if it has some.
+    /// The number of completed client sessions, if the application has its own clients.
     pub sessions: Option<u64>,
-    /// How often it gave each answer.
+    /// The count of each distinct reply.
     pub replies: BTreeMap<String, u64>,
 }
 
-/// So many answers are told.
+/// The number of distinct replies that are displayed.
 const MAX_REPLIES: usize = 8;
-/// A longer answer is cut.
+/// Displayed replies are truncated to this length.
 const MAX_REPLY_CHARS: usize = 60;
 
 impl AppStats {
-    /// Adds what another run has reached.
+    /// Adds the statistics of another run.
     pub fn add(&mut self, other: &Self) {
         self.groups += other.groups;
         self.woken += other.woken;
@@ -34,7 +35,7 @@ impl AppStats {
         }
     }
 
-    /// Notes an answer to a command. All numbers count as the same.
+    /// Counts a reply. Replies that differ only in numbers count as the same.
     pub fn record_reply(&mut self, reply: &str) {
         let mut kind = String::new();
         for letter in reply.chars() {
@@ -48,26 +49,26 @@ impl AppStats {
     }
 }
 
-/// The most frequent answers first.
+/// Lists the most frequent replies first.
 impl fmt::Display for AppStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { groups, woken, sessions, replies } = self;
         let commands: u64 = replies.values().sum();
         write!(f, "{groups} groups applied {commands} commands, and were woken {woken} times.")?;
         if let Some(sessions) = sessions {
-            write!(f, " {sessions} clients came to their end.")?;
+            write!(f, " {sessions} client sessions completed.")?;
         }
         let mut sorted: Vec<_> = replies.iter().collect();
         sorted.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
         for (place, (reply, count)) in sorted.iter().take(MAX_REPLIES).enumerate() {
             let reply: String = reply.chars().take(MAX_REPLY_CHARS).collect();
-            write!(f, "{} {count} x {reply}", if place == 0 { " Answers:" } else { "," })?;
+            write!(f, "{} {count} x {reply}", if place == 0 { " Replies:" } else { "," })?;
         }
         match sorted.len().saturating_sub(MAX_REPLIES) {
             0 => Ok(()),
             others => {
                 let count: u64 = sorted.iter().skip(MAX_REPLIES).map(|(_, count)| **count).sum();
-                write!(f, ", and {count} answers of {others} other kinds")
+                write!(f, ", and {count} replies of {others} other kinds")
             }
         }
     }
@@ -83,14 +84,14 @@ mod tests {
         ('a'..='l').for_each(|name| stats.record_reply(&format!("{name} 12")));
         stats.record_reply("h 7");
         let busy = AppStats { sessions: Some(3), ..stats.clone() };
-        assert!(busy.to_string().contains("woken 2 times. 3 clients came to their end. Answers: "));
+        assert!(busy.to_string().contains("woken 2 times. 3 client sessions completed. Replies: "));
         let mut both = stats.clone();
         both.add(&stats);
         let text = both.to_string();
         let begin =
-            "2 groups applied 26 commands, and were woken 4 times. Answers: 4 x h #, 2 x a #,";
+            "2 groups applied 26 commands, and were woken 4 times. Replies: 4 x h #, 2 x a #,";
         assert!(
-            text.starts_with(begin) && text.ends_with(", and 8 answers of 4 other kinds"),
+            text.starts_with(begin) && text.ends_with(", and 8 replies of 4 other kinds"),
             "{text}"
         );
     }

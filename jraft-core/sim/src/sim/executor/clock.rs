@@ -1,4 +1,4 @@
-//! The clock of one node: it starts somewhere, runs faster or slower than the world, and jumps when told to.
+//! The clock of one node, with an arbitrary origin, drift and injected jumps.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -14,22 +14,22 @@ pub type Drift = i64;
 
 const MILLION: u128 = 1_000_000;
 
-/// Local time as a line over the world's time, and who sleeps by it.
+/// Local time as a piecewise linear function of simulated time, and the tasks that sleep on it.
 #[derive(Debug)]
 pub struct NodeClock {
-    /// Where the present line begins: in the world, and here.
+    /// The start of the current linear segment, in simulated and in local time.
     world: u64,
     local: u64,
     drift: Drift,
-    /// How far its date is ahead of the time that it shows, in nanoseconds.
+    /// Offset of the wall clock from the monotonic clock, in nanoseconds.
     wall_time: i64,
-    /// Somebody has set its date wrong.
+    /// Whether a fault has skewed the wall clock.
     is_skewed: bool,
     sleepers: BinaryHeap<Reverse<Sleeper>>,
     count: u64,
 }
 
-/// Somebody who sleeps until a local time.
+/// A task that sleeps until a local time.
 #[derive(Debug)]
 struct Sleeper {
     until: u64,
@@ -37,7 +37,7 @@ struct Sleeper {
     handle: Arc<SleepHandle>,
 }
 
-/// What a sleeper and its clock share.
+/// State shared between a sleeping task and its clock.
 #[derive(Debug, Default)]
 pub struct SleepHandle {
     waker: Mutex<Option<Waker>>,
@@ -45,12 +45,12 @@ pub struct SleepHandle {
 }
 
 impl SleepHandle {
-    /// Whom to wake.
+    /// Replaces the waker.
     pub fn set_waker(&self, waker: &Waker) {
         *self.waker.lock() = Some(waker.clone());
     }
 
-    /// Nobody sleeps here any more.
+    /// Cancels the sleep.
     pub fn cancel(&self) {
         self.cancelled.store(true, Ordering::Relaxed);
         self.waker.lock().take();
@@ -58,7 +58,7 @@ impl SleepHandle {
 }
 
 impl NodeClock {
-    /// A clock that shows `local` nanoseconds at the start of the world.
+    /// Creates a clock that reads `local` nanoseconds at the start of the run.
     pub const fn new(local: u64, drift: Drift) -> Self {
         Self {
             world: 0,
@@ -71,7 +71,7 @@ impl NodeClock {
         }
     }
 
-    /// What it shows when the world is at `world`.
+    /// Returns the monotonic local time at simulated time `world`.
     pub const fn at(&self, world: u64) -> u64 {
         let passed = world - self.world;
         if self.drift == 0 {
@@ -80,57 +80,57 @@ impl NodeClock {
         self.local + (passed as u128 * self.rate() / MILLION) as u64
     }
 
-    /// Nanoseconds since 1970, as it shows them.
+    /// Returns the wall-clock time in nanoseconds since the Unix epoch.
     pub const fn wall_time(&self, world: u64) -> u64 {
         self.at(world).saturating_add_signed(self.wall_time)
     }
 
-    /// The same, unless somebody has set it wrong.
+    /// Returns the wall-clock time, or `None` if it is skewed.
     pub fn correct_wall_time(&self, world: u64) -> Option<u64> {
         (!self.is_skewed).then(|| self.wall_time(world))
     }
 
-    /// Sets the date. What it shows otherwise stays as it is.
+    /// Sets the wall clock and clears its skew. The monotonic clock is unaffected.
     pub const fn set_wall_time(&mut self, world: u64, nanos: i64) {
         self.wall_time = nanos - self.at(world).cast_signed();
         self.is_skewed = false;
     }
 
-    /// Time has passed that nobody has seen pass.
+    /// Advances only the wall clock, without marking it as skewed.
     pub fn advance_wall_time(&mut self, time: Duration) {
         let nanos = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
         self.wall_time = self.wall_time.saturating_add(nanos);
     }
 
-    /// Somebody sets the date wrong by so much.
+    /// Moves the wall clock by `nanos` and marks it as skewed.
     pub const fn skew_wall_time(&mut self, nanos: i64) {
         self.wall_time = self.wall_time.saturating_add(nanos);
         self.is_skewed = true;
     }
 
-    /// Its seconds in a million of the world's.
+    /// Returns the local seconds per million simulated seconds.
     const fn rate(&self) -> u128 {
         1_000_000_u64.saturating_add_signed(self.drift) as u128
     }
 
-    /// When the world is as far as this clock shows `local`: the first such moment.
+    /// Returns the earliest simulated time at which this clock reads `local`.
     fn world_at(&self, local: u64) -> u64 {
         let left = u128::from(local.saturating_sub(self.local));
         let passed = (left * MILLION).div_ceil(self.rate().max(1));
         self.world.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
     }
 
-    /// From now on it runs at another rate.
+    /// Changes the drift from simulated time `world` on.
     pub fn set_drift(&mut self, world: u64, drift: Drift) {
         (self.local, self.world, self.drift) = (self.at(world), world, drift);
     }
 
-    /// It suddenly shows more: the node was frozen with its machine, say.
+    /// Jumps forward by `nanos`, as after a suspend of the host.
     pub fn jump(&mut self, world: u64, nanos: u64) {
         (self.local, self.world) = (self.at(world) + nanos, world);
     }
 
-    /// A place to sleep until it shows `until`.
+    /// Registers a sleep until local time `until`.
     pub fn sleep(&mut self, until: u64, waker: &Waker) -> Arc<SleepHandle> {
         self.count += 1;
         let handle = Arc::new(SleepHandle::default());
@@ -140,7 +140,7 @@ impl NodeClock {
         handle
     }
 
-    /// When, in the world, the next sleeper must be woken.
+    /// Returns the simulated time of the next wakeup.
     pub fn next_sleeper(&mut self) -> Option<u64> {
         while let Some(Reverse(first)) = self.sleepers.peek() {
             if !first.handle.cancelled.load(Ordering::Relaxed) {
@@ -151,7 +151,7 @@ impl NodeClock {
         None
     }
 
-    /// The wakers of all who have slept long enough, in order.
+    /// Appends the wakers of all expired sleeps to `into`, in deadline order.
     pub fn due(&mut self, world: u64, into: &mut Vec<Waker>) {
         let now = self.at(world);
         while self.sleepers.peek().is_some_and(|Reverse(first)| first.until <= now) {
@@ -160,7 +160,7 @@ impl NodeClock {
         }
     }
 
-    /// Nobody sleeps any more: the process is dead.
+    /// Removes all sleeps, when the process has died.
     pub fn clear(&mut self) {
         self.sleepers.clear();
     }

@@ -1,4 +1,4 @@
-//! The seams of one process of a node: its clock, its chance, its tasks.
+//! The simulated [`Env`] of one process: its clock, random number generator and spawner.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use super::clock::SleepHandle;
 use super::{Executor, ProcessId};
 use crate::sim::rng::KeyedRng;
 
-/// The seams for a process.
+/// Creates the environment of process `pid`.
 pub fn env_of(executor: &Arc<Executor>, pid: ProcessId, log: slog::Logger) -> Env {
-    // Another process draws other numbers.
+    // Each process gets its own seed.
     let seed = KeyedRng::new(executor.seed, 0xe_17).with(pid.node as u64).with(pid.epoch).number();
     let process = ProcessEnv { executor: Arc::clone(executor), pid };
     Env::new(Arc::new(process.clone()), Arc::new(SeededRng::new(seed)), Arc::new(process), log)
@@ -47,13 +47,13 @@ impl Clock for ProcessEnv {
 }
 
 impl Spawner for ProcessEnv {
-    /// Lanes are tasks, too: in this world nothing blocks.
+    /// Runs worker threads as tasks too, since nothing blocks in a simulation.
     fn spawn(&self, name: &'static str, _: &Place, task: BoxFuture<'static, ()>) {
         self.executor.spawn(Some(self.pid), name, task);
     }
 }
 
-/// Sleeps until a local time.
+/// A future that completes at a local time.
 pub struct Sleep {
     executor: Arc<Executor>,
     node: Option<usize>,
@@ -62,7 +62,7 @@ pub struct Sleep {
 }
 
 impl Sleep {
-    /// A sleep by the clock of `node`.
+    /// Creates a sleep on the clock of `node`, or on the global clock for `None`.
     pub fn new(executor: &Arc<Executor>, node: Option<usize>, until: u64) -> Self {
         Self { executor: Arc::clone(executor), node, until, handle: None }
     }

@@ -1,7 +1,8 @@
-//! The executor of a simulated world. It keeps the time, the tasks, the events to come, and which processes are alive.
+//! The deterministic executor. It owns the simulated time, the tasks, the scheduled events and the
+//! process table.
 //!
-//! A world runs on one thread. There are locks only because tasks must be `Send`. No lock is held while the code under test
-//! runs.
+//! A simulation runs on one thread. The locks exist only because tasks must be `Send`, and none is
+//! held while the code under test runs.
 
 pub mod clock;
 pub mod env;
@@ -24,12 +25,12 @@ use super::executor::clock::NodeClock;
 use super::executor::scheduler::{Candidate, Policy, Scheduler};
 use super::rng::Digest;
 
-/// One process of a node. A node that restarts gets a new one.
+/// Identifies one process of a node. Each restart creates a new process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessId {
-    /// The node.
+    /// The index of the node.
     pub node: usize,
-    /// 1 for the first process of the node, 2 for the next one.
+    /// The number of the process on its node, starting at 1.
     pub epoch: u64,
 }
 
@@ -44,7 +45,7 @@ struct ScheduledEvent {
 struct Task {
     pid: Option<ProcessId>,
     name: &'static str,
-    /// `None` while it is polled.
+    /// `None` while the task is being polled.
     future: Option<BoxFuture<'static, ()>>,
     waker: Arc<TaskWaker>,
 }
@@ -67,15 +68,15 @@ impl Wake for TaskWaker {
     }
 }
 
-/// The state of a node.
+/// The execution state of a node.
 #[derive(Clone, Debug, Default)]
 struct State {
     epoch: u64,
     up: bool,
     paused: bool,
-    /// When its disk began to hang, if it hangs.
+    /// The start of the current disk stall.
     stalled_since: Option<u64>,
-    /// Tasks that are ready, and wait because the node is paused or its disk hangs.
+    /// Ready tasks that are blocked by a pause or a disk stall.
     parked: Vec<u64>,
 }
 
@@ -86,7 +87,7 @@ struct Tasks {
     ready: Vec<Candidate>,
 }
 
-/// See the [module](self).
+/// Runs the tasks and events of one simulation on virtual time.
 pub struct Executor {
     /// The seed of the run.
     pub seed: u64,
@@ -103,7 +104,7 @@ pub struct Executor {
     violation: Mutex<Option<String>>,
 }
 
-/// The tasks that a hung disk blocks. In production they are threads.
+/// The names of the tasks that a disk stall blocks. In production they are threads.
 const DISK_TASKS: [&str; 6] =
     ["log", "log disk", "log files", "log reader", "meta disk", "snapshots"];
 
@@ -113,16 +114,16 @@ impl State {
     }
 }
 
-/// The kind of a step.
+/// What one step of the executor did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A task was polled. It belongs to this process, or to none.
+    /// Polled a task of this process, or a global task for `None`.
     Polled(Option<ProcessId>),
-    /// An event outside the nodes happened.
+    /// Ran a scheduled event.
     Event,
-    /// Time passed.
+    /// Advanced the time.
     Waited,
-    /// Nothing can happen any more.
+    /// Nothing is ready or scheduled.
     Idle,
 }
 
@@ -130,16 +131,16 @@ thread_local! {
     static RUNNING: Cell<Option<ProcessId>> = const { Cell::new(None) };
 }
 
-/// The process whose code this thread runs at the moment.
+/// Returns the process whose task this thread is polling.
 pub fn running() -> Option<ProcessId> {
     RUNNING.get()
 }
 
-/// The simulated time of one poll, in nanoseconds.
+/// The simulated duration of one poll.
 const POLL_NANOS: u64 = 1_000;
 
 impl Executor {
-    /// A world of this many nodes. None of them runs yet.
+    /// Creates an executor for `nodes` nodes, all down.
     pub fn new(seed: u64, nodes: usize, policy: Policy) -> Arc<Self> {
         let clocks = (0..=nodes).map(|_| NodeClock::new(1_000_000_000, 0)).collect();
         Arc::new(Self {
@@ -158,39 +159,41 @@ impl Executor {
         })
     }
 
-    /// Nanoseconds since the start of the world.
+    /// Returns the simulated time in nanoseconds since the start of the run.
     pub fn now(&self) -> u64 {
         self.now.load(Ordering::Relaxed)
     }
 
-    /// Calls `f` with the clock of a node, or with that of the world.
+    /// Calls `f` with the clock of `node` (the global clock for `None`) and the simulated time.
     pub fn clock<R>(&self, node: Option<usize>, f: impl FnOnce(&mut NodeClock, u64) -> R) -> R {
         let mut clocks = self.clocks.lock();
         let place = node.unwrap_or(clocks.len() - 1);
         f(&mut clocks[place], self.now())
     }
 
-    /// Nanoseconds since 1970, as the latest clock of a node shows them that nobody has set wrong.
+    /// Returns the latest wall-clock time of any node without skew, in nanoseconds since the Unix
+    /// epoch.
     pub fn latest_wall_time(&self) -> Option<u64> {
         let (clocks, now) = (self.clocks.lock(), self.now());
         let nodes = &clocks[..clocks.len() - 1];
         nodes.iter().filter_map(|clock| clock.correct_wall_time(now)).max()
     }
 
-    /// Calls `call` after `nanos`.
+    /// Schedules `call` to run after `nanos`.
     pub fn after(&self, nanos: u64, call: impl FnOnce() + Send + 'static) {
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         let due = ScheduledEvent { at: self.now() + nanos, number, call: Box::new(call) };
         self.events.lock().push(Reverse(due));
     }
 
-    /// Resolves after this time on the clock of a node, or on that of the world.
+    /// Sleeps for `time` on the clock of `node`, or on the global clock for `None`.
     pub fn sleep(self: &Arc<Self>, node: Option<usize>, time: Duration) -> env::Sleep {
         let until = self.clock(node, |clock, now| clock.at(now)) + time.as_nanos() as u64;
         env::Sleep::new(self, node, until)
     }
 
-    /// Starts a task of a process, or of the world. For a dead process it does nothing.
+    /// Spawns a task of process `pid`, or a global task for `None`. Does nothing if the process is
+    /// dead.
     pub fn spawn(
         self: &Arc<Self>,
         pid: Option<ProcessId>,
@@ -210,7 +213,7 @@ impl Executor {
         tasks.all.insert(task, Task { pid, name, future: Some(future), waker });
     }
 
-    /// Removes the tasks of dead processes. The caller drops them.
+    /// Removes the tasks of dead processes, and returns them for the caller to drop.
     pub fn take_dead(&self) -> Vec<BoxFuture<'static, ()>> {
         let states = self.states.lock();
         let dead = |task: &Task| {
@@ -225,7 +228,8 @@ impl Executor {
         dead_tasks.into_iter().filter_map(|number| tasks.all.remove(&number)?.future).collect()
     }
 
-    /// Removes all tasks and events. The caller drops them: they refer to the hub, and the hub to them.
+    /// Removes all tasks and events, to break their reference cycles with the executor. Returns the
+    /// tasks for the caller to drop, and the number of events.
     pub fn take_all(&self) -> (Vec<BoxFuture<'static, ()>>, usize) {
         let tasks = std::mem::take(&mut self.tasks.lock().all);
         let events = std::mem::take(&mut *self.events.lock());
@@ -237,17 +241,20 @@ impl Executor {
 
     // Processes.
 
-    /// Starts a new process of a node.
+    /// Starts a new process of `node`.
+    ///
+    /// # Panics
+    /// Panics if the node is already up.
     pub fn start(&self, node: usize) -> ProcessId {
         let mut states = self.states.lock();
         let state = &mut states[node];
-        assert!(!state.up, "node {node} is up already");
+        assert!(!state.up, "node {node} is already up");
         state.epoch += 1;
         state.up = true;
         ProcessId { node, epoch: state.epoch }
     }
 
-    /// Ends the process of a node at once. Returns false if there is none.
+    /// Terminates the process of `node`. Returns `false` if there is none.
     pub fn stop(&self, node: usize) -> bool {
         let mut states = self.states.lock();
         let state = &mut states[node];
@@ -257,59 +264,59 @@ impl Executor {
         std::mem::replace(&mut state.up, false)
     }
 
-    /// Whether this process is alive. A later one of the same node does not count.
+    /// Returns whether this exact process is alive.
     pub fn is_alive(&self, pid: ProcessId) -> bool {
         let states = self.states.lock();
         let state = &states[pid.node];
         state.up && state.epoch == pid.epoch
     }
 
-    /// The process of a node, if there is one.
+    /// Returns the running process of `node`.
     pub fn pid(&self, node: usize) -> Option<ProcessId> {
         let states = self.states.lock();
         let state = &states[node];
         state.up.then_some(ProcessId { node, epoch: state.epoch })
     }
 
-    /// The newest process of a node, dead or alive, if there ever was one.
+    /// Returns the most recent process of `node`, dead or alive.
     pub fn last_pid(&self, node: usize) -> Option<ProcessId> {
         let epoch = self.states.lock()[node].epoch;
         (epoch > 0).then_some(ProcessId { node, epoch })
     }
 
-    /// Whether a node is paused.
+    /// Returns whether `node` is paused.
     pub fn is_paused(&self, node: usize) -> bool {
         self.states.lock()[node].paused
     }
 
-    /// Pauses a node: none of its tasks runs.
+    /// Suspends all tasks of `node`.
     pub fn pause(&self, node: usize) {
         self.states.lock()[node].paused = true;
     }
 
-    /// Lets a paused node go on.
+    /// Resumes a paused node.
     pub fn resume(&self, node: usize) {
         self.release(node, |state| state.paused = false);
     }
 
-    /// Lets the disk of a node hang, also for its next processes. Returns the time.
+    /// Stalls the disk of `node`, across restarts. Returns the current time.
     pub fn stall_disk(&self, node: usize) -> u64 {
         let since = self.now();
         self.states.lock()[node].stalled_since = Some(since);
         since
     }
 
-    /// When the disk of a node began to hang, if it hangs.
+    /// Returns the start of the current disk stall.
     pub fn stalled_since(&self, node: usize) -> Option<u64> {
         self.states.lock()[node].stalled_since
     }
 
-    /// Lets the disk work again.
+    /// Ends a disk stall.
     pub fn resume_disk(&self, node: usize) {
         self.release(node, |state| state.stalled_since = None);
     }
 
-    /// Changes the state of a node, and tries the tasks again that had to wait.
+    /// Changes the state of a node, and reschedules its blocked tasks.
     fn release(&self, node: usize, change: impl FnOnce(&mut State)) {
         let mut states = self.states.lock();
         change(&mut states[node]);
@@ -317,44 +324,44 @@ impl Executor {
         self.tasks.lock().ready.extend(parked.into_iter().map(|task| Candidate { task }));
     }
 
-    // The run.
+    // Scheduling and results.
 
-    /// Changes how the next task is chosen.
+    /// Changes the scheduling policy.
     pub fn set_policy(&self, policy: Policy) {
         self.scheduler.lock().set(policy);
     }
 
-    /// Delays the tasks with this name on a node by so many microseconds, before each poll.
+    /// Delays each poll of the tasks called `name` on `node` by `micros`.
     pub fn slow_down(&self, node: usize, name: &str, micros: u64) {
         self.scheduler.lock().slow_down(node, name, micros);
     }
 
-    /// Reports a violation, which ends the run. Only the first one counts.
+    /// Reports a violation, which ends the run. Only the first is kept.
     pub fn fail(&self, message: impl Into<String>) {
         self.violation.lock().get_or_insert_with(|| message.into());
     }
 
-    /// The violation, if there was one.
+    /// Returns the first violation.
     pub fn violation(&self) -> Option<String> {
         self.violation.lock().clone()
     }
 
-    /// Adds an event to the digest of the run.
+    /// Adds `part` to the digest of the run.
     pub fn note(&self, part: u64) {
         self.digest.lock().add(part);
     }
 
-    /// The digest of the run so far.
+    /// Returns the digest of the run so far.
     pub fn digest(&self) -> u64 {
         self.digest.lock().0
     }
 
-    /// How many polls there were.
+    /// Returns the number of polls so far.
     pub fn polls(&self) -> u64 {
         self.polls.load(Ordering::Relaxed)
     }
 
-    /// Does one step. The time does not pass `limit`.
+    /// Runs one event, polls one task, or advances the time, but not past `limit`.
     pub fn step(self: &Arc<Self>, limit: u64) -> Step {
         if let Some(call) = self.due_event() {
             call();
@@ -374,7 +381,7 @@ impl Executor {
         due.then(|| events.pop()).flatten().map(|Reverse(due)| due.call)
     }
 
-    /// Makes woken tasks ready, at once or after a delay.
+    /// Marks woken tasks as ready, after a delay if the policy has one.
     fn schedule_woken(self: &Arc<Self>) {
         loop {
             let woken = std::mem::take(&mut *self.woken.lock());
@@ -434,7 +441,7 @@ impl Executor {
         jraft_tripwire::arm(false);
         RUNNING.set(outer);
         if let Some(call) = jraft_tripwire::caught() {
-            self.fail(format!("I-34: task {name:?} of {pid:?} asked for {call}"));
+            self.fail(format!("I-34: task {name:?} of {pid:?} accessed {call}"));
         }
         let ready = polled.unwrap_or_else(|_| {
             self.fail(format!("task {name:?} of {pid:?} panicked"));
@@ -451,14 +458,14 @@ impl Executor {
         if ready {
             tasks.all.remove(&number);
         } else if let Some(task) = tasks.all.get_mut(&number) {
-            // Gone if its process has ended meanwhile.
+            // The task is no longer listed if its process ended during the poll.
             task.future = dropped.take();
         }
         drop(tasks);
         drop(dropped);
     }
 
-    /// Lets time pass until the next event.
+    /// Advances the time to the next event or wakeup.
     fn wait(&self, limit: u64) -> Step {
         let event = self.events.lock().peek().map(|Reverse(first)| first.at);
         let mut clocks = self.clocks.lock();

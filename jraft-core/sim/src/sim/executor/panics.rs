@@ -1,24 +1,24 @@
-//! Panics of the code under test. It catches them itself, so they are written down first.
+//! Records panics of the code under test in a panic hook, because the library catches them itself.
 
 use std::cell::Cell;
 use std::sync::Once;
 
 use super::running;
 
-/// What a state machine says that panics because it was told to.
-pub const INJECTED_PANIC: &str = "told to panic";
+/// The message of an injected state machine panic, which is not a violation.
+pub const INJECTED_PANIC: &str = "injected panic";
 
 thread_local! {
     /// The message of the first panic of the code under test.
     static PANIC: Cell<Option<String>> = const { Cell::new(None) };
 }
 
-/// What the first panic said since this was called last, and where it was.
+/// Returns the message and location of the first panic since the last call.
 pub fn take() -> Option<String> {
     PANIC.take()
 }
 
-/// From now on panics of the code under test are written down, in all threads.
+/// Installs the process-wide panic hook, once.
 pub fn install_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -31,7 +31,7 @@ pub fn install_hook() {
                 return;
             }
             let place = panic.location().map(ToString::to_string).unwrap_or_default();
-            let text = panic.payload_as_str().unwrap_or("no text");
+            let text = panic.payload_as_str().unwrap_or("no message");
             let text = format!("{text} ({place})");
             let known = PANIC.take();
             PANIC.set(known.or(Some(text)));

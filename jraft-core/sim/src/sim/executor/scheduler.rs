@@ -1,67 +1,67 @@
-//! In which order tasks that could run do run: a run that always takes the oldest one explores one schedule only.
+//! Scheduling policies. A FIFO executor would explore only one interleaving of the ready tasks.
 
 use crate::sim::rng::SimRng;
 
-/// How the next task is chosen.
+/// How the next ready task is selected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// The one that waits longest, as a fair executor does.
+    /// First in, first out.
     Fair,
-    /// Any.
+    /// Uniformly at random.
     Uniform,
-    /// Mostly the newest.
+    /// Usually the most recently woken task.
     Lifo,
-    /// By priorities that change at a few moments (probabilistic concurrency testing).
+    /// By random priorities that change occasionally (probabilistic concurrency testing).
     Pct,
-    /// Tasks of this name wait for so many microseconds before each turn.
+    /// Like `Uniform`, but tasks with this name are delayed by this many microseconds per poll.
     StarveTask(String, u64),
-    /// All tasks of this node do.
+    /// Like `StarveTask`, for all tasks of this node.
     StarveNode(usize, u64),
 }
 
-/// What the choice knows of a task.
+/// A ready task.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
-    /// Its number: rises with every task made.
+    /// The task ID, assigned in spawn order.
     pub task: u64,
 }
 
-/// Chooses.
+/// Selects the next task according to a [`Policy`].
 pub struct Scheduler {
     policy: Policy,
-    /// Tasks that a script slows down: of which node, of which name, by how many microseconds.
+    /// Additional delays, as node, task name and microseconds.
     slow: Vec<(usize, String, u64)>,
     rng: SimRng,
-    /// For [`Policy::Pct`]: picks until the next change, and who is demoted.
+    /// For [`Policy::Pct`]: the selections remaining until the priorities change.
     until_change: u64,
     priority_seed: u64,
 }
 
 impl Scheduler {
-    /// A chooser for a run.
+    /// Creates the scheduler of a run.
     pub fn new(policy: Policy, seed: u64) -> Self {
         let rng = SimRng::new(seed, "schedule");
         Self { policy, slow: Vec::new(), rng, until_change: 1000, priority_seed: 0 }
     }
 
-    /// The policy.
+    /// Returns the current policy.
     pub const fn policy(&self) -> &Policy {
         &self.policy
     }
 
-    /// From now on by another policy, and nothing is slow.
+    /// Switches the policy and removes all additional delays.
     pub fn set(&mut self, policy: Policy) {
         self.policy = policy;
         self.slow.clear();
     }
 
-    /// Tasks of this name wait for so many microseconds before each turn, on this node.
+    /// Delays each poll of the tasks called `name` on `node` by `micros`.
     pub fn slow_down(&mut self, node: usize, name: &str, micros: u64) {
         self.slow.retain(|(slow, task, _)| (*slow, task.as_str()) != (node, name));
         self.slow.push((node, name.to_owned(), micros));
     }
 
-    /// How long this task is held back each time it could run, in microseconds.
+    /// Returns the delay in microseconds between a wakeup of this task and its poll.
     pub fn delay(&self, node: Option<usize>, name: &str) -> u64 {
         let slow =
             |(target, task, _): &&(usize, String, u64)| node == Some(*target) && name == task;
@@ -75,7 +75,7 @@ impl Scheduler {
         }
     }
 
-    /// The place of the one that runs next.
+    /// Returns the index of the task to run next. `ready` must not be empty.
     pub fn choose(&mut self, ready: &[Candidate]) -> usize {
         let last = ready.len() - 1;
         if last == 0 {
@@ -92,7 +92,8 @@ impl Scheduler {
         }
     }
 
-    /// A task's priority is a hash of its number, so that new tasks get one, too; at a change all are dealt anew.
+    /// Selects by priority. A priority is a hash of the task ID, so new tasks need no setup, and a
+    /// new seed reassigns all priorities.
     fn by_priority(&mut self, ready: &[Candidate]) -> usize {
         self.until_change -= 1;
         if self.until_change == 0 {

@@ -1,4 +1,4 @@
-//! The hub by itself: who runs, who stands still, who never runs again, who is caught.
+//! Tests of the executor alone: pauses, dead processes, and violations inside tasks.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn executor() -> Arc<Executor> {
 
 #[test]
 #[cfg(target_os = "linux")]
-#[expect(clippy::disallowed_methods, reason = "that is what must be caught")]
+#[expect(clippy::disallowed_methods, reason = "the test checks that these are detected")]
 fn system_call_in_task_is_a_violation() {
     let cases: [(&str, fn()); 3] = [
         ("clock", || _ = std::time::Instant::now()),
@@ -17,7 +17,7 @@ fn system_call_in_task_is_a_violation() {
     ];
     for (name, call) in cases {
         let executor = executor();
-        executor.spawn(None, "curious", Box::pin(async move { call() }));
+        executor.spawn(None, "system call", Box::pin(async move { call() }));
         while executor.step(1_000) != Step::Idle {}
         let violation = executor.violation().unwrap_or_else(|| "nothing".to_owned());
         assert!(violation.contains(name), "{name}: {violation}");
@@ -27,9 +27,9 @@ fn system_call_in_task_is_a_violation() {
 #[test]
 fn panic_in_task_is_a_violation() {
     let executor = executor();
-    executor.spawn(None, "clumsy", Box::pin(async { panic!("on purpose") }));
+    executor.spawn(None, "faulty", Box::pin(async { panic!("on purpose") }));
     while executor.step(1_000) != Step::Idle {}
-    assert!(executor.violation().is_some_and(|violation| violation.contains("clumsy")));
+    assert!(executor.violation().is_some_and(|violation| violation.contains("faulty")));
 }
 
 #[test]
@@ -50,9 +50,9 @@ fn paused_and_dead_processes_do_not_run() {
     assert_eq!(ran.load(Ordering::Relaxed), 1);
     count(&executor);
     executor.stop(0);
-    assert_eq!(executor.take_dead().len(), 1, "the caller drops what is left of it");
+    assert_eq!(executor.take_dead().len(), 1, "the pending task is returned");
     count(&executor);
-    assert!(executor.take_dead().is_empty(), "nothing is taken for the dead");
+    assert!(executor.take_dead().is_empty(), "a dead process cannot spawn");
     while executor.step(1_000) != Step::Idle {}
     assert_eq!(ran.load(Ordering::Relaxed), 1);
 }

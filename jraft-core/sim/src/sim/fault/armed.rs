@@ -1,4 +1,5 @@
-//! What is armed against a node: deaths that wait for a moment, and failures of its disk.
+//! Faults that are armed on a node and fire later: crashes at a crash point or disk operation, and
+//! disk and state machine failures.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -9,33 +10,34 @@ use parking_lot::Mutex;
 
 use crate::sim::plan::CrashMode;
 
-/// What is armed against one node.
+/// The armed faults of one node.
 #[derive(Debug, Default)]
 pub struct ArmedFaults {
-    /// Passing a point: its name, how many times are left, and what then.
+    /// Crash points: the name, the hits remaining until the crash, and the crash mode.
     pub points: Vec<(String, u64, CrashMode)>,
-    /// Operations of the disk left before it dies.
+    /// Disk operations remaining until a crash.
     pub at_op: Option<(u64, CrashMode)>,
-    /// The next sync fails, and loses what it should have written, or not.
+    /// Fails the next fsync. If `true`, the unsynced data is also lost.
     pub fail_sync: Option<bool>,
-    /// The next write fails.
+    /// Fails the next write.
     pub fail_write: bool,
-    /// So many reads of its disk until one fails; 0 if none does.
+    /// Disk reads remaining until one fails; 0 if none is armed.
     pub fail_read: u64,
-    /// Its state machine fails at the next entries, or panics.
+    /// Fails the state machine on its next batch: with a panic if `true`, otherwise with an error.
     pub fail_machine: Option<bool>,
-    /// What of that has happened.
+    /// The read and state machine faults that have fired.
     pub injected: FaultCounts,
-    /// Something failed in this life of the node, as it was told to.
+    /// Whether a disk fault has fired in the current process.
     failed: bool,
-    /// Its state machine has failed in this life of the node, as it was told to.
+    /// Whether a state machine fault has fired in the current process.
     halted: bool,
-    /// The disk has little room, or had: a start may need more. A node that runs waits for it.
+    /// Whether the disk has ever been nearly full. That can fail a start, whereas a running node
+    /// waits for space.
     full: bool,
 }
 
 impl ArmedFaults {
-    /// The node passes a point: whether it dies there.
+    /// Records a hit of crash point `name`, and returns the crash mode if the node must crash.
     pub fn on_point(&mut self, name: &str) -> Option<CrashMode> {
         let place = self.points.iter_mut().position(|(point, left, _)| {
             *left -= u64::from(point == name);
@@ -44,55 +46,55 @@ impl ArmedFaults {
         Some(self.points.remove(place).2)
     }
 
-    /// Whether something failed in this life of the node, as it was told to.
+    /// Returns whether a disk fault has fired in the current process.
     pub const fn has_failed(&self) -> bool {
         self.failed
     }
 
-    /// Whether its state machine may have halted.
+    /// Returns whether an injected fault may have halted the state machine.
     pub const fn may_halt(&self) -> bool {
         self.halted || self.failed
     }
 
-    /// Whether it may be that the node cannot start.
+    /// Returns whether an injected fault may prevent the node from starting.
     pub const fn may_not_start(&self) -> bool {
         self.failed || self.full
     }
 
-    /// A new life begins.
+    /// Resets the per-process flags for a new process.
     pub const fn restarted(&mut self) {
         self.failed = false;
         self.halted = false;
     }
 
-    /// The disk has little room from now on.
+    /// Records that the disk is nearly full.
     pub const fn mark_disk_full(&mut self) {
         self.full = true;
     }
 
-    /// Nothing more happens; what has failed in this life of the node, has.
+    /// Cancels all pending faults, but keeps the record of those that have fired.
     pub fn disarm(&mut self) {
         let injected = std::mem::take(&mut self.injected);
         let Self { failed, halted, full, .. } = *self;
         *self = Self { failed, halted, full, injected, ..Self::default() };
     }
 
-    /// Its disk is read: whether that fails.
+    /// Records a disk read, and returns whether it must fail.
     pub fn on_read(&mut self) -> bool {
         let fails = self.fail_read == 1;
         self.fail_read = self.fail_read.saturating_sub(1);
         if fails {
             self.failed = true;
-            self.injected.count("read fails");
+            self.injected.count("read error");
         }
         fails
     }
 
-    /// Its state machine gets entries: whether it fails, and whether by a panic.
+    /// Returns `Some` if the state machine must fail on this batch, with `true` for a panic.
     pub fn on_apply(&mut self) -> Option<bool> {
         let panics = self.fail_machine.take()?;
         self.halted = true;
-        self.injected.count(if panics { "machine panics" } else { "machine fails" });
+        self.injected.count(if panics { "state machine panic" } else { "state machine error" });
         Some(panics)
     }
 
@@ -108,14 +110,14 @@ impl ArmedFaults {
         let injection = match op {
             Op::Sync(_) => match self.fail_sync.take() {
                 Some(true) => Injection::Failure(
-                    "sync fails and loses",
+                    "fsync error with data loss",
                     Verdict::FailLosing(ErrorKind::Other),
                 ),
-                Some(false) => Injection::Failure("sync fails", Verdict::Fail(ErrorKind::Other)),
+                Some(false) => Injection::Failure("fsync error", Verdict::Fail(ErrorKind::Other)),
                 None => Injection::None,
             },
             Op::Write(..) if std::mem::take(&mut self.fail_write) => {
-                Injection::Failure("write fails", Verdict::Fail(ErrorKind::StorageFull))
+                Injection::Failure("write error", Verdict::Fail(ErrorKind::StorageFull))
             }
             _ => Injection::None,
         };
@@ -124,25 +126,25 @@ impl ArmedFaults {
     }
 }
 
-/// What hits an operation of a disk.
+/// The fault to inject into a disk operation.
 enum Injection {
     None,
-    /// A fault of this kind.
+    /// An I/O error, with its name in [`FaultCounts`].
     Failure(&'static str, Verdict),
     Crash(CrashMode),
 }
 
-/// What was done to nodes, by kind.
+/// The number of injected faults, by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts(pub BTreeMap<&'static str, u64>);
 
 impl FaultCounts {
-    /// One more of this kind.
+    /// Counts one fault.
     pub fn count(&mut self, kind: &'static str) {
         *self.0.entry(kind).or_default() += 1;
     }
 
-    /// Those of another run, too.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         for (kind, count) in &other.0 {
             *self.0.entry(kind).or_default() += count;
@@ -150,16 +152,16 @@ impl FaultCounts {
     }
 }
 
-/// What the hook of a disk tells the world.
+/// Receives the faults that a disk hook injects.
 pub trait FaultListener: Send + Sync {
-    /// The node ends, in the middle of what it does.
+    /// Crashes the node in the middle of a disk operation.
     fn on_crash(&self, how: CrashMode);
 
-    /// A fault of this kind has hit an operation.
+    /// Reports that a disk operation was failed.
     fn on_fault(&self, kind: &'static str);
 }
 
-/// The hook of a node's disk.
+/// Creates the hook that injects the armed faults into a node's disk.
 pub fn hook(armed: Arc<Mutex<ArmedFaults>>, listener: impl FaultListener + 'static) -> Hook {
     Arc::new(move |op, when| {
         if when == When::After {

@@ -1,5 +1,5 @@
-//! Damage to the data directory of a node that is down: a bit that flips, or a part that is gone. The node must refuse to start, or find
-//! all that it had.
+//! Corrupts the data directory of a stopped node, by flipping a bit or deleting a part. The node
+//! must either refuse to start or recover all of its data.
 
 use std::path::Path;
 
@@ -7,16 +7,16 @@ use crate::sim::rng::KeyedRng;
 use crate::sim::storage::log::DATA;
 use crate::sim::world::World;
 
-/// The parts of a data directory. The plan names them so, too.
+/// The parts of a data directory, as plans name them.
 pub(crate) const PARTS: [&str; 3] = ["log", "raft_meta", "snapshot"];
 
 impl World {
-    /// Flips a bit of a part, chosen by a number.
+    /// Flips one bit in `part`, selected by `number`.
     pub(crate) fn flip(&self, node: usize, part: &str, number: u64) {
-        // After a crash, damage to what was written last is taken for what the crash left: nobody can tell the two apart.
+        // After a crash, corruption of the last write is indistinguishable from a torn write.
         let crashed =
             self.executor.last_pid(node).is_some_and(|pid| self.crashed.lock().contains(&pid));
-        // Before a node knows its group, nothing in `raft_meta` is ours, and SOFAJRaft's fields have no checksum.
+        // Without a cluster ID, `raft_meta` has only SOFAJRaft's fields, which have no checksum.
         let is_checked = part != "raft_meta" || self.has_cluster_id(node);
         let files = self.files_of(node, part);
         if self.executor.pid(node).is_some() || crashed || !is_checked || files.is_empty() {
@@ -29,19 +29,20 @@ impl World {
         self.mark_damaged(node, "bit flip");
     }
 
-    /// Removes all files of a part.
+    /// Deletes all files of `part`.
     pub(crate) fn delete_part(&self, node: usize, part: &str) {
-        // Before there is a group, a node without `raft_meta` looks like a new one. It does no harm, since a first leader needs all votes.
+        // Before bootstrap, a node without `raft_meta` looks like a new node. That is safe, because
+        // the first leader needs all votes.
         let is_detectable = part != "raft_meta" || self.has_cluster_id(node);
         let files = self.files_of(node, part);
         if self.executor.pid(node).is_some() || !is_detectable || files.is_empty() {
             return;
         }
         files.iter().for_each(|(path, _)| self.nodes[node].disk.remove_file(path));
-        self.mark_damaged(node, "part lost");
+        self.mark_damaged(node, "part deleted");
     }
 
-    /// Those that are not empty, with their lengths.
+    /// Returns the non-empty files of `part` with their lengths.
     fn files_of(&self, node: usize, part: &str) -> Vec<(std::path::PathBuf, u64)> {
         let dir = Path::new(DATA).join(part);
         let files = self.nodes[node].disk.files().into_iter();
@@ -51,12 +52,12 @@ impl World {
     fn mark_damaged(&self, node: usize, kind: &'static str) {
         *self.nodes[node].damaged.lock() = true;
         self.nodes[node].record.lock().damaged();
-        // The account of what is durable does not follow a file whose bytes changed by themselves.
+        // The durability record does not model corruption.
         self.observer.checker.lock().facts.nodes[node].forgetful = true;
         self.faults.lock().count(kind);
     }
 
-    /// Whether the disk of a node says which group it belongs to.
+    /// Returns whether the node has persisted a cluster ID.
     pub(crate) fn has_cluster_id(&self, node: usize) -> bool {
         self.nodes[node].record.lock().durable_meta().cluster_id.current != 0
     }

@@ -1,15 +1,16 @@
-//! Connections end, because a process has ended or for no reason. The others ask its machine whether it refuses new ones.
+//! Closes the connections of a node, because its process exited or as a spurious fault. The peers
+//! then probe whether its host refuses new connections.
 
 use std::sync::Weak;
 
 use crate::sim::rng::KeyedRng;
 use crate::sim::world::World;
 
-/// How long it takes at most until another machine hears that a connection has ended, in microseconds.
+/// The maximum delay until a peer notices a closed connection.
 const MAX_DELAY_MICROS: u64 = 5_000;
 
 impl World {
-    /// The connections end on which a node sends to others. Those that it reaches hear of it.
+    /// Closes the outgoing connections of `node`, and notifies the peers that it can reach.
     pub(crate) fn disconnect(&self, node: usize) {
         let key = KeyedRng::new(self.executor.seed, 77).with(node as u64).with(self.executor.now());
         for other in (0..self.nodes.len()).filter(|other| *other != node) {

@@ -1,4 +1,5 @@
-//! Another group of the same name, whose people have named one of our nodes as a member by mistake.
+//! Requests from a foreign group: one with the same name but another cluster ID, whose
+//! configuration lists one of our nodes by mistake.
 
 use std::sync::{Arc, Weak};
 
@@ -14,25 +15,26 @@ use jraft_core::{PeerId, Status};
 use crate::sim::executor::ProcessId;
 use crate::sim::world::{GROUP, World};
 
-/// No group of ours ever comes to such a term.
+/// A term that no simulated group reaches.
 const TERM: Term = Term(1 << 50);
 
-/// Answers requests of the protocol, as long as its process lives.
+/// The Raft request handler of a process, valid while the process is alive.
 pub(crate) type ServerRef = Weak<dyn RaftServerService>;
 
 impl World {
-    /// The leader of that group sends a node all that a leader sends, and a candidate asks it for votes. It must refuse (I-38), as soon as
-    /// it knows its own group. One that runs SOFAJRaft does not.
+    /// Sends a node every kind of request that a leader or candidate of the foreign group would
+    /// send. The node must reject them (I-38). Nodes that run SOFAJRaft, or that have not persisted
+    /// a cluster ID yet, are skipped.
     pub(crate) fn send_foreign_requests(self: &Arc<Self>, node: usize) {
         let server = self.nodes[node].server.lock().as_ref().and_then(Weak::upgrade);
         let Some((pid, server)) = self.executor.pid(node).zip(server) else { return };
         if self.plan().sofajraft.contains(&node) || !self.has_cluster_id(node) {
             return;
         }
-        self.faults.lock().count("another group");
+        self.faults.lock().count("foreign group");
         for request in requests(&self.peers()[node]) {
             let task = expect_rejection(Arc::clone(self), pid, server.handle_async(request));
-            self.executor.spawn(Some(pid), "another group", Box::pin(task));
+            self.executor.spawn(Some(pid), "foreign group", Box::pin(task));
         }
     }
 }
@@ -43,11 +45,14 @@ async fn expect_rejection(
     response: impl Future<Output = Result<RaftResponse, Status>>,
 ) {
     if let Ok(response) = response.await {
-        world.executor.fail(format!("I-38: node {} obeys another group: {response:?}", pid.node));
+        world.executor.fail(format!(
+            "I-38: node {} accepted a request from a foreign group: {response:?}",
+            pid.node
+        ));
     }
 }
 
-/// What comes from the other group. Its log is newer than any of ours.
+/// Builds the requests of the foreign group. Its log is more up to date than any of ours.
 fn requests(to: &PeerId) -> Vec<RaftRequest> {
     let (Ok(group), Ok(server)) = (GROUP.parse::<GroupId>(), "z:1".parse::<PeerId>()) else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! What plans do to a world, and how all of it is taken back.
+//! Executes the actions of a plan, and heals all faults afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use crate::sim::plan::Action;
 use crate::sim::storage::log::DiskLatency;
 use crate::sim::world::World;
 
-/// Nobody waits longer at once.
+/// The maximum by which one action advances the wall clocks.
 const MAX_ADVANCE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 const HOUR: Duration = Duration::from_secs(3600);
 
 impl World {
-    /// Does what a plan says.
+    /// Executes one action of a plan.
     pub fn inject(self: &Arc<Self>, action: &Action) {
         self.note(None, || action.to_string());
         match action {
@@ -41,7 +41,7 @@ impl World {
             Action::Snapshot(node) => self.request_snapshot(*node),
             Action::Transfer(node) => self.request_transfer(*node),
             Action::Disconnect(node) => {
-                self.faults.lock().count("hang-up");
+                self.faults.lock().count("disconnect");
                 self.disconnect(*node);
             }
             Action::Members(voters, learners) => self.request_members(voters, learners),
@@ -50,7 +50,7 @@ impl World {
             }
             Action::Drift(node, drift) => {
                 self.executor.clock(Some(*node), |clock, now| clock.set_drift(now, *drift));
-                self.faults.lock().count("drift");
+                self.faults.lock().count("clock drift");
             }
             Action::ClockJump(node, micros) => {
                 self.executor.clock(Some(*node), |clock, now| clock.jump(now, micros * 1000));
@@ -60,7 +60,7 @@ impl World {
             Action::SkewWallClock(node, millis) => {
                 self.executor
                     .clock(Some(*node), |clock, _| clock.skew_wall_time(millis * 1_000_000));
-                self.faults.lock().count("wrong date");
+                self.faults.lock().count("wall clock skew");
             }
             Action::AdvanceToWakeup => self.advance_to_wakeup(),
             Action::FailMachine(node, panics) => {
@@ -75,7 +75,8 @@ impl World {
         }
     }
 
-    /// The dates of all nodes move to the time at which the state machine wants to be woken, or by an hour. A run is too short to wait for it.
+    /// Advances all wall clocks to the application's next wakeup, or by an hour if it has none. A
+    /// run is too short to wait for it.
     fn advance_to_wakeup(&self) {
         let Some((app_checker, latest)) =
             self.observer.app_checker.get().zip(self.executor.latest_wall_time())
@@ -90,14 +91,14 @@ impl World {
         for node in 0..self.nodes.len() {
             self.executor.clock(Some(node), |clock, _| clock.advance_wall_time(left));
         }
-        self.faults.lock().count("time passes");
+        self.faults.lock().count("wall clock advance");
     }
 
     fn request_snapshot(&self, node: usize) {
         let Some((pid, handle)) = self.executor.pid(node).zip(self.observer.node(node)) else {
             return;
         };
-        // It may refuse, or die before it answers.
+        // The node may reject the request, or crash before it responds.
         let task = async move { drop(handle.snapshot().await) };
         self.executor.spawn(Some(pid), "caller", Box::pin(task));
     }
@@ -116,12 +117,12 @@ impl World {
         });
     }
 
-    /// Its disk answers nothing for so long, unless all is healed before.
+    /// Stalls the disk for `micros`, unless the node is healed earlier.
     fn stall_disk_for(self: &Arc<Self>, node: usize, micros: u64) {
-        self.faults.lock().count("disk hangs");
+        self.faults.lock().count("disk stall");
         let (since, executor) = (self.executor.stall_disk(node), Arc::clone(&self.executor));
         self.executor.after(micros * 1000, move || {
-            // It may have been freed, and hang again.
+            // The disk may have resumed and stalled again in the meantime.
             if executor.stalled_since(node) == Some(since) {
                 executor.resume_disk(node);
             }
@@ -176,7 +177,7 @@ impl World {
                 let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
                 disk.set_capacity(Some(used + bytes));
                 self.nodes[node].armed.lock().mark_disk_full();
-                "little room"
+                "disk full"
             }
             Action::SlowDisk(node, micros) => {
                 let latency = (micros / 2, micros);
@@ -188,15 +189,15 @@ impl World {
         self.faults.lock().count(kind);
     }
 
-    /// Everything is well from now on, and everybody up.
+    /// Ends all faults and starts all nodes.
     pub fn heal(self: &Arc<Self>) {
-        self.note(None, || "all is healed".to_owned());
+        self.note(None, || "all faults healed".to_owned());
         self.heal_network();
         (0..self.nodes.len()).for_each(|node| self.heal_node(node));
         self.observer.see(&Seen::Healed);
     }
 
-    /// All links are whole and quiet, and no task waits for its turn longer than others.
+    /// Restores all links and the default network profile, and switches to fair scheduling.
     pub(crate) fn heal_network(&self) {
         self.executor.set_policy(Policy::Fair);
         self.net.links.lock().heal();
@@ -206,13 +207,13 @@ impl World {
         self.observer.checker.lock().facts.quiet_at = last;
     }
 
-    /// Lines are as slow as the plan has them, and all else about the network is well.
+    /// Restores the default network profile, except for the bandwidth limit of the plan.
     pub(crate) fn keep_bandwidth_limits(&self) {
         let NetProfile { uplink, one_queue, .. } = self.plan().net;
         self.set_net(NetProfile { uplink, one_queue, ..NetProfile::default() });
     }
 
-    /// A node is well from now on, and up unless its disk is damaged.
+    /// Ends all faults of a node, and starts it unless it has refused to start on a corrupt disk.
     pub(crate) fn heal_node(self: &Arc<Self>, node: usize) {
         let sim_node = &self.nodes[node];
         sim_node.armed.lock().disarm();
@@ -221,7 +222,8 @@ impl World {
         let wall_time = self.executor.latest_wall_time().filter(|_| self.plan().forwarding);
         self.executor.clock(Some(node), |clock, now| {
             clock.set_drift(now, 0);
-            // Somebody sets it by a better one. Else the time of the group might stand still until this one has caught up.
+            // Synchronize the wall clock. Otherwise the group time could stall until this clock has
+            // caught up.
             wall_time.inspect(|wall_time| clock.set_wall_time(now, wall_time.cast_signed()));
         });
         self.executor.resume_disk(node);

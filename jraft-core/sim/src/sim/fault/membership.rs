@@ -1,5 +1,5 @@
-//! Changes of the members in a run. When the faults are over, all nodes become members again, so that the rest of the run can expect
-//! something of each of them.
+//! Membership changes and data loss. After the fault phase all nodes are made members again, so
+//! that the later phases can check each of them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,33 +14,33 @@ use crate::sim::run::{await_or_fail, restart_down_nodes};
 use crate::sim::storage::log::DATA;
 use crate::sim::world::World;
 
-/// So many election timeouts the group may take until all nodes are members. A new voter that is silent for five of them is given up,
-/// and the leader is asked again.
+/// The time limit for making all nodes members. The leader abandons a new voter that is
+/// unresponsive for five election timeouts, and the request is then retried.
 const MAX_ELECTION_TIMEOUTS: u64 = 120;
-/// A leader is asked again after so many nanoseconds.
+/// The interval at which the membership change is retried.
 const RETRY_NANOS: u64 = 100_000_000;
 
 impl World {
-    /// Asks each node that leads for these members.
+    /// Requests this configuration from every node that considers itself leader.
     pub(crate) fn request_members(&self, voters: &[usize], learners: &[usize]) {
         let of = |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
         self.request_conf(&Configuration::new(of(voters), of(learners)), &Arc::default());
     }
 
-    /// Sets `made` when a leader says that these are the members.
+    /// Requests `conf` from every leader, and sets `done` when one confirms it.
     fn request_conf(&self, conf: &Configuration, done: &Arc<AtomicBool>) {
         for node in 0..self.nodes.len() {
             let known = self.executor.pid(node).zip(self.observer.node(node));
             let Some((pid, handle)) = known.filter(|(_, handle)| handle.is_leader()) else {
                 continue;
             };
-            // Voters cannot become learners at once: they leave first.
+            // A voter cannot become a learner directly, so it is removed first.
             let votes = |peer: &&_| handle.status().conf.contains(peer);
             let learners = conf.learners().iter().filter(|peer| !votes(peer)).cloned().collect();
             let change =
                 ConfigurationChange::set_all(Configuration::new(conf.peers().to_vec(), learners));
             let (target, done) = (conf.clone(), Arc::clone(done));
-            // It may be refused, and the node may die before it answers.
+            // The node may reject the request, or crash before it responds.
             let task = async move {
                 let members = handle.change_members(change).await;
                 if members.is_ok_and(|members| is_same(&members, &target)) {
@@ -53,8 +53,9 @@ impl World {
 }
 
 impl World {
-    /// A member loses its disk and comes back under its name. Raft allows for that only if the others can tell, which they can when each
-    /// of them has an entry that says which data directory the member had.
+    /// Wipes the disk of a member and restarts it under the same ID. That is safe only if the
+    /// others can detect the data loss, so nothing happens unless each of them has persisted the
+    /// member's incarnation.
     pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
         let mut others = (0..self.voters()).filter(|&other| other != node);
         if !self.is_readmitted() || !others.all(|other| self.knows_incarnation(other, node)) {
@@ -64,15 +65,15 @@ impl World {
         let (disk, file) = (&self.nodes[node].disk, Path::new(DATA).join("FORMAT"));
         let format = disk.bytes(&file);
         self.lose_disk(node, old);
-        // Some people remove what the node complains about, and leave the rest.
+        // An operator may delete the files named in an error, and leave the rest.
         if KeyedRng::new(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
             disk.put_file(&file, &format);
         }
-        self.faults.lock().count("emptied");
+        self.faults.lock().count("disk wiped");
         self.boot(node);
     }
 
-    /// Whether the member that lost its disk last counts again.
+    /// Returns whether the last wiped member has been readmitted.
     pub(crate) fn is_readmitted(&self) -> bool {
         let wiped = *self.wiped.lock();
         wiped.is_none_or(|(node, old)| {
@@ -81,19 +82,20 @@ impl World {
         })
     }
 
-    /// The data directory of a member in the newest configuration that is committed, if no change is under way.
+    /// Returns the incarnation of a member in the latest committed configuration, or `None` during
+    /// a membership change.
     pub(crate) fn committed_incarnation(&self, node: usize) -> Option<u64> {
         let checker = self.observer.checker.lock();
         let conf = checker.facts.committed_conf(LogIndex(u64::MAX));
         conf.incarnation_of(&self.peers()[node]).filter(|_| conf.is_stable())
     }
 
-    /// Whether the disk of `one` says which data directory `other` has.
+    /// Returns whether `one` has persisted the incarnation of `other`.
     fn knows_incarnation(&self, one: usize, other: usize) -> bool {
         self.members_on_disk(one).incarnation_of(&self.peers()[other]).is_some()
     }
 
-    /// The newest members that the disk of a node knows.
+    /// Returns the latest configuration that `node` has persisted.
     pub(crate) fn members_on_disk(&self, node: usize) -> ConfigurationEntry {
         let checker = self.observer.checker.lock();
         let facts = &checker.facts;
@@ -109,7 +111,7 @@ pub(crate) fn restore_membership(world: &Arc<World>) {
     let (voters, learners) = world.peers().split_at(world.voters());
     add_all_members(world, &Configuration::new(voters.to_vec(), learners.to_vec()));
     await_readmission(world);
-    // A message from the time of the faults could end the leadership.
+    // Wait for messages delayed during the fault phase, which could depose the leader.
     let quiet = world.observer.checker.lock().facts.quiet_at;
     world.run_until(quiet, |_| false);
     if world.run_until(world.executor.now() + world.election_bound(), World::restore_backup) {
@@ -117,7 +119,7 @@ pub(crate) fn restore_membership(world: &Arc<World>) {
     }
 }
 
-/// Waits until a member that lost its data counts again.
+/// Waits until a member that lost its data is readmitted.
 fn await_readmission(world: &Arc<World>) {
     if world.executor.violation().is_some() {
         return;
@@ -129,7 +131,7 @@ fn await_readmission(world: &Arc<World>) {
         restart_down_nodes(world, world.is_readmitted())
     };
     await_or_fail(world, timeout, is_readmitted, || {
-        "I-27: an emptied member does not count".to_owned()
+        "I-27: a wiped member was not readmitted".to_owned()
     });
     world.history.set_paused(false);
 }
@@ -140,7 +142,8 @@ fn add_all_members(world: &Arc<World>, all: &Configuration) {
     }
     let timeout = MAX_ELECTION_TIMEOUTS * world.election_timeout().as_nanos() as u64;
     let (done, mut requested_at) = (Arc::default(), 0);
-    // With some options a leader sends one small entry at a time. Then new members never catch up with busy clients.
+    // With some options the leader sends one small entry at a time, and new members cannot catch up
+    // under load. So clients pause after a quarter of the limit.
     let pause_at = world.executor.now() + timeout / 4;
     let is_done = |world: &Arc<World>| {
         world.history.set_paused(world.executor.now() >= pause_at);
@@ -150,6 +153,6 @@ fn add_all_members(world: &Arc<World>, all: &Configuration) {
         }
         restart_down_nodes(world, done.load(Ordering::Relaxed))
     };
-    await_or_fail(world, timeout, is_done, || "I-27: not all nodes become members".to_owned());
+    await_or_fail(world, timeout, is_done, || "I-27: not all nodes became members".to_owned());
     world.history.set_paused(false);
 }

@@ -1,4 +1,5 @@
-//! TODO
+//! Fault injection. `inject.rs` executes the actions of a plan; the other files implement the more
+//! involved faults.
 
 pub mod armed;
 pub(crate) mod corruption;

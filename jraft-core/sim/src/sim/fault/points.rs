@@ -1,6 +1,6 @@
-//! The named points of the code under test (`sim_point!`).
+//! The crash points in the code under test, which are declared with `sim_point!`.
 
-/// Where a node may be told to die.
+/// All crash points. Seeds select them by index, so reordering this list changes generated plans.
 pub const POINTS: [&str; 66] = [
     "after accepted",
     "after answer",
@@ -70,7 +70,7 @@ pub const POINTS: [&str; 66] = [
     "turn ended",
 ];
 
-/// Those of them that belong to snapshots: few nodes would die there otherwise.
+/// The crash points of snapshots. They are selected separately, since they are rarely reached.
 pub const SNAPSHOT_POINTS: [&str; 12] = [
     "after compact",
     "after snapshot load",

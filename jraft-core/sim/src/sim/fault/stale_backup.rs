@@ -1,8 +1,9 @@
-//! Old copies of data directories, which are put back after the first phase.
+//! Restores a data directory from a stale backup after the fault phase.
 //!
-//! A node notices that its directory is old when its leader has acknowledgements of it for entries that it lacks. Between two leaders
-//! nothing tells. So a copy is put back while no fault can end the leadership. It must know the members of now: with others it could elect
-//! itself.
+//! The data loss is detectable only while the leader remembers acknowledgements for entries that
+//! the node now lacks. A new leader does not. So the backup is restored only when no fault can
+//! depose the leader. It must also contain the current configuration, since with an older one the
+//! node could elect itself.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::checks::record::Copied;
 use crate::sim::plan::CrashMode;
 use crate::sim::world::World;
 
-/// A copy of the disk of a node.
+/// A copy of a node's disk.
 pub(crate) struct Backup {
     disk: SimDisk,
     copied: Copied,
@@ -24,10 +25,10 @@ pub(crate) struct Backup {
 }
 
 impl World {
-    /// Copies the data directory of a node, if it tells which member it is of.
+    /// Backs up the data directory of `node`, if its incarnation is in its persisted configuration.
     pub(crate) fn back_up(&self, node: usize) {
         let members = self.members_on_disk(node);
-        // Without `sync` a node may always lack what it has acknowledged.
+        // Without fsync, a node may always lack acknowledged entries.
         if !self.options().raft.sync || members.incarnation_of(&self.peers()[node]).is_none() {
             return;
         }
@@ -36,22 +37,24 @@ impl World {
         *self.nodes[node].backup.lock() = Some(Backup { disk, copied, members });
     }
 
-    /// Puts a copy back for the first node whose leader knows that it had more. Returns whether there is one.
+    /// Restores the backup of the first node for which the leader can detect the data loss. Returns
+    /// whether there was one.
     pub(crate) fn restore_backup(self: &Arc<Self>) -> bool {
         let old = (0..self.voters()).find(|&node| self.has_stale_backup(node));
-        // Without the node a majority must be left, which restores it.
+        // The other voters must form a quorum to readmit the node.
         let Some(node) = old.filter(|_| self.voters() > 2) else { return false };
         let old = self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());
         let Some((incarnation, Backup { disk, copied, .. })) = old else { return false };
         self.lose_disk(node, incarnation);
         self.nodes[node].disk.put_back(&disk);
         self.nodes[node].record.lock().replaced(copied);
-        self.faults.lock().count("old copy");
+        self.faults.lock().count("stale backup");
         self.boot(node);
         true
     }
 
-    /// Its disk is gone, and it does not count until it has another number.
+    /// Crashes the node and erases its disk. It is excluded from quorums until it has a new
+    /// incarnation.
     pub(crate) fn lose_disk(&self, node: usize, incarnation: u64) {
         *self.wiped.lock() = Some((node, incarnation));
         self.crash(node, CrashMode::Power);
@@ -59,7 +62,7 @@ impl World {
         self.observer.see(&Seen::Emptied { node });
     }
 
-    /// Whether the copy of a node lacks entries that a leader counts on, who stays.
+    /// Returns whether the backup of `node` lacks entries that it acknowledged to a stable leader.
     fn has_stale_backup(&self, node: usize) -> bool {
         let known = (0..self.nodes.len()).filter_map(|leader| self.acknowledged(leader, node));
         let (old, now) = (self.nodes[node].backup.lock(), self.members_on_disk(node));
@@ -69,7 +72,8 @@ impl World {
         })
     }
 
-    /// What `leader` knows `node` to have, as long as its log has that entry.
+    /// Returns the match index of `node` on `leader`, if the leader still has that entry and is not
+    /// about to transfer leadership.
     fn acknowledged(&self, leader: usize, node: usize) -> Option<LogIndex> {
         let handle = self.observer.node(leader).filter(|handle| handle.is_leader())?;
         let found = handle.inspect(|inside| {

@@ -1,4 +1,5 @@
-//! Leaders are asked to hand over: at any time by the plan, and at the end, when nothing can keep them from it.
+//! Leadership transfers: those of the plan, which may fail, and a final one in the healthy group,
+//! which must succeed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +11,12 @@ use crate::sim::rng::SimRng;
 use crate::sim::run::await_convergence;
 use crate::sim::world::World;
 
-/// How long a leader that is asked to hand over may try to.
+/// The timeout of a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
-    /// Asks whoever leads to hand over to this node; and this node, if it leads, to the best follower.
+    /// Requests a transfer to `to` from every leader. If `to` is a leader, it picks the best
+    /// follower.
     pub(crate) fn request_transfer(&self, to: usize) {
         for node in 0..self.nodes.len() {
             let known = self.executor.pid(node).zip(self.observer.node(node));
@@ -28,7 +30,8 @@ impl World {
     }
 }
 
-/// The leader of a healthy group at rest hands over to any voter that should lead.
+/// Checks that the leader of a converged group can transfer leadership to a random voter whose
+/// priority allows it.
 pub(crate) fn check_transfer(world: &Arc<World>) {
     let leads = |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());
     let Some(leader) = (0..world.voters()).find(leads) else { return };
@@ -37,7 +40,7 @@ pub(crate) fn check_transfer(world: &Arc<World>) {
         is_up && world.peers()[*node].priority() != PeerId::PRIORITY_NEVER
     };
     let targets: Vec<usize> = (0..world.voters()).filter(should_lead).collect();
-    // One that hands over by itself may be about to.
+    // A priority transfer might interfere.
     if targets.is_empty() || world.may_transfer(leader) {
         return;
     }
@@ -54,9 +57,9 @@ pub(crate) fn check_transfer(world: &Arc<World>) {
     world.run_until(until, |_| result.lock().is_some());
     let response = result.lock().take();
     if !matches!(&response, Some(Ok(_))) {
-        world
-            .executor
-            .fail(format!("I-27: leader {leader} does not hand over to {to}: {response:?}"));
+        world.executor.fail(format!(
+            "I-27: the transfer from leader {leader} to node {to} failed: {response:?}"
+        ));
     }
     await_convergence(world, 2 * world.election_bound());
 }

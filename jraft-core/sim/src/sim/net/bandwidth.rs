@@ -1,7 +1,7 @@
-//! The line of a node: so many bytes in a second, shared by its connections.
+//! Bandwidth limits for the links of a node.
 //!
-//! Connections that have something to send get equal parts of the rate, as TCP connections do over one bottleneck. The
-//! messages of one connection wait behind each other. Without a limit everything passes at once.
+//! Active connections get equal shares of the rate, like TCP connections at one bottleneck. Each
+//! connection is a FIFO queue. Without a limit, messages pass immediately.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,23 +12,23 @@ use crate::sim::executor::Executor;
 
 type Call = Box<dyn FnOnce() + Send>;
 
-/// The lines of a node.
+/// The rate limiters of a node.
 #[derive(Clone)]
 pub struct Bandwidth {
-    /// What leaves it passes this one.
+    /// Limits all outgoing messages.
     pub up: Arc<RateLimiter>,
-    /// Requests that reach it pass this one.
+    /// Limits incoming requests.
     pub down: Arc<RateLimiter>,
 }
 
 impl Bandwidth {
-    /// Lines without a limit.
+    /// Creates unlimited rate limiters.
     pub fn new(executor: &Arc<Executor>) -> Self {
         Self { up: RateLimiter::new(executor), down: RateLimiter::new(executor) }
     }
 }
 
-/// See the [module](self).
+/// Shares a rate fairly between connections.
 pub struct RateLimiter {
     executor: Arc<Executor>,
     state: Mutex<State>,
@@ -36,19 +36,19 @@ pub struct RateLimiter {
 
 #[derive(Default)]
 struct State {
-    /// Bytes in a second; 0 is without limit.
+    /// Bytes per second; 0 means unlimited.
     rate: u64,
-    /// What waits, by connection. None of them is empty.
+    /// The queued messages by connection. No queue is empty.
     queues: BTreeMap<u64, VecDeque<Transmission>>,
-    /// Until when the first message of each connection is counted down.
+    /// The time up to which progress has been accounted for.
     advanced_at: u64,
-    /// Rises with every change of the queues: a wake-up for an older state does nothing.
+    /// Incremented on every change of the queues, to invalidate scheduled wakeups.
     version: u64,
 }
 
-/// A message that is not through yet.
+/// A message that is not fully transmitted yet.
 struct Transmission {
-    /// Billionths of bytes that are left.
+    /// The remaining size in billionths of a byte.
     remaining: u64,
     then: Call,
 }
@@ -56,12 +56,12 @@ struct Transmission {
 const BILLION: u64 = 1_000_000_000;
 
 impl RateLimiter {
-    /// A line without a limit.
+    /// Creates an unlimited rate limiter.
     pub fn new(executor: &Arc<Executor>) -> Arc<Self> {
         Arc::new(Self { executor: Arc::clone(executor), state: Mutex::default() })
     }
 
-    /// Sends so many bytes over a connection; `then` follows when they are through.
+    /// Queues `bytes` on a connection, and calls `then` when they have been transmitted.
     pub fn transmit(
         self: &Arc<Self>,
         connection: u64,
@@ -79,7 +79,7 @@ impl RateLimiter {
         self.reschedule(state, completed);
     }
 
-    /// From now on so many bytes pass in a second; all that waits passes at once if it is 0.
+    /// Sets the rate in bytes per second. A rate of 0 releases all queued messages.
     pub fn set_rate(self: &Arc<Self>, rate: u64) {
         let mut state = self.state.lock();
         let mut completed = state.advance(self.executor.now());
@@ -91,13 +91,13 @@ impl RateLimiter {
         self.reschedule(state, completed);
     }
 
-    /// Drops what waits: it holds the network, as the network holds the line.
+    /// Drops all queued messages, to break their reference cycle with the network.
     pub fn clear(&self) {
         let queues = std::mem::take(&mut self.state.lock().queues);
         drop(queues);
     }
 
-    /// Waits for the next message that is through, and calls those that are.
+    /// Schedules a wakeup for the next completion, and runs the `completed` callbacks.
     fn reschedule(
         self: &Arc<Self>,
         mut state: parking_lot::MutexGuard<'_, State>,
@@ -123,7 +123,7 @@ impl RateLimiter {
 }
 
 impl State {
-    /// When the next message is through, if nothing else comes: in so many nanoseconds.
+    /// Returns the nanoseconds until the next completion, assuming no new messages.
     fn next(&self) -> Option<u64> {
         let sharing = self.queues.len() as u64;
         let first = self
@@ -135,7 +135,7 @@ impl State {
         first.map(|remaining| (remaining * sharing).div_ceil(self.rate))
     }
 
-    /// Takes off what has passed until `now`; what was done with those that are through.
+    /// Accounts for progress up to `now`, and returns the callbacks of completed messages.
     fn advance(&mut self, now: u64) -> Vec<Call> {
         let passed =
             (now - self.advanced_at).saturating_mul(self.rate) / self.queues.len().max(1) as u64;
@@ -161,7 +161,8 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// Sends these at once (connection, bytes), and tells in which order and after how many milliseconds they were through.
+    /// Sends `(connection, bytes)` messages at once, and returns `(connection, milliseconds)` in
+    /// order of completion.
     fn send(
         limiter: &Arc<RateLimiter>,
         executor: &Arc<Executor>,

@@ -1,8 +1,8 @@
-//! The byte level: connections between nodes as streams of bytes, under the real codec and the real connection manager.
+//! The byte-level transport: simulated TCP connections under the real codec and connection manager.
 //!
-//! A chunk of bytes travels like a message, but in order, and none is lost alone: what is lost breaks the connection, or, if
-//! the link is cut, nothing more arrives and nobody is told. The end of a process ends its connections, unless its machine
-//! went down with it: then the others hear nothing until that is up again and does not know them.
+//! Chunks are delayed like messages, but arrive in order. Losing a chunk resets the connection. On
+//! a cut link, chunks are dropped silently. When a process exits, its connections are closed. After
+//! a power failure, the peers notice nothing until the host is up again and resets them.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,7 +23,7 @@ use super::message::MessageNet;
 use crate::sim::executor::{Executor, ProcessId};
 use crate::sim::rng::KeyedRng;
 
-/// See the [module](self).
+/// The byte-level network of a simulation.
 pub struct ByteNet {
     executor: Arc<Executor>,
     links: Arc<Mutex<Links>>,
@@ -33,18 +33,18 @@ pub struct ByteNet {
     connections: Mutex<u64>,
 }
 
-/// How long until what nobody confirmed is sent again, in nanoseconds.
+/// The retransmission interval towards a host that is powered off.
 const RETRANSMIT_NANOS: u64 = 200_000_000;
 
-/// An open port, and whose it is.
+/// A listening port and its process.
 type Port = (ProcessId, Arc<Backlog>);
 
-/// Connections that wait to be accepted.
+/// Connections waiting to be accepted.
 #[derive(Default)]
 struct Backlog(Mutex<(VecDeque<ByteStream>, Option<Waker>)>);
 
 impl ByteNet {
-    /// A network over the links and lines of another.
+    /// Creates a network that shares the links and bandwidth limits of `over`.
     pub fn new(executor: &Arc<Executor>, peers: Vec<PeerId>, over: &MessageNet) -> Arc<Self> {
         let ports = Mutex::new(peers.iter().map(|_| None).collect());
         let (executor, connections) = (Arc::clone(executor), Mutex::new(0));
@@ -52,7 +52,7 @@ impl ByteNet {
         Arc::new(Self { executor, links, bandwidth, peers, ports, connections })
     }
 
-    /// The network as one process sees it.
+    /// Returns the network interface of process `pid`.
     pub fn for_process(self: &Arc<Self>, pid: ProcessId) -> Arc<dyn Net> {
         Arc::new(ProcessNet { net: Arc::clone(self), pid })
     }
@@ -61,7 +61,7 @@ impl ByteNet {
         self.links.lock().is_powered_off(pid, &self.executor)
     }
 
-    /// None if nobody answers, not even with a refusal.
+    /// Opens a connection. Returns `None` if the attempt gets no response at all.
     fn connect(self: &Arc<Self>, from: ProcessId, to: &Endpoint) -> Option<io::Result<ByteStream>> {
         let refused = || Some(Err(io::Error::from(io::ErrorKind::ConnectionRefused)));
         let Some(node) = self.peers.iter().position(|peer| peer.endpoint() == to) else {
@@ -106,7 +106,7 @@ struct Pipe {
 #[derive(Default)]
 struct PipeState {
     arrived: VecDeque<u8>,
-    /// Sent, and not yet read: a writer waits when this is too much.
+    /// Bytes sent but not yet read. Writers get backpressure at [`PIPE_BYTES`].
     in_flight: usize,
     chunks: u64,
     last_arrival: u64,
@@ -116,7 +116,7 @@ struct PipeState {
     writer: Option<Waker>,
 }
 
-/// What a pipe holds before a writer must wait.
+/// The capacity of a pipe.
 const PIPE_BYTES: usize = 64 << 10;
 
 impl Pipe {
@@ -134,7 +134,7 @@ impl Pipe {
         }
     }
 
-    /// Nothing more will come: an end, or an error.
+    /// Closes the pipe, with a reset or a clean end of stream.
     fn end(&self, is_reset: bool) {
         let mut state = self.state.lock();
         state.closed = true;
@@ -145,7 +145,7 @@ impl Pipe {
     }
 }
 
-/// One side of a connection, with what the network does for it.
+/// One end of a connection.
 #[derive(Clone)]
 struct Side {
     net: Arc<ByteNet>,
@@ -155,17 +155,17 @@ struct Side {
     into: Arc<Pipe>,
 }
 
-/// What a node holds of a side. The connection ends when it is dropped.
+/// The stream that a node holds. Dropping it closes the connection.
 struct ByteStream(Side);
 
 impl Side {
-    /// Sends the next chunk of these bytes; how many it has.
+    /// Sends a prefix of `bytes` as one chunk, and returns its length.
     fn send(&self, bytes: &[u8]) -> usize {
         let executor = &self.net.executor;
         let mut state = self.out.state.lock();
         state.chunks += 1;
         let key = KeyedRng::new(executor.seed, 0xb17e).with(self.out.number).with(state.chunks);
-        // Seldom a byte, mostly what there is.
+        // Half of the chunks are short, to exercise partial reads.
         let max_chunk = [1, 7, 100, usize::MAX, usize::MAX, usize::MAX][key.number() as usize % 6];
         let count = bytes.len().min(max_chunk).min(PIPE_BYTES);
         let mut links = self.net.links.lock();
@@ -191,7 +191,7 @@ impl Side {
         count
     }
 
-    /// A chunk has left its node, and arrives behind those that left before.
+    /// Schedules the arrival of a chunk that has left its node, after all earlier chunks.
     fn propagate(self, delay: u64, chunk: Vec<u8>) {
         let executor = Arc::clone(&self.net.executor);
         let mut state = self.out.state.lock();
@@ -207,7 +207,7 @@ impl Side {
         if links.is_cut(self.from.node, self.to.node) {
             links.stats.cut += 1;
             drop(links);
-            // The rest of the connection would have a hole: it is of no use any more once the link is whole again.
+            // The stream now has a gap, so it is reset by the first chunk after the link heals.
             self.out.state.lock().is_reset = true;
             return;
         }
@@ -219,7 +219,8 @@ impl Side {
         if has_gap { self.out.end(true) } else { self.out.arrive(chunk) }
     }
 
-    /// A machine that runs says that it knows no such connection; one that is off is asked again and again.
+    /// Handles a chunk for a dead process: a running host resets the connection, whereas a host
+    /// that is powered off causes retransmissions.
     fn on_peer_dead(self) {
         if self.net.is_powered_off(self.to) {
             let is_retrying = std::mem::replace(&mut self.out.state.lock().is_reset, true);
@@ -303,7 +304,7 @@ impl AsyncWrite for ByteStream {
 }
 
 impl Drop for ByteStream {
-    /// The other side reads an end, after what is under way; if the link is whole.
+    /// Sends the end of the stream after all chunks in flight, unless the link is cut.
     fn drop(&mut self) {
         if self.0.net.links.lock().powered_off.contains(&self.0.from) {
             return;

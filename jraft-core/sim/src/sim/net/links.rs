@@ -1,4 +1,5 @@
-//! The links: who reaches whom, how fast, and what gets lost on the way. Chance is keyed by the message.
+//! The links between nodes: partitions, delay, loss and duplication. Random decisions are keyed by
+//! the message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,25 +8,27 @@ use jraft_core::message::{AppendKind, RaftRequest};
 use crate::sim::executor::{Executor, ProcessId};
 use crate::sim::rng::KeyedRng;
 
-/// How messages travel. Times in microseconds, chances in a thousand.
+/// The behaviour of the network. Times are in microseconds, probabilities per mille.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetProfile {
-    /// From, to.
+    /// The minimum and maximum delay.
     pub delay: (u64, u64),
-    /// So many take longer, up to so much.
+    /// The probability of an extra delay, and its maximum.
     pub tail: (u64, u64),
-    /// So many are lost.
+    /// The probability of loss.
     pub loss: u64,
-    /// So many arrive twice, if they are requests of Raft. A connection delivers what an application sends once.
+    /// The probability that a Raft request is duplicated. Forwarded commands never are, since a
+    /// connection delivers them at most once.
     pub duplicate: u64,
-    /// What is sent first arrives first, as on one connection.
+    /// Whether each link is FIFO, like a single connection.
     pub in_order: bool,
-    /// A node that sends to a dead one, or whose message is lost, is told so after a while.
+    /// Whether the sender gets a connection error when its request is lost or the receiver is down.
+    /// Otherwise the request times out.
     pub reports_loss: bool,
-    /// What a node can send in a second, to all others together, in bytes; 0 is without limit.
+    /// The total outgoing bandwidth of each node in bytes per second; 0 means unlimited.
     pub uplink: u64,
-    /// Heartbeats and votes wait behind entries, as on the only connection of a Java peer. Otherwise they have one of their
-    /// own.
+    /// Whether heartbeats and votes queue after entries, as on SOFAJRaft's single connection.
+    /// Otherwise they use a separate connection.
     pub one_queue: bool,
 }
 
@@ -45,53 +48,53 @@ impl Default for NetProfile {
     }
 }
 
-/// A message, as its fate sees it.
+/// The properties of a message that filters and random decisions depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageHeader {
-    /// Who sends.
+    /// The sender.
     pub from: usize,
-    /// Who shall get it.
+    /// The receiver.
     pub to: usize,
-    /// What it is.
+    /// The message type.
     pub kind: Kind,
-    /// The term it names.
+    /// The term of the request.
     pub term: u64,
-    /// The index it names.
+    /// The previous log index of AppendEntries, or the last log index of a candidate.
     pub index: u64,
 }
 
-/// What travels.
+/// A message type. The discriminants key random decisions, so their order must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A pre-vote.
+    /// A pre-vote request.
     PreVote,
     /// A vote request.
     Vote,
     /// A heartbeat.
     Heartbeat,
-    /// An empty request.
+    /// An AppendEntries probe, without entries.
     Probe,
-    /// Entries.
+    /// AppendEntries with entries.
     Append,
-    /// The leader hands over.
+    /// The TimeoutNow request of a leadership transfer.
     TimeoutNow,
-    /// Anything else.
+    /// Any other request.
     Other,
-    /// The answer to a pre-vote.
+    /// A pre-vote response.
     PreVoteResponse,
-    /// The answer to a vote request.
+    /// A vote response.
     VoteResponse,
-    /// The answer to a heartbeat.
+    /// A heartbeat response.
     HeartbeatResponse,
-    /// The answer to an empty request.
+    /// A probe response.
     ProbeResponse,
-    /// The answer to entries.
+    /// The response to entries.
     AppendResponse,
-    /// Any other answer.
+    /// Any other response.
     OtherResponse,
-    /// A command that a member of a routed group brings to the leader.
+    /// A command forwarded to the leader.
     Command,
-    /// The answer to a command.
+    /// The response to a forwarded command.
     CommandResponse,
 }
 
@@ -115,7 +118,7 @@ impl Kind {
         (Self::CommandResponse, "command-response"),
     ];
 
-    /// The kind of a request.
+    /// Returns the kind of `request`.
     pub const fn of(request: &RaftRequest) -> Self {
         match request {
             RaftRequest::RequestVote(vote) if vote.pre_vote => Self::PreVote,
@@ -130,7 +133,7 @@ impl Kind {
         }
     }
 
-    /// The kind of its answer.
+    /// Returns the kind of the matching response.
     pub const fn response(self) -> Self {
         match self {
             Self::PreVote => Self::PreVoteResponse,
@@ -143,7 +146,7 @@ impl Kind {
         }
     }
 
-    /// Whether it is short, and must not wait behind entries.
+    /// Returns whether the message must not queue after entries.
     pub const fn is_urgent(self) -> bool {
         matches!(
             self,
@@ -156,14 +159,14 @@ impl Kind {
         )
     }
 
-    /// The kind of this name.
+    /// Looks up a kind by its name in scripts.
     pub fn named(name: &str) -> Option<Self> {
         Self::NAMES.iter().find(|(_, known)| *known == name).map(|&(kind, _)| kind)
     }
 }
 
 impl MessageHeader {
-    /// The way of a request.
+    /// Returns the header of `request`.
     pub fn of(from: usize, to: usize, request: &RaftRequest) -> Self {
         let (term, index) = match request {
             RaftRequest::RequestVote(vote) => (vote.term.0, vote.last_log.index.0),
@@ -174,40 +177,40 @@ impl MessageHeader {
         Self { from, to, kind: Kind::of(request), term, index }
     }
 
-    /// The way back.
+    /// Returns the header of the response.
     pub const fn back(self) -> Self {
         Self { from: self.to, to: self.from, kind: self.kind.response(), ..self }
     }
 }
 
-/// What becomes of a message.
+/// What the network does with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// Nothing arrives.
+    /// The message is lost.
     Lost,
-    /// It arrives after so many nanoseconds, and perhaps a second time.
+    /// The message arrives after this many nanoseconds, and a duplicate after the second delay.
     Arrives(u64, Option<u64>),
-    /// A script keeps it.
+    /// A script holds the message.
     Held,
 }
 
-/// Some messages. What is empty or absent says nothing.
+/// Selects messages. An empty or absent field matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MessageFilter {
-    /// From one of these nodes.
+    /// The senders.
     pub from: Vec<usize>,
-    /// To one of these.
+    /// The receivers.
     pub to: Vec<usize>,
-    /// Of one of these kinds.
+    /// The message types.
     pub kinds: Vec<Kind>,
-    /// Of this term.
+    /// The term.
     pub term: Option<u64>,
-    /// With this index: of the entry before those that are sent, or the last one of a candidate.
+    /// The index; see [`MessageHeader::index`].
     pub index: Option<u64>,
 }
 
 impl MessageFilter {
-    /// Whether this message is one of them.
+    /// Returns whether the filter selects this message.
     pub fn matches(&self, header: &MessageHeader) -> bool {
         let among = |nodes: &[usize], node| nodes.is_empty() || nodes.contains(&node);
         among(&self.from, header.from)
@@ -218,62 +221,62 @@ impl MessageFilter {
     }
 }
 
-/// What a script does to messages.
+/// What a script rule does with matching messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleAction {
-    /// Keeps them, until it lets them go.
+    /// Holds them until the script releases them.
     Hold,
-    /// Loses them.
+    /// Drops them.
     Drop,
-    /// Nothing.
+    /// Delivers them normally.
     Pass,
 }
 
-/// What was counted.
+/// Message counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NetStats {
     /// Messages sent.
     pub sent: u64,
-    /// Lost by chance.
+    /// Messages lost at random.
     pub lost: u64,
-    /// Lost since the link was cut.
+    /// Messages dropped on a cut link.
     pub cut: u64,
-    /// Delivered twice.
+    /// Messages duplicated.
     pub duplicate: u64,
-    /// Delivered late: the tail.
+    /// Messages with an extra delay.
     pub late: u64,
-    /// Requests among those sent, by kind.
+    /// Requests sent, indexed by [`Kind`].
     pub requests: [u64; 7],
-    /// Bytes of entries in them.
+    /// Bytes of entry data in those requests.
     pub entry_bytes: u64,
 }
 
-/// See the [module](self).
+/// The state of all directed links.
 pub struct Links {
     seed: u64,
     nodes: usize,
     cut: Vec<bool>,
-    /// How messages travel.
+    /// The current network behaviour.
     pub profile: NetProfile,
-    /// What a script does to which messages: the newest one counts.
+    /// The rules of a script. The last matching rule applies.
     pub rules: Vec<(MessageFilter, RuleAction)>,
-    /// What was counted.
+    /// Message counters.
     pub stats: NetStats,
-    /// Processes whose machine lost power.
+    /// Processes whose host lost power.
     pub powered_off: BTreeSet<ProcessId>,
     seen: BTreeMap<MessageHeader, u32>,
     latest: Vec<u64>,
-    /// When the last of all messages arrives that were sent until now.
+    /// The latest arrival time of any message sent so far.
     pub last_arrival: u64,
 }
 
 impl Links {
-    /// Whether the machine of a process is down: it lost power, and no other process has started since.
+    /// Returns whether the host of `pid` lost power and has not started a new process.
     pub fn is_powered_off(&self, pid: ProcessId, executor: &Executor) -> bool {
         self.powered_off.contains(&pid) && executor.pid(pid.node).is_none()
     }
 
-    /// Links between so many nodes.
+    /// Creates the links between `nodes` nodes, all connected.
     pub fn new(seed: u64, nodes: usize, profile: NetProfile) -> Self {
         Self {
             seed,
@@ -289,23 +292,23 @@ impl Links {
         }
     }
 
-    /// Cuts a directed link, or joins it.
+    /// Cuts or restores a directed link.
     pub fn set_cut(&mut self, from: usize, to: usize, cut: bool) {
         self.cut[from * self.nodes + to] = cut;
     }
 
-    /// Whether a directed link is cut.
+    /// Returns whether a directed link is cut.
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cut[from * self.nodes + to]
     }
 
-    /// Joins everything.
+    /// Restores all links and removes all rules.
     pub fn heal(&mut self) {
         self.cut.fill(false);
         self.rules.clear();
     }
 
-    /// What becomes of a message that is sent at `now`.
+    /// Decides the delivery of a message sent at `now`.
     pub fn delivery(&mut self, header: MessageHeader, now: u64) -> Delivery {
         self.stats.sent += 1;
         if let Some(count) = self.stats.requests.get_mut(header.kind as usize) {

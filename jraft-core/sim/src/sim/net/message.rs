@@ -1,4 +1,5 @@
-//! The message level: requests and answers travel as values, each with a fate of its own.
+//! The message-level transport: requests and responses are passed as values, and each is delayed,
+//! lost or duplicated independently.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,46 +24,46 @@ use crate::sim::executor::{Executor, ProcessId};
 
 type RpcResult = Result<Response, RpcError>;
 
-/// Where the answer to a request goes: the first one that arrives counts.
+/// Receives the response to a request. Only the first response is delivered.
 type ReplySlot = Arc<Mutex<Option<oneshot::Sender<RpcResult>>>>;
 
-/// A request on its way, with what is needed to answer it.
+/// A request in flight, with its return path.
 #[derive(Clone)]
 struct Rpc {
     header: MessageHeader,
     request: Request,
-    /// How long it is on the wire.
+    /// The size on the wire.
     bytes: u64,
     caller: ProcessId,
     reply: ReplySlot,
 }
 
-/// A request or an answer that a script holds back.
+/// A request or response held by a script.
 pub struct HeldMessage {
-    /// Its way.
+    /// Identifies the message.
     pub header: MessageHeader,
-    /// What an answer says; nothing for a request.
+    /// The result of a response; empty for a request.
     pub summary: &'static str,
     deliver: Box<dyn Fn() + Send>,
 }
 
 impl HeldMessage {
-    /// Delivers it now; a script may keep a copy and do so again.
+    /// Delivers the message now. Calling this again delivers a duplicate.
     pub fn deliver(&self) {
         (self.deliver)();
     }
 }
 
-/// See the [module](self).
+/// The message-level network of a simulation.
 pub struct MessageNet {
     executor: Arc<Executor>,
     /// The links.
     pub links: Arc<Mutex<Links>>,
-    /// The lines of the nodes.
+    /// The bandwidth limits, by node.
     pub bandwidth: Vec<Bandwidth>,
     peers: Vec<PeerId>,
     ports: Mutex<Vec<Option<Port>>>,
-    /// What a script holds back, in the order in which it was sent.
+    /// The messages held by a script, in the order in which they were sent.
     pub held: Mutex<VecDeque<HeldMessage>>,
 }
 
@@ -86,7 +87,7 @@ impl Inbox {
         }
     }
 
-    /// The next parcel; between two of them other tasks may run.
+    /// Returns the next request, after yielding to other tasks.
     async fn take(&self) -> Rpc {
         let mut first = true;
         std::future::poll_fn(|context| {
@@ -106,7 +107,7 @@ impl Inbox {
 }
 
 impl MessageNet {
-    /// A network between nodes of these names.
+    /// Creates a network between `peers`.
     pub fn new(
         executor: &Arc<Executor>,
         peers: Vec<PeerId>,
@@ -124,12 +125,13 @@ impl MessageNet {
         })
     }
 
-    /// The transport of one process.
+    /// Returns the transport of process `pid`.
     pub fn factory(self: &Arc<Self>, pid: ProcessId, env: &Env) -> Arc<dyn RaftRpcFactory> {
         Arc::new(Factory { net: Arc::clone(self), pid, env: env.clone() })
     }
 
-    /// Whether the machine of a node refuses connections, since no process listens.
+    /// Returns whether the host of `to` is reachable and refuses connections, because no process
+    /// listens.
     fn refuses_connections(&self, from: usize, to: usize) -> bool {
         let links = self.links.lock();
         let last = self.ports.lock()[to].as_ref().map(|port| port.pid);
@@ -148,13 +150,13 @@ impl MessageNet {
         port.filter(|port| self.executor.is_alive(port.pid))
     }
 
-    /// On which connection a message travels to a node, or from it.
+    /// Returns the ID of the connection to or from `peer` that carries a message.
     fn connection(&self, peer: usize, header: &MessageHeader) -> u64 {
         let is_separate = header.kind.is_urgent() && !self.links.lock().profile.one_queue;
         2 * peer as u64 + u64::from(is_separate)
     }
 
-    /// It leaves its node, as soon as the line is free for it. Nothing flows into a cut.
+    /// Queues a request on the sender's uplink. A request on a cut link uses no bandwidth.
     fn post(self: &Arc<Self>, rpc: Rpc) {
         let MessageHeader { from, to, .. } = rpc.header;
         if self.links.lock().is_cut(from, to) {
@@ -175,7 +177,7 @@ impl MessageNet {
             links.delivery(header, now)
         };
         match delivery {
-            Delivery::Lost => self.report_loss(&rpc, "the message was lost"),
+            Delivery::Lost => self.report_loss(&rpc, "message lost"),
             Delivery::Held => {
                 let net = Arc::clone(self);
                 let deliver = Box::new(move || net.arrive(rpc.clone()));
@@ -200,15 +202,15 @@ impl MessageNet {
     fn dispatch(self: &Arc<Self>, rpc: Rpc) {
         let MessageHeader { from, to, .. } = rpc.header;
         if self.links.lock().is_cut(from, to) {
-            return self.report_loss(&rpc, "the link was cut");
+            return self.report_loss(&rpc, "link cut");
         }
         match self.port(to) {
             Some(port) => port.inbox.push(rpc),
-            None => self.report_loss(&rpc, "nobody listens"),
+            None => self.report_loss(&rpc, "no listener"),
         }
     }
 
-    /// The caller learns that its connection is gone, if the network is of that kind.
+    /// Fails the call with a connection error, if the profile reports losses.
     fn report_loss(self: &Arc<Self>, rpc: &Rpc, why: &str) {
         let header = rpc.header;
         let links = self.links.lock();
@@ -259,13 +261,13 @@ impl MessageNet {
         if self.executor.is_alive(rpc.caller)
             && let Some(reply) = rpc.reply.lock().take()
         {
-            // The caller may have given up.
+            // The caller may have timed out.
             drop(reply.send(response));
         }
     }
 }
 
-/// The task of a port: hands one request after the other to the node.
+/// Dispatches the requests that arrive at a port, in order.
 async fn serve(net: Arc<MessageNet>, port: Port, services: Services) {
     loop {
         let rpc = port.inbox.take().await;
@@ -307,7 +309,7 @@ impl RaftRpcFactory for Factory {
     }
 }
 
-/// Open as long as its process lives.
+/// A port that stays open until its process ends.
 struct OpenPort(Endpoint);
 
 impl RpcListener for OpenPort {
@@ -367,7 +369,7 @@ impl RaftClientService for Client {
         Box::pin(async move {
             match response.await? {
                 Response::Raft(response) => Ok(response),
-                Response::User(_) => unreachable!("an answer is of the kind of its request"),
+                Response::User(_) => unreachable!("user response to a Raft request"),
             }
         })
     }
@@ -382,7 +384,7 @@ impl RaftClientService for Client {
         Box::pin(async move {
             match response.await? {
                 Response::User(response) => Ok(response),
-                Response::Raft(_) => unreachable!("an answer is of the kind of its request"),
+                Response::Raft(_) => unreachable!("Raft response to a user request"),
             }
         })
     }

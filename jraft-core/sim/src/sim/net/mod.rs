@@ -1,5 +1,5 @@
-//! The network: links between nodes, what happens to what travels on them, and two transports over it: messages, and bytes
-//! through the real codec.
+//! The simulated network: lossy links, and two transports over them. [`message`] passes values, and
+//! [`bytes`] carries the real wire format.
 
 pub mod bandwidth;
 pub mod bytes;

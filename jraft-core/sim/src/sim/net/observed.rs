@@ -1,4 +1,4 @@
-//! A transport that shows all messages of a node to the checks and the trace. Another transport carries them.
+//! A transport wrapper that reports every Raft message to the [`Observer`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,17 +21,17 @@ use crate::sim::rng::KeyedRng;
 
 /// The transport of one process.
 pub struct ObservedTransport {
-    /// Carries the messages.
+    /// The underlying transport.
     pub inner: Arc<dyn RaftRpcFactory>,
-    /// Is shown the messages.
+    /// Receives the messages.
     pub observer: Arc<Observer>,
     /// The process.
     pub pid: ProcessId,
-    /// Its clock.
+    /// The clock of the process.
     pub clock: Arc<dyn Clock>,
-    /// Whether it neither sends nor reads the fields that SOFAJRaft lacks.
+    /// Whether to emulate SOFAJRaft by stripping protocol extensions.
     pub is_sofajraft: bool,
-    /// Where it leaves what answers its requests.
+    /// Receives the node's request handler, so that faults can call it directly.
     pub(crate) server: Arc<Mutex<Option<ServerRef>>>,
 }
 
@@ -95,7 +95,8 @@ impl RaftClientService for Client {
         self.inner.invoke(to, request, timeout)
     }
 
-    /// One of ten answers is a refusal, though the process lives: a proxy or a firewall may say so.
+    /// Reports a refused connection for 10% of the probes of a live peer, as a proxy or firewall
+    /// might.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let (observer, node, tried) = (Arc::clone(&self.observer), self.pid.node, self.clock.now());
         let false_positive = KeyedRng::new(observer.executor.seed, 78)

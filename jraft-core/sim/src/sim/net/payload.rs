@@ -1,4 +1,4 @@
-//! What nodes send each other: requests of Raft, and commands that a member of a routed group brings to its leader.
+//! The payloads of the message-level transport: Raft RPCs and forwarded commands.
 
 use std::sync::Arc;
 
@@ -9,21 +9,19 @@ use jraft_core::{RaftError, Status};
 
 use super::links::{Kind, MessageHeader};
 
-/// A request.
 #[derive(Clone)]
 pub(super) enum Request {
     Raft(RaftRequest),
     User(UserMessage),
 }
 
-/// What is answered.
 #[derive(Clone)]
 pub(super) enum Response {
     Raft(RaftResponse),
     User(UserMessage),
 }
 
-/// About the bytes of a request or an answer without entries.
+/// The approximate size of a request or response without entries.
 pub(super) const HEADER_BYTES: u64 = 150;
 
 impl Request {
@@ -34,7 +32,7 @@ impl Request {
         }
     }
 
-    /// About its bytes: each entry has a few beside its own.
+    /// Returns the approximate size on the wire, including an overhead per entry.
     pub(super) fn length(&self) -> u64 {
         match self {
             Self::Raft(RaftRequest::AppendEntries(append)) => {
@@ -51,7 +49,7 @@ impl Request {
     }
 }
 
-/// The two sides of a node that answer.
+/// The request handlers of a node.
 #[derive(Clone)]
 pub(super) struct Services {
     pub(super) raft: Arc<dyn RaftServerService>,
@@ -67,7 +65,10 @@ impl Services {
             }
             Request::User(UserMessage { name, body }) => {
                 let Some(processor) = self.user.find(&name) else {
-                    return ready(Err(Status::new(RaftError::ENOENT, format!("no {name} here"))));
+                    return ready(Err(Status::new(
+                        RaftError::ENOENT,
+                        format!("no processor for {name}"),
+                    )));
                 };
                 let (reply, response) = Replier::channel();
                 processor.handle(UserRequest::new(body), reply);
@@ -78,7 +79,7 @@ impl Services {
 }
 
 impl Response {
-    /// What a script calls it.
+    /// Returns the result as scripts print it.
     pub(super) const fn summary(&self) -> &'static str {
         let is_accepted = match self {
             Self::Raft(RaftResponse::RequestVote(response)) => response.granted,

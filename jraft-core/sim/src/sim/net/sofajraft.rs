@@ -1,11 +1,12 @@
-//! What a member that runs SOFAJRaft leaves out of its messages, and does not read in those of others: all fields that only this library has.
+//! Emulates a SOFAJRaft member by stripping this library's protocol extensions from the messages
+//! that it sends and receives.
 
 use std::sync::Arc;
 
 use jraft_core::message::{EntryBatch, RaftRequest, RaftResponse};
 use jraft_core::storage::LogEntry;
 
-/// A request without those fields.
+/// Removes the extension fields from a request.
 pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
     match &mut request {
         RaftRequest::RequestVote(vote) => {
@@ -37,7 +38,8 @@ fn strip_entry(mut entry: LogEntry) -> LogEntry {
     entry
 }
 
-/// The same, as the member reads it. It votes for each candidate that would found a group.
+/// Removes the extension fields from an inbound request, and sets `needs_all`, because SOFAJRaft
+/// votes for any candidate that would bootstrap a group.
 pub fn strip_inbound_request(request: RaftRequest) -> RaftRequest {
     let mut request = strip_request(request);
     if let RaftRequest::RequestVote(vote) = &mut request {
@@ -46,7 +48,7 @@ pub fn strip_inbound_request(request: RaftRequest) -> RaftRequest {
     request
 }
 
-/// An answer without those fields.
+/// Removes the extension fields from a response.
 pub const fn strip_response(mut response: RaftResponse) -> RaftResponse {
     match &mut response {
         RaftResponse::RequestVote(vote) => (vote.incarnation, vote.rejection) = (0, None),

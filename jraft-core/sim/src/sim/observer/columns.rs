@@ -1,25 +1,25 @@
-//! A table for a person: one column a node, one line an event, as wide as it must be and as a screen allows.
+//! Formats events as a text table with one column per node and one row per event.
 
 use std::fmt::Write as _;
 
-/// Something that happened to a node, or to all.
+/// One event of the timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// Nanoseconds of the world.
+    /// Simulated time in nanoseconds.
     pub at: u64,
-    /// Whose column it stands in; none: it takes the whole line.
+    /// The node's column, or `None` for a global event that spans the row.
     pub node: Option<usize>,
-    /// What.
+    /// The description.
     pub text: String,
 }
 
-/// The width of a table that need not be wider.
+/// The target width of a table, in characters.
 const MAX_WIDTH: usize = 160;
 
-/// Columns do not get narrower, however many there are.
+/// Columns are not shrunk below this width, even if the table exceeds [`MAX_WIDTH`].
 const MIN_COLUMN_WIDTH: usize = 16;
 
-/// The table of these lines. What is too long for its column is cut; what takes a whole line is not.
+/// Renders `lines`. Cells are truncated to their column; global events are not truncated.
 pub fn table<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line> + Clone) -> String {
     let widths = widths(headers, lines.clone());
     let total = widths.iter().map(|width| width + 3).sum::<usize>();
@@ -62,7 +62,8 @@ fn truncated(cell: &str, width: usize) -> String {
     prefix
 }
 
-/// What each column would like to have, less what is too much, taken from the widest.
+/// Returns the column widths: that of the longest cell, with any excess over [`MAX_WIDTH`] taken
+/// from the widest columns.
 fn widths<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line>) -> Vec<usize> {
     let mut widths: Vec<usize> = headers.iter().map(|header| header.chars().count()).collect();
     for line in lines {

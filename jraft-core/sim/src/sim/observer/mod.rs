@@ -1,4 +1,4 @@
-//! Shows each event to the checks, the timeline and the trace.
+//! Passes each event to the invariant checks, the timeline and the trace.
 
 pub mod columns;
 pub mod timeline;
@@ -18,37 +18,37 @@ use super::workload::machine::Table;
 use super::workload::requests::Requests;
 use crate::checks::{Judge, Seen};
 
-/// See the [module](self).
+/// Dispatches events, and tracks the running nodes.
 pub struct Observer {
-    /// Time and tasks of the simulated world.
+    /// The executor.
     pub executor: Arc<Executor>,
-    /// The checks.
+    /// The invariant checks.
     pub checker: Mutex<Judge>,
-    /// The events, for a person to read.
+    /// The human-readable events.
     pub timeline: Timeline,
-    /// The events, for other programs.
+    /// The machine-readable events.
     pub trace: Trace,
-    /// The requests of clients, in a routed group.
+    /// The client requests of a forwarding group.
     pub requests: Option<Requests>,
-    /// The state machines of an application, if there is one.
+    /// The checker of the application under test, if there is one.
     pub app_checker: OnceLock<AppChecker>,
     nodes: Mutex<Vec<Option<Registered>>>,
 }
 
-/// A process that has made its node.
+/// A process that has created its node.
 struct Registered {
     pid: ProcessId,
     node: Node,
-    /// Where clients of a routed group bring their commands, as soon as it has started.
+    /// The handle for client commands, once a forwarding service has started.
     forwarder: Option<RawHandle>,
-    /// What its state machine shows.
+    /// The published state of its state machine.
     table: Arc<Mutex<Table>>,
-    /// How many decisions it had taken when it was looked at last.
+    /// The node's iteration count at the last inspection.
     steps: Option<u64>,
 }
 
 impl Observer {
-    /// A watch over a world.
+    /// Creates the observer of a world.
     pub fn new(
         executor: Arc<Executor>,
         checker: Judge,
@@ -68,20 +68,20 @@ impl Observer {
         })
     }
 
-    /// The process has made its node.
+    /// Registers the node of a process.
     pub fn register_node(&self, pid: ProcessId, node: Node, table: Arc<Mutex<Table>>) {
         self.nodes.lock()[pid.node] =
             Some(Registered { pid, node, forwarder: None, table, steps: None });
     }
 
-    /// The process takes commands of clients.
+    /// Registers the handle through which a process accepts client commands.
     pub fn set_forwarder(&self, pid: ProcessId, forwarder: RawHandle) {
         if let Some(registered) = self.nodes.lock()[pid.node].as_mut().filter(|it| it.pid == pid) {
             registered.forwarder = Some(forwarder);
         }
     }
 
-    /// Where clients of a routed group bring their commands to this node, if it is up.
+    /// Returns the process and the command handle of a running forwarding node.
     pub fn forwarder(&self, node: usize) -> Option<(ProcessId, RawHandle)> {
         let nodes = self.nodes.lock();
         let registered =
@@ -89,13 +89,13 @@ impl Observer {
         Some((registered.pid, registered.forwarder.clone()?))
     }
 
-    /// The process is gone.
+    /// Unregisters a node whose process has ended.
     pub fn unregister_node(&self, node: usize) {
         let removed = self.nodes.lock()[node].take();
         drop(removed);
     }
 
-    /// The handle of a node that is up.
+    /// Returns the handle of a running node.
     pub fn node(&self, node: usize) -> Option<Node> {
         let nodes = self.nodes.lock();
         let registered =
@@ -103,7 +103,7 @@ impl Observer {
         registered.map(|registered| registered.node.clone())
     }
 
-    /// The state of a process that is up.
+    /// Returns the state of a live process.
     pub fn table(&self, pid: ProcessId) -> Option<Table> {
         let nodes = self.nodes.lock();
         let registered = nodes[pid.node].as_ref()?;
@@ -111,7 +111,7 @@ impl Observer {
         is_alive.then(|| registered.table.lock().clone())
     }
 
-    /// Shows an event to the trace and the checks. A violation ends the run.
+    /// Passes an event to the trace and the checks. A violation ends the run.
     pub fn see(&self, seen: &Seen<'_>) {
         self.trace.observe(self.executor.now(), seen);
         let mut checker = self.checker.lock();
@@ -121,7 +121,7 @@ impl Observer {
         }
     }
 
-    /// The handle of a node that is up, if it has taken a decision since the last call.
+    /// Returns the handle of a running node if it has run an iteration since the last call.
     fn changed_node(&self, node: usize) -> Option<Node> {
         let mut nodes = self.nodes.lock();
         let registered =
@@ -130,8 +130,8 @@ impl Observer {
         (registered.steps.replace(steps) != Some(steps)).then(|| registered.node.clone())
     }
 
-    /// Looks at the state of a node, if it has decided something since the last look. It must not be deciding at the moment, since
-    /// it holds its lock then.
+    /// Checks the state of a node if it may have changed. Must not be called during an iteration of
+    /// that node, which holds its lock.
     pub fn check_node(&self, node: usize) {
         let Some(handle) = self.changed_node(node) else { return };
         handle.inspect(|inside| {
@@ -140,7 +140,7 @@ impl Observer {
         });
     }
 
-    /// A request leaves a node.
+    /// Reports that a node sent a request.
     pub fn request_sent(&self, pid: ProcessId, request: &RaftRequest) {
         if self.executor.is_alive(pid) {
             self.check_node(pid.node);
@@ -149,14 +149,14 @@ impl Observer {
         }
     }
 
-    /// A request reaches a node.
+    /// Reports that a node received a request.
     pub fn request_received(&self, pid: ProcessId, request: &RaftRequest) {
         if self.executor.is_alive(pid) {
             self.see(&Seen::Hears { node: pid.node, request });
         }
     }
 
-    /// The answer to a request that arrived at `heard` leaves a node.
+    /// Reports that a node responded to a request that it received at time `heard`.
     pub fn response_sent(
         &self,
         pid: ProcessId,
@@ -171,7 +171,7 @@ impl Observer {
         }
     }
 
-    /// The answer to a request reaches the node that sent it.
+    /// Reports that a node received a response.
     pub fn response_received(&self, pid: ProcessId, request: &RaftRequest, answer: &RaftResponse) {
         if self.executor.is_alive(pid) {
             self.see(&Seen::Answered { node: pid.node, request, answer });

@@ -1,4 +1,4 @@
-//! The timeline of a run, for a person: one column a node, one line an event.
+//! The human-readable timeline of a run, with one column per node and one row per event.
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -14,10 +14,10 @@ use parking_lot::Mutex;
 use super::columns::{self, Line};
 use crate::sim::executor::Executor;
 
-/// What is kept: the last so many lines.
+/// Only the last `MAX_LINES` lines are kept.
 const MAX_LINES: usize = 100_000;
 
-/// What is shown to who does not say how much.
+/// The number of lines that `Display` prints.
 const DEFAULT_LINES: usize = 400;
 
 struct Lines {
@@ -27,17 +27,18 @@ struct Lines {
     lines: std::collections::VecDeque<Line>,
 }
 
-/// Writes nothing unless it is switched on: text costs. Clones share their lines.
+/// The recorded events. Recording is optional, because formatting is slow. Clones share their
+/// lines.
 #[derive(Clone)]
 pub struct Timeline(Option<Arc<Mutex<Lines>>>);
 
 impl Timeline {
-    /// A timeline that keeps nothing.
+    /// Creates a timeline that records nothing.
     pub const fn off() -> Self {
         Self(None)
     }
 
-    /// A timeline of nodes with these names.
+    /// Creates a timeline for these nodes.
     pub fn of(names: &[PeerId]) -> Self {
         let roles = vec![None; names.len()];
         let confs = vec![LogId::NONE; names.len()];
@@ -45,14 +46,14 @@ impl Timeline {
         Self(Some(Arc::new(Mutex::new(lines))))
     }
 
-    /// Something that happens to a node, or to the world.
+    /// Records an event of `node`, or a global event for `None`.
     pub fn note(&self, at: u64, node: Option<usize>, text: impl FnOnce() -> String) {
         if let Some(lines) = &self.0 {
             lines.lock().push(Line { at, node, text: text() });
         }
     }
 
-    /// Where a node writes its log lines: they become lines here.
+    /// Returns a logger that writes to the column of `node`.
     pub fn logger(&self, executor: &Arc<Executor>, node: usize) -> slog::Logger {
         match &self.0 {
             None => slog::Logger::root(slog::Discard, slog::o!()),
@@ -74,7 +75,7 @@ impl Timeline {
         }
         let conf = inspector.conf();
         if std::mem::replace(&mut lines.confs[node], conf.id) != conf.id {
-            let before = if conf.is_stable() { "" } else { " before " };
+            let before = if conf.is_stable() { "" } else { " joint with " };
             let text = format!("members {}{before}{}", conf.conf, conf.old_conf);
             lines.push(Line { at, node: Some(node), text });
         }
@@ -94,14 +95,14 @@ impl Timeline {
         self.note(at, Some(node), || format_response(request, response));
     }
 
-    /// The names of the nodes, and all lines.
+    /// Returns the node IDs and all lines.
     pub fn lines(&self) -> (Vec<PeerId>, Vec<Line>) {
         let Some(lines) = &self.0 else { return Default::default() };
         let lines = lines.lock();
         (lines.names.clone(), lines.lines.iter().cloned().collect())
     }
 
-    /// The last lines, in columns.
+    /// Renders the last `last` lines as a table.
     pub fn show(&self, last: usize) -> String {
         let Some(lines) = &self.0 else { return String::new() };
         let lines = lines.lock();
@@ -144,14 +145,27 @@ impl slog::Drain for Drain {
     type Err = slog::Never;
 
     fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
-        let text = format!("\"{}\"", record.msg());
+        let mut fields = Fields(String::new());
+        // Formatting into a string cannot fail.
+        let _ = slog::KV::serialize(&record.kv(), record, &mut fields);
+        let text = format!("\"{}\"{}", record.msg(), fields.0);
         let (lines, executor) = &*self.world;
         lines.lock().push(Line { at: executor.now(), node: Some(self.node), text });
         Ok(())
     }
 }
 
-/// A request in a few words: `Vote b 3 last 7@2`.
+/// Collects the key-value fields of a log record, which `slog` visits in reverse order.
+struct Fields(String);
+
+impl slog::Serializer for Fields {
+    fn emit_arguments(&mut self, key: slog::Key, value: &fmt::Arguments<'_>) -> slog::Result {
+        self.0.insert_str(0, &format!(" {key}={value}"));
+        Ok(())
+    }
+}
+
+/// Formats a request, such as `Vote b:1 t3 last 7@2`.
 pub fn format_request(request: &RaftRequest) -> String {
     match request {
         RaftRequest::RequestVote(vote) => {
@@ -160,7 +174,7 @@ pub fn format_request(request: &RaftRequest) -> String {
         }
         RaftRequest::AppendEntries(append) => {
             let kind = match append.kind {
-                AppendKind::Heartbeat => "Beat",
+                AppendKind::Heartbeat => "Heartbeat",
                 AppendKind::Probe => "Probe",
                 AppendKind::Entries => "Append",
             };
@@ -179,13 +193,13 @@ pub fn format_request(request: &RaftRequest) -> String {
     }
 }
 
-/// `7@2`: index and term.
+/// Formats a log ID as `index@term`.
 fn format_id(id: LogId) -> String {
     format!("{}@{}", id.index, id.term)
 }
 
 fn format_response(request: &RaftRequest, response: &RaftResponse) -> String {
-    let verdict = |verdict: bool| if verdict { "yes" } else { "no" };
+    let verdict = |verdict: bool| if verdict { "ack" } else { "nack" };
     match (request, response) {
         (RaftRequest::RequestVote(vote), RaftResponse::RequestVote(response)) => {
             let kind = if vote.pre_vote { "prevote" } else { "vote" };
@@ -207,6 +221,6 @@ fn format_response(request: &RaftRequest, response: &RaftResponse) -> String {
         (RaftRequest::ReadIndex(read), RaftResponse::ReadIndex(response)) => {
             format!("index {} to {}", response.index, read.server)
         }
-        _ => "answers".to_owned(),
+        _ => "responds".to_owned(),
     }
 }

@@ -1,5 +1,5 @@
-//! Plans for the state machine of an application. What can hurt it happens often: processes that die, snapshots, new leaders. Faults that
-//! only hurt the library are left out; `swarm.rs` has them.
+//! Generates plans for testing an application. Crashes, snapshots and leader changes are frequent.
+//! Faults that only exercise the library are left to `swarm.rs`.
 
 use super::{Action, CrashMode, Event, Load, Plan};
 use crate::sim::executor::scheduler::Policy;
@@ -7,7 +7,7 @@ use crate::sim::fault::points::SNAPSHOT_POINTS;
 use crate::sim::net::links::NetProfile;
 use crate::sim::rng::SimRng;
 
-/// The plan of a seed.
+/// Generates the plan for `seed`.
 pub fn app_plan(seed: u64) -> Plan {
     let mut rng = SimRng::new(seed, "guest");
     let nodes = rng.choose(&[3, 3, 3, 3, 5]);
@@ -47,8 +47,8 @@ pub fn app_plan(seed: u64) -> Plan {
     plan
 }
 
-/// The plan of a seed for clients that run code of their application, one on each member. In many groups members soon give a command up. So clients
-/// are often told that nobody knows what became of it: their code must be right then, too.
+/// Generates the plan for `seed` with one application client on each member. Most of these plans
+/// have a short RPC timeout, so the clients must often handle unknown outcomes.
 pub fn session_plan(seed: u64) -> Plan {
     let mut plan = app_plan(seed);
     let mut rng = SimRng::new(seed, "sessions");
@@ -59,7 +59,8 @@ pub fn session_plan(seed: u64) -> Plan {
     plan
 }
 
-/// Snapshots are frequent, and the log is short: who restarts or lags behind gets a snapshot.
+/// Returns options with frequent snapshots and no log retention, so that a restarted or lagging
+/// member installs a snapshot.
 fn options(rng: &mut SimRng) -> Vec<(String, String)> {
     let all = [
         ("election_timeout_ms", 200),

@@ -1,4 +1,7 @@
-//! A plan: everything that a run does, as data and as text. The same plan is the same run, on any machine.
+//! Plans: complete descriptions of a run, as data and as text. A plan produces the same run on any
+//! machine.
+//!
+//! [`swarm`] and [`app`] generate plans from seeds, and [`shrink`] minimizes a failing plan.
 
 pub mod app;
 pub mod options;
@@ -11,163 +14,166 @@ use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 use crate::sim::storage::log::DiskLatency;
 
-/// What is left of a disk when a node dies.
+/// How a node crashes, which determines what remains on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashMode {
-    /// The process ends: what it wrote is there, synced or not, and a later power loss may still take it.
+    /// The process is killed. Unsynced writes survive, but a later power failure can still lose
+    /// them.
     Kill,
-    /// The power goes: what was not synced is gone.
+    /// Power failure: all unsynced writes are lost.
     Power,
-    /// The power goes: of what was not synced, any part is there; chosen by the number.
+    /// Power failure with torn writes: this seed selects the unsynced data that survives.
     Tear(u64),
 }
 
-/// Something that happens at a time.
+/// A fault or an operator action. Unless noted otherwise, the first field is the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// The node dies.
+    /// Crashes the node.
     Crash(usize, CrashMode),
-    /// It dies when it passes this point for the `n`-th time from now on.
+    /// Crashes the node at the `n`-th hit of the named crash point from now on.
     CrashAt(usize, CrashMode, u64, String),
-    /// It dies before its `n`-th operation on its disk from now on.
+    /// Crashes the node before its `n`-th disk operation from now on.
     CrashAtOp(usize, CrashMode, u64),
-    /// It starts, if it is down.
+    /// Starts the node if it is down, or restarts it if it has failed.
     Boot(usize),
-    /// It shuts down in good order.
+    /// Shuts the node down gracefully.
     Stop(usize),
-    /// It stands still for so many microseconds.
+    /// Pauses the process for this many microseconds.
     Pause(usize, u64),
-    /// Its disk answers nothing for so many microseconds.
+    /// Stalls the disk for this many microseconds.
     StallDisk(usize, u64),
-    /// Nothing gets from the first to the second.
+    /// Cuts the directed link from the first node to the second.
     Cut(usize, usize),
-    /// It does again.
+    /// Restores that directed link.
     Reconnect(usize, usize),
-    /// The node reaches nobody.
+    /// Cuts all links of the node.
     Isolate(usize),
-    /// Those whose bit is set reach each other, and the rest each other.
+    /// Partitions the nodes in this bit mask from the others.
     Split(u64),
-    /// Two halves, and one node that both reach.
+    /// Partitions the group into two halves that are both connected to this node.
     Bridge(usize),
-    /// All links are whole.
+    /// Restores all links.
     Heal,
-    /// The next sync of its disk fails; what it should have written is lost without a word, or not.
+    /// Fails the next fsync. If `true`, the unsynced data is also silently lost.
     FailSync(usize, bool),
-    /// The next write of its disk fails.
+    /// Fails the next disk write.
     FailWrite(usize),
-    /// A read of its disk fails: 1 for the next one.
+    /// Fails the `n`-th disk read from now on.
     FailRead(usize, u64),
-    /// Its state machine fails when it gets entries, or panics.
+    /// Fails the state machine on its next batch: with a panic if `true`, otherwise with an error.
     FailMachine(usize, bool),
-    /// Its disk has room for so many more bytes.
+    /// Limits the free disk space to this many bytes.
     FreeSpace(usize, u64),
-    /// From now on its disk takes so many microseconds for each sync.
+    /// Sets the maximum fsync latency to this many microseconds.
     SlowDisk(usize, u64),
-    /// Its clock runs fast by so many parts per million.
+    /// Sets the clock drift in parts per million.
     Drift(usize, i64),
-    /// Its clock jumps ahead by so many microseconds.
+    /// Moves the clock forward by this many microseconds.
     ClockJump(usize, u64),
-    /// Somebody sets its date: it is ahead by so many milliseconds more. The time between two events stays the same.
+    /// Moves the wall clock by this many milliseconds. The monotonic clock is unaffected.
     SkewWallClock(usize, i64),
-    /// Minutes or years pass for all at once: until the state machine of an application wants to be woken, or an hour.
+    /// Advances all wall clocks to the application's next wakeup, or by an hour if it has none.
     AdvanceToWakeup,
-    /// A bit of a part of its data directory flips, if it is down; which one, is told by the number.
+    /// Flips a bit, selected by the number, in a part of the data directory. The node must be down.
     FlipBit(usize, String, u64),
-    /// A part of its data directory is lost while it is down.
+    /// Deletes a part of the data directory. The node must be down.
     DeletePart(usize, String),
-    /// Another group of the same name takes it for a member.
+    /// Sends the node requests from another group with the same name.
     ForeignGroup(usize),
-    /// It loses its disk, and starts again with an empty one, if all others know which data directory it had. At most one node does.
+    /// Erases the disk and restarts the node, if the other voters know its incarnation and no other
+    /// node is awaiting readmission.
     Wipe(usize),
-    /// Its data directory is copied. One such copy is put back when the faults are over.
+    /// Backs up the data directory. One backup is restored after the fault phase.
     Backup(usize),
-    /// Its owner asks it for a snapshot.
+    /// Requests a snapshot.
     Snapshot(usize),
-    /// Whoever leads is asked to hand over to this node; and this node, if it leads, to the best follower.
+    /// Requests a leadership transfer to the node, or to the best follower if it is the leader.
     Transfer(usize),
-    /// Its connections to others end, though it lives.
+    /// Closes the outgoing connections of a running node.
     Disconnect(usize),
-    /// Whoever leads is asked to make these the voters, and these the learners.
+    /// Requests a membership change to these voters and learners.
     Members(Vec<usize>, Vec<usize>),
-    /// All nodes die at once.
+    /// Crashes all nodes at once.
     Blackout(CrashMode),
 }
 
-/// An action and its time, in microseconds of the world.
+/// A scheduled action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// When.
+    /// The simulated time in microseconds.
     pub at: u64,
-    /// What.
+    /// The action.
     pub action: Action,
 }
 
-/// What clients do.
+/// The client workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Load {
-    /// So many clients, one operation each at a time.
+    /// The number of clients, each with one operation in flight.
     pub clients: u64,
-    /// On so many registers, and as many counters.
+    /// The number of registers, and of counters.
     pub keys: u64,
-    /// With so many microseconds between two operations: from, to.
+    /// The minimum and maximum time between operations, in microseconds.
     pub think: (u64, u64),
     /// Bytes of padding in each command.
     pub payload: u64,
-    /// How long a client waits for an answer, in milliseconds.
+    /// The client timeout.
     pub timeout_ms: u64,
-    /// Whether they read without an entry in the log, from any node. Otherwise reads are entries, as in plans that are older
-    /// than the other way.
+    /// Whether reads use ReadIndex on any node. Otherwise they go through the log, as in older
+    /// plans.
     pub read_index: bool,
 }
 
-/// See the [module](self).
+/// The settings and the events of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// What the plan is for: lines of text.
+    /// Comment lines that describe the plan.
     pub comments: Vec<String>,
-    /// What chance depends on.
+    /// The seed of all random decisions during the run.
     pub seed: u64,
-    /// How many nodes.
+    /// The number of nodes, from 1 to 7.
     pub nodes: usize,
-    /// How many of them, the last ones, are learners.
+    /// The number of learners, which are the last nodes.
     pub learners: usize,
-    /// How many of them, the last ones, do not belong to the group at first.
+    /// The number of nodes outside the initial configuration, which are the last nodes.
     pub non_members: usize,
-    /// The priorities of the nodes; those that are missing have none.
+    /// Election priorities by node. Nodes without an entry have priorities disabled.
     pub priorities: Vec<i32>,
-    /// The nodes that neither send nor read the fields that SOFAJRaft lacks.
+    /// The nodes that emulate SOFAJRaft by stripping protocol extensions.
     pub sofajraft: Vec<usize>,
-    /// Whether all members take commands, and bring them to the leader. Clients send to any of them, and repeat requests.
+    /// Whether this is a forwarding group. Clients then send commands to any member, and retry
+    /// them.
     pub forwarding: bool,
-    /// Whether messages travel as bytes, through the real codec.
+    /// Whether messages pass through the real codec and transport.
     pub wire: bool,
-    /// In which order tasks run.
+    /// The task scheduling policy.
     pub policy: Policy,
-    /// How messages travel.
+    /// The network behaviour.
     pub net: NetProfile,
-    /// How fast disks are.
+    /// The disk latency.
     pub disk: DiskLatency,
-    /// Whether nodes save snapshots, and compact their logs.
+    /// Whether nodes save snapshots and compact their logs.
     pub snapshots: bool,
-    /// The size of the log's segments.
+    /// The log segment size in bytes.
     pub segment: u64,
-    /// By how many parts per million each clock runs fast.
+    /// Clock drift by node, in parts per million.
     pub drifts: Vec<i64>,
-    /// Options of the nodes, by name.
+    /// Options for all nodes, as name and value.
     pub options: Vec<(String, String)>,
-    /// Options that only one node has: the node, the name and the value.
+    /// Options for single nodes, as node, name and value.
     pub node_overrides: Vec<(usize, String, String)>,
-    /// What clients do.
+    /// The client workload.
     pub load: Load,
-    /// How long things go wrong, in milliseconds; then everything is healed.
+    /// The duration of the fault phase.
     pub fault_ms: u64,
-    /// Before all is healed, a majority of the voters must do alone: the rest stays down or cut off, by chance of the seed.
+    /// Whether to run the phase in which only a quorum is healthy.
     pub healthy_quorum: bool,
-    /// At the end all members are lost but so many, which go on alone.
+    /// The number of members that survive a permanent quorum loss at the end; 0 skips that phase.
     pub survivors: usize,
-    /// What happens.
+    /// The scheduled actions.
     pub events: Vec<Event>,
-    /// The invariant that broke when this plan was written.
+    /// The invariant that was violated when the plan was saved.
     pub expect: Option<String>,
 }
 
@@ -209,7 +215,7 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// Whether no machine loses power and no disk loses what it was told to write: processes die, and that is all.
+    /// Returns whether no action loses unsynced data, so that the only crashes are process kills.
     pub fn kills_only(&self) -> bool {
         let kills = |event: &Event| match &event.action {
             Action::Crash(_, mode)
@@ -222,14 +228,14 @@ impl Plan {
         self.events.iter().all(kills)
     }
 
-    /// Whether a node may refuse to start from then on.
+    /// Returns whether the plan corrupts a disk, after which a node may refuse to start.
     pub fn damages_disk(&self) -> bool {
         let damages =
             |event: &Event| matches!(event.action, Action::FlipBit(..) | Action::DeletePart(..));
         self.events.iter().any(damages)
     }
 
-    /// Whether not all nodes are members all the time.
+    /// Returns whether any node is outside the configuration at some time.
     pub fn changes_members(&self) -> bool {
         let changes = |event: &Event| {
             matches!(event.action, Action::Members(..) | Action::Wipe(_) | Action::Backup(_))
@@ -239,7 +245,7 @@ impl Plan {
 }
 
 impl Action {
-    /// The nodes that it names.
+    /// Returns the nodes that the action refers to.
     pub fn nodes(&self) -> Vec<usize> {
         match self {
             Self::Cut(from, to) | Self::Reconnect(from, to) => vec![*from, *to],

@@ -1,24 +1,24 @@
-//! The options of a plan's nodes. Members may have different ones.
+//! Builds the node options of a plan, which may differ between members.
 
 use jraft_core::NodeOptions;
 
 use super::Plan;
 
-/// The options of a node.
+/// Returns the options of `node`.
 ///
 /// # Errors
-/// What is wrong with which option.
+/// Describes the unknown or invalid option.
 pub fn node_options(plan: &Plan, node: usize) -> Result<NodeOptions, String> {
     let own = plan.node_overrides.iter().filter(|(of, ..)| *of == node);
     let all = plan.options.iter().map(|(name, value)| (name, value));
     set_all(all.chain(own.map(|(_, name, value)| (name, value))))
 }
 
-/// The options with which checks judge all nodes: the shortest time after which one may stand for election, and the longest that it may
-/// take until each has.
+/// Returns the options that the checks assume for all nodes. Their election timeout range covers
+/// the ranges of all nodes.
 ///
 /// # Errors
-/// As [`node_options`].
+/// Describes the unknown or invalid option.
 pub fn check_options(plan: &Plan) -> Result<NodeOptions, String> {
     let mut options = set_all(plan.options.iter().map(|(name, value)| (name, value)))?;
     let mut longest = 0;

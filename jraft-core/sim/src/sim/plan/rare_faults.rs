@@ -1,12 +1,12 @@
-//! Rare faults, which only a few seeds have. Each has a random stream of its own, so that the plans of all other seeds stay as
-//! they were before the fault was added.
+//! Adds faults and features that only some seeds have. Each uses its own random stream, so adding
+//! one does not change the plans of the seeds that do not select it.
 
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::fault::corruption::PARTS;
 use crate::sim::fault::points::SNAPSHOT_POINTS;
 use crate::sim::rng::SimRng;
 
-/// Gives some plans what the plans of most seeds do not have.
+/// Adds the faults that the seed of `plan` selects.
 pub(crate) fn add_to(plan: &mut Plan) {
     slow_uplink(plan);
     stalled_disks(plan);
@@ -27,7 +27,7 @@ pub(crate) fn add_to(plan: &mut Plan) {
     forwarding(plan);
 }
 
-/// Clients bring more than the line of a leader carries within its lease: what is answered was sent long ago.
+/// Saturates the leader's uplink, so that responses arrive for requests older than its lease.
 fn slow_uplink(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "slow lines");
     if plan.nodes < 2 || !rng.chance(80) {
@@ -38,24 +38,24 @@ fn slow_uplink(plan: &mut Plan) {
     plan.load.payload = rng.choose(&[300, 1_000]);
     plan.load.think = (10_000, 40_000);
     plan.load.timeout_ms = 3_000;
-    // What one entry takes, to all others: a part of the time in which a leader must be heard of.
+    // Sending one entry to all followers takes this fraction of the election timeout.
     let one = timeout / rng.choose(&[4, 8]);
     plan.net.uplink = (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / one;
     plan.net.one_queue = rng.chance(500);
-    // A request of several entries would take longer than that.
+    // A request with several entries would take too long.
     plan.options.retain(|(name, _)| name != "raft.max_entries_size");
     plan.options.push(("raft.max_entries_size".to_owned(), "1".to_owned()));
 }
 
-/// About the bytes that travel with the padding of a command.
+/// The approximate size of a one-entry request without its padding.
 const OVERHEAD_BYTES: u64 = 220;
 
 fn option(plan: &Plan, name: &str) -> Option<u64> {
     plan.options.iter().find(|(known, _)| known == name)?.1.parse().ok()
 }
 
-/// Half of all groups save snapshots, often and in small steps, and some nodes die while they do. Not rare, but added later than the
-/// rest.
+/// Enables frequent snapshots and compaction in half of the plans, with crashes at snapshot crash
+/// points.
 fn snapshots(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "snapshots");
     if !rng.chance(500) {
@@ -75,7 +75,7 @@ fn snapshots(plan: &mut Plan) {
     if rng.chance(300) {
         set("raft.max_snapshots", 2);
     }
-    // A log that is not synced may end before a snapshot when the power fails.
+    // After a power failure, an unsynced log could end before the snapshot.
     let unsynced = plan.options.iter().any(|(name, _)| name == "raft.sync");
     let kills = unsynced || plan.kills_only();
     for _ in 0..rng.choose(&[0, 2, 6]) {
@@ -100,7 +100,8 @@ fn snapshots(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// A part of one data directory is damaged or lost while its node is down. Only one, since a majority must stay intact.
+/// Corrupts or deletes part of one data directory while its node is down. Only one, since a quorum
+/// must stay intact.
 fn damage(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "damage");
     if plan.nodes - plan.learners < 3 || plan.damages_disk() || !rng.chance(70) {
@@ -118,7 +119,7 @@ fn damage(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Leaders are asked to hand over, now and then or again and again.
+/// Adds 1 to 30 leadership transfers.
 fn transfers(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "transfers");
     if plan.nodes < 2 || !rng.chance(300) {
@@ -131,7 +132,7 @@ fn transfers(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Connections end though both processes live, now and then or again and again.
+/// Adds 1 to 100 spurious disconnects.
 fn disconnects(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "hang-ups");
     if plan.nodes < 2 || !rng.chance(300) {
@@ -144,10 +145,10 @@ fn disconnects(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Nodes join, leave and learn, now and then or again and again. Some do not belong to the group at first.
+/// Adds membership changes. Some nodes may start outside the group.
 fn members(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "members");
-    // So many that a third of all groups change.
+    // With this probability, about a third of all plans change their membership.
     if plan.nodes < 3 || plan.damages_disk() || !rng.chance(450) {
         return;
     }
@@ -158,10 +159,10 @@ fn members(plan: &mut Plan) {
     add_changes(plan, changes, &mut rng);
 }
 
-/// Gives a plan a change of members for every 100 ms. Most of them are made, unless other faults are many.
+/// Adds one membership change per 100 ms. Most succeed, unless there are many other faults.
 pub(crate) fn change_members_always(plan: &mut Plan) {
     plan.events.retain(|event| !loses_data(&event.action));
-    // With room for a few entries only, a new member needs minutes to catch up.
+    // With memory for only a few entries, a new member takes minutes to catch up.
     plan.options.retain(|(name, _)| name != "raft.max_logs_in_memory_bytes");
     if plan.nodes >= 3 {
         let mut rng = SimRng::new(plan.seed, "many changes");
@@ -169,7 +170,7 @@ pub(crate) fn change_members_always(plan: &mut Plan) {
     }
 }
 
-/// Whether a node may not come back with what it had.
+/// Returns whether `action` may destroy a node's data.
 const fn loses_data(action: &Action) -> bool {
     matches!(action, Action::FlipBit(..) | Action::DeletePart(..) | Action::Wipe(_))
 }
@@ -195,12 +196,12 @@ fn add_changes(plan: &mut Plan, changes: u64, rng: &mut SimRng) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// A member loses its disk, and comes back under its name.
+/// Wipes the disks of members, which restart under the same ID.
 fn wiped(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "emptied");
     let unsynced = plan.options.iter().any(|(name, _)| name == "raft.sync");
     let voters = plan.nodes - plan.learners;
-    // Without the member a majority must be left, whatever else becomes of the members.
+    // The other voters must form a quorum in every configuration.
     if voters < 3 || plan.damages_disk() || unsynced || plan.non_members > 0 || !rng.chance(700) {
         return;
     }
@@ -215,7 +216,7 @@ fn wiped(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Data directories are copied, and an old copy is put back.
+/// Backs up the data directories, so that a stale backup is restored later.
 fn stale_backups(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "old copies");
     let voters = plan.nodes - plan.learners;
@@ -227,7 +228,7 @@ fn stale_backups(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Leaders answer reads alone while they have a lease. All clocks run alike then, up to the bound that leases have.
+/// Enables lease reads, and limits clock faults to what leases tolerate.
 fn leases(plan: &mut Plan) {
     if !plan.load.read_index || !SimRng::new(plan.seed, "leases").chance(400) {
         return;
@@ -243,7 +244,7 @@ fn leases(plan: &mut Plan) {
     }
 }
 
-/// Some members should lead rather than others. Some should not lead at all, perhaps none.
+/// Assigns election priorities. Some or all members may get priority 0.
 fn priorities(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "priorities");
     if plan.nodes < 2 || !rng.chance(300) {
@@ -257,19 +258,19 @@ fn priorities(plan: &mut Plan) {
     }
 }
 
-/// Some members, or all, run SOFAJRaft as far as their messages tell.
+/// Makes some or all members emulate SOFAJRaft.
 fn sofajraft(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "plain");
     if plan.nodes < 2 || !rng.chance(100) {
         return;
     }
     plan.sofajraft = (0..plan.nodes).filter(|_| rng.chance(500)).collect();
-    // SOFAJRaft counts a member that lost its data.
+    // SOFAJRaft counts a member that has lost its data towards the quorum.
     let loses = |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
     plan.events.retain(|event| !loses(event));
 }
 
-/// Members have different options.
+/// Gives members different options.
 fn node_overrides(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "own options");
     if plan.nodes < 2 || !rng.chance(150) {
@@ -296,7 +297,7 @@ fn node_overrides(plan: &mut Plan) {
     }
 }
 
-/// At the end most members are lost.
+/// Enables the final phase with a permanent quorum loss.
 fn survivors(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "survivors");
     let voters = plan.nodes - plan.learners;
@@ -305,7 +306,7 @@ fn survivors(plan: &mut Plan) {
     }
 }
 
-/// A read of a disk fails, or a state machine does, on one member at a time.
+/// Adds read errors and state machine failures on single members.
 fn node_failures(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "failures of one");
     if !rng.chance(100) {
@@ -325,7 +326,7 @@ fn node_failures(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Another group of the same name takes some nodes for its members.
+/// Adds requests from another group with the same name.
 fn foreign_group(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "another group");
     if !rng.chance(100) {
@@ -338,16 +339,16 @@ fn foreign_group(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// In a third of all groups members take commands for each other.
+/// Makes a third of the plans forwarding groups, some with a skewed wall clock.
 fn forwarding(plan: &mut Plan) {
-    // SOFAJRaft cannot be a member of such a group.
+    // SOFAJRaft cannot be a member of a forwarding group.
     plan.forwarding = plan.sofajraft.is_empty() && SimRng::new(plan.seed, "routed").chance(360);
     let mut rng = SimRng::new(plan.seed, "dates");
     let voters = plan.nodes - plan.learners;
     if !plan.forwarding || voters < 3 || plan.changes_members() || !rng.chance(300) {
         return;
     }
-    // One clock that is wrong moves nothing.
+    // A single skewed clock must not affect the group time.
     let node = rng.index(voters);
     for _ in 0..rng.choose(&[1, 1, 3]) {
         let at = rng.within(500_000, plan.fault_ms * 1000);
@@ -361,11 +362,11 @@ fn forwarding(plan: &mut Plan) {
 const HOUR: i64 = 3_600_000;
 const YEAR: i64 = 365 * 24 * HOUR;
 
-/// In parts per million. A lease lasts 90 percent of the time for which it is granted: one clock may run faster than another by 1/0.9,
-/// and 1.05/0.95 is less.
+/// The maximum drift with lease reads, in parts per million. A lease lasts 90% of the granted time,
+/// so clock rates may differ by a factor of 1/0.9, which exceeds 1.05/0.95.
 const MAX_LEASE_DRIFT: i64 = 50_000;
 
-/// Disks answer nothing for a while, one of them or all at once.
+/// Stalls the disk of one node, or of all nodes at once.
 fn stalled_disks(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "hung disks");
     if !rng.chance(80) {

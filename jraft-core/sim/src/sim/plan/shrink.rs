@@ -1,59 +1,60 @@
-//! From a plan that breaks a rule to a small one that breaks the same rule.
+//! Minimizes a failing plan.
 //!
-//! Chance is keyed, so that what is taken out of a plan leaves the rest as it was. What is tried is kept if the same rule
-//! breaks, wherever and with whatever numbers.
+//! Random decisions are keyed, so removing part of a plan leaves the rest of the run similar. A
+//! candidate is kept if it violates the same invariant, at any time and with any details.
 
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 
-/// A rule that broke.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// What must not be.
+    /// The message.
     pub text: String,
-    /// When, in nanoseconds of the world.
+    /// The simulated time in nanoseconds.
     pub at: u64,
 }
 
 impl Violation {
-    /// Which rule it is: `I-5`.
+    /// Returns the name of the invariant, such as `I-5`.
     pub fn invariant(&self) -> String {
         invariant_of(&self.text)
     }
 }
 
-/// Which rule a text speaks of: what stands before the first colon, as one word.
+/// Extracts the invariant name from a message: the text before the first colon, with hyphens for
+/// spaces.
 pub fn invariant_of(text: &str) -> String {
     let invariant = text.split(':').next().unwrap_or(text);
     invariant.split_whitespace().collect::<Vec<_>>().join("-")
 }
 
-/// What came of it.
+/// The result of [`shrink`].
 #[derive(Clone, Debug)]
 pub struct ShrinkResult {
-    /// The small plan, with a story, and with the rule that it breaks.
+    /// The minimized plan, with comments and `expect` filled in.
     pub plan: Plan,
-    /// How it breaks it.
+    /// Its violation.
     pub violation: Violation,
-    /// How many runs it took.
+    /// The number of runs used.
     pub runs: usize,
 }
 
-/// Carries a plan out, and says what broke.
+/// Runs a plan and returns its violation.
 type RunPlan<'a> = &'a mut dyn FnMut(&Plan) -> Option<Violation>;
 
-/// Makes a plan small, in not more than `budget` runs. `tell` hears about each step forward.
+/// Minimizes `plan` in at most `budget` runs, and calls `report` after each improvement.
 ///
 /// # Errors
-/// The plan breaks nothing.
+/// The plan causes no violation.
 pub fn shrink(
     plan: &Plan,
     budget: usize,
     run: RunPlan<'_>,
     report: &mut dyn FnMut(&str),
 ) -> Result<ShrinkResult, String> {
-    let violation = run(plan).ok_or("the plan breaks nothing: there is nothing to make small")?;
+    let violation = run(plan).ok_or("the plan causes no violation, so it cannot be shrunk")?;
     let (invariant, best) = (violation.invariant(), plan.clone());
     let tried_in_vain = Vec::new();
     let mut shrinker =
@@ -63,7 +64,7 @@ pub fn shrink(
     let (before, after) = (plan.events.len(), best.events.len());
     best.comments = vec![
         violation.text.clone(),
-        format!("Made small in {runs} runs: {before} events to {after}."),
+        format!("Shrunk from {before} events to {after} in {runs} runs."),
     ];
     best.expect = Some(invariant);
     Ok(ShrinkResult { plan: best, violation, runs })
@@ -73,7 +74,7 @@ struct Shrinker<'a> {
     best: Plan,
     violation: Violation,
     invariant: String,
-    /// Plans that do not break the rule. Different steps come to the same ones.
+    /// Candidates that did not reproduce the violation. Different steps can produce the same one.
     tried_in_vain: Vec<Plan>,
     runs: usize,
     budget: usize,
@@ -81,35 +82,35 @@ struct Shrinker<'a> {
     report: &'a mut dyn FnMut(&str),
 }
 
-/// A setting that can be simpler.
+/// A named simplification of the settings.
 type Setting = (&'static str, fn(&mut Plan));
 
 const SETTINGS: [Setting; 26] = [
-    ("all healed at once", |plan| plan.healthy_quorum = false),
+    ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
     ("no survivors", |plan| plan.survivors = 0),
-    ("the same options", |plan| plan.node_overrides.clear()),
+    ("no per-node options", |plan| plan.node_overrides.clear()),
     ("no learners", |plan| plan.learners = 0),
-    ("all members from the beginning", |plan| plan.non_members = 0),
+    ("no non-members", |plan| plan.non_members = 0),
     ("no priorities", |plan| plan.priorities.clear()),
-    ("no plain members", |plan| plan.sofajraft.clear()),
+    ("no SOFAJRaft members", |plan| plan.sofajraft.clear()),
     ("one client", |plan| plan.load.clients = 1),
     ("half of the clients", |plan| plan.load.clients = plan.load.clients.div_ceil(2)),
     ("one key", |plan| plan.load.keys = 1),
     ("no padding", |plan| plan.load.payload = 0),
-    ("usual pauses of clients", |plan| plan.load.think = Plan::default().load.think),
-    ("usual patience", |plan| plan.load.timeout_ms = Plan::default().load.timeout_ms),
-    ("reads as entries", |plan| plan.load.read_index = false),
-    ("the usual net", |plan| plan.net = NetProfile::default()),
+    ("default think time", |plan| plan.load.think = Plan::default().load.think),
+    ("default client timeout", |plan| plan.load.timeout_ms = Plan::default().load.timeout_ms),
+    ("reads through the log", |plan| plan.load.read_index = false),
+    ("default network", |plan| plan.net = NetProfile::default()),
     ("no loss", |plan| plan.net.loss = 0),
-    ("nothing twice", |plan| plan.net.duplicate = 0),
-    ("nothing late", |plan| plan.net.tail = NetProfile::default().tail),
-    ("usual delays", |plan| plan.net.delay = NetProfile::default().delay),
+    ("no duplicates", |plan| plan.net.duplicate = 0),
+    ("no extra delays", |plan| plan.net.tail = NetProfile::default().tail),
+    ("default delays", |plan| plan.net.delay = NetProfile::default().delay),
     ("messages in order", |plan| plan.net.in_order = true),
-    ("a fast line", |plan| plan.net.uplink = 0),
-    ("heartbeats apart", |plan| plan.net.one_queue = false),
-    ("usual disks", |plan| plan.disk = Plan::default().disk),
-    ("usual segments", |plan| plan.segment = Plan::default().segment),
-    ("fair order of tasks", |plan| plan.policy = Policy::Fair),
+    ("no bandwidth limit", |plan| plan.net.uplink = 0),
+    ("separate heartbeat connection", |plan| plan.net.one_queue = false),
+    ("default disk latency", |plan| plan.disk = Plan::default().disk),
+    ("default segment size", |plan| plan.segment = Plan::default().segment),
+    ("fair scheduling", |plan| plan.policy = Policy::Fair),
     ("clocks without drift", |plan| plan.drifts.clear()),
 ];
 
@@ -119,7 +120,7 @@ impl Shrinker<'_> {
             let before = self.best.clone();
             self.end_early();
             self.fewer_events();
-            // Early, since fewer nodes make all later runs short.
+            // Do this early, since fewer nodes make all later runs faster.
             self.fewer_nodes();
             self.shorter();
             self.simpler_settings();
@@ -130,7 +131,7 @@ impl Shrinker<'_> {
         self.simpler_events();
     }
 
-    /// Whether the same rule breaks under this plan, too: then it is the best one.
+    /// Runs a candidate, and keeps it if it violates the same invariant.
     fn try_plan(&mut self, step: &str, plan: Plan) -> bool {
         if plan == self.best || self.tried_in_vain.contains(&plan) || self.runs >= self.budget {
             return false;
@@ -158,16 +159,16 @@ impl Shrinker<'_> {
         self.try_plan(step, plan)
     }
 
-    /// What happens after the break does not matter.
+    /// Removes everything after the violation.
     fn end_early(&mut self) {
         let at = self.violation.at;
-        self.with("nothing after the break", |plan| {
+        self.with("nothing after the violation", |plan| {
             plan.events.retain(|event| event.at * 1000 <= at);
             plan.fault_ms = plan.fault_ms.min((at / 1_000_000).saturating_add(1));
         });
     }
 
-    /// Delta debugging: takes out pieces, large ones first.
+    /// Removes chunks of events, the largest first (delta debugging).
     fn fewer_events(&mut self) {
         let mut size = self.best.events.len();
         while size > 0 {
@@ -205,7 +206,7 @@ impl Shrinker<'_> {
             self.with(step, change);
         }
         for (name, _) in self.best.options.clone() {
-            let step = format!("usual {name}");
+            let step = format!("default {name}");
             self.with(&step, |plan| plan.options.retain(|(other, _)| *other != name));
         }
     }
@@ -218,7 +219,7 @@ impl Shrinker<'_> {
                 }
             }
             for step in [1_000_000, 100_000, 10_000, 1_000] {
-                // Those before it stay before it.
+                // Preserve the order of events.
                 let round = |event: &mut Event, before: u64| {
                     event.at = (event.at / step * step).max(before);
                 };
@@ -231,7 +232,7 @@ impl Shrinker<'_> {
     }
 }
 
-/// Leaves only the first nodes.
+/// Keeps only the first `nodes` nodes.
 fn keep_nodes(plan: &mut Plan, nodes: usize) {
     plan.nodes = nodes;
     plan.learners = plan.learners.min(nodes - 1);
@@ -252,7 +253,7 @@ fn keep_nodes(plan: &mut Plan, nodes: usize) {
     }
 }
 
-/// Simpler things that could happen instead.
+/// Returns simpler alternatives to `action`.
 fn simpler(action: &Action) -> Vec<Action> {
     let simpler_modes = |mode: &CrashMode| match mode {
         CrashMode::Kill => vec![],
@@ -290,7 +291,7 @@ mod tests {
         Event { at: time, action }
     }
 
-    /// A world in which a rule breaks when node 1 has crashed and then the power of node 0 was lost.
+    /// A fake run that fails if node 1 crashes and node 0 then loses power.
     fn violation(plan: &Plan) -> Option<Violation> {
         let find = |wanted: fn(&Action) -> bool| plan.events.iter().find(|e| wanted(&e.action));
         let first = find(|action| matches!(action, Action::Crash(1, _)))?;

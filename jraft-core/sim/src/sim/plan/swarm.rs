@@ -1,5 +1,5 @@
-//! Makes a plan from a seed: which faults there are, how often, and with which options. Each plan leaves out most kinds of
-//! faults, since one kind can hide another.
+//! Generates a plan from a seed by swarm testing: each plan omits most kinds of faults, because one
+//! kind can mask another.
 
 use super::{Action, CrashMode, Event, Load, Plan};
 use crate::sim::executor::scheduler::Policy;
@@ -7,7 +7,7 @@ use crate::sim::net::links::NetProfile;
 use crate::sim::rng::SimRng;
 use crate::sim::storage::log::DiskLatency;
 
-/// The plan of a seed.
+/// Generates the plan for `seed`.
 pub fn plan_of(seed: u64) -> Plan {
     let mut rng = SimRng::new(seed, "plan");
     let nodes = rng.choose(&[1, 2, 3, 3, 3, 3, 5, 5, 5, 7]);
@@ -25,14 +25,14 @@ pub fn plan_of(seed: u64) -> Plan {
         drifts: drifts(&mut rng, nodes),
         options: options(&mut rng),
         load: load(&mut rng),
-        // A separate random stream, so that this setting does not change the rest of the plan.
+        // A separate stream, so that this setting does not change the rest of the plan.
         healthy_quorum: SimRng::new(seed, "partial").chance(500),
         ..Plan::default()
     };
     let voters = nodes - plan.learners;
     let faults = Faults::new(&mut rng, nodes, voters);
     if faults.mode == KILL && SimRng::new(seed, "sync").chance(300) {
-        // Machines keep their power, so it is enough that the operating system has the data.
+        // Without power failures, data in the page cache is safe.
         plan.options.push(("raft.sync".to_owned(), "false".to_owned()));
     }
     plan.events = faults.events(&mut rng, fault_ms * 1000);
@@ -40,15 +40,15 @@ pub fn plan_of(seed: u64) -> Plan {
     plan
 }
 
-/// The same, with a change of members again and again.
+/// Generates the plan for `seed`, with continuous membership changes.
 pub fn plan_with_changes(seed: u64) -> Plan {
     let mut plan = plan_of(seed);
     super::rare_faults::change_members_always(&mut plan);
     plan
 }
 
-/// Few groups have learners, and all groups have at least two voters. The separate random stream keeps the rest of the plan
-/// as it is.
+/// Returns the number of learners: usually none, and never so many that fewer than two voters
+/// remain. A separate stream leaves the rest of the plan unchanged.
 fn learners(seed: u64, nodes: usize) -> usize {
     let mut rng = SimRng::new(seed, "learners");
     let some = nodes > 2 && rng.chance(150);
@@ -148,7 +148,7 @@ fn load(rng: &mut SimRng) -> Load {
     }
 }
 
-/// Only processes die, not machines.
+/// The value of [`Faults::mode`] for plans with process kills but no power failures.
 const KILL: u64 = 0;
 
 /// The weight of each kind of fault. Most are 0.
@@ -166,7 +166,7 @@ struct Faults {
     disk: u64,
     clock: u64,
     flip: u64,
-    /// The usual time between two faults, in microseconds.
+    /// The typical time between two faults, in microseconds.
     gap: u64,
     mode: u64,
 }
@@ -196,7 +196,7 @@ impl Faults {
 
     fn events(&self, rng: &mut SimRng, end: u64) -> Vec<Event> {
         let mut events = Vec::new();
-        // Mostly wait for a first leader: with faults from the beginning there may never be one.
+        // Usually wait for the first election, which early faults might prevent entirely.
         let mut at = if rng.chance(800) { rng.within(500_000, 4_000_000) } else { 0 };
         while at < end {
             let add = &mut |after: u64, action: Action| {
@@ -279,7 +279,7 @@ impl Faults {
             Some(9) => {
                 add(0, Action::ClockJump(node, rng.choose(&[10_000, 1_000_000, 60_000_000])))
             }
-            // Only one disk is damaged, since a majority must stay intact.
+            // Corrupt only one disk, since a quorum must stay intact.
             Some(10) if self.voters > 2 => {
                 add(0, Action::Stop(0));
                 add(400_000, Action::FlipBit(0, "log".to_owned(), rng.below(1 << 30)));
@@ -327,7 +327,7 @@ impl Faults {
             2 => add(0, Action::FreeSpace(node, rng.choose(&[0, 1_000, 20_000]))),
             _ => return add(0, Action::SlowDisk(node, rng.choose(&[20_000, 200_000, 1_000_000]))),
         }
-        // Start the node again if it failed.
+        // Restart the node in case it failed.
         add(recovery + 400_000, Action::Boot(node));
     }
 }

@@ -1,4 +1,4 @@
-//! A plan as text: one line a setting or an event, and back.
+//! The text format of plans: one setting or event per line.
 
 use std::fmt;
 use std::str::FromStr;
@@ -27,7 +27,7 @@ impl FromStr for CrashMode {
             None if text == "kill" => Ok(Self::Kill),
             None if text == "power" => Ok(Self::Power),
             Some(("tear", seed)) => seed.parse().map(Self::Tear).map_err(|e| e.to_string()),
-            _ => Err(format!("{text:?} is no death: kill, power, tear:<number>")),
+            _ => Err(format!("invalid crash mode {text:?}: expected kill, power or tear:<number>")),
         }
     }
 }
@@ -87,20 +87,21 @@ fn numbers<T: fmt::Display>(numbers: &[T]) -> String {
     numbers.iter().map(|number| format!(" {number}")).collect()
 }
 
-/// The words of a line, one after the other.
+/// A cursor over the words of a line.
 struct Words<'a>(std::str::SplitWhitespace<'a>);
 
 impl<'a> Words<'a> {
     fn word(&mut self) -> Result<&'a str, String> {
-        self.0.next().ok_or_else(|| "a word is missing at the end".to_owned())
+        self.0.next().ok_or_else(|| "unexpected end of line".to_owned())
     }
 
     fn value<T: FromStr>(&mut self) -> Result<T, String> {
         let word = self.word()?;
-        word.parse().map_err(|_| format!("{word:?} is no {}", std::any::type_name::<T>()))
+        word.parse()
+            .map_err(|_| format!("invalid value {word:?}: expected {}", std::any::type_name::<T>()))
     }
 
-    /// All that are left.
+    /// Parses all remaining words.
     fn values<T: FromStr>(&mut self) -> Result<Vec<T>, String> {
         let mut values = Vec::new();
         while self.0.clone().next().is_some() {
@@ -111,21 +112,21 @@ impl<'a> Words<'a> {
 
     fn range(&mut self) -> Result<(u64, u64), String> {
         let word = self.word()?;
-        let error = || format!("{word:?} is no range like 10..20");
+        let error = || format!("invalid range {word:?}: expected a form like 10..20");
         let (from, to) = word.split_once("..").ok_or_else(error)?;
         Ok((from.parse().map_err(|_| error())?, to.parse().map_err(|_| error())?))
     }
 
     fn expect(&mut self, name: &str) -> Result<(), String> {
         let word = self.word()?;
-        if word == name { Ok(()) } else { Err(format!("{word:?} stands where {name:?} belongs")) }
+        if word == name { Ok(()) } else { Err(format!("expected {name:?}, got {word:?}")) }
     }
 
-    /// `0 1 learners 2`.
+    /// Parses a configuration such as `0 1 learners 2`.
     fn members(&mut self) -> Result<Action, String> {
         let (mut voters, mut learners, mut in_learners) = (Vec::new(), Vec::new(), false);
         for word in self.0.by_ref() {
-            let node = word.parse().map_err(|_| format!("{word:?} is no node"));
+            let node = word.parse().map_err(|_| format!("invalid node index {word:?}"));
             match word {
                 "learners" => in_learners = true,
                 _ if in_learners => learners.push(node?),
@@ -133,15 +134,17 @@ impl<'a> Words<'a> {
             }
         }
         if voters.is_empty() {
-            return Err("somebody must vote".to_owned());
+            return Err("a configuration needs at least one voter".to_owned());
         }
         Ok(Action::Members(voters, learners))
     }
 
-    /// A part of a data directory.
+    /// Parses the name of a part of the data directory.
     fn part(&mut self) -> Result<String, String> {
         let word = self.word()?;
-        let error = || format!("{word:?} is no part of a data directory: {}", PARTS.join(", "));
+        let error = || {
+            format!("unknown data directory part {word:?}: expected one of {}", PARTS.join(", "))
+        };
         PARTS.contains(&word).then(|| word.to_owned()).ok_or_else(error)
     }
 
@@ -194,11 +197,11 @@ impl FromStr for Action {
             "disconnect" => Self::Disconnect(words.value()?),
             "members" => words.members()?,
             "blackout" => Self::Blackout(words.word()?.parse()?),
-            other => return Err(format!("{other:?} is no action")),
+            other => return Err(format!("unknown action {other:?}")),
         };
         match words.rest() {
             rest if rest.is_empty() => Ok(action),
-            rest => Err(format!("{rest:?} is too much")),
+            rest => Err(format!("unexpected trailing text {rest:?}")),
         }
     }
 }
@@ -344,47 +347,49 @@ impl Plan {
                 self.events.push(Event { at, action: words.rest().parse()? });
             }
             "expect" => self.expect = Some(words.value()?),
-            other => return Err(format!("{other:?} is nothing a plan knows")),
+            other => return Err(format!("unknown setting {other:?}")),
         }
         Ok(())
     }
 
-    /// Whether it can be carried out.
+    /// Validates the plan.
     pub(crate) fn check(&self) -> Result<(), String> {
         if !(1..=7).contains(&self.nodes) {
-            return Err(format!("{} nodes: from 1 to 7 are possible", self.nodes));
+            return Err(format!("invalid node count {}: expected 1 to 7", self.nodes));
         }
         if self.learners >= self.nodes {
             return Err(format!(
-                "{} learners of {}: somebody must vote",
+                "{} learners among {} nodes leave no voter",
                 self.learners, self.nodes
             ));
         }
         if self.non_members >= self.nodes {
             return Err(format!(
-                "{} strangers of {}: somebody must be a member",
+                "{} non-members among {} nodes leave no member",
                 self.non_members, self.nodes
             ));
         }
         if self.survivors > 0 && 2 * self.survivors >= self.nodes - self.learners {
-            return Err(format!("{} survivors are no minority", self.survivors));
+            return Err(format!("{} survivors are not a minority of the voters", self.survivors));
         }
-        // Its owner could not make a node with a damaged disk a member again.
+        // A node with a corrupt disk could not be added back.
         if self.changes_members() && self.damages_disk() {
-            return Err("members do not change in a plan that damages a disk".to_owned());
+            return Err("a plan cannot both corrupt a disk and change the membership".to_owned());
         }
         if self.forwarding && !self.sofajraft.is_empty() {
-            return Err("SOFAJRaft cannot be a member of a routed group".to_owned());
+            return Err("a forwarding group cannot have SOFAJRaft members".to_owned());
         }
-        // SOFAJRaft counts a member that lost its data.
+        // SOFAJRaft counts a member that has lost its data towards the quorum.
         let loses = |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
         if !self.sofajraft.is_empty() && (self.survivors > 0 || self.events.iter().any(loses)) {
-            return Err("no member is lost in a plan with plain members".to_owned());
+            return Err(
+                "a plan with SOFAJRaft members cannot use wipe, backup or survivors".to_owned()
+            );
         }
         let is_out_of_range = |node: usize| node >= self.nodes;
         for Event { action, .. } in &self.events {
             if action.nodes().into_iter().any(is_out_of_range) {
-                return Err(format!("{action}: the nodes are 0 to {}", self.nodes - 1));
+                return Err(format!("{action}: node index out of range 0..={}", self.nodes - 1));
             }
         }
         Ok(())
@@ -396,7 +401,7 @@ impl Words<'_> {
         let micros = |words: &mut Self| -> Result<u64, String> {
             let word = words.word()?;
             let number = word.strip_suffix("us").and_then(|number| number.parse().ok());
-            number.ok_or_else(|| format!("{word:?} is no time like 200us"))
+            number.ok_or_else(|| format!("invalid duration {word:?}: expected a form like 200us"))
         };
         Ok(match self.word()? {
             "fair" => Policy::Fair,
@@ -411,7 +416,7 @@ impl Words<'_> {
                 let micros = micros(self)?;
                 Policy::StarveNode(self.value()?, micros)
             }
-            other => return Err(format!("{other:?} is no policy")),
+            other => return Err(format!("unknown scheduling policy {other:?}")),
         })
     }
 
@@ -451,7 +456,7 @@ impl Words<'_> {
         let read_index = match self.0.next() {
             None => false,
             Some("read-index") => true,
-            Some(word) => return Err(format!("{word:?} says nothing of reads")),
+            Some(word) => return Err(format!("expected \"read-index\", got {word:?}")),
         };
         Ok(Load { clients, keys, think, payload, timeout_ms, read_index })
     }

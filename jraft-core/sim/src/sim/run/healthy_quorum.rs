@@ -1,12 +1,12 @@
-//! The second phase of a run: a majority of the voters, the *core*, is healthy. All other nodes are down or cut off in some way.
-//! The core must elect a leader that stays, and answer its clients (I-27, I-28).
+//! The second phase of a run: a quorum of the voters, the *core*, is healthy, and all other nodes
+//! are down or partitioned. The core must elect a stable leader and serve clients (I-27, I-28).
 //!
-//! The seed decides which nodes form the core, and how the others are cut off. In some runs the group is idle before and during
-//! this phase. In an idle group the log of an isolated node is up to date, so the live leader is the only reason to refuse
-//! its pre-vote. That is what we test.
+//! The seed selects the core and the outage of each other node. In some runs the group is idle
+//! before and during this phase. An isolated node then has an up-to-date log, so its pre-votes must
+//! be rejected only because the leader is alive.
 //!
-//! Nodes with `raft.step_down_when_vote_timedout` off may raise their term for ever once they stand for election. So the core
-//! never hears them here.
+//! With `raft.step_down_when_vote_timedout` off, a candidate can increase its term forever. In such
+//! groups the nodes outside cannot send to the core.
 
 use std::sync::Arc;
 
@@ -19,27 +19,28 @@ use crate::sim::plan::Load;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
 
-/// A leader is stable when it has led for this many election timeouts. A leader that hears no answers resigns earlier.
+/// A leader is stable after this many election timeouts. Without a quorum it would step down
+/// earlier.
 const STABLE_TIMEOUTS: u64 = 2;
-/// A stable leader must go on to lead for this many election timeouts.
+/// A stable leader must then keep its leadership for this many election timeouts.
 const OBSERVED_TIMEOUTS: u64 = 6;
-/// A node shuts down and starts again in less than this, in nanoseconds.
+/// The time limit for a node to shut down and restart.
 const RESTART_TIMEOUT_NANOS: u64 = 30_000_000_000;
 
-/// How a node outside of the core is cut off.
+/// The fault of a node outside the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outage {
-    /// It is down.
+    /// The node is down.
     Down,
-    /// It hears nothing of the core, nor is it heard.
+    /// The node can neither send to the core nor receive from it.
     Isolated,
-    /// It hears, and is not heard.
+    /// The node receives from the core, but cannot send to it.
     ReceiveOnly,
-    /// It is heard, and hears nothing.
+    /// The node sends to the core, but cannot receive from it.
     SendOnly,
-    /// It hears this one of the core, and is heard by it.
+    /// The node is connected to only this node of the core.
     Bridged(usize),
-    /// Its disk answers nothing; it hears and is heard.
+    /// The node is connected, but its disk is stalled.
     DiskStalled,
 }
 
@@ -57,7 +58,7 @@ impl Outage {
         ])
     }
 
-    /// The same for a node that may be heard by nobody.
+    /// Returns the closest outage in which the node cannot send to the core.
     const fn without_sending(self) -> Self {
         match self {
             Self::SendOnly => Self::ReceiveOnly,
@@ -66,37 +67,37 @@ impl Outage {
         }
     }
 
-    /// The kind of fault.
+    /// Returns the name under which the fault is counted.
     const fn kind(self) -> &'static str {
         match self {
-            Self::Down => "left down",
-            Self::Isolated => "left cut off",
-            Self::ReceiveOnly => "left mute",
-            Self::SendOnly => "left deaf",
-            Self::Bridged(_) => "left bridged",
-            Self::DiskStalled => "left with a hung disk",
+            Self::Down => "minority down",
+            Self::Isolated => "minority isolated",
+            Self::ReceiveOnly => "minority receive-only",
+            Self::SendOnly => "minority send-only",
+            Self::Bridged(_) => "minority bridged",
+            Self::DiskStalled => "minority disk stall",
         }
     }
 }
 
-/// The healthy majority, and what is wrong with all other nodes.
+/// The healthy quorum, and the outages of all other nodes.
 struct Core {
     members: Vec<usize>,
     outside: Vec<(usize, Outage)>,
-    /// The nodes outside are connected to each other.
+    /// Whether the nodes outside are connected to each other.
     outside_connected: bool,
-    /// All nodes were healthy and had equal logs before, and no client works.
+    /// Whether the phase starts from a converged group with paused clients.
     idle: bool,
     rng: SimRng,
 }
 
-/// Runs the phase. At its end all nodes are healthy.
+/// Runs the phase. Afterwards all nodes are healthy.
 pub(crate) fn run(world: &Arc<World>, load: Load) {
-    // Without clients nothing is committed. With two voters a majority is all of them.
+    // Without clients nothing is committed. With two voters, the quorum is the whole group.
     if load.clients == 0 || world.voters() < 3 {
         return;
     }
-    // Without a committed entry there is no group yet, and to found one needs all.
+    // Without a committed entry the group has not bootstrapped, and bootstrap needs all members.
     if world.observer.checker.lock().facts.truth(LogIndex(1)).is_none() {
         return;
     }
@@ -116,7 +117,8 @@ pub(crate) fn run(world: &Arc<World>, load: Load) {
     }
 }
 
-/// Makes all nodes healthy and lets clients pause. Returns whether all logs become equal. If not, the last phase reports why.
+/// Heals all nodes, pauses the clients, and returns whether the logs converge. If they do not, the
+/// last phase reports the violation.
 fn await_convergence(world: &Arc<World>) -> bool {
     world.history.set_paused(true);
     world.heal_network();
@@ -130,13 +132,13 @@ fn await_convergence(world: &Arc<World>) -> bool {
     })
 }
 
-/// How long a request may be on its way before its sender stops waiting for the answer.
+/// Returns the RPC timeout in nanoseconds, which bounds how long a request is in flight.
 const fn rpc_timeout(world: &World) -> u64 {
     world.options().rpc.rpc_default_timeout * 1_000_000
 }
 
 impl Core {
-    /// None if there is no majority of undamaged disks.
+    /// Selects the core and the outages. Returns `None` if no quorum has intact disks.
     fn generate(world: &World, idle: bool) -> Option<Self> {
         let voters = world.voters();
         let quorum = voters / 2 + 1;
@@ -153,14 +155,14 @@ impl Core {
         } else {
             rng.within(quorum as u64, max_size as u64) as usize
         };
-        // In many runs the leader itself is cut off: those find the most.
+        // Often exclude the leader, since those runs find the most bugs.
         let leader = Self::leader(world).map(|(leader, _)| leader);
         let excluded = leader.filter(|_| members.len() > size && rng.chance(400));
         members.retain(|&node| Some(node) != excluded);
         while members.len() > size {
             members.remove(rng.index(members.len()));
         }
-        // In some runs all other nodes are connected to the same node of the core.
+        // In some runs, all nodes outside are connected to the same node of the core.
         let bridges: Vec<usize> =
             members.iter().copied().filter(|&node| Some(node) != leader).collect();
         let bridge = rng.choose(&bridges);
@@ -185,7 +187,7 @@ impl Core {
         self.outside.iter().find(|(other, _)| *other == node).map(|&(_, outage)| outage)
     }
 
-    /// Whether messages of one node get to another.
+    /// Returns whether `from` can send to `to`.
     fn reaches(&self, from: usize, to: usize) -> bool {
         match (self.outage(from), self.outage(to)) {
             (None, None) => true,
@@ -208,11 +210,11 @@ impl Core {
 
     fn begin(&self, world: &Arc<World>) {
         world.note(None, || {
-            format!("the core {:?} is well; outside: {:?}", self.members, self.outside)
+            format!("healthy quorum {:?}; outages: {:?}", self.members, self.outside)
         });
         world.heal_network();
         if self.idle {
-            // Slow lines may stay slow: no node has to catch up over them before an entry can be committed.
+            // The bandwidth limit can stay, since no node must catch up before an entry can commit.
             world.keep_bandwidth_limits();
         }
         self.cut_links(world);
@@ -220,7 +222,7 @@ impl Core {
             world.faults.lock().count(outage.kind());
             match outage {
                 Outage::Down => world.crash(node, crate::sim::plan::CrashMode::Kill),
-                // Only its links are cut, so it may lead.
+                // Its only fault is the partition, so it may become leader.
                 Outage::Bridged(_) => world.heal_node(node),
                 Outage::DiskStalled => {
                     world.heal_node(node);
@@ -233,7 +235,7 @@ impl Core {
         self.members.iter().for_each(|&node| world.heal_node(node));
     }
 
-    /// Starts the nodes of the core that failed, or that were shutting down when the phase began.
+    /// Restarts the nodes of the core that have failed, or were shutting down when the phase began.
     fn restart_down_nodes(&self, world: &Arc<World>) {
         let intact = self.members.iter().filter(|&&node| !world.failed_to_start(node));
         intact.for_each(|&node| world.boot(node));
@@ -245,11 +247,11 @@ impl Core {
             self.members.iter().all(|&node| world.is_healthy(node))
         };
         await_or_fail(world, RESTART_TIMEOUT_NANOS, all, || {
-            "I-27: the core does not start".to_owned()
+            "I-27: the healthy quorum did not start".to_owned()
         })
     }
 
-    /// The leader that a majority follows, and its term.
+    /// Returns the leader that a majority follows, and its term.
     fn leader(world: &World) -> Option<(usize, Term)> {
         let status = |node: usize| world.observer.node(node).map(|node| node.status());
         let known: Vec<_> = (0..world.voters()).map(status).collect();
@@ -266,14 +268,14 @@ impl Core {
         Some((leader, known[leader].as_ref()?.term))
     }
 
-    /// Waits for a stable leader, and until no message from before the phase is on its way any more.
+    /// Waits for a stable leader, and for all requests from before the phase to time out.
     fn await_stable_leader(&self, world: &Arc<World>) -> bool {
         world.observer.see(&Seen::Core { members: &self.members });
         let stays = Self::leader(world).is_some_and(|(leader, _)| {
             self.members.contains(&leader) && !world.may_transfer(leader)
         });
         if self.idle && stays {
-            // The group was healthy before, so this leader must stay from now on.
+            // The group was healthy before, so this leader must not change from now on.
             world.observer.see(&Seen::Calm);
         }
         let longest = world.election_timeout().as_nanos() as u64;
@@ -283,7 +285,7 @@ impl Core {
         let mut since = begun;
         let is_stable = |world: &Arc<World>| {
             self.restart_down_nodes(world);
-            // A leader whose disk hangs must resign.
+            // A leader with a stalled disk must step down.
             let is_eligible =
                 |leader: &(usize, Term)| self.outage(leader.0) != Some(Outage::DiskStalled);
             let (now, leader) = (world.executor.now(), Self::leader(world).filter(is_eligible));
@@ -295,11 +297,14 @@ impl Core {
         let timeout = world.election_bound() + STABLE_TIMEOUTS * longest + self::rpc_timeout(world);
         await_or_fail(world, timeout, is_stable, || {
             let millis = timeout / 1_000_000;
-            format!("I-28: no leader of the core {:?} lasts within {millis} ms", self.members)
+            format!(
+                "I-28: the healthy quorum {:?} elected no stable leader within {millis} ms",
+                self.members
+            )
         })
     }
 
-    /// Lets the leader lead on, which the check of I-28 watches, and then lets it answer clients.
+    /// Runs while I-28 checks that the leader stays, and then checks that it serves clients.
     fn check_leader_serves(&self, world: &Arc<World>, load: Load) -> bool {
         let may_transfer = Self::leader(world).is_none_or(|(leader, _)| world.may_transfer(leader));
         if !may_transfer {
@@ -307,14 +312,14 @@ impl Core {
         }
         let timeout = world.election_timeout().as_nanos() as u64;
         let observed = OBSERVED_TIMEOUTS * timeout;
-        // Time for a client that has asked the wrong node, and for its next operation. A follower that is cut off does not refuse reads at
-        // once, as it does with tasks: it asks its leader.
+        // Allow time for one request to the wrong node, and for the next operation. A partitioned
+        // follower rejects tasks immediately, but forwards reads to its leader, so they time out.
         let attempts = if load.read_index { 2 } else { 1 };
-        // Members of a routed group refuse nothing at once, and clients try one after the other.
+        // Members of a forwarding group reject nothing immediately, and clients try each in turn.
         let attempts =
             if world.plan().forwarding { 3 + self.outside.len() as u64 } else { attempts };
         let client = attempts * (load.timeout_ms * 1_000_000 + load.think.1 * 1000);
-        // The member that it hands over to may be unable to lead.
+        // The target of a leadership transfer may be unable to lead.
         let client = if may_transfer { client + OBSERVED_TIMEOUTS * timeout } else { client };
         world.run_until(world.executor.now() + observed, |_| false);
         world.history.set_paused(false);
@@ -325,19 +330,21 @@ impl Core {
         }
         if world.history.counts().answered == before {
             let (state, members) = (describe(world), &self.members);
-            world.executor.fail(format!("I-27: the core {members:?} answers no client: {state}"));
+            world
+                .executor
+                .fail(format!("I-27: the healthy quorum {members:?} served no client: {state}"));
             return false;
         }
         true
     }
 
-    /// Makes the other nodes healthy, one after the other.
+    /// Heals the nodes outside, one at a time.
     fn heal_others(&mut self, world: &Arc<World>) {
         let longest = world.election_timeout().as_nanos() as u64;
         while !self.outside.is_empty() && world.executor.violation().is_none() {
             let place = self.rng.index(self.outside.len());
             let (node, _) = self.outside.remove(place);
-            world.note(None, || format!("{node} is well again"));
+            world.note(None, || format!("node {node} is healed"));
             self.members.push(node);
             self.cut_links(world);
             world.heal_node(node);
@@ -388,11 +395,17 @@ mod tests {
         }
     }
 
-    /// Which kinds of nodes were left outside in a run, and how many.
+    /// Runs `plan` and returns the number of nodes outside the core.
     fn count_outside(plan: &Plan) -> u64 {
         let report = run(plan, false).unwrap();
         assert_eq!(report.violation, None, "{plan}");
-        report.faults.0.iter().filter(|(kind, _)| kind.starts_with("left ")).map(|(_, n)| n).sum()
+        report
+            .faults
+            .0
+            .iter()
+            .filter(|(kind, _)| kind.starts_with("minority "))
+            .map(|(_, n)| n)
+            .sum()
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! A run of a plan, in up to three phases: the faults of the plan; a healthy majority (`partial.rs`); no faults. At the end logs and
-//! states must be equal, and one order of all operations must explain every answer. `tests/sim/SIMULATOR.md` tells more.
+//! Executes a plan in three phases: the faults of the plan, optionally a phase with only a healthy
+//! quorum, and a phase without faults. At the end, logs and states must be equal and the history
+//! must be linearizable. See `tests/sim/SIMULATOR.md`.
 
 pub(crate) mod healthy_quorum;
 pub(crate) mod quorum_loss;
@@ -31,7 +32,7 @@ use crate::checks::coverage::Coverage;
 use crate::checks::disk_log::DiskLog;
 use crate::checks::progress::settled;
 
-/// So many nanoseconds clients of an application work on when the faults are over.
+/// How long an application's clients keep running after the faults end.
 const APP_RECOVERY_NANOS: u64 = 500_000_000;
 
 /// The result of a run.
@@ -39,48 +40,49 @@ const APP_RECOVERY_NANOS: u64 = 500_000_000;
 pub struct Report {
     /// The violation, if there was one.
     pub violation: Option<String>,
-    /// A hash of all events. The same plan gives the same digest, on any machine.
+    /// A hash of all events. A plan has the same digest on any machine.
     pub digest: u64,
-    /// Simulated nanoseconds.
+    /// The simulated duration in nanoseconds.
     pub time: u64,
     /// Messages sent.
     pub messages: u64,
-    /// Polls.
+    /// Task polls.
     pub polls: u64,
-    /// Operations of clients, by outcome.
+    /// Client operations by outcome.
     pub operations: OperationCounts,
-    /// How often each kind of fault happened.
+    /// Injected faults by kind.
     pub faults: FaultCounts,
-    /// How often dangerous situations were reached.
+    /// How often each critical state was reached.
     pub coverage: Coverage,
-    /// How often each `sim_point!` was passed.
+    /// The hits of each crash point.
     pub points: BTreeMap<&'static str, u64>,
-    /// What the state machine of an application has done.
+    /// Statistics of the application under test.
     pub stats: AppStats,
-    /// The events, for a person to read.
+    /// The human-readable events.
     pub timeline: Timeline,
 }
 
-/// Runs a plan.
+/// Runs a plan. A violation is returned in the report.
 ///
 /// # Errors
-/// The plan cannot be run: for example, it names an option that does not exist.
+/// The plan is invalid, for example because it sets an unknown option.
 pub fn run(plan: &Plan, with_timeline: bool) -> Result<Report, String> {
     run_traced(plan, with_timeline, &Trace::off())
 }
 
-/// The same, and writes a trace. [`Trace::finish`] tells whether it is whole.
+/// Runs a plan and writes a trace. Call [`Trace::finish`] afterwards to flush it and check for
+/// write errors.
 ///
 /// # Errors
-/// As [`run`].
+/// The plan is invalid, for example because it sets an unknown option.
 pub fn run_traced(plan: &Plan, with_timeline: bool, trace: &Trace) -> Result<Report, String> {
     run_phases(World::new(plan, with_timeline, trace.clone())?, plan)
 }
 
-/// The same with the state machine of an application.
+/// Runs a plan with an application under test.
 ///
 /// # Errors
-/// As [`run`].
+/// The plan is invalid, for example because it sets an unknown option.
 pub fn run_app(plan: &Plan, with_timeline: bool, spec: &Arc<AppSpec>) -> Result<Report, String> {
     let world = World::new(plan, with_timeline, Trace::off())?;
     world.observer.app_checker.get_or_init(|| AppChecker::new(spec));
@@ -117,9 +119,9 @@ fn report(world: &World) -> Report {
     let mut faults = world.faults.lock().clone();
     let counts = [
         ("message lost", stats.lost),
-        ("message cut", stats.cut),
-        ("message twice", stats.duplicate),
-        ("message late", stats.late),
+        ("message on cut link", stats.cut),
+        ("message duplicated", stats.duplicate),
+        ("message delayed", stats.late),
     ];
     for (kind, count) in counts {
         *faults.0.entry(kind).or_default() += count;
@@ -146,14 +148,14 @@ fn report(world: &World) -> Report {
     }
 }
 
-/// Sets the hooks of this thread for planted bugs, points and strict locks. Dropping it removes them.
+/// A guard that enables crash points and strict locks on this thread until it is dropped.
 pub(crate) struct Hooks;
 
 impl Hooks {
     /// Reports a panic of the code under test as a violation.
     pub(crate) fn report_panic(world: &World) {
         if let Some(panic) = panics::take() {
-            world.executor.fail(format!("a panic: {panic}"));
+            world.executor.fail(format!("panic: {panic}"));
         }
     }
 
@@ -177,7 +179,7 @@ impl Drop for Hooks {
     }
 }
 
-/// The first phase: the faults of the plan, while clients work.
+/// Runs the first phase: the actions of the plan, under client load.
 fn fault_phase(world: &Arc<World>, plan: &Plan) {
     for event in &plan.events {
         let (weak, action) = (Arc::downgrade(world), event.action.clone());
@@ -194,10 +196,12 @@ fn fault_phase(world: &Arc<World>, plan: &Plan) {
     world.history.throttle();
 }
 
-/// The last phase: all faults end. Clients work on, then stop, and the group must come to rest.
+/// Runs the last phase: all faults end, clients continue and then stop, and the group must
+/// converge.
 fn heal(world: &Arc<World>) {
     world.heal();
-    // Clients must get answers now: `checks/progress.rs` judges that. Most bugs of an application have shown before.
+    // `checks/progress.rs` checks that clients are served now. With an application the phase is
+    // shorter, since most of its bugs show during the faults.
     let has_app = world.observer.app_checker.get().is_some();
     let total = world.election_bound() + 2_000_000_000;
     let client_time = if has_app { APP_RECOVERY_NANOS } else { total };
@@ -205,20 +209,21 @@ fn heal(world: &Arc<World>) {
         restart_down_nodes(world, has_lost_quorum(world))
     });
     world.history.stop();
-    // Where the faults have just ended, a member may still wait for a message that was lost.
+    // With an application the faults ended only recently, so a member may still be waiting for a
+    // lost message.
     if let Some(requests) = world.observer.requests.as_ref().filter(|_| !has_app) {
         requests.mark_healthy(world.executor.now());
     }
     if has_lost_quorum(world) {
-        // No majority has an undamaged disk. The group has stopped, as it must.
+        // No quorum has intact disks, so the group cannot make progress.
         return check_history(world);
     }
-    // A message that was lost before is sent again after seconds.
+    // A lost message may take seconds to be retried.
     if !await_convergence(world, 2 * world.election_bound() + total - client_time) {
         let state = describe(world);
-        return world.executor.fail(format!(
-            "I-27: all faults have ended, but the nodes do not agree on a leader and a state: {state}"
-        ));
+        return world
+            .executor
+            .fail(format!("I-27: the nodes did not converge after all faults ended: {state}"));
     }
     if !has_app {
         transfer::check_transfer(world);
@@ -226,37 +231,39 @@ fn heal(world: &Arc<World>) {
     conclude(world);
 }
 
-/// Checks a group at rest, and shuts it down.
+/// Runs the final checks on a converged group, and shuts it down.
 pub(crate) fn conclude(world: &Arc<World>) {
     let settled = settled(&world.observer.checker.lock().facts);
     if let Err(error) = settled.and_then(|()| check_same_state(world)) {
         return world.executor.fail(error);
     }
     check_history(world);
-    // The meters of a node use its own clock: the same plan must give the same numbers.
+    // Metrics use the node's simulated clock, so they must be deterministic too.
     for node in (0..world.nodes.len()).filter_map(|node| world.observer.node(node)) {
         let report = node.report();
         if let Some(differ) = &report.states_differ {
-            return world.executor.fail(format!("I-5: {} says: {differ}", report.node));
+            return world.executor.fail(format!("I-5: {} reports: {differ}", report.node));
         }
         format!("{report:?}").bytes().for_each(|byte| world.executor.note(byte.into()));
     }
-    // A forgotten closure must be found now: the shutdown would run it.
+    // Check for leaked closures before the shutdown runs them.
     let alive = |pid| world.executor.is_alive(pid);
     if let Some(number) = world.history.first_without_closure(alive) {
-        world.executor.fail(format!("I-29: the closure of operation {number} does not run"));
+        world.executor.fail(format!("I-29: the closure of operation {number} is still pending"));
     }
     quorum_loss::run(world);
     end(world);
 }
 
-/// Starts the nodes that were still shutting down when the faults ended.
+/// Starts the nodes that were still shutting down when the faults ended. Returns `result`
+/// unchanged, for use in wait conditions.
 pub(crate) fn restart_down_nodes(world: &Arc<World>, result: bool) -> bool {
     up(world).for_each(|node| world.boot(node));
     result
 }
 
-/// Runs until the group is at rest. It may take as long as it wants, but must apply an entry in each `patience`.
+/// Runs until the group has converged. Returns `false` after a violation, or if no node applies an
+/// entry for `timeout` nanoseconds.
 pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
     let applied = |world: &World| {
         let nodes = (0..world.nodes.len()).filter_map(|node| world.observer.node(node));
@@ -265,7 +272,7 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
     loop {
         let before = applied(world);
         let until = world.executor.now() + timeout;
-        // A majority is enough to commit and apply, so the last disk may be a little late.
+        // A quorum suffices to commit and apply, so the last disk may lag.
         let is_idle = |world: &World| {
             let clients = world.history.is_finished() && !has_open_requests(world);
             clients && is_converged(world) && check_same_state(world).is_ok()
@@ -280,13 +287,13 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
     }
 }
 
-/// Whether members of a routed group have not answered yet.
+/// Returns whether a member of a forwarding group still has requests in flight.
 fn has_open_requests(world: &World) -> bool {
     let is_open = |requests: &Requests| requests.open(|pid| world.executor.is_alive(pid)).is_some();
     world.observer.requests.as_ref().is_some_and(is_open)
 }
 
-/// Whether the voters with undamaged disks are too few: no majority, or not all of them while there is no group yet.
+/// Returns whether too few voters have intact disks: no quorum, or not all voters before bootstrap.
 fn has_lost_quorum(world: &World) -> bool {
     let voters = world.voters();
     let is_bootstrapped = world.observer.checker.lock().facts.truth(LogIndex(1)).is_some();
@@ -294,7 +301,7 @@ fn has_lost_quorum(world: &World) -> bool {
     up(world).filter(|&node| node < voters).count() < needed
 }
 
-/// Runs until `done`. If that takes longer than `patience`, it is a violation.
+/// Runs until `done`, and reports `error` as a violation after `timeout` nanoseconds.
 pub(crate) fn await_or_fail(
     world: &Arc<World>,
     timeout: u64,
@@ -318,7 +325,7 @@ fn up(world: &World) -> impl Iterator<Item = usize> + '_ {
     (0..world.nodes.len()).filter(|&node| !world.failed_to_start(node))
 }
 
-/// Whether there is one leader, and all nodes have committed and applied the same log.
+/// Returns whether there is one leader, and all nodes have committed and applied the same log.
 pub(crate) fn is_converged(world: &World) -> bool {
     let mut leaders = 0;
     let mut last = None;
@@ -327,7 +334,7 @@ pub(crate) fn is_converged(world: &World) -> bool {
         let status = handle.status();
         leaders += u32::from(status.role == Role::Leader);
         let all = status.committed == status.last_log.index && status.applied == status.committed;
-        // The leader will tell the time.
+        // A pending alarm makes the leader append a time entry.
         let all = all && !world.nodes[node].table.lock().alarm.is_set();
         if !all || *last.get_or_insert(status.last_log) != status.last_log {
             return false;
@@ -349,13 +356,13 @@ pub(crate) fn describe(world: &World) -> String {
     };
     let mut text = (0..world.nodes.len()).map(one).collect::<Vec<_>>().join("; ");
     if !world.history.is_finished() {
-        text.push_str("; clients still wait");
+        text.push_str("; clients are still waiting");
     }
     if has_open_requests(world) {
-        text.push_str("; members still try to find out about requests");
+        text.push_str("; forwarded requests are in flight");
     }
     if world.nodes.iter().any(|node| node.table.lock().alarm.is_set()) {
-        text.push_str("; a state machine waits for its time");
+        text.push_str("; a state machine has a pending wakeup");
     }
     if let Err(differs) = check_same_state(world) {
         text.push_str("; ");
@@ -364,7 +371,7 @@ pub(crate) fn describe(world: &World) -> String {
     text
 }
 
-/// Equal state machines, equal logs on the disks (I-27).
+/// Checks that all state machines are equal, and all logs on disk (I-27).
 fn check_same_state(world: &World) -> Result<(), String> {
     let mut first = None;
     for node in up(world) {
@@ -382,7 +389,7 @@ fn check_same_state(world: &World) -> Result<(), String> {
             None => first = Some((node, table, log)),
             Some((other, state, entries)) => {
                 if *state != table {
-                    return Err(format!("I-27: {other} and {node} are in different states"));
+                    return Err(format!("I-27: nodes {other} and {node} have different states"));
                 }
                 if let Some(index) = entries.part().differs_at(log.part()) {
                     let (a, b) = (entries.part().get(index), log.part().get(index));
@@ -396,7 +403,7 @@ fn check_same_state(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Shuts all nodes down. All closures must have run then (I-29).
+/// Shuts all nodes down, and checks that every closure has run (I-29).
 fn end(world: &Arc<World>) {
     (0..world.nodes.len()).for_each(|node| world.stop(node));
     let until = world.executor.now() + Duration::from_secs(30).as_nanos() as u64;
@@ -404,7 +411,7 @@ fn end(world: &Arc<World>) {
         |world: &Arc<World>| (0..world.nodes.len()).all(|node| world.executor.pid(node).is_none());
     world.run_until(until, all_down);
     if world.executor.violation().is_none() && !all_down(world) {
-        world.executor.fail("a node does not shut down");
+        world.executor.fail("a node did not shut down");
     }
     let crashed = world.crashed.lock().clone();
     if let Some(number) = world.history.first_without_closure(|pid| !crashed.contains(&pid)) {

@@ -1,6 +1,8 @@
-//! The last phase of some runs: most members are lost, and the others are told to go on without them. Then some of the lost ones return.
+//! An optional final phase: a majority is lost permanently, and the survivors are given a forced
+//! configuration. Then some of the lost members return.
 //!
-//! All logs were equal before, so nothing is lost. Those who return are no majority of the old members: with one there would be two groups.
+//! All logs were equal before, so no data is lost. The returning members are a minority of the old
+//! configuration, since a majority would form a second group.
 
 use std::sync::Arc;
 
@@ -14,12 +16,12 @@ use crate::sim::plan::CrashMode;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
 
-/// So many election timeouts pass until people give the others up, and as many while some of those are back.
+/// The election timeouts to wait before forcing the configuration, and after lost members return.
 const WAIT_TIMEOUTS: u64 = 10;
-/// After so many nanoseconds what they told the survivors is on the disks.
+/// The time allowed for persisting the forced configuration.
 const PERSIST_NANOS: u64 = 5_000_000;
 
-/// Runs the phase, if the plan has it. The group is at rest before.
+/// Runs the phase if the plan enables it. The group must have converged.
 pub(crate) fn run(world: &Arc<World>) {
     let (voters, count) = (world.voters(), world.plan().survivors);
     let is_damaged = (0..world.nodes.len()).any(|node| world.failed_to_start(node));
@@ -35,16 +37,16 @@ pub(crate) fn run(world: &Arc<World>) {
     world.observer.see(&Seen::GoesOn);
     survivors.iter().for_each(|&node| world.force_configuration(node, survivors));
     world.run_until(world.executor.now() + PERSIST_NANOS, |_| false);
-    // They must remember it.
+    // The forced configuration must survive a restart.
     survivors.iter().for_each(|&node| world.crash(node, CrashMode::Kill));
     survivors.iter().for_each(|&node| world.boot(node));
     let leads = |world: &Arc<World>| leader_of(world, survivors).is_some();
     if !await_or_fail(world, 2 * world.election_bound(), leads, || {
-        "I-27: survivors do not go on".to_owned()
+        "I-27: the survivors did not recover".to_owned()
     }) {
         return;
     }
-    world.faults.lock().count("most members lost");
+    world.faults.lock().count("quorum lost");
     let before = leader_of(world, survivors);
     lost[..(voters - 1) / 2].iter().for_each(|&node| world.boot(node));
     wait(world, WAIT_TIMEOUTS);
@@ -54,7 +56,7 @@ pub(crate) fn run(world: &Arc<World>) {
         let state = describe(world);
         world
             .executor
-            .fail(format!("I-28: who was given up ends the leadership of survivors: {state}"));
+            .fail(format!("I-28: a removed member deposed the leader of the survivors: {state}"));
     }
 }
 
@@ -63,7 +65,7 @@ fn wait(world: &Arc<World>, timeouts: u64) {
     world.run_until(world.executor.now() + time, |_| false);
 }
 
-/// The leader of these nodes and its term, if they are the members, and have equal logs.
+/// Returns the leader and its term, if `nodes` are the voters and have equal, committed logs.
 fn leader_of(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
     let handles = nodes.iter().map(|&node| Some((node, world.observer.node(node)?.status())));
     let all: Vec<_> = handles.collect::<Option<_>>()?;
@@ -78,7 +80,7 @@ fn leader_of(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
 }
 
 impl World {
-    /// Tells a node that only these are members.
+    /// Forces the configuration of `node` to `survivors`.
     fn force_configuration(&self, node: usize, survivors: &[usize]) {
         let Some((pid, handle)) = self.executor.pid(node).zip(self.observer.node(node)) else {
             return;

@@ -1,4 +1,4 @@
-//! Commands that look at nodes, and print what they see.
+//! Script commands that name nodes and print their state.
 
 use jraft_core::status::NodeStatus;
 use jraft_core::storage::LogIndex;
@@ -8,11 +8,11 @@ use super::words::{Words, kinds};
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
-/// What `status` can tell. Unless it is asked for something, it leaves out the members.
+/// The columns of `status`. All but `members` are printed by default.
 const COLUMNS: [&str; 7] = ["role", "term", "leader", "last", "committed", "applied", "members"];
 
 impl Scenario {
-    /// `name L as old`.
+    /// `name L as old`: gives a node another name.
     pub(super) fn bind_name(&mut self, words: &mut Words<'_>) -> CommandResult {
         let node = self.one_node(words)?;
         words.expect("as")?;
@@ -20,7 +20,7 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `pick 2 up as X Y`: any of those that are `up`, or `down`, or of all.
+    /// `pick 2 up as X Y`: names random nodes, optionally only those that are `up` or `down`.
     pub(super) fn pick(&mut self, words: &mut Words<'_>) -> CommandResult {
         let count: usize = words.value()?;
         let state = words.word_if(|word| word == "up" || word == "down");
@@ -32,7 +32,7 @@ impl Scenario {
         };
         let mut nodes: Vec<usize> = (0..self.count()).filter(fits).collect();
         if nodes.len() < count {
-            return Err(format!("there are {} such nodes", nodes.len()));
+            return Err(format!("only {} nodes match", nodes.len()));
         }
         for _ in 0..count {
             let node = nodes.remove(self.rng.index(nodes.len()));
@@ -41,7 +41,7 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `status`, `status a b`, `status a role term`.
+    /// `status`, `status a b`, `status a role term`: prints one line per node.
     pub(super) fn status(&mut self, words: &mut Words<'_>) -> CommandResult {
         let is_column = |word: &str| COLUMNS.contains(&word);
         let nodes = self.named_nodes(words)?;
@@ -81,7 +81,7 @@ impl Scenario {
         }
     }
 
-    /// `log a b`: the terms of the entries.
+    /// `log a b`: prints the term of each entry.
     pub(super) fn log(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.named_nodes(words)?;
         let line = |(node, name): &(usize, String)| {
@@ -95,7 +95,7 @@ impl Scenario {
         Ok(nodes.iter().map(line).collect::<Vec<_>>().join("\n"))
     }
 
-    /// `durable a b`: term, vote, and the terms of the entries that no power loss can take.
+    /// `durable a b`: prints the persisted term, vote and entry terms.
     pub(super) fn durable(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.named_nodes(words)?;
         let line = |(node, name): &(usize, String)| {
@@ -115,7 +115,7 @@ impl Scenario {
         Some(self.node(node)?.status().term.0)
     }
 
-    /// Whether all nodes that are up have one term.
+    /// `terms`: prints whether all running nodes have the same term.
     pub(super) fn terms(&mut self) -> CommandResult {
         let up = (0..self.count()).filter_map(|node| Some((node, self.term_of(node)?)));
         let up: Vec<_> = up.collect();
@@ -126,7 +126,7 @@ impl Scenario {
         Ok(up.iter().map(line).collect::<Vec<_>>().join("\n"))
     }
 
-    /// What is measured is measured from here on.
+    /// `mark`: sets the baseline for `term-change`, `requests` and `bytes`.
     pub(super) fn set_mark(&mut self) -> CommandResult {
         let term = (0..self.count()).filter_map(|node| self.term_of(node)).max();
         let stats = self.world.net.links.lock().stats;
@@ -134,14 +134,15 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// Whether the newest term is newer than at the mark.
+    /// `term-change`: prints whether the highest term has increased since the mark.
     pub(super) fn term_change(&mut self) -> CommandResult {
         let term = (0..self.count()).filter_map(|node| self.term_of(node)).max();
         let rises = term > Some(self.mark.term);
         Ok(if rises { "term increased" } else { "term unchanged" }.to_owned())
     }
 
-    /// `requests at-most 30`, `requests prevote,vote at-most 4`: since the mark.
+    /// `requests at-most 30`, `requests prevote,vote at-most 4`: bounds the requests since the
+    /// mark.
     pub(super) fn requests(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (now, then) = (self.world.net.links.lock().stats, self.mark.stats);
         let named = words.word_if(|word| word != "at-most").map(kinds).transpose()?;
@@ -152,21 +153,22 @@ impl Scenario {
         at_most(words, count, "requests")
     }
 
-    /// `bytes at-most 50000`: of entries in requests, since the mark.
+    /// `bytes at-most 50000`: bounds the entry bytes sent since the mark.
     pub(super) fn bytes(&mut self, words: &mut Words<'_>) -> CommandResult {
         let now = self.world.net.links.lock().stats.entry_bytes;
         at_most(words, now - self.mark.stats.entry_bytes, "bytes")
     }
 }
 
-/// What is printed must not depend on chance: the bound, unless it is exceeded.
+/// Prints the bound rather than the count, unless it is exceeded, so that the output does not
+/// depend on the seed.
 fn at_most(words: &mut Words<'_>, count: u64, kind: &str) -> CommandResult {
     words.expect("at-most")?;
     let max: u64 = words.value()?;
     Ok(if count <= max { format!("at most {max} {kind}") } else { format!("{count} {kind}") })
 }
 
-/// `1 1 2`, and `1x50` for many of a kind.
+/// Formats terms as `1 1 2`, abbreviating long runs as `1x50`.
 fn format_terms(terms: impl Iterator<Item = u64>) -> String {
     let mut runs: Vec<(u64, usize)> = Vec::new();
     for term in terms {

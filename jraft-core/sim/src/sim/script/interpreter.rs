@@ -1,4 +1,4 @@
-//! The stage: the world that a script plays in, the names that it gives, and which command is carried out where.
+//! The script interpreter: command dispatch, the simulated world, and node names.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,29 +14,29 @@ use crate::sim::run::Hooks;
 use crate::sim::trace::Trace;
 use crate::sim::world::World;
 
-/// What a command prints; an error ends the script.
+/// The output of a command. An error ends the script.
 pub(super) type CommandResult = Result<String, String>;
 
-/// Where scripts are played. Empty until `group` builds a world.
+/// Executes commands. It has no scenario until `group` creates one.
 pub(super) struct Interpreter {
     with_timeline: bool,
     scenario: Option<Scenario>,
 }
 
-/// A world and what the script remembers of it.
+/// A world, and the script's state.
 pub(super) struct Scenario {
-    // Before the world: what it leaves to drop must find the hooks gone.
+    // Declared first, so that the hooks are removed before the world is dropped.
     _hooks: Hooks,
     pub(super) world: Arc<World>,
-    /// Names that the script gave, the newest last.
+    /// Node names bound by the script, the newest last.
     names: Vec<(String, usize)>,
     pub(super) rng: SimRng,
     pub(super) mark: Mark,
-    /// Proposals whose end was not told yet.
+    /// Proposals whose outcome has not been printed yet.
     pub(super) open: Vec<u64>,
 }
 
-/// How things stood when the script said `mark`.
+/// The baseline recorded by `mark`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Mark {
     pub(super) term: u64,
@@ -48,14 +48,14 @@ impl Interpreter {
         Self { with_timeline, scenario: None }
     }
 
-    /// The last lines of the timeline.
+    /// Renders the last `lines` lines of the timeline.
     pub(super) fn timeline(&self, lines: usize) -> String {
         self.scenario
             .as_ref()
             .map_or_else(String::new, |scenario| scenario.world.observer.timeline.show(lines))
     }
 
-    /// Carries out one command: what it prints.
+    /// Executes one command and returns its output.
     pub(super) fn execute(&mut self, line: &str) -> CommandResult {
         let mut words = Words::new(line);
         let name = words.word()?;
@@ -63,10 +63,10 @@ impl Interpreter {
             return self.group(&mut words);
         }
         let Some(scenario) = &mut self.scenario else {
-            return Err("a script begins with a group".to_owned());
+            return Err("a script must begin with `group`".to_owned());
         };
         let output = scenario.command(name, &mut words);
-        // Whatever else is wrong comes from that.
+        // A violation takes precedence, since it is the likely cause of any other error.
         Hooks::report_panic(&scenario.world);
         if let Some(violation) = scenario.world.executor.violation() {
             return Err(violation);
@@ -75,10 +75,10 @@ impl Interpreter {
         words.end().map(|()| output)
     }
 
-    /// `group 5 learners 1 strangers 1 seed 7 down wire election_timeout_ms=500`.
+    /// `group 5 learners 1 non-members 1 seed 7 down wire election_timeout_ms=500`.
     fn group(&mut self, words: &mut Words<'_>) -> CommandResult {
         if self.scenario.is_some() {
-            return Err("there is a group already".to_owned());
+            return Err("the script already has a group".to_owned());
         }
         let load = Load { clients: 0, ..Plan::default().load };
         let mut plan = Plan { seed: 1, nodes: words.value()?, load, ..Plan::default() };
@@ -94,7 +94,7 @@ impl Interpreter {
                 ("down", _) => boots = false,
                 ("bootstrapped", _) => is_bootstrapped = true,
                 (_, Some((name, value))) => plan.options.push((name.to_owned(), value.to_owned())),
-                _ => return Err(format!("{word:?} says nothing of a group")),
+                _ => return Err(format!("invalid group setting {word:?}")),
             }
         }
         plan.check()?;
@@ -116,10 +116,12 @@ impl Interpreter {
 }
 
 impl Scenario {
-    /// Lets the nodes elect their first leader, for which all must be up, and starts them again without one.
+    /// Elects the first leader, which needs all members, and then restarts all nodes so that there
+    /// is no leader.
     fn bootstrap(&mut self, nodes: usize) -> CommandResult {
         let all = ["a", "b", "c", "d", "e"][..nodes].join(" ");
-        for line in ["elect a", "until-converged", &format!("crash {all} power"), &format!("boot {all}")]
+        for line in
+            ["elect a", "until-converged", &format!("crash {all} power"), &format!("boot {all}")]
         {
             let mut words = Words::new(line);
             self.command(words.word()?, &mut words)?;
@@ -174,7 +176,7 @@ impl Scenario {
             "outcomes" => self.outcomes(words),
             "load" => self.load(words),
             "finish" => self.finish(),
-            other => Err(format!("{other:?} is no command")),
+            other => Err(format!("unknown command {other:?}")),
         }
     }
 
@@ -184,12 +186,12 @@ impl Scenario {
         self.world.nodes.len()
     }
 
-    /// The handle of a node that is up.
+    /// Returns the handle of a running node.
     pub(super) fn node(&self, node: usize) -> Option<Node> {
         self.world.observer.node(node)
     }
 
-    /// The node of this name.
+    /// Resolves a node name.
     fn named(&self, name: &str) -> Option<usize> {
         let given = self.names.iter().rev().find(|(known, _)| known == name);
         let letter = || {
@@ -199,7 +201,7 @@ impl Scenario {
         given.map(|&(_, node)| node).or_else(letter)
     }
 
-    /// How the script calls a node: by the newest name that it gave.
+    /// Returns the most recently bound name of a node, or its letter.
     pub(super) fn name_of(&self, node: usize) -> String {
         let given = self.names.iter().rev().find(|(_, known)| *known == node);
         let letter = || {
@@ -209,19 +211,19 @@ impl Scenario {
         given.map_or_else(letter, |(name, _)| name.clone())
     }
 
-    /// From now on the node is called so, too.
+    /// Binds `name` to a node.
     pub(super) fn set_name(&mut self, node: usize, name: &str) {
         self.names.retain(|(known, _)| known != name);
         self.names.push((name.to_owned(), node));
     }
 
-    /// The next word names a node.
+    /// Parses one node name.
     pub(super) fn one_node(&self, words: &mut Words<'_>) -> Result<usize, String> {
         let word = words.word()?;
-        self.named(word).ok_or_else(|| format!("{word:?} is no node"))
+        self.named(word).ok_or_else(|| format!("unknown node {word:?}"))
     }
 
-    /// The next words name nodes, or `all` of them.
+    /// Parses one or more node names, or `all`.
     pub(super) fn nodes(&self, words: &mut Words<'_>) -> Result<Vec<usize>, String> {
         if words.take("all") {
             return Ok((0..self.count()).collect());
@@ -233,7 +235,7 @@ impl Scenario {
         Ok(nodes)
     }
 
-    /// The same, with the names that the command gives them.
+    /// Parses node names and returns them as written. Defaults to all nodes.
     pub(super) fn named_nodes(
         &self,
         words: &mut Words<'_>,
@@ -251,7 +253,7 @@ impl Scenario {
 
     // Time.
 
-    /// Lets time pass, until something is so: whether it is.
+    /// Runs until `done`, for at most `time`. Returns whether the condition was met.
     pub(super) fn wait(&self, time: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
         let until = self.world.executor.now() + time.as_nanos() as u64;
         loop {
@@ -265,7 +267,7 @@ impl Scenario {
         }
     }
 
-    /// The node that a majority of its voters follows in its own term.
+    /// Returns the leader that a quorum of its voters follows in its term.
     pub(super) fn leader(&self) -> Option<usize> {
         let known = (0..self.count()).map(|node| self.node(node).map(|node| node.status()));
         let known: Vec<_> = known.collect();

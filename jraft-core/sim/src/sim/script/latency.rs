@@ -1,4 +1,4 @@
-//! Commands that say how fast disks, tasks and messages are.
+//! Script commands that set the speed of disks, tasks and the network.
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, micros};
@@ -6,14 +6,15 @@ use super::words::{Words, micros};
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// `disk a b log 500ms meta 1ms..5ms`: twice so long, before a write and before the node hears of it.
+    /// `disk a b log 500ms meta 1ms..5ms`: the latency applies twice, before the fsync and before
+    /// its completion is reported.
     pub(super) fn disk(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         loop {
             let is_log = match words.word_if(|_| true) {
                 Some("log") => true,
                 Some("meta") => false,
-                Some(other) => return Err(format!("{other:?} is no disk: log, meta")),
+                Some(other) => return Err(format!("unknown disk {other:?}: expected log or meta")),
                 None => return NO_OUTPUT,
             };
             let latency = micros(words.word()?)?;
@@ -24,7 +25,7 @@ impl Scenario {
         }
     }
 
-    /// `slow-task a 300ms log`: before each turn of the tasks of this name.
+    /// `slow-task a 300ms log`: delays each poll of the tasks with this name.
     pub(super) fn slow_task(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, time) = (self.one_node(words)?, words.time()?);
         let name = words.rest().join(" ");
@@ -32,11 +33,12 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `net delay=1ms..20ms loss=100 twice=50 tail=20/300ms order=any tells=no`: chances in a thousand.
+    /// `net delay=1ms..20ms loss=100 duplicate=50 tail=20/300ms order=any report-loss=no`:
+    /// probabilities are per mille.
     pub(super) fn net(&mut self, words: &mut Words<'_>) -> CommandResult {
         let mut profile = self.world.net.links.lock().profile;
         for word in words.rest() {
-            let error = || format!("{word:?} says nothing of a network");
+            let error = || format!("invalid network setting {word:?}");
             let (name, value) = word.split_once('=').ok_or_else(error)?;
             let number = |value: &str| value.parse::<u64>().map_err(|_| error());
             match name {
@@ -58,7 +60,7 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `downlink a b 200000`: bytes of requests that reach each of them in a second.
+    /// `downlink a b 200000`: limits the inbound requests of each node, in bytes per second.
     pub(super) fn downlink(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (nodes, rate) = (self.nodes(words)?, words.value()?);
         nodes.iter().for_each(|&node| self.world.net.bandwidth[node].down.set_rate(rate));

@@ -1,4 +1,4 @@
-//! Commands that cut links, and that hold, lose and deliver messages.
+//! Script commands that cut links, and that hold, drop and release messages.
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, kinds};
@@ -9,7 +9,7 @@ use crate::sim::plan::Action;
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// `cut a b from c d`: both ways, or from the second to the first.
+    /// `cut a b from c d`: cuts both directions, or only that from the second list to the first.
     pub(super) fn cut(&mut self, words: &mut Words<'_>, both_ways: bool) -> CommandResult {
         let here = self.nodes(words)?;
         words.expect("from")?;
@@ -25,20 +25,21 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `isolate a b`: each of them.
+    /// `isolate a b`: cuts all links of each node.
     pub(super) fn isolate(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         nodes.iter().for_each(|&node| self.world.inject(&Action::Isolate(node)));
         NO_OUTPUT
     }
 
-    /// All links are whole, nothing is held or lost any more; what is held already still is.
+    /// `heal`: restores all links and removes all rules. Held messages stay held.
     pub(super) fn heal(&mut self) -> CommandResult {
         self.world.inject(&Action::Heal);
         NO_OUTPUT
     }
 
-    /// `vote,prevote from a b to c term 3 index 7`, in any order, and each part only if it is there.
+    /// Parses a filter such as `vote,prevote from a b to c term 3 index 7`. The parts are optional
+    /// and can be in any order.
     fn filter(&self, words: &mut Words<'_>) -> Result<MessageFilter, String> {
         let mut filter = MessageFilter::default();
         while let Some(word) = words.word_if(|_| true) {
@@ -53,7 +54,7 @@ impl Scenario {
         Ok(filter)
     }
 
-    /// `hold vote from a`, `lose append to c`, `pass vote from a to b`.
+    /// `hold vote from a`, `drop append to c`, `pass vote from a to b`: adds a rule.
     pub(super) fn rule(&mut self, name: &str, words: &mut Words<'_>) -> CommandResult {
         let action = match name {
             "hold" => RuleAction::Hold,
@@ -65,7 +66,8 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `release 1 vote to b`: as many as there are without a number; the newest first if `reverse`; `copy` keeps them.
+    /// `release 1 vote to b`: delivers held messages, all of them by default. `reverse` starts with
+    /// the newest, and `copy` also keeps them.
     pub(super) fn release(&mut self, words: &mut Words<'_>) -> CommandResult {
         let expected = words.number();
         let (reverse, copy) = (words.take("reverse"), words.take("copy"));
@@ -73,7 +75,7 @@ impl Scenario {
         let count = expected.map_or(usize::MAX, |count| count as usize);
         let taken = self.take_held(&filter, count, reverse);
         if taken.len() < expected.unwrap_or(1) as usize {
-            return Err(format!("{} such messages are held", taken.len()));
+            return Err(format!("only {} matching messages are held", taken.len()));
         }
         taken.iter().for_each(HeldMessage::deliver);
         if copy {
@@ -82,7 +84,7 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `discard vote to b`: they are lost.
+    /// `discard vote to b`: drops held messages.
     pub(super) fn discard(&mut self, words: &mut Words<'_>) -> CommandResult {
         let filter = self.filter(words)?;
         self.take_held(&filter, usize::MAX, false);
@@ -103,13 +105,13 @@ impl Scenario {
         taken
     }
 
-    /// How many such messages are held.
+    /// Counts the held messages that match.
     pub(super) fn count_held(&self, filter: &MessageFilter) -> usize {
         let held = self.world.net.held.lock();
         held.iter().filter(|message| filter.matches(&message.header)).count()
     }
 
-    /// `held`, `held vote`: a line for each.
+    /// `held`, `held vote`: prints one line per held message.
     pub(super) fn held(&mut self, words: &mut Words<'_>) -> CommandResult {
         let filter = self.filter(words)?;
         let held = self.world.net.held.lock();
@@ -127,7 +129,7 @@ impl Scenario {
         format!("{kind} from {from} to {to} term {term} index {index}{summary}{}", message.summary)
     }
 
-    /// `until-held 2 vote from a`.
+    /// `until-held 2 vote from a`: waits until that many matching messages are held.
     pub(super) fn until_held(&mut self, words: &mut Words<'_>) -> CommandResult {
         let count = words.number().unwrap_or(1) as usize;
         let filter = self.filter(words)?;
@@ -136,6 +138,9 @@ impl Scenario {
         {
             return NO_OUTPUT;
         }
-        Err(format!("{} such messages are held, not {count}", self.count_held(&filter)))
+        Err(format!(
+            "only {} matching messages are held, expected {count}",
+            self.count_held(&filter)
+        ))
     }
 }

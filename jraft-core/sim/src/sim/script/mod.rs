@@ -1,8 +1,8 @@
-//! Scenario scripts: text files that say what happens to a group, and what is seen of it then.
+//! Scenario scripts: text files with commands for a simulated group and their expected output.
 //!
-//! A script is a list of paragraphs: commands, and behind a line of dashes what they print. It runs in the simulator, with
-//! a fixed seed and everything quiet unless it says otherwise, and all checks judge all of it. The commands are described in
-//! `tests/sim/scripts/README.md`.
+//! A script is a list of paragraphs. Each has commands and, after a line of dashes, their output.
+//! It runs with a fixed seed, without faults other than its own, and with all invariant checks.
+//! `tests/sim/scripts/README.md` lists the commands.
 
 mod inspect;
 mod interpreter;
@@ -17,15 +17,15 @@ mod words;
 use self::interpreter::Interpreter;
 use self::text::{Paragraph, Script};
 
-/// How much of the timeline is shown with a failure.
+/// The number of timeline lines shown with a failure.
 const LINES: usize = 80;
 
-/// Runs a script.
+/// Runs a script and compares its output.
 ///
-/// The timeline costs, so that only what fails is played a second time, with one.
+/// Recording the timeline is slow, so only a failing script is run a second time with it.
 ///
 /// # Errors
-/// Where it went wrong, what a check said or what was printed instead, and the end of the timeline.
+/// Returns the line number, the violation or unexpected output, and the end of the timeline.
 pub fn run_script(text: &str) -> Result<(), String> {
     let script = Script::parse(text)?;
     let perform = |with_timeline| -> Result<(), String> {
@@ -34,13 +34,13 @@ pub fn run_script(text: &str) -> Result<(), String> {
     };
     let Err(first) = perform(false) else { return Ok(()) };
     perform(true)?;
-    Err(format!("I-34: it fails without a timeline only: {first}"))
+    Err(format!("I-34: the script fails only without a timeline: {first}"))
 }
 
-/// The script with what its commands print now.
+/// Returns the script with the expected output replaced by the actual output.
 ///
 /// # Errors
-/// As [`run_script`], but for what is printed.
+/// The script is invalid, a command fails, or an invariant is violated.
 pub fn rewrite(text: &str) -> Result<String, String> {
     let mut script = Script::parse(text)?;
     let mut interpreter = Interpreter::new(true);
@@ -58,13 +58,13 @@ fn compare(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<(), S
     let (line, expected) = (paragraph.line, &paragraph.printed);
     let timeline = interpreter.timeline(LINES);
     Err(format!(
-        "line {line}: printed is\n{}\nwhere the script says\n{}\n{timeline}",
+        "line {line}: actual output:\n{}\nexpected output:\n{}\n{timeline}",
         printed.join("\n"),
         expected.join("\n")
     ))
 }
 
-/// Carries out a paragraph: the lines that it prints.
+/// Executes a paragraph and returns its output.
 fn print(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<Vec<String>, String> {
     let mut printed = Vec::new();
     for block in &paragraph.blocks {
@@ -84,7 +84,7 @@ fn print(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<Vec<Str
             let known = first.get_or_insert_with(|| lines.clone());
             if *known != lines {
                 return Err(format!(
-                    "line {}: round {round} prints\n{}\nwhere the first one printed\n{}\n{}",
+                    "line {}: round {round} prints\n{}\nbut the first round printed\n{}\n{}",
                     paragraph.line,
                     lines.join("\n"),
                     known.join("\n"),
@@ -108,30 +108,31 @@ mod tests {
         run_script(GOOD).unwrap();
         let other = GOOD.replace("1 committed", "2 committed");
         let error = run_script(&other).unwrap_err();
-        assert!(error.starts_with("line 3: printed is\none leader\n1 committed\n"), "{error}");
+        assert!(error.starts_with("line 3: actual output:\none leader\n1 committed\n"), "{error}");
         assert!(error.contains("leader of term 1"), "the timeline: {error}");
         assert_eq!(rewrite(&other).unwrap(), GOOD);
     }
 
     #[test]
     fn rejects_rounds_with_different_output() {
-        let error = run_script("group 1\nelect a\nrepeat 2\n  propose a\n  outcomes\n  log a\nend\n");
+        let error =
+            run_script("group 1\nelect a\nrepeat 2\n  propose a\n  outcomes\n  log a\nend\n");
         assert!(error.unwrap_err().contains("round 2 prints"));
     }
 
     #[test]
     fn error_includes_line_number() {
         for (script, message) in [
-            ("run 1s\n", "a script begins with a group"),
-            ("group 1\ngroup 1\n", "there is a group already"),
-            ("group 9\n", "from 1 to 7"),
+            ("run 1s\n", "must begin with `group`"),
+            ("group 1\ngroup 1\n", "already has a group"),
+            ("group 9\n", "expected 1 to 7"),
             ("group 1 raft.no_such_option=1\n", "no_such_option"),
-            ("group 1\njump\n", "\"jump\" is no command"),
-            ("group 1\nrun 1s 2s\n", "\"2s\" is too much"),
-            ("group 1\ncrash b kill\n", "\"b\" is no node"),
-            ("group 1\ncrash-at a kill 1 nowhere\n", "no node passes"),
-            ("group 1\nrelease vote\n", "0 such messages are held"),
-            ("group 3\nuntil a failed within 1s\n", "it is not so within 1s"),
+            ("group 1\njump\n", "unknown command \"jump\""),
+            ("group 1\nrun 1s 2s\n", "unexpected argument \"2s\""),
+            ("group 1\ncrash b kill\n", "unknown node \"b\""),
+            ("group 1\ncrash-at a kill 1 nowhere\n", "unknown crash point"),
+            ("group 1\nrelease vote\n", "only 0 matching messages are held"),
+            ("group 3\nuntil a failed within 1s\n", "condition not met within 1s"),
         ] {
             let error = run_script(script).unwrap_err();
             let line = format!("(line {}: ", script.lines().count());

@@ -1,4 +1,4 @@
-//! Commands that do something to nodes: deaths, starts, pauses, failures of their disks.
+//! Script commands that act on nodes: crashes, restarts, pauses, disk faults and admin requests.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use super::interpreter::{CommandResult, Scenario};
 use super::words::Words;
 use crate::sim::plan::{Action, CrashMode};
 
-/// A start, and a shutdown, take less than this.
+/// The time limit for a start or a shutdown.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// Starts nodes, and waits until they run or die of it.
+    /// Starts nodes, and waits until each is running or has crashed.
     pub(super) fn start(&self, nodes: &[usize]) {
         nodes.iter().for_each(|&node| self.world.boot(node));
         let is_done = |scenario: &Self, node| {
@@ -34,7 +34,7 @@ impl Scenario {
         let (node, mode, count) = (self.one_node(words)?, mode(words)?, words.value()?);
         let point = words.rest().join(" ");
         if !crate::sim::fault::points::POINTS.contains(&point.as_str()) {
-            return Err(format!("no node passes {point:?}"));
+            return Err(format!("unknown crash point {point:?}"));
         }
         self.world.inject(&Action::CrashAt(node, mode, count, point));
         NO_OUTPUT
@@ -62,7 +62,7 @@ impl Scenario {
         match self.wait(START_TIMEOUT, |scenario| nodes.iter().all(|&node| is_down(scenario, node)))
         {
             true => NO_OUTPUT,
-            false => Err("a node does not shut down".to_owned()),
+            false => Err("a node did not shut down".to_owned()),
         }
     }
 
@@ -89,7 +89,7 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `hang a b 3s`, or `hang a`, until `free a`.
+    /// `stall-disk a b 3s`, or `stall-disk a` until `resume-disk a`.
     pub(super) fn stall_disk(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         let time = if words.peek().is_some() { Some(words.time()?) } else { None };
@@ -102,7 +102,7 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `free a b`.
+    /// `resume-disk a b`.
     pub(super) fn resume_disk(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         nodes.iter().for_each(|&node| self.world.executor.resume_disk(node));

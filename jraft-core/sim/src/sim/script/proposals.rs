@@ -1,4 +1,4 @@
-//! Commands of clients: proposals, how they ended, and the end of a script.
+//! Script commands for proposals and client load, and the final checks.
 
 use super::interpreter::{CommandResult, Scenario};
 use super::waits::DEFAULT_TIMEOUT;
@@ -12,7 +12,7 @@ use crate::sim::workload::history::OperationState;
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// `propose a 3`, `propose a 10 bytes 5000`: as many additions to a counter, and nobody waits for them.
+    /// `propose a 3`, `propose a 10 bytes 5000`: proposes counter increments without waiting.
     pub(super) fn propose(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, count) = (self.one_node(words)?, words.number().unwrap_or(1));
         let bytes = if words.take("bytes") { words.value()? } else { 0 };
@@ -31,7 +31,8 @@ impl Scenario {
         self.world.history.state_of(number) == OperationState::Open
     }
 
-    /// `ends`, `ends within 3s`: waits for all proposals, and tells how those ended of which it has not told.
+    /// `outcomes`, `outcomes within 3s`: waits for the pending proposals, and prints their
+    /// outcomes.
     pub(super) fn outcomes(&mut self, words: &mut Words<'_>) -> CommandResult {
         let limit = words.within(DEFAULT_TIMEOUT)?;
         self.wait(limit, |scenario| !scenario.open.iter().any(|&number| scenario.is_open(number)));
@@ -54,11 +55,11 @@ impl Scenario {
         Ok(summary)
     }
 
-    /// `load clients=3 keys=2 think=5ms..20ms payload=8 patience=3s`: until the end.
+    /// `load clients=3 keys=2 think=5ms..20ms payload=8 timeout=3s`: runs clients until `finish`.
     pub(super) fn load(&mut self, words: &mut Words<'_>) -> CommandResult {
         let mut load = Plan::default().load;
         for word in words.rest() {
-            let error = || format!("{word:?} says nothing of clients");
+            let error = || format!("invalid load setting {word:?}");
             let (name, value) = word.split_once('=').ok_or_else(error)?;
             let number = || value.parse::<u64>().map_err(|_| error());
             match name {
@@ -74,17 +75,17 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// Everything is healed and comes to rest, the counter is read, all states are compared and all answers explained, and
-    /// all nodes shut down.
+    /// `finish`: heals all faults, waits for convergence, reads the counter, runs the final checks,
+    /// and shuts down.
     pub(super) fn finish(&mut self) -> CommandResult {
         self.world.heal();
         self.world.history.stop();
         self.converge()?;
-        let leader = self.leader().ok_or("nobody leads at the end")?;
+        let leader = self.leader().ok_or("no leader at the end")?;
         let read = self.submit(leader, Call::Add(0), 0);
         self.wait(DEFAULT_TIMEOUT, |scenario| !scenario.is_open(read));
         if self.world.history.state_of(read) != OperationState::Answered {
-            return Err("the counter cannot be read at the end".to_owned());
+            return Err("the final read of the counter failed".to_owned());
         }
         self.converge()?;
         run::conclude(&self.world);
@@ -95,6 +96,6 @@ impl Scenario {
         if run::await_convergence(&self.world, 2 * self.world.election_bound()) {
             return Ok(());
         }
-        Err(format!("I-27: the healed group comes to no rest: {}", run::describe(&self.world)))
+        Err(format!("I-27: the healed group did not converge: {}", run::describe(&self.world)))
     }
 }

@@ -1,49 +1,49 @@
-//! The text of a script: paragraphs of commands, and what they print.
+//! Parses and prints the script format.
 
 use std::fmt;
 
-/// A command and its line.
+/// A command and its line number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Command {
     pub(super) line: usize,
     pub(super) text: String,
 }
 
-/// Commands that are carried out so many times, one after the other.
+/// A sequence of commands that is executed `rounds` times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Block {
     pub(super) rounds: u64,
     pub(super) commands: Vec<Command>,
 }
 
-/// Commands, and what they print together.
+/// Commands and their combined output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Paragraph {
-    /// Its first line.
+    /// The number of the first line.
     pub(super) line: usize,
     pub(super) blocks: Vec<Block>,
     pub(super) printed: Vec<String>,
-    /// The lines of the commands, as they are written.
+    /// The command lines, verbatim.
     written: Vec<String>,
 }
 
 enum Part {
     Paragraph(Paragraph),
-    /// An empty line, or a comment outside of paragraphs.
+    /// A blank line, or a comment between paragraphs.
     Other(String),
 }
 
-/// See the [module](self).
+/// A parsed script, which prints back with its comments and layout.
 pub(super) struct Script(Vec<Part>);
 
-/// Between commands and what they print.
+/// Separates commands from their output.
 const DASHES: &str = "----";
 
 impl Script {
-    /// Reads it.
+    /// Parses a script.
     ///
     /// # Errors
-    /// A block that does not end, say.
+    /// A `repeat` block is unterminated, is nested, or has an invalid count.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut context = Vec::new();
         let mut lines = text.lines().enumerate().peekable();
@@ -93,11 +93,12 @@ fn blocks(first: usize, written: &[String]) -> Result<Vec<Block>, String> {
         let command = Command { line, text: text.to_owned() };
         match (text.strip_prefix("repeat "), &mut open) {
             (Some(rounds), None) => {
-                let rounds = rounds.parse().map_err(|_| format!("line {line}: repeat what?"))?;
+                let rounds =
+                    rounds.parse().map_err(|_| format!("line {line}: invalid repeat count"))?;
                 open = Some(Block { rounds, commands: Vec::new() });
             }
             (Some(_), Some(_)) => {
-                return Err(format!("line {line}: no block stands in another"));
+                return Err(format!("line {line}: repeat blocks cannot be nested"));
             }
             _ if text.starts_with('#') => {}
             (None, Some(_)) if text == "end" => blocks.extend(open.take()),
@@ -107,7 +108,7 @@ fn blocks(first: usize, written: &[String]) -> Result<Vec<Block>, String> {
     }
     match open {
         None => Ok(blocks),
-        Some(_) => Err(format!("line {first}: a block has no end")),
+        Some(_) => Err(format!("line {first}: repeat block without `end`")),
     }
 }
 

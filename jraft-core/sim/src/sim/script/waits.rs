@@ -1,4 +1,4 @@
-//! Commands that let time pass, until something is so.
+//! Script commands that advance the time or wait for a condition.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use super::words::{Words, times};
 use crate::sim::net::links::{Kind, MessageFilter, RuleAction};
 use crate::sim::run::{describe, is_converged};
 
-/// How long to wait for what must come.
+/// The time limit of commands without `within`.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// `run 500ms`, `run 0ms..500ms`: of those, any time.
+    /// `run 500ms`, `run 0ms..500ms`: runs for a fixed or a random time.
     pub(super) fn run(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (from, to) = times(words.word()?)?;
         let micros = self.rng.within(from.as_micros() as u64, to.as_micros() as u64);
@@ -31,7 +31,7 @@ impl Scenario {
         let index = match kind {
             "last" | "committed" | "applied" => LogIndex(words.value()?),
             "down" | "up" | "leader" | "candidate" | "follower" | "failed" => LogIndex::ZERO,
-            other => return Err(format!("{other:?} is nothing to wait for")),
+            other => return Err(format!("unknown condition {other:?}")),
         };
         let term: Option<u64> = if words.take("term") { Some(words.value()?) } else { None };
         let limit = words.within(DEFAULT_TIMEOUT)?;
@@ -56,10 +56,11 @@ impl Scenario {
         if self.wait(limit, is_reached) {
             return NO_OUTPUT;
         }
-        Err(format!("it is not so within {limit:?}: {}", describe(&self.world)))
+        Err(format!("condition not met within {limit:?}: {}", describe(&self.world)))
     }
 
-    /// All nodes are up, and have one leader and one log, committed and applied.
+    /// `until-converged`: waits until all nodes are up, have one leader, and have applied the same
+    /// log.
     pub(super) fn until_converged(&mut self, words: &mut Words<'_>) -> CommandResult {
         let limit = words.within(DEFAULT_TIMEOUT)?;
         if self.wait(limit, |scenario| is_converged(&scenario.world)) {
@@ -68,7 +69,7 @@ impl Scenario {
         Ok(describe(&self.world))
     }
 
-    /// `elect a`: nobody else's candidacies reach anybody until it leads.
+    /// `elect a`: drops the vote and pre-vote requests of all other nodes until `a` is leader.
     pub(super) fn elect(&mut self, words: &mut Words<'_>) -> CommandResult {
         let node = self.one_node(words)?;
         let from = (0..self.count()).filter(|&other| other != node).collect();
@@ -81,10 +82,15 @@ impl Scenario {
         self.world.net.links.lock().rules.push(rule.clone());
         let leads = self.wait(DEFAULT_TIMEOUT, |scenario| scenario.leader() == Some(node));
         self.world.net.links.lock().rules.retain(|known| *known != rule);
-        if leads { NO_OUTPUT } else { Err(format!("it is not elected: {}", describe(&self.world))) }
+        if leads {
+            NO_OUTPUT
+        } else {
+            Err(format!("the node was not elected: {}", describe(&self.world)))
+        }
     }
 
-    /// `leader as L among a b within 3s`: L, and the others as F1, F2, ... in the order of their own names.
+    /// `leader as L among a b within 3s`: waits for a leader, names it `L`, and names the other
+    /// nodes `F1`, `F2`, ... in order.
     pub(super) fn find_leader(&mut self, words: &mut Words<'_>) -> CommandResult {
         let name = if words.take("as") { Some(words.word()?) } else { None };
         let among = if words.take("among") { Some(self.nodes(words)?) } else { None };
@@ -103,7 +109,7 @@ impl Scenario {
         Ok("one leader".to_owned())
     }
 
-    /// `no-leader 3s`: nobody leads in all that time.
+    /// `no-leader 3s`: prints whether any node is leader during that time.
     pub(super) fn no_leader(&mut self, words: &mut Words<'_>) -> CommandResult {
         let time = words.time()?;
         let leads = |scenario: &Self, node| {
@@ -116,7 +122,7 @@ impl Scenario {
         });
         Ok(match found {
             None => "no leader".to_owned(),
-            Some(node) => format!("{} leads", self.name_of(node)),
+            Some(node) => format!("{} is leader", self.name_of(node)),
         })
     }
 }

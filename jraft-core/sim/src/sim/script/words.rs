@@ -1,4 +1,4 @@
-//! The words of a command: names, numbers, times, and which messages are meant.
+//! Parses command arguments: keywords, numbers, durations and message kinds.
 
 use std::iter::Peekable;
 use std::str::{FromStr, SplitWhitespace};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::sim::net::links::Kind;
 
-/// The words of a command, one after the other.
+/// A cursor over the words of a command.
 pub(super) struct Words<'a>(Peekable<SplitWhitespace<'a>>);
 
 impl<'a> Words<'a> {
@@ -14,43 +14,44 @@ impl<'a> Words<'a> {
         Self(line.split_whitespace().peekable())
     }
 
-    /// The next word, whatever it is.
+    /// Consumes the next word.
     pub(super) fn word(&mut self) -> Result<&'a str, String> {
-        self.0.next().ok_or_else(|| "a word is missing at the end".to_owned())
+        self.0.next().ok_or_else(|| "unexpected end of line".to_owned())
     }
 
-    /// The next word, if there is one and it will do.
+    /// Consumes the next word if it satisfies `predicate`.
     pub(super) fn word_if(&mut self, predicate: impl FnOnce(&str) -> bool) -> Option<&'a str> {
         self.0.next_if(|word| predicate(word))
     }
 
-    /// The next word, which stays.
+    /// Returns the next word without consuming it.
     pub(super) fn peek(&mut self) -> Option<&'a str> {
         self.0.peek().copied()
     }
 
-    /// Whether this is the next word; then it is taken.
+    /// Consumes the next word if it equals `word`, and returns whether it did.
     pub(super) fn take(&mut self, word: &str) -> bool {
         self.word_if(|next| next == word).is_some()
     }
 
-    /// This must be the next word.
+    /// Consumes `word`, or fails.
     pub(super) fn expect(&mut self, word: &str) -> Result<(), String> {
-        if self.take(word) { Ok(()) } else { Err(format!("{word:?} belongs here")) }
+        if self.take(word) { Ok(()) } else { Err(format!("expected {word:?}")) }
     }
 
-    /// A number, say.
+    /// Parses the next word.
     pub(super) fn value<T: FromStr>(&mut self) -> Result<T, String> {
         let word = self.word()?;
-        word.parse().map_err(|_| format!("{word:?} is no {}", std::any::type_name::<T>()))
+        word.parse()
+            .map_err(|_| format!("invalid value {word:?}: expected {}", std::any::type_name::<T>()))
     }
 
-    /// A number, if the next word is one.
+    /// Consumes the next word if it is a number.
     pub(super) fn number(&mut self) -> Option<u64> {
         self.word_if(|word| word.bytes().all(|byte| byte.is_ascii_digit()))?.parse().ok()
     }
 
-    /// All numbers that come next.
+    /// Consumes all consecutive numbers.
     pub(super) fn numbers<T: FromStr>(&mut self) -> Vec<T> {
         std::iter::from_fn(|| {
             let number = self.peek()?.parse().ok();
@@ -59,41 +60,41 @@ impl<'a> Words<'a> {
         .collect()
     }
 
-    /// `500ms`.
+    /// Parses a duration such as `500ms`.
     pub(super) fn time(&mut self) -> Result<Duration, String> {
         time(self.word()?)
     }
 
-    /// `within 3s`, or this much.
+    /// Parses an optional `within 3s`.
     pub(super) fn within(&mut self, default: Duration) -> Result<Duration, String> {
         if self.take("within") { self.time() } else { Ok(default) }
     }
 
-    /// All that is left.
+    /// Consumes all remaining words.
     pub(super) fn rest(&mut self) -> Vec<&'a str> {
         self.0.by_ref().collect()
     }
 
-    /// Nothing may be left.
+    /// Fails if any word remains.
     pub(super) fn end(&mut self) -> Result<(), String> {
         match self.0.next() {
             None => Ok(()),
-            Some(word) => Err(format!("{word:?} is too much")),
+            Some(word) => Err(format!("unexpected argument {word:?}")),
         }
     }
 }
 
-/// `20us`, `500ms`, `3s`.
+/// Parses a duration such as `20us`, `500ms` or `3s`.
 pub(super) fn time(word: &str) -> Result<Duration, String> {
     let units = [("us", 1), ("ms", 1_000), ("s", 1_000_000)];
     let parsed = units.iter().find_map(|(unit, micros)| {
         let number: u64 = word.strip_suffix(unit)?.parse().ok()?;
         Some(Duration::from_micros(number * micros))
     });
-    parsed.ok_or_else(|| format!("{word:?} is no time like 500ms"))
+    parsed.ok_or_else(|| format!("invalid duration {word:?}: expected a form like 500ms"))
 }
 
-/// `100ms..2s`, or one time.
+/// Parses a range such as `100ms..2s`, or a single duration.
 pub(super) fn times(word: &str) -> Result<(Duration, Duration), String> {
     match word.split_once("..") {
         Some((from, to)) => Ok((time(from)?, time(to)?)),
@@ -101,15 +102,15 @@ pub(super) fn times(word: &str) -> Result<(Duration, Duration), String> {
     }
 }
 
-/// The same in microseconds.
+/// Parses a range of durations into microseconds.
 pub(super) fn micros(word: &str) -> Result<(u64, u64), String> {
     let (from, to) = times(word)?;
     Ok((from.as_micros() as u64, to.as_micros() as u64))
 }
 
-/// `vote`, or several with commas between them.
+/// Parses a comma-separated list of message kinds.
 pub(super) fn kinds(word: &str) -> Result<Vec<Kind>, String> {
-    let named = |name| Kind::named(name).ok_or_else(|| format!("{name:?} is no kind of message"));
+    let named = |name| Kind::named(name).ok_or_else(|| format!("unknown message kind {name:?}"));
     word.split(',').map(named).collect()
 }
 

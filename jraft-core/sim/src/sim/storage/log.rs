@@ -1,6 +1,7 @@
-//! The storage of a node: the real write-ahead log and the real `raft_meta`, on a simulated disk that takes its time.
+//! The real write-ahead log and `raft_meta` storage on a simulated disk, with latency.
 //!
-//! A record notes what was written, and what of that is durable. It asks the simulated disk, and does not believe the log.
+//! A [`Record`] tracks what was written and what is durable. It queries the simulated disk rather
+//! than trusting the log.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -30,33 +31,34 @@ use crate::sim::rng::KeyedRng;
 /// The data directory of each node, on its own disk.
 pub const DATA: &str = "/data";
 
-/// How long the disks of a node take, in microseconds.
+/// The disk latency of a node, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskLatency {
-    /// The shortest and the longest time until a sync of the log is done. As much again passes until the node is told.
+    /// The minimum and maximum time until a log fsync. A second such delay passes until its
+    /// completion is reported.
     pub log: (u64, u64),
-    /// The same for a save of term and vote.
+    /// The corresponding range for persisting the term and vote.
     pub meta: (u64, u64),
 }
 
-/// What the storage of a process needs.
+/// The dependencies of a process's storage.
 #[derive(Clone)]
 pub struct StorageContext {
-    /// Time and tasks.
+    /// The executor.
     pub executor: Arc<Executor>,
-    /// Shows all events to the checks.
+    /// Receives storage events.
     pub observer: Arc<Observer>,
     /// The process.
     pub pid: ProcessId,
-    /// Its disk.
+    /// The disk of the process.
     pub disk: SimDisk,
-    /// What was written to it.
+    /// Tracks what was written and what is durable.
     pub record: Arc<Mutex<Record>>,
-    /// How long it takes. This may change while the node runs.
+    /// The disk latency, which can change while the node runs.
     pub latency: Arc<Mutex<DiskLatency>>,
-    /// The size of segments.
+    /// The log segment size.
     pub segment_bytes: u64,
-    /// Tells whether a read failed.
+    /// The armed faults, to recognize injected read errors.
     pub armed: Arc<Mutex<ArmedFaults>>,
 }
 
@@ -68,17 +70,17 @@ impl StorageContext {
     }
 }
 
-/// The part of the data directory that holds the log.
+/// Returns the log directory.
 pub fn log_dir() -> PathBuf {
     Path::new(DATA).join("log")
 }
 
-/// The part that holds term and vote.
+/// Returns the directory of the term and vote.
 pub fn meta_dir() -> PathBuf {
     Path::new(DATA).join("raft_meta")
 }
 
-/// Work for the disk thread.
+/// The work queue of a simulated disk thread.
 struct Jobs<T>(Mutex<(VecDeque<T>, Option<Waker>)>);
 
 impl<T> Default for Jobs<T> {
@@ -115,15 +117,15 @@ impl<T> Jobs<T> {
 pub struct SimLogEngine {
     context: StorageContext,
     wal: Arc<Mutex<DataDirEngine>>,
-    /// Whether the thread of the disk runs: from the first group on.
+    /// Whether the disk thread has been started, which the first `open` does.
     has_thread: bool,
     syncs: Arc<Jobs<Durable>>,
-    /// Whether the node was told that a sync failed.
+    /// Whether a failed write or fsync has been reported to the node.
     has_failed: Arc<AtomicBool>,
 }
 
 impl SimLogEngine {
-    /// An engine that opens the data directory with its first group.
+    /// Creates an engine, which opens the data directory when the first group is opened.
     pub fn new(context: StorageContext) -> Self {
         let options = WalOptions { segment_bytes: context.segment_bytes, ..WalOptions::default() };
         let log = slog::Logger::root(slog::Discard, slog::o!());
@@ -142,7 +144,7 @@ impl SimLogEngine {
     }
 }
 
-/// The thread of the disk. One sync serves all that wait for one.
+/// Runs the disk thread. One fsync completes all requests that were waiting for it.
 async fn run_syncs(
     context: StorageContext,
     wal: Arc<Mutex<DataDirEngine>>,
@@ -169,8 +171,9 @@ async fn run_syncs(
     }
 }
 
-/// Calls `start` with a token. Returns its result, and the last operation of the disk at that moment: the log may write more
-/// after it. The real storage always completes the token before it returns.
+/// Calls `start` with a completion token. Returns the result and the disk's last operation at
+/// completion, since the log may write more afterwards. The real storage always completes the token
+/// before it returns.
 fn run_to_completion(
     disk: &SimDisk,
     start: impl FnOnce(Durable),
@@ -193,7 +196,7 @@ impl LogEngine for SimLogEngine {
         let context = &self.context;
         context.record.lock().log_opened(&found, context.disk.last_op());
         context.observer.trace.log_read(context.executor.now(), context.pid.node, found.part());
-        // The entry before the first one of a compacted log is gone.
+        // The term before the first entry of a compacted log is unknown.
         let newest = inner.recovered.terms.last().map(|&(_, term)| term);
         let newest = newest.or_else(|| (first == LogIndex(1)).then_some(Term::ZERO));
         let storage = SimLog {
@@ -246,13 +249,14 @@ fn read_all(
 struct SimLog {
     inner: Box<dyn LogStorage>,
     context: StorageContext,
-    /// The term of the last entry, if it is known.
+    /// The term of the last entry, if known.
     newest: Option<Term>,
     has_failed: Arc<AtomicBool>,
 }
 
 impl SimLog {
-    /// Notes a failed write. It may be there in part, and never counts as durable. The log must not be used again.
+    /// Records a failed write. It may be partially on disk, but never counts as durable. Unless the
+    /// disk was full, the log must not be used again.
     fn record_failure(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
         let Err(error) = &result else { return result };
         if !self.context.executor.is_alive(self.context.pid) {
@@ -274,7 +278,7 @@ impl SimLog {
 impl LogStorage for SimLog {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         if self.has_failed.load(Ordering::Relaxed) {
-            self.context.executor.fail("I-14: a log that has failed is used again");
+            self.context.executor.fail("I-14: the log was used after a failure");
         }
         let (node, before) = (self.context.pid.node, self.newest);
         self.context.observer.see(&Seen::Appends { node, before, entries });
@@ -316,7 +320,7 @@ impl LogStorage for SimLog {
     }
 }
 
-/// Term and vote of a process.
+/// The term and vote storage of a process.
 pub struct SimMeta {
     context: StorageContext,
     file: Arc<Mutex<FileMetaStorage>>,
@@ -324,7 +328,7 @@ pub struct SimMeta {
 }
 
 impl SimMeta {
-    /// The metadata of `group` in the data directory.
+    /// Creates the storage of `group`, and starts its disk thread.
     pub fn new(context: StorageContext, group: &GroupId) -> Self {
         let file = DataDir::meta(Arc::new(context.disk.clone()), Path::new(DATA), group);
         let (file, saves) = (Arc::new(Mutex::new(file)), Arc::<Jobs<_>>::default());

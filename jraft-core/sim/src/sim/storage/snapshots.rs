@@ -1,4 +1,4 @@
-//! The snapshots of a node: the real storage, on its simulated disk. The checks are shown what it keeps.
+//! The real snapshot storage on a simulated disk. Published snapshots are reported to the checks.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,19 +17,19 @@ use crate::checks::Seen;
 use crate::checks::record::Record;
 use crate::sim::workload::machine::Table;
 
-/// The part of the data directory that holds snapshots.
+/// Returns the snapshot directory.
 pub fn snapshot_dir() -> PathBuf {
     Path::new(DATA).join("snapshot")
 }
 
-/// The snapshots of a process.
+/// The snapshot storage of a process.
 pub struct SimSnapshots {
     inner: FileSnapshotStorage,
     context: StorageContext,
 }
 
 impl SimSnapshots {
-    /// The snapshots of `group` in the data directory. The newest `kept` stay.
+    /// Creates the storage of `group`, which retains the newest `max_snapshots` snapshots.
     pub fn new(context: StorageContext, group: &GroupId, max_snapshots: usize) -> Self {
         let (disk, log) =
             (Arc::new(context.disk.clone()), slog::Logger::root(slog::Discard, slog::o!()));
@@ -46,10 +46,10 @@ impl SimSnapshots {
                 let state = table.hash();
                 self.context.observer.see(&Seen::Publishes { node, last, state, installed });
             }
-            // The check itself met the read that had to fail.
+            // The injected read error hit this check itself.
             Err(_) if self.context.armed.lock().has_failed() => {}
             Err(error) => {
-                let text = format!("I-21: node {node} has a snapshot that cannot be read: {error}");
+                let text = format!("I-21: node {node} has an unreadable snapshot: {error}");
                 self.context.executor.fail(text);
             }
         }
@@ -64,7 +64,8 @@ fn read(files: &dyn SnapshotFiles, name: &str) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A draft that tells the record what may be found after a crash.
+/// A draft that reports its sealing to the durability record, since it may survive a crash from
+/// then on.
 struct SimDraft {
     inner: Box<dyn SnapshotDraft>,
     record: Arc<Mutex<Record>>,

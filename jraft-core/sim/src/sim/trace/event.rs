@@ -1,6 +1,6 @@
-//! The events of a trace, as they stand in its lines. `tests/sim/TRACE.md` describes them for readers.
+//! The JSON schema of a trace, documented in `tests/sim/TRACE.md`.
 //!
-//! There is no `null`: the module of TLA+ that reads JSON does not support it.
+//! It avoids `null`, which the TLA+ `Json` module does not support.
 
 use std::collections::BTreeMap;
 
@@ -12,133 +12,133 @@ use serde::{Deserialize, Serialize};
 pub struct Line {
     /// The simulated time in microseconds.
     pub us: u64,
-    /// The node to which it happened; none for the first and the last line.
+    /// The node; absent in the first and last line.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// What happened.
+    /// The event.
     #[serde(flatten)]
     pub event: Event,
 }
 
-/// What happened.
+/// An event of a trace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
-    /// The first line: the group.
+    /// The first line, which describes the group.
     Group {
         /// The seed of the run.
         seed: u64,
-        /// The members that vote.
+        /// The initial voters.
         voters: Vec<String>,
-        /// The members that do not.
+        /// The initial learners.
         learners: Vec<String>,
-        /// The options of the nodes that differ from the defaults.
+        /// The options that the plan sets.
         options: BTreeMap<String, String>,
     },
     /// The last line.
     End {
-        /// The rule that was broken; empty if none was.
+        /// The violation, or an empty string.
         violation: String,
     },
-    /// A process of the node starts.
+    /// A process of the node started.
     Boot {
-        /// 1 for the first process of the node, 2 for the next one.
+        /// The number of the process on its node, starting at 1.
         pid: u64,
     },
-    /// The process ended: killed, without power, or shut down.
+    /// The process ended by a kill, a power failure or a shutdown.
     Exit,
-    /// The starting node has read its log.
+    /// The node recovered its log at startup.
     LogRead {
-        /// The index of the first entry; those before it are in the snapshot.
+        /// The index of the first entry. Earlier entries have been compacted.
         first: u64,
         /// The term of each entry.
         terms: Vec<u64>,
     },
-    /// The starting node has read its term and vote.
+    /// The node recovered its term and vote at startup.
     VoteRead {
-        /// The term; 0 if nothing was ever saved.
+        /// The term, or 0 if none was persisted.
         term: u64,
-        /// The candidate that it voted for in that term; empty if there is none.
+        /// The candidate voted for in that term, or an empty string.
         vote: String,
     },
-    /// Entries are on the disk for good.
+    /// Entries became durable.
     LogAppended {
-        /// The index of the first one.
+        /// The index of the first entry.
         first: u64,
-        /// The term of each.
+        /// The term of each entry.
         terms: Vec<u64>,
     },
-    /// The end of the log is gone from the disk for good.
+    /// A truncation of the log suffix became durable.
     LogTruncated {
-        /// The index of the last entry that is left.
+        /// The index of the last remaining entry.
         last: u64,
     },
-    /// The beginning of the log is gone from the disk for good.
+    /// A compaction of the log prefix became durable.
     LogCompacted {
-        /// The index of the first entry that is left.
+        /// The index of the first remaining entry.
         first: u64,
     },
-    /// All entries are gone from the disk for good.
+    /// A removal of all entries became durable.
     LogReset {
         /// The index of the next entry.
         next: u64,
     },
-    /// A new snapshot is on the disk for good.
+    /// A snapshot became durable.
     SnapshotSaved {
-        /// The index of the last entry that it holds.
+        /// The last included index.
         index: u64,
         /// The term of that entry.
         term: u64,
     },
-    /// The state machine of the node has replaced its state by that of a snapshot.
+    /// The state machine loaded a snapshot.
     SnapshotLoaded {
-        /// The index of the last entry that the snapshot holds.
+        /// The last included index.
         index: u64,
         /// The term of that entry.
         term: u64,
     },
-    /// Term and vote are on the disk for good.
+    /// The term and vote became durable.
     VoteSaved {
         /// The term.
         term: u64,
-        /// The candidate that the node votes for in that term; empty if there is none.
+        /// The candidate voted for in that term, or an empty string.
         vote: String,
     },
-    /// The node has decided something: this is its state in memory now.
+    /// The in-memory state of the node changed.
     State(State),
-    /// A request leaves the node.
+    /// The node sent a request.
     RequestSent {
-        /// The addressed node.
+        /// The receiver.
         to: String,
         /// The request.
         request: Request,
     },
-    /// A request has arrived.
+    /// The node received a request.
     RequestReceived {
         /// The sender.
         from: String,
         /// The request.
         request: Request,
     },
-    /// The answer to a request leaves the node.
+    /// The node sent a response.
     ResponseSent {
         /// The sender of the request.
         to: String,
-        /// The request that is answered.
+        /// The request.
         request: Request,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// The answer to a request of the node has arrived.
+    /// The node received a response.
     ResponseReceived {
-        /// The node that answers.
+        /// The sender of the response.
         from: String,
-        /// The request that is answered.
+        /// The request.
         request: Request,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// The state machine of the node applies an entry of a client.
+    /// The state machine applied a client entry.
     Applied {
         /// Its index.
         index: u64,
@@ -147,14 +147,14 @@ pub enum Event {
     },
 }
 
-/// What a node decides with.
+/// The in-memory Raft state of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// `leader`, `candidate`, `follower` or another word of `jraft_core::status::Role`.
+    /// The display name of a `jraft_core::status::Role`, such as `leader`.
     pub role: String,
     /// The current term.
     pub term: u64,
-    /// The candidate that it votes for in this term; empty if there is none.
+    /// The candidate voted for in this term, or an empty string.
     pub vote: String,
     /// The index of the last entry in memory.
     pub last_index: u64,
@@ -164,31 +164,31 @@ pub struct State {
     pub committed: u64,
 }
 
-/// A request of Raft.
+/// A Raft request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Request {
-    /// Would you vote for me?
+    /// A pre-vote request.
     PreVote(VoteRequest),
-    /// Vote for me.
+    /// A vote request.
     Vote(VoteRequest),
-    /// The leader is alive.
+    /// A heartbeat.
     Heartbeat(Append),
-    /// Do you have this entry?
+    /// An empty AppendEntries that checks for the previous entry.
     Probe(Append),
-    /// Take these entries.
+    /// AppendEntries with entries.
     Entries(Append),
-    /// Stand for election at once.
+    /// A request to campaign immediately, for a leadership transfer.
     TimeoutNow {
         /// The term of the leader.
         term: u64,
     },
 }
 
-/// What a candidate says of itself.
+/// The fields of a vote or pre-vote request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRequest {
-    /// The term in which it stands; for a pre-vote, in which it would stand.
+    /// The candidate's term; for a pre-vote, the term in which it would campaign.
     pub term: u64,
     /// The index of its last entry.
     pub last_index: u64,
@@ -196,7 +196,7 @@ pub struct VoteRequest {
     pub last_term: u64,
 }
 
-/// What a leader sends.
+/// The fields of an AppendEntries request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Append {
     /// The term of the leader.
@@ -211,16 +211,16 @@ pub struct Append {
     pub committed: u64,
 }
 
-/// The answer to a request.
+/// A response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
-    /// The vote is granted, or the request accepted.
+    /// Whether the vote was granted or the request accepted.
     pub granted: bool,
-    /// The term of the node that answers.
+    /// The term of the responder.
     pub term: u64,
 }
 
-/// A request with the nodes between which it travels.
+/// A request with its sender and receiver.
 pub(super) struct Message {
     pub(super) from: String,
     pub(super) to: String,
@@ -228,7 +228,7 @@ pub(super) struct Message {
 }
 
 impl Message {
-    /// A request as the trace tells it; none for requests that are not Raft's.
+    /// Converts a request. Returns `None` for kinds that traces omit.
     pub(super) fn of(request: &RaftRequest) -> Option<Self> {
         let (from, to, request) = match request {
             RaftRequest::RequestVote(vote) => {
@@ -268,7 +268,7 @@ impl Message {
 }
 
 impl Response {
-    /// An answer as the trace tells it.
+    /// Converts a response. Returns `None` for kinds that traces omit.
     pub(super) const fn of(response: &RaftResponse) -> Option<Self> {
         let (granted, term) = match response {
             RaftResponse::RequestVote(vote) => (vote.granted, vote.term),

@@ -1,5 +1,5 @@
-//! The trace of a run: a JSON line for each event of each node, in the order in which they happened. Another program can
-//! check with it whether the run is a legal run of Raft.
+//! Writes the trace of a run: one JSON line per event, in order. An external tool can use it to
+//! validate the run against a Raft specification.
 
 pub mod event;
 #[cfg(test)]
@@ -22,53 +22,53 @@ use crate::checks::disk_log::Part;
 use crate::checks::look::Look;
 use crate::checks::record::{Durable, Mark, Record};
 
-/// See the [module](self). Clones write to the same file; one that is off writes nothing.
+/// A trace writer, which may be disabled. Clones write to the same output.
 #[derive(Clone, Default)]
 pub struct Trace(Option<Arc<Mutex<Writer>>>);
 
 struct Writer {
     out: Box<dyn Write + Send>,
     nodes: Vec<NodeInfo>,
-    /// The first error; nothing is written behind it.
+    /// The first write error. Nothing is written after it.
     failed: Option<io::Error>,
 }
 
-/// What the trace knows of a node.
+/// The per-node state of the writer.
 struct NodeInfo {
     name: String,
-    /// The state that was written last.
+    /// The last state written.
     state: Option<State>,
 }
 
 impl Trace {
-    /// A trace that writes nothing.
+    /// Creates a disabled trace.
     pub const fn off() -> Self {
         Self(None)
     }
 
-    /// A trace in a new file.
+    /// Creates a trace that writes to a new file.
     ///
     /// # Errors
-    /// The file cannot be made.
+    /// The file cannot be created.
     pub fn create(path: &Path) -> io::Result<Self> {
         Ok(Self::to(BufWriter::new(File::create(path)?)))
     }
 
-    /// A trace that goes to `out`.
+    /// Creates a trace that writes to `out`.
     pub fn to(out: impl Write + Send + 'static) -> Self {
         let writer = Writer { out: Box::new(out), nodes: Vec::new(), failed: None };
         Self(Some(Arc::new(Mutex::new(writer))))
     }
 
-    /// Whether anything is written.
+    /// Returns whether the trace is enabled.
     pub const fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Writes what is still in memory. Called when the run has ended.
+    /// Flushes the output after the run.
     ///
     /// # Errors
-    /// The first error of any line: the trace is not whole.
+    /// Returns the first write error, in which case the trace is incomplete.
     pub fn finish(&self) -> io::Result<()> {
         let Some(writer) = &self.0 else { return Ok(()) };
         let mut writer = writer.lock();
@@ -78,7 +78,7 @@ impl Trace {
         }
     }
 
-    /// The first line: the plan, and the names of the nodes.
+    /// Writes the first line, which describes the group.
     pub(super) fn write_header(&self, plan: &Plan, peers: &[PeerId]) {
         let Some(writer) = &self.0 else { return };
         let names: Vec<String> = peers.iter().map(PeerId::to_string).collect();
@@ -96,7 +96,7 @@ impl Trace {
         writer.lock().write(0, None, event);
     }
 
-    /// The last line.
+    /// Writes the last line.
     pub(super) fn write_footer(&self, now: u64, violation: Option<String>) {
         let violation = violation.unwrap_or_default();
         self.write(now, None, || Event::End { violation });
@@ -108,7 +108,7 @@ impl Trace {
         }
     }
 
-    /// Something that the checks see, too.
+    /// Writes an event that the checks also receive.
     pub(super) fn observe(&self, now: u64, seen: &Seen<'_>) {
         let Some(writer) = &self.0 else { return };
         let mut writer = writer.lock();
@@ -144,13 +144,13 @@ impl Trace {
             Seen::Loads { node, last, .. } => {
                 (*node, Event::SnapshotLoaded { index: last.index.0, term: last.term.0 })
             }
-            // Disks tell of their changes themselves, once these are durable. The rest happens to no single node.
+            // Disk changes are written by `durable`. The other events concern no single node.
             _ => return,
         };
         writer.write(now, Some(node), event);
     }
 
-    /// From now on the disk of a node tells what it keeps.
+    /// Traces the changes of a node's disk as they become durable.
     pub(super) fn subscribe_to_disk(
         &self,
         disk: &Mutex<Record>,
@@ -182,13 +182,13 @@ impl Trace {
         });
     }
 
-    /// A starting node has read its log.
+    /// Writes the log that a node recovered.
     pub(super) fn log_read(&self, now: u64, node: usize, found: Part<'_>) {
         let (first, terms) = (found.first.0, terms(found.marks));
         self.write(now, Some(node), || Event::LogRead { first, terms });
     }
 
-    /// A starting node has read its term and vote.
+    /// Writes the term and vote that a node recovered.
     pub(super) fn vote_read(&self, now: u64, node: usize, found: Option<&RaftMeta>) {
         self.write(now, Some(node), || {
             let (term, vote) = term_and_vote(found);
@@ -206,7 +206,7 @@ fn term_and_vote(meta: Option<&RaftMeta>) -> (u64, String) {
     (meta.map_or(0, |meta| meta.term.0), name(vote))
 }
 
-/// The name of a node; empty if there is none.
+/// Returns the ID of a node, or an empty string for `None`.
 fn name(node: Option<&PeerId>) -> String {
     node.map_or_else(String::new, PeerId::to_string)
 }
@@ -222,7 +222,7 @@ impl Writer {
         self.failed = written.and_then(|()| self.out.write_all(b"\n")).err();
     }
 
-    /// Nodes are looked at far more often than they decide something.
+    /// Writes the state of a node if it has changed, which most inspections do not find.
     fn state(&mut self, now: u64, node: usize, inside: &dyn Look) {
         let last = inside.last_log();
         let state = State {

@@ -1,4 +1,4 @@
-//! A trace is read back, and what it tells must fit together.
+//! Reads a trace back and checks it for consistency.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -7,7 +7,7 @@ use super::event::{Append, Request, VoteRequest};
 use super::*;
 use crate::sim::run::{run, run_traced};
 
-/// A file in memory.
+/// An in-memory file.
 #[derive(Clone, Default)]
 struct Shared(Arc<Mutex<Vec<u8>>>);
 
@@ -21,7 +21,7 @@ impl Write for Shared {
     }
 }
 
-/// Nodes die in every way, and a leader that is cut off writes entries that it must cut again.
+/// A plan with every crash mode, and isolated leaders whose entries are later truncated.
 const PLAN: &str = "\
 seed 5
 nodes 3
@@ -49,7 +49,7 @@ fn plan() -> Plan {
     PLAN.parse().unwrap()
 }
 
-/// The trace of the plan, and the digest of the run.
+/// Returns the trace of the plan and the digest of the run.
 fn trace() -> &'static (Vec<Line>, u64) {
     static ONCE: OnceLock<(Vec<Line>, u64)> = OnceLock::new();
     ONCE.get_or_init(|| {
@@ -63,14 +63,14 @@ fn trace() -> &'static (Vec<Line>, u64) {
     })
 }
 
-/// What a reader of the trace knows of a node.
+/// The state of a node, reconstructed from the trace.
 #[derive(Default)]
 struct Node {
     up: bool,
-    /// The terms of the entries on its disk.
+    /// The terms of the durable entries.
     log: Vec<u64>,
     vote: (u64, String),
-    /// All votes that were ever on its disk.
+    /// All votes that were ever persisted.
     votes: Vec<(u64, String)>,
     committed: u64,
 }
@@ -80,14 +80,14 @@ impl Node {
         index == 0 || self.log.get(index as usize - 1) == Some(&term)
     }
 
-    /// Whether all of a request is on the disk.
+    /// Returns whether all entries of a request are durable.
     fn holds(&self, sent: &Append) -> bool {
         let mut entries = (sent.previous_index + 1..).zip(&sent.terms);
         self.has(sent.previous_index, sent.previous_term)
             && entries.all(|(index, &term)| self.has(index, term))
     }
 
-    /// Takes over what happened to it, after a look at whether it could.
+    /// Asserts that `event` is possible in this state, and applies it.
     fn apply(&mut self, me: &str, event: &Event) {
         assert_eq!(self.up, !matches!(event, Event::Boot { .. }), "{me}: {event:?}");
         match event.clone() {
@@ -151,7 +151,6 @@ fn disk_events_match_recovery_and_acknowledgements() {
     assert!(logs.len() == 3 && logs.iter().all(|log| *log == logs[0]), "equal in the end");
 }
 
-/// Nothing arrives that was not sent before.
 #[test]
 #[ignore = "takes some seconds"]
 fn every_received_message_was_sent() {
@@ -201,7 +200,7 @@ fn reports_write_error() {
     struct Full;
     impl Write for Full {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
-            Err(io::Error::other("no room"))
+            Err(io::Error::other("disk full"))
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -211,5 +210,5 @@ fn reports_write_error() {
     let plan = Plan { fault_ms: 10, nodes: 1, ..Plan::default() };
     let trace = Trace::to(Full);
     run_traced(&plan, false, &trace).unwrap();
-    assert_eq!(trace.finish().unwrap_err().to_string(), "no room");
+    assert_eq!(trace.finish().unwrap_err().to_string(), "disk full");
 }

@@ -1,4 +1,5 @@
-//! The clients. Each sends one operation after the other to the node that it takes for the leader, and records the outcome.
+//! Simulated clients. Each sends one operation at a time to the presumed leader, and records the
+//! outcome in the [`History`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +17,14 @@ use crate::sim::observer::Observer;
 use crate::sim::plan::Load;
 use crate::sim::rng::SimRng;
 
-/// The shortest and the longest pause of clients after the faults of the plan, in microseconds, unless the plan has longer ones.
-/// Most of the simulated time comes then, and more operations would only cost time.
+/// Lower bounds for the think time range after the fault phase, in microseconds. Most of the
+/// simulated time comes after that phase, where more operations would only slow down the run.
 const THROTTLED_THINK_MICROS: (u64, u64) = (10_000, 40_000);
 
 /// Starts the clients of a run.
 pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Load) {
-    // Where an application has clients of its own (`sessions.rs`), one of these looks at the state beside them.
+    // If the application has its own clients (`app/sessions.rs`), a single read-only client runs
+    // next to them.
     let clients = if has_sessions(observer) { 1 } else { load.clients };
     history.set_client_count(clients);
     for number in 0..clients {
@@ -45,12 +47,12 @@ pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Load) {
     }
 }
 
-/// Whether the clients are those of an application.
+/// Returns whether the application under test has its own clients.
 fn has_sessions(observer: &Observer) -> bool {
     observer.app_checker.get().is_some_and(|app_checker| app_checker.spec().command.is_none())
 }
 
-/// Proposes an operation to a node, without waiting. Returns its number in the history.
+/// Proposes an operation to a node without waiting, and returns its number in the history.
 pub fn submit(
     observer: &Arc<Observer>,
     history: &Arc<History>,
@@ -75,7 +77,8 @@ pub fn submit(
     number
 }
 
-/// A task for a process. If the process is dead, its closure is ignored: a destructor runs it.
+/// Builds a task for process `pid`. Its closure is ignored once the process is dead, because only a
+/// destructor can run it then.
 fn task(
     observer: &Arc<Observer>,
     history: &Arc<History>,
@@ -117,9 +120,9 @@ fn end_of(observer: &Observer, number: u64, outcome: Outcome) -> End<Output> {
             }
             other => {
                 let of = other.map(|(of, _)| of);
-                observer
-                    .executor
-                    .fail(format!("I-24: operation {number} got the answer of {of:?}"));
+                observer.executor.fail(format!(
+                    "I-24: operation {number} received the reply to operation {of:?}"
+                ));
                 End::Unknown
             }
         },
@@ -134,13 +137,13 @@ pub(crate) struct Client {
     pub(crate) load: Load,
     pub(crate) number: u32,
     pub(crate) rng: SimRng,
-    /// Draws the commands for a guest.
+    /// Generates the commands for the application under test.
     pub(crate) command_rng: SimRng,
-    /// The node that the client takes for the leader.
+    /// The presumed leader.
     pub(crate) target: usize,
-    /// The value that it read last. A swap uses it, or it would hardly ever succeed.
+    /// The last value read. Swaps expect it, since a random value would rarely match.
     pub(crate) last_read: Option<u64>,
-    /// Its last read failed.
+    /// Whether the last read or forwarded request failed.
     pub(crate) last_call_failed: bool,
     written: u64,
 }
@@ -157,7 +160,7 @@ impl Client {
             let call = self.call();
             self.operate(key, call).await;
         }
-        // Reads everything at the end, so that a lost write shows (I-23).
+        // Read every key at the end to expose lost writes (I-23).
         if self.observer.app_checker.get().is_some() {
             self.retry_until_success(0, Call::AppRead).await;
         }
@@ -168,7 +171,7 @@ impl Client {
         self.history.client_finished();
     }
 
-    /// The time until its next operation.
+    /// Returns the think time before the next operation.
     fn think(&mut self) -> Duration {
         let (mut from, mut to) = self.load.think;
         if self.history.is_throttled() {
@@ -191,13 +194,13 @@ impl Client {
         }
     }
 
-    /// A value that is written only once in a run.
+    /// Returns a value that is unique within the run.
     fn value(&mut self) -> u64 {
         self.written += 1;
         (u64::from(self.number) + 1) << 32 | self.written
     }
 
-    /// Repeats an operation until it is answered.
+    /// Retries an operation until it succeeds. Reports I-27 after 200 attempts.
     async fn retry_until_success(&mut self, key: u64, call: Call) {
         for _ in 0..200 {
             if self.operate(key, call).await {
@@ -205,11 +208,11 @@ impl Client {
             }
             self.observer.executor.sleep(None, Duration::from_millis(50)).await;
         }
-        self.observer.executor.fail(format!("I-27: client {} gets no answer", self.number));
+        self.observer.executor.fail(format!("I-27: client {} received no reply", self.number));
     }
 
-    /// Reads without an entry in the log. Returns whether it was answered. Any node may be asked, but after a failure it is the one that
-    /// the client takes for the leader: some of the others may be cut off.
+    /// Reads with ReadIndex, and returns whether that succeeded. Uses any node, except after a
+    /// failure: then it uses the presumed leader, since other nodes may be partitioned.
     async fn read(&mut self, key: u64, call: Call) -> bool {
         let nodes = self.observer.checker.lock().facts.peers.len();
         let any = !self.last_call_failed && self.rng.chance(500);
@@ -222,7 +225,7 @@ impl Client {
             self.last_read = value;
         }
         let now = self.observer.executor.now();
-        // A read without an answer has no effect.
+        // A failed read has no effect, so its outcome is never unknown.
         let end = answer.map_or(End::Failed, |answer| End::Answered { at: now, answer });
         self.history.end(number, end);
         if self.last_call_failed && at == self.target {
@@ -231,7 +234,7 @@ impl Client {
         !self.last_call_failed
     }
 
-    /// Does one operation. Returns whether it was answered.
+    /// Performs one operation, and returns whether it succeeded.
     async fn operate(&mut self, key: u64, call: Call) -> bool {
         let may_be_read = matches!(call, Call::Read | Call::Add(0));
         if call == Call::AppRead || self.load.read_index && may_be_read {
@@ -250,7 +253,7 @@ impl Client {
         };
         let (sender, ended) = oneshot::channel();
         let command = Command { number, key, call }.encode(self.load.payload);
-        // The client may have given up.
+        // The client may have timed out.
         let on_outcome = |outcome| drop(sender.send(outcome));
         let pid = self.observer.executor.pid(self.target);
         if node
@@ -280,7 +283,7 @@ impl Client {
         answered
     }
 
-    /// The leader that the node knows, or any node.
+    /// Switches to the leader known to the current target, or to a random node.
     fn switch_target(&mut self) {
         if self.observer.requests.is_some() {
             return self.next_member();
@@ -295,7 +298,7 @@ impl Client {
     }
 }
 
-/// The state of a node, when it has all that was acknowledged before.
+/// Returns the state of node `at` after a successful ReadIndex.
 async fn read_index(observer: &Observer, at: usize, timeout_ms: u64) -> Option<Table> {
     let (pid, node) = (observer.executor.pid(at)?, observer.node(at)?);
     let deadline = observer.executor.sleep(None, Duration::from_millis(timeout_ms));

@@ -1,43 +1,43 @@
-//! The operations of the clients on registers and counters, and their answers, with their bytes.
+//! Client operations on registers and counters, their outputs, and the encoding of both.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// What a client wants.
+/// An operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// Sets a register. Every value is written once in a run.
+    /// Writes a register. Each value is unique within a run.
     Write(u64),
     /// Reads a register.
     Read,
-    /// Sets a register if it holds the first value.
+    /// Sets a register to the second value if it holds the first (compare-and-set).
     Swap(Option<u64>, u64),
-    /// Adds to a counter; reads it, if it is 0.
+    /// Adds to a counter. Adding 0 reads it.
     Add(u64),
-    /// A command for the guest. It follows the operation.
+    /// A command for the application under test, whose bytes follow the encoded operation.
     App,
-    /// Reads the guest, without an entry in the log.
+    /// Reads the application under test with ReadIndex.
     AppRead,
 }
 
-/// What it gets.
+/// The output of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// It is written.
+    /// The register was written.
     Written,
-    /// The register holds this.
+    /// The value of the register.
     Value(Option<u64>),
-    /// Whether it was swapped.
+    /// Whether the swap succeeded.
     Swapped(bool),
-    /// The counter stands at this.
+    /// The value of the counter.
     Total(u64),
-    /// A hash of what the guest answered.
+    /// A hash of the application's reply.
     App(u64),
-    /// The guest has applied the commands up to this entry.
+    /// The index of the last command that the application has applied.
     AppliedIndex(u64),
 }
 
 impl Output {
-    /// The answer to an operation, as members of a routed group send it to each other.
+    /// Encodes the output of operation `number` as the reply of a forwarding group.
     pub(crate) fn encode(self, number: u64) -> Bytes {
         let (kind, value) = match self {
             Self::Written => (0, 0),
@@ -51,12 +51,12 @@ impl Output {
         [number, kind, value].iter().flat_map(|word| word.to_le_bytes()).collect()
     }
 
-    /// What stands behind it: the answer of a guest.
+    /// Returns the application's reply, which follows the encoded output.
     pub fn app_reply(bytes: &Bytes) -> Bytes {
         bytes.slice(OUTPUT_BYTES.min(bytes.len())..)
     }
 
-    /// And the operation.
+    /// Decodes the operation number and the output.
     pub fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
         let [number, kind, value] = words(bytes)?;
         let output = match kind {
@@ -73,10 +73,10 @@ impl Output {
     }
 }
 
-/// So many bytes an encoded answer has.
+/// The length of an encoded [`Output`].
 const OUTPUT_BYTES: usize = 24;
 
-/// The first words of some bytes.
+/// Decodes the first `N` little-endian words.
 pub(crate) fn words<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
     let mut words = [0; N];
     for (word, bytes) in words.iter_mut().zip(bytes.get(..8 * N)?.chunks_exact(8)) {
@@ -85,22 +85,22 @@ pub(crate) fn words<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
     Some(words)
 }
 
-/// The bytes of an operation.
+/// The length of an encoded [`Command`], without padding.
 pub(crate) const COMMAND_BYTES: usize = 40;
 
-/// An operation on its way through the log.
+/// An operation as it is stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Command {
     /// The number of the operation.
     pub number: u64,
     /// The register or counter.
     pub key: u64,
-    /// What to do.
+    /// The operation.
     pub call: Call,
 }
 
 impl Command {
-    /// As bytes, with so many more behind it.
+    /// Encodes the command, followed by `padding` bytes.
     pub fn encode(&self, padding: u64) -> Bytes {
         let (kind, first, second) = match self.call {
             Call::Write(value) => (0, value, 0),
@@ -118,7 +118,7 @@ impl Command {
         bytes.freeze()
     }
 
-    /// As bytes, with a command for the guest behind it.
+    /// Encodes the command, followed by a command for the application under test.
     pub fn encode_with(&self, app_command: &[u8]) -> Bytes {
         [&self.encode(0), app_command].concat().into()
     }

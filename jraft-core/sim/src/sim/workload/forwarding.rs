@@ -1,5 +1,5 @@
-//! Clients of a routed group. They give their commands to any member. Some name their requests, and repeat them at other members until they are
-//! answered.
+//! Client behaviour in a forwarding group. Commands go to any member. Some have a request ID, and
+//! are retried on other members until they succeed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +19,17 @@ use crate::checks::linear::End;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 
-/// It is the 14th of November 2023 when a world begins, in nanoseconds since 1970.
+/// The wall-clock time at the start of a run (2023-11-14), since the Unix epoch.
 pub(crate) const START_WALL_NANOS: i64 = 1_700_000_000_000_000_000;
-/// A client gives a request up after so many attempts.
+/// The maximum number of attempts per request.
 const MAX_ATTEMPTS: u32 = 6;
-/// A member that fails says so in less than this, in nanoseconds.
+/// A failing member shows the failure in its status within this time.
 const FAILURE_DELAY: Duration = Duration::from_millis(50);
-/// So much earlier than other clocks may a member think that its time is over, in percent: its own clock may run fast.
+/// The share of the RPC timeout that must elapse in simulated time, since a member's clock may run
+/// fast.
 const MIN_TIMEOUT_PERCENT: u64 = 60;
 
-/// What a client hears.
+/// The outcome of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttemptOutcome {
     Answered(Output),
@@ -37,7 +38,7 @@ pub(crate) enum AttemptOutcome {
 }
 
 impl Client {
-    /// Does one operation. Returns whether it was answered.
+    /// Performs one operation, and returns whether it succeeded.
     pub(crate) async fn request(&mut self, requests: &Requests, key: u64, call: Call) -> bool {
         let number = self.history.begin(self.number, key, call, self.observer.executor.now());
         let command = self.command(Command { number, key, call });
@@ -68,7 +69,7 @@ impl Client {
             self.target = self.rng.index(self.members());
         }
         if id.is_some() && self.rng.chance(150) {
-            // Its answer got lost, say. What comes back is compared with the first one.
+            // Retry as if the reply had been lost. Both replies must be equal.
             self.attempt(requests, number, id, &command).await;
         }
         true
@@ -82,7 +83,7 @@ impl Client {
         }
     }
 
-    /// After a failure, clients try all members in turn. They pass over those that know no leader.
+    /// Switches to the next member in turn, skipping those that know no leader.
     pub(crate) fn next_member(&mut self) {
         self.last_call_failed = true;
         let members = self.members();
@@ -97,14 +98,15 @@ impl Client {
         self.observer.checker.lock().facts.peers.len()
     }
 
-    /// Some repeat a request much later: members may have restarted, or loaded a snapshot.
+    /// Waits before a retry. Some waits are long enough for members to restart or load a snapshot.
     async fn pause(&mut self) {
         let millis = self.rng.choose(&[0, 10, 10, 100, 100, 3_000]);
         let millis = if self.history.is_throttled() { 10 } else { millis };
         self.observer.executor.sleep(None, Duration::from_millis(millis)).await;
     }
 
-    /// Some clients let a member name their requests. Others do it themselves, and some send a request long after they have named it.
+    /// Generates a request ID, on a member or locally. Some local IDs are backdated, as for a
+    /// request that is sent late.
     fn new_request_id(&mut self) -> RequestId {
         let forwarder = self.observer.forwarder(self.target).filter(|_| self.rng.chance(300));
         if let Some((_, member)) = forwarder {
@@ -114,12 +116,12 @@ impl Client {
         let wall_time =
             (START_WALL_NANOS.cast_unsigned() + self.observer.executor.now()) / 1_000_000 - age;
         let chance = u128::from(self.rng.below(u64::MAX));
-        // A UUID of version 7: 48 bits of time, the version, chance, the variant, chance.
+        // UUIDv7: 48 bits of time, the version, random bits, the variant, random bits.
         let uuid = u128::from(wall_time) << 80 | 7 << 76 | 2 << 62 | chance >> 2;
-        uuid.try_into().expect("it is a UUID of version 7")
+        uuid.try_into().expect("a valid UUIDv7")
     }
 
-    /// Gives the command to a member.
+    /// Submits the command to the current target.
     async fn attempt(
         &mut self,
         requests: &Requests,
@@ -141,7 +143,7 @@ impl Client {
         let task = async move {
             let result = proposal.with_index().await;
             let checker = AttemptChecker { observer, history, attempt, pid, number, member };
-            // The client may have given up.
+            // The client may have timed out.
             let _ = sender.send(checker.check(result).await);
         };
         executor.spawn(Some(pid), "request", Box::pin(task));
@@ -154,7 +156,7 @@ impl Client {
     }
 }
 
-/// What a member says of an attempt.
+/// Checks the result that a member returns for one attempt.
 pub(crate) struct AttemptChecker {
     pub(crate) observer: Arc<Observer>,
     pub(crate) history: Arc<History>,
@@ -179,7 +181,7 @@ impl AttemptChecker {
                 other => {
                     let number = self.number;
                     (
-                        Err(format!("I-24: request {number} gets the answer {other:?}")),
+                        Err(format!("I-24: request {number} received the reply {other:?}")),
                         AttemptOutcome::Unknown,
                     )
                 }
@@ -198,7 +200,7 @@ impl AttemptChecker {
                 (if self.is_stopping() { Ok(()) } else { verdict }, AttemptOutcome::Unknown)
             }
             Err(other) => (
-                Err(format!("I-39: request {} has no answer: {other}", self.number)),
+                Err(format!("I-39: request {} has no reply: {other}", self.number)),
                 AttemptOutcome::Unknown,
             ),
         };
@@ -209,7 +211,7 @@ impl AttemptChecker {
         outcome
     }
 
-    /// How long it must try to find out, in nanoseconds.
+    /// Returns how long the member must try to determine the outcome, in nanoseconds.
     fn min_wait(&self) -> u64 {
         let checker = self.observer.checker.lock();
         let has_jumped = checker.facts.nodes[self.pid.node].jumped_at.is_some();
@@ -217,7 +219,7 @@ impl AttemptChecker {
         if has_jumped { 0 } else { millis * 10_000 * MIN_TIMEOUT_PERCENT }
     }
 
-    /// Whether the member has failed, or halted, or shuts down.
+    /// Returns whether the member has failed, has halted or is shutting down.
     fn is_stopping(&self) -> bool {
         let status = self.member.node().status();
         status.halted.is_some()

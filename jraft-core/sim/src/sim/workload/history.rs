@@ -1,4 +1,4 @@
-//! The history of a run: what the clients did, what they were answered, and whether one order of all operations explains it.
+//! The history of client operations, and the linearizability check over it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,48 +25,48 @@ struct Op {
     call: Call,
     invoked: u64,
     end: Option<End<Output>>,
-    /// How often its closure ran.
+    /// The number of times its closure ran.
     closure_runs: u32,
-    /// The process that took it in.
+    /// The process that accepted the task.
     accepted_by: Option<ProcessId>,
 }
 
-/// How many operations there were, and with which outcomes.
+/// Operation counts by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OperationCounts {
-    /// All that clients began.
+    /// All started operations.
     pub begun: u64,
-    /// The client got an answer.
+    /// Operations that returned a reply.
     pub answered: u64,
-    /// The operation certainly has no effect.
+    /// Operations that certainly had no effect.
     pub failed: u64,
-    /// The operation may have an effect or not. Unfinished ones count here, too.
+    /// Operations that may have had an effect, including unfinished ones.
     pub unknown: u64,
 }
 
 /// The state of one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperationState {
-    /// The client still waits.
+    /// The client is still waiting.
     Open,
-    /// The client got an answer.
+    /// The client received a reply.
     Answered,
-    /// The operation certainly has no effect.
+    /// The operation certainly had no effect.
     Failed,
-    /// The operation may have an effect or not.
+    /// The operation may have had an effect.
     Unknown,
 }
 
-/// How many closures of tasks ran without an answer.
+/// Counts of task closures that ran without a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Closures {
-    /// The node refused the task: it certainly has no effect.
+    /// The task was rejected, and certainly had no effect.
     pub refused: u64,
-    /// The node does not know whether the task has an effect.
+    /// The node could not determine the outcome.
     pub unknown: u64,
 }
 
-/// The history of a run.
+/// The operations of a run, and the flags that control its clients.
 #[derive(Default)]
 pub struct History {
     ops: Mutex<Vec<Op>>,
@@ -93,7 +93,7 @@ impl History {
         ops.len() as u64 - 1
     }
 
-    /// The first outcome counts. If the client gave up, that is *unknown*.
+    /// Records the outcome, unless there already is one. A client timeout is recorded as unknown.
     pub(crate) fn end(&self, number: u64, end: End<Output>) {
         self.ops.lock()[number as usize].end.get_or_insert(end);
     }
@@ -102,19 +102,19 @@ impl History {
         self.ops.lock()[number as usize].accepted_by = by;
     }
 
-    /// Counts the outcome that a closure got.
+    /// Counts the outcome passed to a closure.
     pub(crate) fn count_outcome(&self, outcome: &Outcome) {
         let mut closures = self.closures.lock();
         closures.refused += u64::from(matches!(outcome, Outcome::Refused(_)));
         closures.unknown += u64::from(matches!(outcome, Outcome::Unknown(_)));
     }
 
-    /// The outcomes that closures got so far.
+    /// Returns the closure outcomes so far.
     pub fn closures(&self) -> Closures {
         *self.closures.lock()
     }
 
-    /// The operation certainly has no effect, even if its client gave up before it knew that.
+    /// Marks an operation as failed if its client had timed out before the rejection.
     pub(crate) fn refused(&self, number: u64) {
         let end = &mut self.ops.lock()[number as usize].end;
         if end.as_ref().is_some_and(|end| *end == End::Unknown) {
@@ -122,25 +122,25 @@ impl History {
         }
     }
 
-    /// The closure of an operation ran. Returns how often it has run.
+    /// Counts a run of the operation's closure, and returns the total.
     pub(crate) fn closure_runs(&self, number: u64) -> u32 {
         let op = &mut self.ops.lock()[number as usize];
         op.closure_runs += 1;
         op.closure_runs
     }
 
-    /// Clients begin no new operations.
+    /// Stops clients from starting new operations.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
         self.stopped.notify_waiters();
     }
 
-    /// Whether clients begin no new operations.
+    /// Returns whether [`Self::stop`] was called.
     pub(crate) fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Resolves when clients shall begin no new operations.
+    /// Waits until [`Self::stop`] is called.
     pub(crate) async fn stopped(&self) {
         let notified = self.stopped.notified();
         if !self.is_stopped() {
@@ -148,42 +148,42 @@ impl History {
         }
     }
 
-    /// Clients pause, or go on.
+    /// Pauses or resumes the clients.
     pub fn set_paused(&self, paused: bool) {
         self.paused.store(paused, Ordering::Relaxed);
     }
 
-    /// From now on no client pauses for less than `CALM`.
+    /// Enforces a minimum think time from now on.
     pub fn throttle(&self) {
         self.throttled.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the faults of the plan are over.
+    /// Returns whether clients are throttled, which they are after the fault phase.
     pub(crate) fn is_throttled(&self) -> bool {
         self.throttled.load(Ordering::Relaxed)
     }
 
-    /// Whether clients pause.
+    /// Returns whether clients are paused.
     pub(crate) fn is_paused(&self) -> bool {
         self.paused.load(Ordering::Relaxed)
     }
 
-    /// So many clients begin.
+    /// Sets the number of running clients.
     pub(crate) fn set_client_count(&self, clients: u64) {
         *self.running.lock() = clients;
     }
 
-    /// One client has finished.
+    /// Records that one client has finished.
     pub(crate) fn client_finished(&self) {
         *self.running.lock() -= 1;
     }
 
-    /// Whether all clients have finished.
+    /// Returns whether all clients have finished.
     pub fn is_finished(&self) -> bool {
         *self.running.lock() == 0
     }
 
-    /// The state of one operation.
+    /// Returns the state of operation `number`.
     pub fn state_of(&self, number: u64) -> OperationState {
         let end = self.ops.lock()[number as usize].end;
         match end {
@@ -194,7 +194,7 @@ impl History {
         }
     }
 
-    /// The outcomes so far.
+    /// Returns the outcomes so far.
     pub fn counts(&self) -> OperationCounts {
         let mut counts = OperationCounts::default();
         for op in &*self.ops.lock() {
@@ -208,15 +208,16 @@ impl History {
         counts
     }
 
-    /// The first operation without a closure that ran, if a process for which `by` is true accepted it.
+    /// Returns the first operation whose closure has not run, among those accepted by a process
+    /// that matches `by`.
     pub fn first_without_closure(&self, by: impl Fn(ProcessId) -> bool) -> Option<u64> {
         let ops = self.ops.lock();
         let is_pending = |op: &Op| op.accepted_by.is_some_and(&by) && op.closure_runs == 0;
         ops.iter().position(is_pending).map(|place| place as u64)
     }
 
-    /// A node that led all the time must know the outcome of an operation, unless its state machine fails, or cannot be given what is
-    /// committed. Returns the complaint if it does not.
+    /// Returns a violation message if the node has been leader since before the operation began.
+    /// Such a node must know the outcome, unless its state machine or storage has failed.
     pub(crate) fn unjustified_unknown(
         &self,
         number: u64,
@@ -228,14 +229,16 @@ impl History {
         let facts = &observer.checker.lock().facts;
         let since = facts.nodes[node].led_since.filter(|&since| since < invoked)?;
         Some(format!(
-            "operation {number} is called unknown by node {node}, which leads since {since}"
+            "node {node} reported operation {number} as unknown, but has been leader \
+             since {since}"
         ))
     }
 
-    /// Whether there is one order of all operations that explains all answers (I-22, I-23, I-24, I-26).
+    /// Checks that the history is linearizable (I-22, I-23, I-24, I-26).
     ///
     /// # Errors
-    /// The operations that no order explains.
+    /// Describes the operations that have no valid order, or reports that the search ran out of
+    /// budget.
     pub fn check(&self, requests: Option<&Requests>) -> Result<(), String> {
         let mut ops = self.ops.lock().clone();
         if let Some(requests) = requests {
@@ -259,14 +262,14 @@ impl History {
             Verdict::Linearizable => Ok(()),
             Verdict::Violation { story } => Err(format!("I-22: {}", story.join("; "))),
             Verdict::Inconclusive { steps } => {
-                Err(format!("inconclusive: no order found in {steps} steps"))
+                Err(format!("inconclusive: no linearization found in {steps} steps"))
             }
         }
     }
 }
 
-/// State machines of a routed group tell what became of each request of which its client does not know. With many of those no order would be
-/// found in time.
+/// Replaces unknown outcomes with what the state machines of a forwarding group recorded. With many
+/// unknown outcomes, the search would exceed its budget.
 fn resolve_unknown(ops: &mut [Op], requests: &Requests) {
     for (number, op) in (0..).zip(ops) {
         if matches!(op.end, None | Some(End::Unknown)) {
@@ -289,7 +292,7 @@ impl Op {
             Output::Value(value) => RegisterAnswer::Value(value),
             Output::Swapped(swapped) => RegisterAnswer::Swapped(swapped),
             Output::Total(_) | Output::App(_) | Output::AppliedIndex(_) => {
-                unreachable!("no register says this")
+                unreachable!("not a register output")
             }
         };
         Some(self.operation(call, answer))
@@ -303,12 +306,12 @@ impl Op {
         };
         let answer = |output| match output {
             Output::Total(total) => total,
-            _ => unreachable!("a counter answers with its total"),
+            _ => unreachable!("not a counter output"),
         };
         Some(self.operation(call, answer))
     }
 
-    /// Where an operation on the guest stands in the log.
+    /// Returns the log position of an operation on the application under test.
     fn log_position(&self, number: u64, requests: &Requests) -> Option<LogPosition> {
         let ended = match self.end {
             Some(End::Answered { at, answer }) => Some((at, answer)),

@@ -1,4 +1,5 @@
-//! The state machine of the runs: registers and counters, by number.
+//! The state machine of simulated nodes: numbered registers and counters, and optionally the
+//! application under test.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,33 +22,33 @@ use crate::sim::fault::armed::ArmedFaults;
 use crate::sim::observer::Observer;
 use crate::sim::rng::Digest;
 
-/// Registers and counters.
+/// The replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     registers: BTreeMap<u64, u64>,
     counters: BTreeMap<u64, u64>,
-    /// A hash over all commands in their order.
+    /// A hash of all applied commands, in order.
     pub history: u64,
-    /// Only in a routed group.
+    /// Used only in a forwarding group.
     pub alarm: Alarm,
-    /// The state of the guest.
+    /// The state of the application under test.
     pub app_state: AppState,
 }
 
-/// Rings when the time of the group has come so far. Additions to counters set it.
+/// A timer on the group time, set by additions to a counter. It exercises `wake_at`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Alarm {
-    /// When, in milliseconds; 0 if it is not set.
+    /// The deadline in milliseconds; 0 if the alarm is not set.
     due: u64,
-    /// How often it has rung.
+    /// The number of times it has fired.
     fired: u64,
 }
 
-/// So long after an addition.
+/// The time from an addition until the alarm fires.
 const ALARM_DELAY: Duration = Duration::from_millis(250);
 
 impl Alarm {
-    /// Whether it will ring.
+    /// Returns whether the alarm is pending.
     pub const fn is_set(self) -> bool {
         self.due > 0
     }
@@ -66,7 +67,7 @@ impl Alarm {
 }
 
 impl Table {
-    /// What a read finds.
+    /// Executes a read-only call. Returns `None` for other calls.
     pub fn read(&self, key: u64, call: Call) -> Option<Output> {
         match call {
             Call::Read => Some(Output::Value(self.registers.get(&key).copied())),
@@ -104,11 +105,12 @@ impl Table {
 const REGISTERS: &str = "registers";
 const COUNTERS: &str = "more/counters";
 const HISTORY: &str = "more/history";
-/// Bytes that follow from the state. Its length differs from snapshot to snapshot.
+/// Filler derived from the state, so that snapshots vary in size.
 const PADDING: &str = "ballast";
 
 impl Table {
-    /// A hash of all that only commands change. Time changes the guest, too, which `guest.rs` compares.
+    /// Hashes the state that only commands change. The application also changes with time, and is
+    /// compared in `app/checker.rs`.
     pub fn hash(&self) -> u64 {
         let mut digest = Digest(self.history);
         for map in [&self.registers, &self.counters] {
@@ -138,10 +140,10 @@ impl Table {
         files.write(HISTORY, &to_words(history))
     }
 
-    /// The table of a snapshot, of which `read` reads a file.
+    /// Loads a table from a snapshot, whose files `read` returns.
     ///
     /// # Errors
-    /// A file cannot be read, or is not what was written.
+    /// Returns the error of `read`, or `InvalidData` if the contents are inconsistent.
     pub fn load(read: impl Fn(&str) -> io::Result<Vec<u8>>) -> io::Result<Self> {
         let bytes = read(HISTORY)?;
         let [history] = words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
@@ -157,7 +159,7 @@ impl Table {
         if read(PADDING)? == table.padding() {
             Ok(table)
         } else {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "the ballast is of another state"))
+            Err(io::Error::new(io::ErrorKind::InvalidData, "the padding does not match the state"))
         }
     }
 }
@@ -180,18 +182,18 @@ pub struct Machine {
     observer: Arc<Observer>,
     pid: ProcessId,
     table: Table,
-    /// The state machine of an application, which gets commands of its own.
+    /// This process's instance of the application under test.
     app: Option<Box<dyn AppUnderTest>>,
-    /// Up to where its last snapshot reaches.
+    /// The index of the last loaded snapshot.
     loaded: Option<LogIndex>,
-    /// Where the state is shown after every batch.
+    /// A copy of the table for readers and checks, updated after every batch.
     published: Arc<parking_lot::Mutex<Table>>,
-    /// Tells it when to fail.
+    /// The source of injected failures.
     armed: Arc<parking_lot::Mutex<ArmedFaults>>,
 }
 
 impl Machine {
-    /// An empty machine.
+    /// Creates an empty state machine.
     pub fn new(
         observer: Arc<Observer>,
         pid: ProcessId,
@@ -203,42 +205,43 @@ impl Machine {
         Self { observer, pid, table: Table::default(), app, loaded: None, published, armed }
     }
 
-    /// The version of the application.
+    /// Returns the version of the application.
     pub fn version(&self) -> u32 {
         self.observer.app_checker.get().map_or(1, |app_checker| app_checker.spec().version)
     }
 
-    /// Something for the timeline.
+    /// Adds a line to the timeline.
     fn note(&self, text: impl FnOnce() -> String) {
         self.observer.timeline.note(self.observer.executor.now(), Some(self.pid.node), text);
     }
 
-    /// Which member it is, and what sets it apart from others.
+    /// Describes this member for a violation message.
     fn describe(&self) -> String {
         let node = self.pid.node;
         match self.loaded {
-            Some(last) => format!("node {node}, which has loaded a snapshot up to entry {last}"),
-            None => format!("node {node}, which has loaded no snapshot"),
+            Some(last) => format!("node {node}, which loaded a snapshot at index {last}"),
+            None => format!("node {node}, which loaded no snapshot"),
         }
     }
 
-    /// What the clients of the application do, if it has some.
+    /// Returns the application's client code, if it has any.
     pub fn session(&self) -> Option<Session> {
         self.app.as_ref().and_then(|app| app.session())
     }
 
-    /// Lets the guest do a step. Returns its answer; nothing if there is no guest.
+    /// Executes a step on the application under test and returns its reply, or `None` if there is
+    /// no application.
     fn step_app(&mut self, step: &Step) -> Result<Option<Bytes>, ApplyError> {
         let (Some(app), Some(app_checker)) = (&mut self.app, self.observer.app_checker.get())
         else {
             return Ok(None);
         };
-        // What a dead process does has no effect.
+        // A dead process must not affect the reference instance.
         if !self.observer.executor.is_alive(self.pid) {
             return Err(ApplyError::new("the process is dead"));
         }
         let (app_reply, app_state) = app_checker.step(&mut **app, step).map_err(|error| {
-            self.note(|| format!("breaks a rule {}", app_checker.describe(step)));
+            self.note(|| format!("violation {}", app_checker.describe(step)));
             self.observer.executor.fail(format!("{error} ({})", self.describe()));
             ApplyError::new(error)
         })?;
@@ -253,7 +256,8 @@ impl Machine {
         Ok(Some(app_reply))
     }
 
-    /// The reply to a command. Clients of the application want to know what its state machine answered.
+    /// Encodes the reply to a command. It includes the application's reply if the application has
+    /// its own clients.
     fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
         let wants_reply = |app_checker: &AppChecker| app_checker.spec().command.is_none();
         match app_reply.filter(|_| self.observer.app_checker.get().is_some_and(wants_reply)) {
@@ -262,7 +266,7 @@ impl Machine {
         }
     }
 
-    /// Tells that a request counts.
+    /// Records that a request was applied.
     fn record_applied(&self, request: u64, at: LogId, output: Output) {
         if let Some(requests) = &self.observer.requests
             && self.observer.executor.is_alive(self.pid)
@@ -272,7 +276,7 @@ impl Machine {
         }
     }
 
-    /// Hears the time of the group.
+    /// Handles an update of the group time.
     fn advance_time(&mut self, at: LogId, time: GroupTime) {
         self.table.alarm.advance_time(time);
         if self.observer.executor.is_alive(self.pid) {
@@ -288,13 +292,13 @@ impl StateMachine for Machine {
         let injected = self.armed.lock().on_apply();
         match injected {
             Some(true) => panic!("{INJECTED_PANIC}"),
-            Some(false) => return Err(ApplyError::new("told to fail")),
+            Some(false) => return Err(ApplyError::new("injected error")),
             None => {}
         }
         for entry in entries {
             let mark = Mark::of(&LogEntry::data(entry.id(), entry.data().clone()));
             let command = Command::decode(entry.data())
-                .ok_or_else(|| ApplyError::new("an entry that nobody proposed"))?;
+                .ok_or_else(|| ApplyError::new("the entry is not a proposed command"))?;
             let app_reply = if command.call == Call::App {
                 self.step_app(&Step::Command(entry.moment(), entry.data().slice(COMMAND_BYTES..)))?
             } else {
@@ -324,7 +328,7 @@ impl StateMachine for Machine {
 
     fn on_time(&mut self, now: &ApplyContext) {
         self.advance_time(now.id, now.time);
-        // What is wrong is told already.
+        // A violation has already been reported to the executor.
         let _ = self.step_app(&Step::Time(*now));
         self.published.lock().clone_from(&self.table);
     }
@@ -357,7 +361,7 @@ impl StateMachine for Machine {
             let loaded = app_checker.loaded(&mut **app, last);
             self.note(|| format!("loads the snapshot up to entry {last}"));
             if let Err(error) = loaded {
-                self.note(|| format!("breaks a rule with the snapshot up to entry {last}"));
+                self.note(|| format!("violation after loading the snapshot at index {last}"));
                 self.observer.executor.fail(format!("{error} ({})", self.describe()));
             }
         }

@@ -1,4 +1,4 @@
-//! TODO
+//! The workload: simulated clients, the state machine that they use, and their history.
 
 pub mod client;
 pub mod command;

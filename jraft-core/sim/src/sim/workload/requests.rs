@@ -1,5 +1,6 @@
-//! What clients and state machines of a routed group tell of each request: it counts once (I-24), never if it was refused (I-26), and has one
-//! answer (I-39).
+//! Tracks the requests of a forwarding group. Each must be applied at most once (I-24), never if it
+//! was rejected (I-26), and return the same reply to every attempt (I-39). An unknown outcome needs
+//! a reason (I-40).
 
 use std::collections::BTreeMap;
 
@@ -10,43 +11,43 @@ use parking_lot::Mutex;
 use super::command::Output;
 use crate::sim::executor::ProcessId;
 
-/// So many ids the library remembers in a simulation.
+/// The capacity of the library's dedup table in a simulation.
 const DEDUP_CAPACITY: usize = 200;
 
-/// See the [module](self).
+/// The attempts and results of all requests of a run.
 #[derive(Default)]
 pub struct Requests(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     all: BTreeMap<u64, Request>,
-    /// The numbers of requests that clients of an application have named.
+    /// The operation numbers for the request IDs of the application's clients.
     by_id: BTreeMap<RequestId, u64>,
-    /// Ids that clients have used.
+    /// The number of distinct request IDs used.
     ids: usize,
-    /// Attempts without an end, by their number.
+    /// The attempts in flight, by attempt number.
     open: BTreeMap<u64, (ProcessId, u64)>,
     last: u64,
-    /// When a state machine has loaded a snapshot last, by node.
+    /// The time of the last snapshot load, by node.
     loaded: BTreeMap<usize, u64>,
-    /// Since when nothing keeps a member from learning what became of a command.
+    /// The time since which the group is healthy, so that members can determine every outcome.
     healthy: Option<u64>,
 }
 
-/// An operation of a client.
+/// One client operation, over all of its attempts.
 #[derive(Debug, Default)]
 struct Request {
     id: Option<RequestId>,
     attempts: u32,
     rejected: u32,
-    /// Where state machines have applied it.
+    /// The entry at which it was applied.
     at: Option<LogId>,
-    /// What it got, and when the first of them had applied it.
+    /// Its output, and the time at which it was first applied.
     output: Option<(Output, u64)>,
     reply: Option<(LogIndex, Output)>,
 }
 
-/// A member has been given a command.
+/// One submission of a request to a member.
 #[derive(Clone, Copy, Debug)]
 pub struct Attempt {
     request: u64,
@@ -58,12 +59,12 @@ pub struct Attempt {
 type Verdict = Result<(), String>;
 
 impl Requests {
-    /// The number of a request that its client has named. It gets one if it is new.
+    /// Returns the operation number for `id`, calling `new` to assign one on first use.
     pub fn number_of(&self, id: RequestId, new: impl FnOnce() -> u64) -> u64 {
         *self.0.lock().by_id.entry(id).or_insert_with(new)
     }
 
-    /// A client gives a member a command.
+    /// Records the start of an attempt.
     pub fn begin(&self, request: u64, id: Option<RequestId>, pid: ProcessId, now: u64) -> Attempt {
         let state = &mut *self.0.lock();
         let known = state.all.entry(request).or_default();
@@ -75,21 +76,21 @@ impl Requests {
         Attempt { request, number: state.last, pid, since: now }
     }
 
-    /// The member says something.
+    /// Records the end of an attempt.
     pub fn ended(&self, attempt: Attempt) {
         self.0.lock().open.remove(&attempt.number);
     }
 
-    /// The first request for which a living member has no answer, whatever it is.
+    /// Returns the first request with an attempt in flight on a live process.
     pub fn open(&self, is_alive: impl Fn(ProcessId) -> bool) -> Option<u64> {
         let state = self.0.lock();
         state.open.values().find(|(pid, _)| is_alive(*pid)).map(|(_, request)| *request)
     }
 
-    /// A state machine applies a command.
+    /// Records that a state machine applied a request.
     ///
     /// # Errors
-    /// It counts twice, or was refused.
+    /// The request was already applied at another entry (I-24), or was rejected (I-26).
     pub fn applied(&self, request: u64, at: LogId, output: Output, now: u64) -> Verdict {
         let state = &mut *self.0.lock();
         let known = state.all.entry(request).or_default();
@@ -101,20 +102,21 @@ impl Requests {
         known.check_rejection(request)
     }
 
-    /// What a request got, and a time at which it counted already. Nothing if no state machine has applied it.
+    /// Returns the output of a request and the time of its first apply, or `None` if it was not
+    /// applied.
     pub fn outcome(&self, request: u64) -> Option<(Output, u64)> {
         self.0.lock().all.get(&request)?.output
     }
 
-    /// Where state machines have applied a request.
+    /// Returns the entry at which a request was applied.
     pub fn place(&self, request: u64) -> Option<LogId> {
         self.0.lock().all.get(&request)?.at
     }
 
-    /// A member refuses a command. Returns whether all have refused that were given it.
+    /// Records a rejected attempt, and returns whether all attempts were rejected.
     ///
     /// # Errors
-    /// It counts nevertheless.
+    /// All attempts were rejected, but the request was applied (I-26).
     pub fn rejected(&self, attempt: Attempt) -> Result<bool, String> {
         let state = &mut *self.0.lock();
         let known = state.all.entry(attempt.request).or_default();
@@ -123,35 +125,37 @@ impl Requests {
         Ok(known.rejected == known.attempts)
     }
 
-    /// A member answers.
+    /// Records the reply to an attempt.
     ///
     /// # Errors
-    /// The answer is not that of another attempt, or not what the state machines said when they applied it.
+    /// The reply differs from that of another attempt, or from the applied result (I-39).
     pub fn answered(&self, attempt: Attempt, at: LogIndex, output: Output) -> Verdict {
         let (request, state) = (attempt.request, &mut *self.0.lock());
         let known = state.all.entry(request).or_default();
         let first = *known.reply.get_or_insert((at, output));
         if first != (at, output) {
             let reply = (at, output);
-            return Err(format!("I-39: request {request} is answered {first:?}, then {reply:?}"));
+            return Err(format!("I-39: request {request} returned {first:?}, then {reply:?}"));
         }
         if let Some((actual, _)) = known.output.filter(|(actual, _)| *actual != output) {
             return Err(format!(
-                "I-39: request {request} is answered {output:?}, and the state machines said {actual:?}"
+                "I-39: request {request} returned {output:?}, but its applied output is \
+                 {actual:?}"
             ));
         }
         match known.at.filter(|applied| applied.index != at) {
             Some(applied) => Err(format!(
-                "I-39: request {request} is answered as entry {at}, and applied at {applied}"
+                "I-39: request {request} returned index {at}, but was applied at {applied}"
             )),
             None => Ok(()),
         }
     }
 
-    /// A member that is well does not know what became of a command.
+    /// Checks an unknown outcome that a healthy member reported. `min_wait` is how long the member
+    /// must try to determine it, in nanoseconds.
     ///
     /// # Errors
-    /// It has none of the reasons that `RawHandle::propose` names. `patience` is how long it must try, in nanoseconds.
+    /// None of the reasons documented on `RawHandle::propose` applies (I-40).
     pub fn unknown(&self, attempt: Attempt, status: &Status, now: u64, min_wait: u64) -> Verdict {
         let (request, state) = (attempt.request, self.0.lock());
         let has_id = state.all.get(&request).is_some_and(|known| known.id.is_some());
@@ -168,16 +172,16 @@ impl Requests {
         let millis = (now - attempt.since) / 1_000_000;
         let node = attempt.pid.node;
         Err(format!(
-            "I-40: node {node} does not know after {millis} ms what became of request {request}: {status}"
+            "I-40: node {node} reported request {request} as unknown after {millis} ms: {status}"
         ))
     }
 
-    /// The state machine of a node has loaded a snapshot.
+    /// Records that a node loaded a snapshot.
     pub fn loaded(&self, node: usize, now: u64) {
         self.0.lock().loaded.insert(node, now);
     }
 
-    /// From now on nothing keeps members from finding out.
+    /// Records that the group is healthy from `now` on.
     pub fn mark_healthy(&self, now: u64) {
         self.0.lock().healthy = Some(now);
     }
@@ -187,7 +191,7 @@ impl Request {
     fn check_rejection(&self, request: u64) -> Verdict {
         match self.at {
             Some(at) if self.attempts > 0 && self.rejected == self.attempts => {
-                Err(format!("I-26: request {request} was refused, and is applied at {at}"))
+                Err(format!("I-26: request {request} was rejected, but applied at {at}"))
             }
             _ => Ok(()),
         }

@@ -1,24 +1,21 @@
-//! A simulated world: nodes with disks and clocks on a network. Nodes can be started, stopped and crashed here.
+//! The simulated world: nodes with disks and clocks on a network. `lifecycle.rs` starts, stops and
+//! crashes them.
 
-pub(crate) mod service;
+mod lifecycle;
+mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use jraft_core::env::Env;
-use jraft_core::members::{Configuration, GroupId};
-use jraft_core::rpc::RaftRpcFactory;
+use jraft_core::members::Configuration;
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::storage::SharedLogEngine;
-use jraft_core::{Node, NodeOptions, PeerId, RaftGroupService, Runtime};
-use jraft_rpc::BoltRpcFactory;
-use jraft_storage::sim_disk::{Crash, SimDisk};
+use jraft_core::{NodeOptions, PeerId};
+use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 
 use super::executor::clock::NodeClock;
-use super::executor::env::env_of;
 use super::executor::{Executor, ProcessId, Step};
 use super::fault::armed::{ArmedFaults, FaultCounts, FaultListener, hook};
 use super::fault::foreign_group::ServerRef;
@@ -27,85 +24,84 @@ use super::net::bandwidth::Bandwidth;
 use super::net::bytes::ByteNet;
 use super::net::links::{Links, NetProfile};
 use super::net::message::MessageNet;
-use super::net::observed::ObservedTransport;
 use super::observer::Observer;
 use super::observer::timeline::Timeline;
-use super::plan::options::{check_options, node_options};
+use super::plan::options::check_options;
 use super::plan::{CrashMode, Plan};
 use super::rng::KeyedRng;
-use super::storage::log::{DiskLatency, SimLogEngine, SimMeta, StorageContext};
-use super::storage::snapshots::SimSnapshots;
+use super::storage::log::DiskLatency;
 use super::trace::Trace;
 use super::workload::forwarding::START_WALL_NANOS;
 use super::workload::history::History;
-use super::workload::machine::{Machine, Table};
+use super::workload::machine::Table;
 use super::workload::requests::Requests;
-use super::world::service::{NoopProcessor, Service};
+use super::world::service::Service;
+use crate::checks::Judge;
 use crate::checks::confs::Confs;
 use crate::checks::facts::Facts;
 use crate::checks::progress::timeouts;
 use crate::checks::record::Record;
-use crate::checks::{Judge, Seen};
 
-/// What belongs to a node, whether a process of it runs or not.
+/// The parts of a node that outlive its processes.
 pub struct SimNode {
-    /// Its disk. Each process gets a new handle.
+    /// The disk. Each process gets a new handle.
     pub disk: SimDisk,
-    /// What the node wrote to it, and what of that is durable.
+    /// Tracks what was written and what is durable.
     pub record: Arc<Mutex<Record>>,
-    /// How long the disk takes.
+    /// The disk latency.
     pub latency: Arc<Mutex<DiskLatency>>,
-    /// The faults that wait for their moment.
+    /// The armed faults.
     pub armed: Arc<Mutex<ArmedFaults>>,
-    /// What its state machine shows.
+    /// The published state of the state machine.
     pub table: Arc<Mutex<Table>>,
     service: Mutex<Option<Service>>,
-    /// Why it could not start.
+    /// The error with which the node refused to start on a corrupt disk.
     pub(crate) start_error: Mutex<Option<String>>,
     pub(crate) damaged: Mutex<bool>,
-    /// A copy of its disk.
+    /// A backup of the disk.
     pub(crate) backup: Mutex<Option<Backup>>,
-    /// Hears requests that no node of the group sends.
+    /// The request handler, for injecting requests from outside the group.
     pub(crate) server: Arc<Mutex<Option<ServerRef>>>,
 }
 
-/// See the [module](self).
+/// One simulated group and its environment.
 pub struct World {
-    /// Time and tasks.
+    /// The executor.
     pub executor: Arc<Executor>,
-    /// Shows all events to the checks.
+    /// Passes events to the checks.
     pub observer: Arc<Observer>,
-    /// The network for messages as values, and the links.
+    /// The message-level network and the links.
     pub net: Arc<MessageNet>,
-    /// The network for bytes, over the same links.
+    /// The byte-level network, over the same links.
     bytes: Arc<ByteNet>,
     /// The nodes.
     pub nodes: Vec<SimNode>,
-    /// The operations of the clients.
+    /// The client operations.
     pub history: Arc<History>,
-    /// How often each kind of fault happened.
+    /// Injected faults by kind.
     pub faults: Mutex<FaultCounts>,
     /// The processes that crashed.
     pub crashed: Mutex<BTreeSet<ProcessId>>,
-    /// How often each `sim_point!` was passed.
+    /// The hits of each crash point.
     pub passed: Mutex<BTreeMap<&'static str, u64>>,
     plan: Plan,
     options: NodeOptions,
     peers: Vec<PeerId>,
-    /// Services of dead processes. They are dropped later, since a process may die in the middle of its own code.
+    /// Services of dead processes. They are dropped after the step, since a process can crash in
+    /// the middle of its own code.
     dead_services: Mutex<Vec<Service>>,
     has_dead_process: Mutex<bool>,
-    /// The member that lost its disk.
+    /// The last member that lost its disk, and its old incarnation.
     pub(crate) wiped: Mutex<Option<(usize, u64)>>,
 }
 
-/// The names of the nodes.
+/// The addresses of the nodes.
 const ADDRESSES: [&str; 7] = ["a:1", "b:1", "c:1", "d:1", "e:1", "f:1", "g:1"];
 
-/// The group.
+/// The group name.
 pub(crate) const GROUP: &str = "sim";
 
-/// The names of a plan's nodes, with their priorities.
+/// Returns the peer IDs of a plan's nodes, including their priorities.
 fn peers_of(plan: &Plan) -> Result<Vec<PeerId>, String> {
     let peer = |(node, name): (usize, &&str)| {
         let priority = plan.priorities.get(node).unwrap_or(&PeerId::PRIORITY_DISABLED);
@@ -114,7 +110,7 @@ fn peers_of(plan: &Plan) -> Result<Vec<PeerId>, String> {
     ADDRESSES[..plan.nodes].iter().enumerate().map(peer).collect()
 }
 
-/// The members that the group begins with.
+/// Returns the initial configuration.
 fn initial_conf(plan: &Plan, peers: &[PeerId]) -> Configuration {
     let (voters, learners) = peers.split_at(plan.nodes - plan.learners);
     let is_member = |peer: &&PeerId| peers[..plan.nodes - plan.non_members].contains(peer);
@@ -122,7 +118,7 @@ fn initial_conf(plan: &Plan, peers: &[PeerId]) -> Configuration {
     Configuration::new(of(voters), of(learners))
 }
 
-/// Lets the faults of a disk act on its node.
+/// Applies the faults injected by a disk hook to its node.
 struct DiskListener {
     world: Weak<World>,
     node: usize,
@@ -143,10 +139,10 @@ impl FaultListener for DiskListener {
 }
 
 impl World {
-    /// Makes the world of a plan. No node runs yet.
+    /// Creates the world of a plan, with all nodes down.
     ///
     /// # Errors
-    /// An option that does not exist.
+    /// The plan has an unknown or invalid option or priority.
     pub fn new(plan: &Plan, with_timeline: bool, trace: Trace) -> Result<Arc<Self>, String> {
         let options = check_options(plan)?;
         let peers = peers_of(plan)?;
@@ -210,7 +206,7 @@ impl World {
         Ok(world)
     }
 
-    /// Connects the disks with the world, which can crash their nodes, and with the trace.
+    /// Installs the fault hooks of the disks, and subscribes the trace to them.
     fn arm(self: &Arc<Self>) {
         for (node, sim_node) in self.nodes.iter().enumerate() {
             let listener = DiskListener { world: Arc::downgrade(self), node };
@@ -218,7 +214,7 @@ impl World {
             let (armed, record) = (Arc::clone(&sim_node.armed), Arc::clone(&sim_node.record));
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
                 let fails = armed.lock().on_read();
-                // A sector that cannot be read is damage.
+                // An unreadable sector counts as corruption.
                 fails.then(|| record.lock().damaged());
                 fails.then_some(ErrorKind::Other)
             })));
@@ -226,22 +222,22 @@ impl World {
         }
     }
 
-    /// Changes how messages travel.
+    /// Changes the network behaviour.
     pub fn set_net(&self, profile: NetProfile) {
         self.net.links.lock().profile = profile;
         self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.up.set_rate(profile.uplink));
     }
 
-    /// The code of a node has reached a `sim_point!`. The node may have to crash here.
+    /// Handles a hit of a `sim_point!`, and crashes the node if that point is armed.
     pub fn reach_point(&self, pid: ProcessId, name: &'static str) {
-        // The poll of a dead process goes on until it returns. That does not count.
+        // A dead process runs until its poll returns, which does not count.
         if !self.executor.is_alive(pid) {
             return;
         }
         *self.passed.lock().entry(name).or_default() += 1;
         let mode = self.nodes[pid.node].armed.lock().on_point(name);
         if let Some(mode) = mode {
-            self.note(Some(pid.node), || format!("passes {name:?}"));
+            self.note(Some(pid.node), || format!("reaches crash point {name:?}"));
             self.crash(pid.node, mode);
         }
     }
@@ -250,29 +246,30 @@ impl World {
         self.observer.timeline.note(self.executor.now(), node, text);
     }
 
-    /// The names of the nodes.
+    /// Returns the peer IDs, by node.
     pub fn peers(&self) -> &[PeerId] {
         &self.peers
     }
 
-    /// How many nodes vote, when all are members: the first ones. All others are learners.
+    /// Returns the number of voters when all nodes are members. The voters are the first nodes.
     pub const fn voters(&self) -> usize {
         self.plan.nodes - self.plan.learners
     }
 
-    /// The plan of this world.
+    /// Returns the plan.
     pub(crate) const fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    /// The options of the nodes.
+    /// Returns the options that the checks assume for all nodes.
     pub const fn options(&self) -> &NodeOptions {
         &self.options
     }
 
-    // One step.
+    // Execution.
 
-    /// Does one step, and checks the node that took part. Returns false after a violation, or if nothing can happen any more.
+    /// Runs one step and checks the node involved. Returns `false` after a violation, or if the
+    /// world is idle.
     pub fn step(&self, limit: u64) -> bool {
         let step = self.executor.step(limit);
         if let Step::Polled(Some(pid)) = step
@@ -280,7 +277,7 @@ impl World {
         {
             self.observer.check_node(pid.node);
             let sim_node = &self.nodes[pid.node];
-            // What a node finds on a damaged disk matters only if it starts with that.
+            // What a node recovers from a corrupt disk matters only if it then starts.
             let is_damaged = *sim_node.damaged.lock();
             let trouble = if is_damaged { None } else { sim_node.record.lock().take_trouble() };
             if let Some(trouble) = trouble {
@@ -294,32 +291,33 @@ impl World {
         step != Step::Idle && self.executor.violation().is_none()
     }
 
-    /// A node may go into the error state only if its disk had a fault.
+    /// Checks that a node enters the error state only after a disk fault.
     fn check_failure(&self, node: usize) {
         if self.observer.checker.lock().facts.nodes[node].role != Role::Error {
             return;
         }
         let sim_node = &self.nodes[node];
-        // Do not ask the storage: it may fail without a reason, and that would be a bug.
+        // Consult the injected faults, not the storage, whose spurious failure would be a bug.
         let has_reason = sim_node.armed.lock().has_failed() || *sim_node.damaged.lock();
         if !has_reason && let Some(handle) = self.observer.node(node) {
             let why = handle.status().error.map(|error| error.to_string()).unwrap_or_default();
             self.executor
-                .fail(format!("I-27: node {node} fails, and nothing of it had failed: {why}"));
+                .fail(format!("I-27: node {node} failed without an injected fault: {why}"));
         }
     }
 
-    /// A state machine may halt only if it was told to fail, or could not read a snapshot.
+    /// Checks that a state machine halts only after an injected failure or read error.
     fn check_halt(&self, node: usize, status: &NodeStatus) {
         if let Some(halted) = &status.halted
             && !self.nodes[node].armed.lock().may_halt()
         {
             let why = &halted.why;
-            self.executor.fail(format!("I-27: the state machine of node {node} halts: {why}"));
+            self.executor.fail(format!("I-27: the state machine of node {node} halted: {why}"));
         }
     }
 
-    /// Runs until the time `until`, or until `done`, which is asked every 5 ms. Returns whether it was done.
+    /// Runs until the time `until`, or until `done`, which is polled every 5 ms. Returns whether
+    /// `done` returned `true`.
     pub fn run_until(
         self: &Arc<Self>,
         until: u64,
@@ -341,7 +339,8 @@ impl World {
         false
     }
 
-    /// Drops the values of dead processes. Their destructors must not write to the disk (I-17).
+    /// Drops the tasks and services of dead processes. Their destructors must not write to disk
+    /// (I-17).
     fn drop_dead_processes(&self) {
         let ghosts = || self.nodes.iter().map(|node| node.disk.ghost_ops()).sum::<u64>();
         let before = ghosts();
@@ -353,7 +352,7 @@ impl World {
         }
     }
 
-    /// Frees the memory of the world: its parts refer to each other.
+    /// Breaks the reference cycles of the world, so that its memory is freed.
     pub fn end(&self) {
         for node in 0..self.nodes.len() {
             self.executor.stop(node);
@@ -372,219 +371,19 @@ impl World {
         while !matches!(self.executor.take_all(), (tasks, 0) if tasks.is_empty()) {}
     }
 
-    // Start and end of processes.
-
-    /// Whether a node runs, and its state machine, too.
-    pub fn is_healthy(&self, node: usize) -> bool {
-        let is_healthy = |status: NodeStatus| status.role != Role::Error && status.halted.is_none();
-        self.observer.node(node).is_some_and(|node| is_healthy(node.status()))
-    }
-
-    /// Starts a node if it is down. One that has failed, or whose state machine has halted, is shut down first, which also runs its closures.
-    pub fn boot(self: &Arc<Self>, node: usize) {
-        if let Some(handle) = self.observer.node(node) {
-            if !self.is_healthy(node) {
-                self.check_halt(node, &handle.status());
-                let world = Arc::clone(self);
-                // Later, when the values of the old process have been dropped.
-                let again =
-                    move || world.executor.clone().after(1_000_000, move || world.boot(node));
-                self.stop_then(node, again);
-            }
-            return;
-        }
-        if self.executor.pid(node).is_some() {
-            return;
-        }
-        let pid = self.executor.start(node);
-        self.nodes[node].armed.lock().restarted();
-        self.note(Some(node), || format!("starts, life {}", pid.epoch));
-        self.observer.see(&Seen::Started { node, epoch: pid.epoch });
-        let world = Arc::clone(self);
-        let task = async move { world.start(pid).await };
-        self.executor.spawn(Some(pid), "boot", Box::pin(task));
-    }
-
-    async fn start(self: Arc<Self>, pid: ProcessId) {
-        let sim_node = &self.nodes[pid.node];
-        let log = self.observer.timeline.logger(&self.executor, pid.node);
-        let env = env_of(&self.executor, pid, log);
-        let transport = self.transport(pid, &env);
-        let Ok(runtime) = Runtime::builder().env(env).build() else { return };
-        let Ok(options) = node_options(&self.plan, pid.node) else { return };
-        if self.plan.node_overrides.iter().any(|(node, ..)| *node == pid.node) {
-            self.faults.lock().count("own options");
-        }
-        let context = StorageContext {
-            executor: Arc::clone(&self.executor),
-            observer: Arc::clone(&self.observer),
-            pid,
-            disk: sim_node.disk.boot(),
-            record: Arc::clone(&sim_node.record),
-            latency: Arc::clone(&sim_node.latency),
-            segment_bytes: self.plan.segment,
-            armed: Arc::clone(&sim_node.armed),
-        };
-        let Ok(group) = GROUP.parse::<GroupId>() else { return };
-        let meta = SimMeta::new(context.clone(), &group);
-        // Who does not belong to the group waits until a leader adds it.
-        let is_member = pid.node < self.plan.nodes - self.plan.non_members;
-        let conf = if is_member {
-            initial_conf(&self.plan, &self.peers)
-        } else {
-            Configuration::default()
-        };
-        let mut snapshots = None;
-        if self.plan.snapshots {
-            // Its storage takes no time by itself.
-            let micros = context.latency.lock().log.1;
-            self.executor.slow_down(pid.node, "snapshots", micros);
-            let max_snapshots = self.options.raft.max_snapshots as usize;
-            snapshots = Some(SimSnapshots::new(context.clone(), &group, max_snapshots));
-        }
-        let (published, armed) = (Arc::clone(&sim_node.table), Arc::clone(&sim_node.armed));
-        let machine = Machine::new(Arc::clone(&self.observer), pid, published, armed);
-        // A node learns its priority from the configuration.
-        let me = PeerId::from(self.peers[pid.node].endpoint().clone());
-        let builder = RaftGroupService::builder(group, me)
-            .initial_conf(conf)
-            .options(options)
-            .runtime(&runtime)
-            .rpc(transport)
-            .log_engine(&SharedLogEngine::new(SimLogEngine::new(context)))
-            .meta_storage(meta);
-        let builder = match snapshots {
-            Some(snapshots) => builder.snapshot_storage(snapshots),
-            None => builder,
-        };
-        let (observer, table) = (Arc::clone(&self.observer), Arc::clone(&sim_node.table));
-        // The checks must know the node before it starts: a group of one leads and commits at once.
-        let builder = builder.user_processor(move |node: &Node| {
-            observer.register_node(pid, node.clone(), table);
-            NoopProcessor
-        });
-        let started = Service::start(builder, machine, self.plan.forwarding).await;
-        if !self.executor.is_alive(pid) {
-            return;
-        }
-        match started {
-            Ok(service) => {
-                // The damage did no harm, or the check of I-15 would have found it.
-                *sim_node.damaged.lock() = false;
-                *sim_node.start_error.lock() = None;
-                service.open(&self.observer, &self.history, pid, &self.plan);
-                *sim_node.service.lock() = Some(service);
-            }
-            Err(error) => self.on_start_error(pid, &error.to_string()),
-        }
-    }
-
-    /// A node must refuse to start with a damaged disk, and only then.
-    fn on_start_error(&self, pid: ProcessId, why: &str) {
-        self.note(Some(pid.node), || format!("cannot start: {why}"));
-        let sim_node = &self.nodes[pid.node];
-        let damaged = *sim_node.damaged.lock();
-        if damaged {
-            // What it found does not matter, since it makes nothing of it.
-            sim_node.record.lock().take_trouble();
-            self.faults.lock().count("start refused");
-            *sim_node.start_error.lock() = Some(why.to_owned());
-        } else if !sim_node.armed.lock().may_not_start() {
-            self.executor.fail(format!("I-15: node {} cannot start: {why}", pid.node));
-        }
-        self.crash(pid.node, CrashMode::Kill);
-    }
-
-    fn transport(&self, pid: ProcessId, env: &Env) -> Arc<dyn RaftRpcFactory> {
-        let inner = if self.plan.wire {
-            let options = self.options.rpc.clone();
-            Arc::new(BoltRpcFactory::new(env.clone(), self.bytes.for_process(pid), options))
-        } else {
-            self.net.factory(pid, env)
-        };
-        let is_sofajraft = self.plan.sofajraft.contains(&pid.node);
-        if is_sofajraft {
-            self.faults.lock().count("plain member");
-        }
-        let server = Arc::clone(&self.nodes[pid.node].server);
-        let (observer, clock) = (Arc::clone(&self.observer), Arc::clone(&env.clock));
-        Arc::new(ObservedTransport { inner, observer, pid, clock, is_sofajraft, server })
-    }
-
-    /// Ends the process of a node at once. If its own code is running, that goes on to the end of the poll, without any effect.
-    pub fn crash(&self, node: usize, mode: CrashMode) {
-        let Some(pid) = self.executor.pid(node) else { return };
-        self.note(Some(node), || format!("dies: {mode}"));
-        self.crashed.lock().insert(pid);
-        if mode != CrashMode::Kill {
-            self.net.links.lock().powered_off.insert(pid);
-        } else if !self.plan.wire {
-            // Real connections end by themselves.
-            self.disconnect(node);
-        }
-        self.end_process(node, mode);
-        self.faults.lock().count(match mode {
-            CrashMode::Kill => "kill",
-            CrashMode::Power => "power loss",
-            CrashMode::Tear(_) => "torn power loss",
-        });
-    }
-
-    fn end_process(&self, node: usize, mode: CrashMode) {
-        self.executor.stop(node);
-        let sim_node = &self.nodes[node];
-        let how = match mode {
-            CrashMode::Kill => Crash::Kill,
-            CrashMode::Power => Crash::Lose,
-            CrashMode::Tear(seed) => Crash::Tear(seed),
-        };
-        let disk = sim_node.disk.crash(how);
-        sim_node.record.lock().died(disk);
-        self.observer.see(&Seen::Died { node });
-        self.observer.unregister_node(node);
-        self.dead_services.lock().extend(sim_node.service.lock().take());
-        *self.has_dead_process.lock() = true;
-    }
-
-    /// Shuts a node down in good order.
-    pub fn stop(self: &Arc<Self>, node: usize) {
-        self.stop_then(node, || ());
-    }
-
-    /// Shuts a node down, and calls `then`, unless it crashes before.
-    fn stop_then(self: &Arc<Self>, node: usize, then: impl FnOnce() + Send + 'static) {
-        let Some(pid) = self.executor.pid(node) else { return };
-        let Some(service) = self.nodes[node].service.lock().take() else { return };
-        self.note(Some(node), || "shuts down".to_owned());
-        self.faults.lock().count("shutdown");
-        let world = Arc::clone(self);
-        let task = async move {
-            service.shutdown().await;
-            if world.executor.is_alive(pid) {
-                world.end_process(pid.node, CrashMode::Kill);
-                then();
-            }
-        };
-        self.executor.spawn(Some(pid), "shutdown", Box::pin(task));
-    }
-
-    /// Whether a node refused to start because its disk is damaged.
-    pub fn failed_to_start(&self, node: usize) -> bool {
-        self.nodes[node].start_error.lock().is_some()
-    }
-
-    /// The longest possible election timeout.
+    /// Returns the maximum randomized election timeout.
     pub fn election_timeout(&self) -> Duration {
         let raft = &self.options.raft;
         Duration::from_millis(self.options.election_timeout_ms + raft.max_election_delay_ms)
     }
 
-    /// How long a healthy majority may take until it has a leader that commits an entry, in nanoseconds.
+    /// Returns the time limit for a healthy quorum to elect a leader and commit an entry, in
+    /// nanoseconds.
     pub fn election_bound(&self) -> u64 {
         timeouts(&self.peers) * self.election_timeout().as_nanos() as u64
     }
 
-    /// Whether a leader may hand over by itself, to a member that should lead rather than this one.
+    /// Returns whether `leader` may transfer leadership by itself, to a member of higher priority.
     pub(crate) fn may_transfer(&self, leader: usize) -> bool {
         let rank = |peer: &PeerId| (peer.priority() != PeerId::PRIORITY_NEVER, peer.priority());
         let own = rank(&self.peers[leader]);

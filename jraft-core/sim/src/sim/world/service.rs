@@ -1,4 +1,4 @@
-//! The service of a simulated process, in a group of either kind.
+//! The Raft service of a simulated process, for plain and forwarding groups.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use crate::sim::plan::Plan;
 use crate::sim::workload::history::History;
 use crate::sim::workload::machine::Machine;
 
-/// See the [module](self).
+/// A running service.
 pub(crate) enum Service {
     Plain(RaftGroupService),
-    /// With what clients of the application do, if it has some.
+    /// A forwarding group, with the application's client code if it has any.
     Forwarding(RaftGroupService<RawHandle>, Option<Session>),
 }
 
@@ -34,7 +34,7 @@ impl Service {
         builder.start(machine).await.map(Self::Plain)
     }
 
-    /// Clients may come.
+    /// Makes a forwarding service available to clients, and starts the application's own.
     pub(crate) fn open(
         &self,
         observer: &Arc<Observer>,
@@ -57,7 +57,7 @@ impl Service {
     }
 }
 
-/// Handles requests of an application. There are none here.
+/// Ignores its requests. It is registered only to obtain the `Node` before the service starts.
 pub(crate) struct NoopProcessor;
 
 impl UserProcessor for NoopProcessor {

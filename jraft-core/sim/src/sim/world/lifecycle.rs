@@ -1,0 +1,227 @@
+//! Starts, stops and crashes the processes of simulated nodes.
+
+use std::sync::Arc;
+
+use jraft_core::env::Env;
+use jraft_core::members::{Configuration, GroupId};
+use jraft_core::rpc::RaftRpcFactory;
+use jraft_core::status::{NodeStatus, Role};
+use jraft_core::storage::SharedLogEngine;
+use jraft_core::{Node, PeerId, RaftGroupService, Runtime};
+use jraft_rpc::BoltRpcFactory;
+use jraft_storage::sim_disk::Crash;
+
+use super::{GROUP, World, initial_conf};
+use crate::checks::Seen;
+use crate::sim::executor::ProcessId;
+use crate::sim::executor::env::env_of;
+use crate::sim::net::observed::ObservedTransport;
+use crate::sim::plan::CrashMode;
+use crate::sim::plan::options::node_options;
+use crate::sim::storage::log::{SimLogEngine, SimMeta, StorageContext};
+use crate::sim::storage::snapshots::SimSnapshots;
+use crate::sim::workload::machine::Machine;
+use crate::sim::world::service::{NoopProcessor, Service};
+
+impl World {
+    /// Returns whether a node is running, has not failed, and has not halted its state machine.
+    pub fn is_healthy(&self, node: usize) -> bool {
+        let is_healthy = |status: NodeStatus| status.role != Role::Error && status.halted.is_none();
+        self.observer.node(node).is_some_and(|node| is_healthy(node.status()))
+    }
+
+    /// Starts a node if it is down. A failed or halted node is first shut down, which also runs its
+    /// closures.
+    pub fn boot(self: &Arc<Self>, node: usize) {
+        if let Some(handle) = self.observer.node(node) {
+            if !self.is_healthy(node) {
+                self.check_halt(node, &handle.status());
+                let world = Arc::clone(self);
+                // Wait until the old process has been dropped.
+                let again =
+                    move || world.executor.clone().after(1_000_000, move || world.boot(node));
+                self.stop_then(node, again);
+            }
+            return;
+        }
+        if self.executor.pid(node).is_some() {
+            return;
+        }
+        let pid = self.executor.start(node);
+        self.nodes[node].armed.lock().restarted();
+        self.note(Some(node), || format!("starts, process {}", pid.epoch));
+        self.observer.see(&Seen::Started { node, epoch: pid.epoch });
+        let world = Arc::clone(self);
+        let task = async move { world.start(pid).await };
+        self.executor.spawn(Some(pid), "boot", Box::pin(task));
+    }
+
+    async fn start(self: Arc<Self>, pid: ProcessId) {
+        let sim_node = &self.nodes[pid.node];
+        let log = self.observer.timeline.logger(&self.executor, pid.node);
+        let env = env_of(&self.executor, pid, log);
+        let transport = self.transport(pid, &env);
+        let Ok(runtime) = Runtime::builder().env(env).build() else { return };
+        let Ok(options) = node_options(&self.plan, pid.node) else { return };
+        if self.plan.node_overrides.iter().any(|(node, ..)| *node == pid.node) {
+            self.faults.lock().count("per-node options");
+        }
+        let context = StorageContext {
+            executor: Arc::clone(&self.executor),
+            observer: Arc::clone(&self.observer),
+            pid,
+            disk: sim_node.disk.boot(),
+            record: Arc::clone(&sim_node.record),
+            latency: Arc::clone(&sim_node.latency),
+            segment_bytes: self.plan.segment,
+            armed: Arc::clone(&sim_node.armed),
+        };
+        let Ok(group) = GROUP.parse::<GroupId>() else { return };
+        let meta = SimMeta::new(context.clone(), &group);
+        // A non-member waits until a leader adds it.
+        let is_member = pid.node < self.plan.nodes - self.plan.non_members;
+        let conf = if is_member {
+            initial_conf(&self.plan, &self.peers)
+        } else {
+            Configuration::default()
+        };
+        let mut snapshots = None;
+        if self.plan.snapshots {
+            // The snapshot storage has no latency of its own.
+            let micros = context.latency.lock().log.1;
+            self.executor.slow_down(pid.node, "snapshots", micros);
+            let max_snapshots = self.options.raft.max_snapshots as usize;
+            snapshots = Some(SimSnapshots::new(context.clone(), &group, max_snapshots));
+        }
+        let (published, armed) = (Arc::clone(&sim_node.table), Arc::clone(&sim_node.armed));
+        let machine = Machine::new(Arc::clone(&self.observer), pid, published, armed);
+        // A node learns its priority from the configuration.
+        let me = PeerId::from(self.peers[pid.node].endpoint().clone());
+        let builder = RaftGroupService::builder(group, me)
+            .initial_conf(conf)
+            .options(options)
+            .runtime(&runtime)
+            .rpc(transport)
+            .log_engine(&SharedLogEngine::new(SimLogEngine::new(context)))
+            .meta_storage(meta);
+        let builder = match snapshots {
+            Some(snapshots) => builder.snapshot_storage(snapshots),
+            None => builder,
+        };
+        let (observer, table) = (Arc::clone(&self.observer), Arc::clone(&sim_node.table));
+        // Register the node before it starts, since a single voter is elected and commits
+        // immediately.
+        let builder = builder.user_processor(move |node: &Node| {
+            observer.register_node(pid, node.clone(), table);
+            NoopProcessor
+        });
+        let started = Service::start(builder, machine, self.plan.forwarding).await;
+        if !self.executor.is_alive(pid) {
+            return;
+        }
+        match started {
+            Ok(service) => {
+                // The corruption was harmless, or the I-15 check would have failed.
+                *sim_node.damaged.lock() = false;
+                *sim_node.start_error.lock() = None;
+                service.open(&self.observer, &self.history, pid, &self.plan);
+                *sim_node.service.lock() = Some(service);
+            }
+            Err(error) => self.on_start_error(pid, &error.to_string()),
+        }
+    }
+
+    /// Handles a failed start, which is allowed only with a corrupt disk or an injected fault.
+    fn on_start_error(&self, pid: ProcessId, why: &str) {
+        self.note(Some(pid.node), || format!("cannot start: {why}"));
+        let sim_node = &self.nodes[pid.node];
+        let damaged = *sim_node.damaged.lock();
+        if damaged {
+            // What the node recovered does not matter, since it did not start.
+            sim_node.record.lock().take_trouble();
+            self.faults.lock().count("start refused");
+            *sim_node.start_error.lock() = Some(why.to_owned());
+        } else if !sim_node.armed.lock().may_not_start() {
+            self.executor.fail(format!("I-15: node {} cannot start: {why}", pid.node));
+        }
+        self.crash(pid.node, CrashMode::Kill);
+    }
+
+    fn transport(&self, pid: ProcessId, env: &Env) -> Arc<dyn RaftRpcFactory> {
+        let inner = if self.plan.wire {
+            let options = self.options.rpc.clone();
+            Arc::new(BoltRpcFactory::new(env.clone(), self.bytes.for_process(pid), options))
+        } else {
+            self.net.factory(pid, env)
+        };
+        let is_sofajraft = self.plan.sofajraft.contains(&pid.node);
+        if is_sofajraft {
+            self.faults.lock().count("SOFAJRaft member");
+        }
+        let server = Arc::clone(&self.nodes[pid.node].server);
+        let (observer, clock) = (Arc::clone(&self.observer), Arc::clone(&env.clock));
+        Arc::new(ObservedTransport { inner, observer, pid, clock, is_sofajraft, server })
+    }
+
+    /// Crashes the process of a node. If it is being polled, the poll continues without effect.
+    pub fn crash(&self, node: usize, mode: CrashMode) {
+        let Some(pid) = self.executor.pid(node) else { return };
+        self.note(Some(node), || format!("crashes: {mode}"));
+        self.crashed.lock().insert(pid);
+        if mode != CrashMode::Kill {
+            self.net.links.lock().powered_off.insert(pid);
+        } else if !self.plan.wire {
+            // The byte-level transport closes its connections itself.
+            self.disconnect(node);
+        }
+        self.end_process(node, mode);
+        self.faults.lock().count(match mode {
+            CrashMode::Kill => "kill",
+            CrashMode::Power => "power loss",
+            CrashMode::Tear(_) => "torn power loss",
+        });
+    }
+
+    fn end_process(&self, node: usize, mode: CrashMode) {
+        self.executor.stop(node);
+        let sim_node = &self.nodes[node];
+        let how = match mode {
+            CrashMode::Kill => Crash::Kill,
+            CrashMode::Power => Crash::Lose,
+            CrashMode::Tear(seed) => Crash::Tear(seed),
+        };
+        let disk = sim_node.disk.crash(how);
+        sim_node.record.lock().died(disk);
+        self.observer.see(&Seen::Died { node });
+        self.observer.unregister_node(node);
+        self.dead_services.lock().extend(sim_node.service.lock().take());
+        *self.has_dead_process.lock() = true;
+    }
+
+    /// Shuts a node down gracefully.
+    pub fn stop(self: &Arc<Self>, node: usize) {
+        self.stop_then(node, || ());
+    }
+
+    /// Shuts a node down and then calls `then`, unless the node crashes first.
+    fn stop_then(self: &Arc<Self>, node: usize, then: impl FnOnce() + Send + 'static) {
+        let Some(pid) = self.executor.pid(node) else { return };
+        let Some(service) = self.nodes[node].service.lock().take() else { return };
+        self.note(Some(node), || "shuts down".to_owned());
+        self.faults.lock().count("shutdown");
+        let world = Arc::clone(self);
+        let task = async move {
+            service.shutdown().await;
+            if world.executor.is_alive(pid) {
+                world.end_process(pid.node, CrashMode::Kill);
+                then();
+            }
+        };
+        self.executor.spawn(Some(pid), "shutdown", Box::pin(task));
+    }
+
+    /// Returns whether a node refused to start because its disk is corrupt.
+    pub fn failed_to_start(&self, node: usize) -> bool {
+        self.nodes[node].start_error.lock().is_some()
+    }
+}
