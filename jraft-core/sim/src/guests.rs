@@ -7,7 +7,7 @@ use jraft_core::env::BoxFuture;
 use jraft_core::sim::{AppAlone, command_of, state_alone};
 use jraft_core::{App, AppHandle, GroupTime, StateMachine};
 
-use crate::sim::app::checker::{AppSpec, AppUnderTest, CommandGenerator, StateHash, hash_of};
+use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, CommandGenerator, hash_of};
 use crate::sim::app::sessions::Session;
 use crate::sim::rng::SimRng;
 use crate::value::Value;
@@ -95,10 +95,10 @@ impl<A: App> AppUnderTest for AppGuest<A> {
         Some(Arc::new(move |member, rng| run(handle(member), rng)))
     }
 
-    fn check_state(&mut self) -> Result<StateHash, String> {
+    fn check_state(&mut self) -> Result<AppHash, String> {
         self.app.read(|app| broken(&self.rules, app)).map_err(|why| why.to_string())??;
         let value = Value::read(&self.encode()?)?;
-        Ok(StateHash { exact: value.digest(), without_order: value.without_order().digest() })
+        Ok(AppHash { exact: value.digest(), without_order: value.without_order().digest() })
     }
 
     fn value(&mut self) -> Option<Value> {
@@ -154,7 +154,7 @@ impl<M: StateMachine> AppUnderTest for MachineGuest<M> {
         self.machine.wake_at()
     }
 
-    fn check_state(&mut self) -> Result<StateHash, String> {
+    fn check_state(&mut self) -> Result<AppHash, String> {
         broken(&self.rules, &self.machine)?;
         let hash = match state_alone(&mut self.machine) {
             Some(StateHash::Is(digest)) => hash_of(digest.as_bytes()),
@@ -163,6 +163,6 @@ impl<M: StateMachine> AppUnderTest for MachineGuest<M> {
             }
             Some(StateHash::Busy) | None => 0,
         };
-        Ok(StateHash { exact: hash, without_order: hash })
+        Ok(AppHash { exact: hash, without_order: hash })
     }
 }

@@ -39,7 +39,7 @@ pub trait AppUnderTest: Send {
     ///
     /// # Errors
     /// Returns the name of the violated invariant.
-    fn check_state(&mut self) -> Result<StateHash, String>;
+    fn check_state(&mut self) -> Result<AppHash, String>;
 
     /// Returns the state as an untyped value, if it can be represented as one.
     fn value(&mut self) -> Option<Value> {
@@ -54,7 +54,7 @@ pub trait AppUnderTest: Send {
 
 /// Hashes of an application state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StateHash {
+pub struct AppHash {
     /// The hash of the exact state.
     pub exact: u64,
     /// A hash that ignores the order of sequences.
@@ -105,7 +105,7 @@ impl Step {
 #[derive(Clone, Debug)]
 struct Outcome {
     reply: Bytes,
-    state: StateHash,
+    state: AppHash,
 }
 
 /// Compares all instances of the application in one run with the reference instance.
@@ -246,7 +246,7 @@ impl AppChecker {
     fn compare(
         &self,
         app: &mut dyn AppUnderTest,
-        state: StateHash,
+        state: AppHash,
         position: Position,
     ) -> Result<(), String> {
         let expected = self.reference.lock().outcomes[&position].state;
@@ -331,7 +331,7 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
     Ok(Outcome { reply, state: check_state(app)? })
 }
 
-fn check_state(app: &mut dyn AppUnderTest) -> Result<StateHash, String> {
+fn check_state(app: &mut dyn AppUnderTest) -> Result<AppHash, String> {
     app.check_state().map_err(|rule| match app.value() {
         Some(state) => {
             format!("{rule}: invariant violated in state {}", truncated(&state.to_string()))

@@ -65,10 +65,10 @@ impl Client {
         let executor = &observer.executor;
         let name = format!("client {number} of process {}", pid.epoch);
         let member = member.with_escort(Arc::<Interceptor>::clone(&self.interceptor));
-        let mut rng_for_pauses = SimRng::new(executor.seed, &name);
+        let mut think_rng = SimRng::new(executor.seed, &name);
         let runtime = Arc::new(paused_runtime());
         for session in 0.. {
-            let pause = Duration::from_micros(rng_for_pauses.within(self.think.0, self.think.1));
+            let pause = Duration::from_micros(think_rng.within(self.think.0, self.think.1));
             executor.sleep(None, pause).await;
             if history.is_stopped() {
                 return;
@@ -136,7 +136,7 @@ impl Future for GuardedSession {
         let guard = runtime.enter();
         let polled = catch_unwind(AssertUnwindSafe(|| session.as_mut().poll(context)));
         drop(guard);
-        if let Some(calls) = jraft_tripwire::caught() {
+        if let Some(call) = jraft_tripwire::caught() {
             return Poll::Ready(Err(format!(
                 "nondeterministic call: accessed {call}, so runs cannot be replayed"
             )));

@@ -132,7 +132,7 @@ impl World {
     fn inject_net_fault(&self, action: &Action) {
         let mut links = self.net.links.lock();
         let nodes = self.nodes.len();
-        let all = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+        let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         let cut: Box<dyn Fn(usize, usize) -> bool> = match action {
             Action::Heal => return links.heal(),
             Action::Reconnect(from, to) => return links.set_cut(*from, *to, false),
@@ -151,7 +151,7 @@ impl World {
             }
             _ => return,
         };
-        for (from, to) in all.filter(|&(from, to)| from != to && cut(from, to)) {
+        for (from, to) in pairs.filter(|&(from, to)| from != to && cut(from, to)) {
             links.set_cut(from, to, true);
         }
         drop(links);

@@ -107,9 +107,9 @@ impl Timeline {
         let Some(lines) = &self.0 else { return String::new() };
         let lines = lines.lock();
         let name = |(node, name): (usize, &PeerId)| format!("{node} is {name}");
-        let heads: Vec<String> = lines.names.iter().enumerate().map(name).collect();
+        let headers: Vec<String> = lines.names.iter().enumerate().map(name).collect();
         let skipped = lines.lines.len().saturating_sub(last);
-        columns::table(&heads, lines.lines.iter().skip(skipped))
+        columns::table(&headers, lines.lines.iter().skip(skipped))
     }
 }
 

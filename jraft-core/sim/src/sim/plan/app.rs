@@ -81,24 +81,24 @@ fn add_fault(plan: &mut Plan, rng: &mut SimRng, at: u64, only_kills: bool) {
     } else {
         rng.choose(&[CrashMode::Kill, CrashMode::Power, CrashMode::Tear(at)])
     };
-    let back = at + rng.choose(&[5_000, 100_000, 1_000_000]);
+    let restart_at = at + rng.choose(&[5_000, 100_000, 1_000_000]);
     let mut add = |at: u64, action: Action| plan.events.push(Event { at, action });
     match rng.below(10) {
         0..=3 => {
             add(at, Action::Crash(node, mode));
-            add(back, Action::Boot(node));
+            add(restart_at, Action::Boot(node));
         }
         4 => {
             add(at, Action::CrashAt(node, mode, 1, rng.choose(&SNAPSHOT_POINTS).to_owned()));
-            add(back + 500_000, Action::Boot(node));
+            add(restart_at + 500_000, Action::Boot(node));
         }
         5 => {
             add(at, Action::Blackout(mode));
-            (0..nodes).for_each(|node| add(back, Action::Boot(node)));
+            (0..nodes).for_each(|node| add(restart_at, Action::Boot(node)));
         }
         6 | 7 if nodes > 1 => {
             add(at, Action::Isolate(node));
-            add(back + 300_000, Action::Heal);
+            add(restart_at + 300_000, Action::Heal);
         }
         8 => add(at, Action::Pause(node, rng.choose(&[5_000, 500_000]))),
         _ => add(at, Action::Transfer(node)),

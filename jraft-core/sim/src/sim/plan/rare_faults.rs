@@ -266,8 +266,8 @@ fn sofajraft(plan: &mut Plan) {
     }
     plan.sofajraft = (0..plan.nodes).filter(|_| rng.chance(500)).collect();
     // SOFAJRaft counts a member that has lost its data towards the quorum.
-    let loses = |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
-    plan.events.retain(|event| !loses(event));
+    let is_data_loss = |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
+    plan.events.retain(|event| !is_data_loss(event));
 }
 
 /// Gives members different options.

@@ -293,7 +293,8 @@ mod tests {
 
     /// A fake run that fails if node 1 crashes and node 0 then loses power.
     fn violation(plan: &Plan) -> Option<Violation> {
-        let find = |wanted: fn(&Action) -> bool| plan.events.iter().find(|e| wanted(&e.action));
+        let find =
+            |predicate: fn(&Action) -> bool| plan.events.iter().find(|e| predicate(&e.action));
         let first = find(|action| matches!(action, Action::Crash(1, _)))?;
         let second = find(|action| matches!(action, Action::Crash(0, CrashMode::Power)))?;
         let text = format!("I-12: broken after {} us", second.at);

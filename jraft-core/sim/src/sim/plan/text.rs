@@ -380,8 +380,11 @@ impl Plan {
             return Err("a forwarding group cannot have SOFAJRaft members".to_owned());
         }
         // SOFAJRaft counts a member that has lost its data towards the quorum.
-        let loses = |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
-        if !self.sofajraft.is_empty() && (self.survivors > 0 || self.events.iter().any(loses)) {
+        let is_data_loss =
+            |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
+        if !self.sofajraft.is_empty()
+            && (self.survivors > 0 || self.events.iter().any(is_data_loss))
+        {
             return Err(
                 "a plan with SOFAJRaft members cannot use wipe, backup or survivors".to_owned()
             );

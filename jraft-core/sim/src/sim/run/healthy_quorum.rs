@@ -256,13 +256,13 @@ impl Core {
         let status = |node: usize| world.observer.node(node).map(|node| node.status());
         let known: Vec<_> = (0..world.voters()).map(status).collect();
         let leads = |node: &usize| {
-            let Some(mine) = known[*node].as_ref() else { return false };
+            let Some(status_of_node) = known[*node].as_ref() else { return false };
             let peer = Some(&world.peers()[*node]);
             let follows = known
                 .iter()
                 .flatten()
-                .filter(|other| other.term == mine.term && other.leader.as_ref() == peer);
-            mine.role == Role::Leader && follows.count() > known.len() / 2
+                .filter(|other| other.term == status_of_node.term && other.leader.as_ref() == peer);
+            status_of_node.role == Role::Leader && follows.count() > known.len() / 2
         };
         let leader = (0..known.len()).find(leads)?;
         Some((leader, known[leader].as_ref()?.term))
@@ -271,10 +271,10 @@ impl Core {
     /// Waits for a stable leader, and for all requests from before the phase to time out.
     fn await_stable_leader(&self, world: &Arc<World>) -> bool {
         world.observer.see(&Seen::Core { members: &self.members });
-        let stays = Self::leader(world).is_some_and(|(leader, _)| {
+        let keeps_leading = Self::leader(world).is_some_and(|(leader, _)| {
             self.members.contains(&leader) && !world.may_transfer(leader)
         });
-        if self.idle && stays {
+        if self.idle && keeps_leading {
             // The group was healthy before, so this leader must not change from now on.
             world.observer.see(&Seen::Calm);
         }
@@ -380,9 +380,10 @@ mod tests {
             (Outage::Bridged(1), vec![1], vec![1]),
         ] {
             let core = core(outage);
-            let ways = |stats: &dyn Fn(usize) -> bool| (0..3).filter(|&one| stats(one)).collect();
+            let reachable =
+                |stats: &dyn Fn(usize) -> bool| (0..3).filter(|&one| stats(one)).collect();
             let (in_, out): (Vec<_>, Vec<_>) =
-                (ways(&|one| core.reaches(one, 3)), ways(&|one| core.reaches(3, one)));
+                (reachable(&|one| core.reaches(one, 3)), reachable(&|one| core.reaches(3, one)));
             assert_eq!((in_, out), (receives_from, sends_to), "{outage:?}");
             assert!(core.reaches(0, 2) && core.reaches(2, 0) && !core.reaches(4, 0));
             assert!(!core.reaches(3, 4) && !core.reaches(4, 3));

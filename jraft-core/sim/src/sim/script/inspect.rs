@@ -137,8 +137,8 @@ impl Scenario {
     /// `term-change`: prints whether the highest term has increased since the mark.
     pub(super) fn term_change(&mut self) -> CommandResult {
         let term = (0..self.count()).filter_map(|node| self.term_of(node)).max();
-        let rises = term > Some(self.mark.term);
-        Ok(if rises { "term increased" } else { "term unchanged" }.to_owned())
+        let has_increased = term > Some(self.mark.term);
+        Ok(if has_increased { "term increased" } else { "term unchanged" }.to_owned())
     }
 
     /// `requests at-most 30`, `requests prevote,vote at-most 4`: bounds the requests since the

@@ -63,8 +63,9 @@ pub fn submit(
     let client = 1000 + history.counts().begun as u32;
     let number = history.begin(client, 0, call, observer.executor.now());
     let command = Command { number, key: 0, call }.encode(pad);
-    let (history_ref, observer_ref) = (Arc::clone(history), Arc::clone(observer));
-    let on_outcome = move |outcome| history_ref.end(number, end_of(&observer_ref, number, outcome));
+    let (shared_history, shared_observer) = (Arc::clone(history), Arc::clone(observer));
+    let on_outcome =
+        move |outcome| shared_history.end(number, end_of(&shared_observer, number, outcome));
     let Some(node) = observer.node(to) else {
         history.end(number, End::Failed);
         return number;

@@ -11,6 +11,7 @@ use jraft_core::{Node, PeerId, RaftGroupService, Runtime};
 use jraft_rpc::BoltRpcFactory;
 use jraft_storage::sim_disk::Crash;
 
+use super::service::{NoopProcessor, Service};
 use super::{GROUP, World, initial_conf};
 use crate::checks::Seen;
 use crate::sim::executor::ProcessId;
@@ -21,7 +22,6 @@ use crate::sim::plan::options::node_options;
 use crate::sim::storage::log::{SimLogEngine, SimMeta, StorageContext};
 use crate::sim::storage::snapshots::SimSnapshots;
 use crate::sim::workload::machine::Machine;
-use crate::sim::world::service::{NoopProcessor, Service};
 
 impl World {
     /// Returns whether a node is running, has not failed, and has not halted its state machine.

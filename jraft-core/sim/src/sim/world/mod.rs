@@ -15,6 +15,7 @@ use jraft_core::{NodeOptions, PeerId};
 use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 
+use self::service::Service;
 use super::executor::clock::NodeClock;
 use super::executor::{Executor, ProcessId, Step};
 use super::fault::armed::{ArmedFaults, FaultCounts, FaultListener, hook};
@@ -35,7 +36,6 @@ use super::workload::forwarding::START_WALL_NANOS;
 use super::workload::history::History;
 use super::workload::machine::Table;
 use super::workload::requests::Requests;
-use super::world::service::Service;
 use crate::checks::Judge;
 use crate::checks::confs::Confs;
 use crate::checks::facts::Facts;
