@@ -155,9 +155,9 @@ fn print_failure(plan: &Plan, result: &RunResult, error: &str, folder: &Path, li
 }
 
 fn read_plan(path: &Path) -> Result<Plan, String> {
-    let error = |error: String| format!("{}: {error}", path.display());
-    let text = fs::read_to_string(path).map_err(|error| error(error.to_string()))?;
-    text.parse().map_err(error)
+    let with_path = |error: String| format!("{}: {error}", path.display());
+    let text = fs::read_to_string(path).map_err(|error| with_path(error.to_string()))?;
+    text.parse().map_err(with_path)
 }
 
 fn replay(args: &ReplayArgs) -> Result<bool, String> {
