@@ -243,8 +243,9 @@ impl<'a> Body<'a> {
                 LEASE_MS => lease_ms = Some(reader.int64(key)?.cast_unsigned()),
                 LEVEL => body.level = reader.int64(key)? as u32,
                 APP_VERSION => body.app_version = reader.int64(key)? as u32,
-                CLUSTER_ID if cluster_id.len() < 2 => {
-                    cluster_id.push(reader.int64(key)?.cast_unsigned())
+                CLUSTER_ID => {
+                    let id = reader.int64(key)?.cast_unsigned();
+                    cluster_id.extend((cluster_id.len() < 2).then_some(id));
                 }
                 _ => reader.skip(key)?,
             }
@@ -387,7 +388,8 @@ fn entry_of(kind: EntryType, id: LogId, conf: Option<EntryPeers>) -> Result<LogE
 }
 
 fn known_kind(number: i64) -> Option<EntryType> {
-    i32::try_from(number).ok().and_then(|number| EntryType::try_from(number).ok())
+    // Protobuf truncates an enum value to 32 bits.
+    EntryType::try_from(number as i32).ok()
 }
 
 fn add_peer(conf: &mut EntryPeers, field: u64, text: &str) -> Result<(), Rejection> {
@@ -399,4 +401,40 @@ fn add_peer(conf: &mut EntryPeers, field: u64, text: &str) -> Result<(), Rejecti
     };
     list.push(peer("a peer of an entry", Some(text))?);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Decodes a valid heartbeat followed by `fields`.
+    fn decode_with(fields: &[u8]) -> Result<AppendEntriesRequest, Rejection> {
+        let header = b"\x0a\x01g\x12\x03a:1\x1a\x03b:1";
+        decode(header, &[header, &b"\x20\x01\x28\x00\x30\x00\x40\x00"[..], fields].concat().into())
+    }
+
+    #[test]
+    fn rejects_field_key_above_32_bits() {
+        assert!(decode_with(b"\xf8\xff\xff\xff\x0f\x00").is_ok());
+        assert!(decode_with(b"\x80\x80\x80\x80\x10\x00").is_err());
+    }
+
+    #[test]
+    fn rejects_varint_above_64_bits() {
+        let lease_number = |last| [&LEASE_NUMBER_KEY[..], &[0x80; 9], &[last]].concat();
+        assert!(decode_with(&lease_number(1)).is_ok());
+        assert!(decode_with(&lease_number(2)).is_err());
+    }
+
+    #[test]
+    fn checks_wire_type_of_surplus_cluster_ids() {
+        assert!(decode_with(b"\xc8\x06\x01\xc8\x06\x02\xc8\x06\x03").is_ok());
+        assert!(decode_with(b"\xc8\x06\x01\xc8\x06\x02\xcd\x06\0\0\0\0").is_err());
+    }
+
+    #[test]
+    fn truncates_entry_type_to_32_bits() {
+        let request = decode_with(b"\x3a\x0a\x08\x01\x10\x02\x10\x81\x80\x80\x80\x10").unwrap();
+        assert_eq!(request.entries.entries()[0].kind, EntryType::NoOp);
+    }
 }

@@ -46,6 +46,9 @@ impl<'a> Reader<'a> {
         if key >> 3 == 0 {
             return Err(Rejection::unparsable("field number 0"));
         }
+        if key > u64::from(u32::MAX) {
+            return Err(Rejection::unparsable("field key exceeds 32 bits"));
+        }
         Ok(Some(Key { field: key >> 3, kind: (key & 7) as u8 }))
     }
 
@@ -127,7 +130,8 @@ fn read_long_varint(bytes: &[u8]) -> (u64, usize) {
     let mut value = 0_u64;
     for (place, byte) in bytes.iter().take(10).enumerate() {
         value |= u64::from(byte & 0x7f) << (7 * place);
-        if *byte < 0x80 {
+        // The tenth byte may only hold the 64th bit.
+        if *byte < 0x80 && (place < 9 || *byte < 2) {
             return (value, place + 1);
         }
     }

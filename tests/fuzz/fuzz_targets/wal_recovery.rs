@@ -66,7 +66,9 @@ fuzz_target!(|input: Input<'_>| {
 
     for (position, corruption) in &input.corruptions {
         let segments = segments(&disk);
-        let Some(path) = segments.get(usize::from(*position) % segments.len().max(1)) else { break };
+        let Some(path) = segments.get(usize::from(*position) % segments.len().max(1)) else {
+            break;
+        };
         match corruption {
             Corruption::RemoveFile => disk.remove_file(path),
             _ => disk.edit(path, |file| corrupt(file, corruption)),
@@ -78,12 +80,14 @@ fuzz_target!(|input: Input<'_>| {
         }
     }
 
+    // Recomputing checksums also revives the stale records in a recycled segment.
+    let intact = input.corruptions.is_empty() && !input.recompute_checksums;
     let recovered = open(&disk).and_then(|(engine, log)| Ok((read_all(&log)?, engine, log)));
     let (mut entries, mut engine, mut log) = match recovered {
         Ok(recovered) => recovered,
-        Err(error) => return assert!(!input.corruptions.is_empty(), "intact log: {error}"),
+        Err(error) => return assert!(!intact, "intact log: {error}"),
     };
-    if input.corruptions.is_empty() {
+    if intact {
         assert_eq!(entries, expected);
     }
     // The fuzzer can learn a checksum from comparisons and forge a record with `Overwrite`.
@@ -92,6 +96,9 @@ fuzz_target!(|input: Input<'_>| {
         assert!(entries.iter().all(|entry| written.contains(entry)), "{entries:?}");
     }
 
+    if log.recovered.last.0 >= u64::MAX - 1 {
+        return; // A forged record left no index for another entry.
+    }
     let entry = LogEntry::no_op(LogId::new(log.recovered.last.next(), Term::LAST));
     log.storage.append(std::slice::from_ref(&entry)).unwrap();
     sync(&mut engine);

@@ -65,7 +65,10 @@ impl SnapshotTable {
 
     /// The length of all files, as far as it is known, in bytes.
     pub fn bytes(&self) -> u64 {
-        self.files.iter().filter_map(|file| file.size_and_crc).map(|(size, _)| size).sum()
+        self.files
+            .iter()
+            .filter_map(|file| file.size_and_crc)
+            .fold(0, |sum, (size, _)| sum.saturating_add(size))
     }
 }
 
@@ -296,5 +299,11 @@ mod tests {
         let mut longer = table().encode();
         longer.extend([0x18, 0x96, 0x01, 0x22, 1, 0]);
         assert_eq!(SnapshotTable::decode(&longer), Ok(table()), "fields of a later version");
+    }
+
+    #[test]
+    fn total_size_saturates() {
+        let file = SnapshotFile { content: Some((i64::MAX as u64, 0)), ..SnapshotFile::default() };
+        assert_eq!(SnapshotTable { files: vec![file; 3], ..table() }.bytes(), u64::MAX);
     }
 }
