@@ -35,6 +35,10 @@ fn dependencies_have_reasons(files: &[Source]) -> Vec<String> {
 fn packages_follow_the_workspace(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with("/Cargo.toml")) {
+        // The fuzz targets are a separate workspace, so they cannot inherit from this one.
+        if file.path == "tests/fuzz/Cargo.toml" {
+            continue;
+        }
         // The tripwire stands in for functions of the C library, which takes `unsafe`; nobody else may.
         let own_lints = file.path == "jraft-core/sim/tripwire/Cargo.toml";
         if !own_lints && !file.text.contains("[lints]\nworkspace = true") {
