@@ -177,7 +177,7 @@ pub(crate) struct WhyArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) last: usize,
     /// Tell all changes of the last 90s, 15m, 12h or 7d
-    #[arg(long, value_name = "TIME", value_parser = span, conflicts_with = "last")]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, conflicts_with = "last")]
     pub(crate) since: Option<Duration>,
     /// Print everything that the members remember, in its order
     #[arg(long)]
@@ -212,20 +212,6 @@ fn member(text: &str) -> Result<PeerId, ParseError> {
 
 fn members(text: &str) -> Result<Configuration, ParseError> {
     text.parse().and_then(Configuration::validate_ports)
-}
-
-fn span(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is no time such as 90s, 15m, 12h or 7d");
-    let unit = text.chars().next_back().ok_or_else(wrong)?;
-    let number = text.strip_suffix(unit).and_then(|number| number.parse::<u32>().ok());
-    let seconds = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3600,
-        'd' => 24 * 3600,
-        _ => return Err(wrong()),
-    };
-    Ok(Duration::from_secs(u64::from(number.ok_or_else(wrong)?) * seconds))
 }
 
 /// Who should lead next.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jraft_core::admin::{CliService, MemberStatus};
 use jraft_core::members::{Configuration, GroupId};
+use jraft_core::status::NodeStatus;
 use jraft_core::storage::LogIndex;
 use jraft_core::{PeerId, RaftError, Runtime, Status};
 use serde_json::json;
@@ -85,13 +86,14 @@ impl Tool {
     }
 
     async fn compare(&self) -> Result<Report, Failure> {
-        let found = self.cli.compare(&self.group, &self.peers).await.map_err(Failure::question)?;
+        let found =
+            self.cli.check_hash(&self.group, &self.peers).await.map_err(Failure::question)?;
         let states: Vec<Vec<String>> = (found.states().iter())
             .map(|peers| peers.iter().map(|peer| peer.to_string()).collect())
             .collect();
-        let equal_at = found.equal_at.map(|at| at.0);
-        let json = json!({ "at": found.at.0, "states": states, "equal_at": equal_at, "message": found.to_string() });
-        Ok(Report::new(found.to_string(), json).with_trouble(!found.is_equal()))
+        let equal_at = found.last_match.map(|at| at.0);
+        let json = json!({ "index": found.index.0, "states": states, "last_match": equal_at, "message": found.to_string() });
+        Ok(Report::new(found.to_string(), json).with_trouble(!found.is_consistent()))
     }
 
     async fn leader(&self) -> Result<Report, Failure> {
@@ -198,12 +200,12 @@ impl Tool {
             return Err(wrong(text.to_owned()));
         };
         // The checks below rely on the status.
-        if let Err(why) = self.cli.node_status(&self.group, survivor).await
-            && why.is(RaftError::EACCES)
-        {
-            return Err(Failure::question(why));
-        }
-        if let Some(leader) = self.leader_of_majority(survivor).await {
+        let status = match self.cli.node_status(&self.group, survivor).await {
+            Err(why) if why.is(RaftError::EACCES) => return Err(Failure::question(why)),
+            // SOFAJRaft nodes provide none.
+            status => status.ok(),
+        };
+        if let Some(leader) = self.leader_of_majority(status.as_ref()).await {
             if leader.members.is_some_and(|members| same_voters(&members, voters)) {
                 return Ok(Report::done(format!(
                     "the voters are already {voters}: nothing changed"
@@ -212,7 +214,11 @@ impl Tool {
             let leader = leader.peer;
             return Err(wrong(format!("the group has a leader, {leader}: use `change`")));
         }
-        self.check_survivor(survivor).await?;
+        if status.is_some_and(|status| status.last_log.index == LogIndex::ZERO) {
+            return Err(wrong(format!(
+                "{survivor} has no data: choose another member; `status` shows the last index of each"
+            )));
+        }
         ask_for_yes(
             yes,
             &format!(
@@ -225,25 +231,12 @@ impl Tool {
         Ok(Report::done(format!("{survivor} goes on with {voters}")))
     }
 
-    /// A member that has lost its data would go on with nothing.
-    async fn check_survivor(&self, survivor: &PeerId) -> Result<(), Failure> {
-        let status = self.cli.node_status(&self.group, survivor).await;
-        if !status.is_ok_and(|status| status.last_log.index == LogIndex::ZERO) {
-            return Ok(());
-        }
-        let text = format!(
-            "{survivor} has no data: name a member that has some. `status` shows the last entry of each"
-        );
-        Err(wrong(text))
-    }
-
     /// The leader of the group of `survivor`, if a majority follows it. Such a group needs no reset, and one would split it.
-    async fn leader_of_majority(&self, survivor: &PeerId) -> Option<MemberStatus> {
-        let status = self.cli.node_status(&self.group, survivor).await.ok();
-        let members = status.as_ref().map_or(&self.peers, |status| &status.conf);
+    async fn leader_of_majority(&self, status: Option<&NodeStatus>) -> Option<MemberStatus> {
+        let members = status.map_or(&self.peers, |status| &status.conf);
         let answers = self.cli.get_member_statuses(&self.group, members).await;
         // Another group may live at the addresses of the lost members.
-        let is_foreign = |leader: &MemberStatus| match (&leader.status, &status) {
+        let is_foreign = |leader: &MemberStatus| match (leader.status(), status) {
             (Some(leader), Some(survivor)) => !leader.cluster_id.accepts(survivor.cluster_id),
             _ => false,
         };

@@ -18,10 +18,10 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 impl Tool {
     /// Shows the group until the user interrupts it. With `once`, or if nobody watches a terminal, it is the report.
     pub(crate) async fn top(&self, once: bool) -> Result<Report, Failure> {
-        let mut before = self.look(None).await;
+        let mut before = self.overview(None).await;
         if once || !io::stdout().is_terminal() {
             self.runtime.env().sleep(PAUSE).await;
-            let now = self.look(Some(&before)).await;
+            let now = self.overview(Some(&before)).await;
             let json = serde_json::to_value(&now).unwrap_or_else(|error| json!(error.to_string()));
             return Ok(Report::new(table(&now), json).with_trouble(now.unhealthy));
         }
@@ -34,7 +34,7 @@ impl Tool {
             }
             drop(out);
             self.runtime.env().sleep(PAUSE).await;
-            before = self.look(Some(&before)).await;
+            before = self.overview(Some(&before)).await;
         }
     }
 
@@ -49,19 +49,14 @@ impl Tool {
         let _ = writeln!(out, "{}\nCtrl-C ends this.", page.url()).and_then(|()| out.flush());
         std::future::pending().await
     }
-
-    async fn look(&self, before: Option<&Overview>) -> Overview {
-        let answers = self.cli.get_member_statuses(&self.group, &self.peers).await;
-        Overview::new(&self.group, &answers, before)
-    }
 }
 
 fn table(group: &Overview) -> String {
-    let work = &group.work;
+    let work = &group.load;
     let mut text = format!("{}: {}\n", group.group, group.summary);
     let commits = work.commits_per_s.map(|rate| format!("{rate:.0} commits a second"));
     let proposal = work.proposal_p99_us.map(|time| format!("p99 {}", millis(time)));
-    let waiting = work.waiting.map(|count| format!("{count} waiting"));
+    let waiting = work.queued.map(|count| format!("{count} waiting"));
     let work: Vec<String> = [commits, proposal, waiting].into_iter().flatten().collect();
     text += &format!("{}\n\n", work.join(", "));
     let heads = ["MEMBER", "ROLE", "BEHIND", "HEARD", "ROUND TRIP", "SYNC p99", "APPLY p99"];
@@ -70,7 +65,7 @@ fn table(group: &Overview) -> String {
     let widths: Vec<usize> = (0..heads.len())
         .map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0))
         .collect();
-    let troubles = group.members.iter().map(|member| &member.troubles[..]);
+    let troubles = group.members.iter().map(|member| &member.warnings[..]);
     let troubles = std::iter::once(&[][..]).chain(troubles);
     for (row, troubles) in rows.iter().zip(troubles) {
         let mut line = String::new();
@@ -92,11 +87,11 @@ fn cells(member: &MemberRow) -> [String; 7] {
     let heard = member.last_contact_ms.map(|silent| silent.saturating_mul(1000));
     [
         member.peer.clone(),
-        member.role.clone(),
+        member.label(),
         member.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
         time(heard),
         time(member.round_trip_us),
-        time(member.sync_p99_us),
+        time(member.fsync_p99_us),
         time(member.apply_p99_us),
     ]
 }

@@ -98,9 +98,10 @@ pub use jraft_spi::{env, message, metrics, stats};
 /// Look after groups from outside: members, leaders, and why the leader changed.
 pub mod admin {
     pub use crate::cli::{
-        CliService, HashCheck, LeaderLoad, MemberRecords, MemberRow, MemberState, MemberStatus,
-        Overview, RouteTable, StateHash,
+        CliService, HashCheck, MemberRecords, MemberState, MemberStatus, RouteTable, StateHash,
     };
+    #[doc(hidden)]
+    pub use crate::cli::{LeaderLoad, MemberRole, MemberRow, Membership, Overview};
     pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
     pub use crate::node::NodeManager;
     #[doc(inline)]

@@ -1,38 +1,42 @@
-//! What can be seen of a node from outside: plain data, copied from its published view.
+//! The externally visible state of a node, as plain data.
 
 use std::fmt;
 
 use jraft_spi::{ClusterId, Configuration, GroupId, LogId, LogIndex, PeerId, Status, Term};
+use serde::{Deserialize, Serialize};
 
-/// What a node is at the moment. The order is the reference's: leader-like first, active before `Error`.
+/// The Raft role or lifecycle state of a node.
+///
+/// Variants are ordered as in SOFAJRaft's `State`: leader roles first, active roles before `Error`.
 #[non_exhaustive]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Leads its term.
+    /// The leader of its term.
     Leader,
-    /// Leads, and hands leadership over.
+    /// The leader, with a leadership transfer in progress.
     Transferring,
-    /// Asks for votes.
+    /// Campaigning for votes.
     Candidate,
-    /// Follows a leader, or waits for one.
+    /// Following a leader, or waiting for one.
     Follower,
-    /// Failed for good; only a restart helps.
+    /// Stopped by a fatal error. The node must be restarted.
     Error,
-    /// Not started.
+    /// Not started yet.
     Uninitialized,
-    /// Going down.
+    /// Shutting down.
     Shutting,
-    /// Down.
+    /// Shut down.
     Shutdown,
 }
 
 impl Role {
-    /// Whether the node takes part in the protocol.
+    /// Returns whether the node participates in the protocol.
     pub fn is_active(self) -> bool {
         self < Self::Error
     }
 
-    /// Whether the node leads, handing over or not.
+    /// Returns whether the role is `Leader` or `Transferring`.
     pub fn is_leader_like(self) -> bool {
         self <= Self::Transferring
     }
@@ -54,51 +58,55 @@ impl fmt::Display for Role {
     }
 }
 
-/// A copy of a node's published view; may lag the node by one step.
+/// A copy of a node's published state. It may lag the node by one event loop iteration.
 #[non_exhaustive]
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The group.
+    /// The name of the group.
     pub group: GroupId,
-    /// This node.
+    /// This node's peer ID.
     pub id: PeerId,
-    /// What it is.
+    /// The current role.
     pub role: Role,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// The leader it knows.
+    /// The leader known to this node.
     pub leader: Option<PeerId>,
-    /// The configuration in force.
+    /// The configuration in effect.
     pub conf: Configuration,
-    /// Which group this is, as its log says: others may have the same name.
+    /// The cluster ID stored in the log, which distinguishes groups with the same name.
     pub cluster_id: ClusterId,
-    /// Members of this priority or a higher one stand for election at the moment; -1 if the configuration has no priorities.
+    /// The minimum priority that a member currently needs to campaign, or -1 if the configuration
+    /// has no priorities.
     pub target_priority: i32,
-    /// The last entry of its log, durable or not.
+    /// The last log entry, which may not be durable yet.
     pub last_log: LogId,
-    /// The last entry that it knows to be committed.
+    /// The commit index.
     pub committed: LogIndex,
-    /// The last entry that its state machine has applied.
+    /// The applied index.
     pub applied: LogIndex,
-    /// The last entry of its newest snapshot.
+    /// The last entry included in the newest snapshot.
     pub snapshot: LogId,
-    /// The snapshot that is under way.
+    /// The progress of the snapshot being saved or installed, if any.
     pub snapshot_progress: Option<SnapshotProgress>,
-    /// Why it failed, in the role `Error`.
+    /// The fatal error, if the role is [`Role::Error`].
     pub error: Option<Status>,
-    /// Set while its state machine is halted: it applies nothing and answers no reads, but stores entries and votes.
+    /// Set if the state machine has halted. The node then applies no entries and serves no reads,
+    /// but still stores entries and votes.
     pub halted: Option<Halted>,
-    /// Set while its disk is full: it takes no entries, says here where room is needed, and goes on by itself.
+    /// Set while the disk is full; the message names the location that needs space. The node
+    /// accepts no entries, and resumes automatically once there is space.
     pub disk_full: Option<Status>,
-    /// Leaders: voters that lost their data directory, and do not count until the leader has restored them. Wait until there is none before
-    /// you take the next disk away.
-    pub restoring: Vec<PeerId>,
-    /// Set when there has been no leader for some election timeouts: what each voter answered, and what hinders this node.
+    /// Voters that lost their data directory and do not count toward the quorum until the leader
+    /// readmits them. Set only on the leader. Wait until it is empty before replacing another disk.
+    pub awaiting_readmission: Vec<PeerId>,
+    /// Set after several election timeouts without a leader. The message lists each voter's
+    /// response and anything that prevents this node from campaigning.
     pub no_leader: Option<Status>,
 }
 
 impl NodeStatus {
-    /// The view of a node that has not started.
+    /// Returns the status of a node that has not started.
     pub fn new(group: GroupId, id: PeerId) -> Self {
         Self {
             group,
@@ -117,65 +125,67 @@ impl NodeStatus {
             error: None,
             halted: None,
             disk_full: None,
-            restoring: Vec::new(),
+            awaiting_readmission: Vec::new(),
             no_leader: None,
         }
     }
 }
 
-/// A state machine that cannot apply a committed entry.
+/// Describes a state machine that failed to apply a committed entry.
 ///
 /// It applies nothing more until its node is restarted, either with a fixed binary or, if the
 /// leader runs the same binary, has applied the entry and has not halted, with an empty data
 /// directory.
 #[non_exhaustive]
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Halted {
-    /// The entry.
-    pub at: LogIndex,
+    /// The index of the entry.
+    pub index: LogIndex,
     /// Why it cannot be applied. The message also names the entry and the ways to recover.
-    pub why: Status,
+    pub reason: Status,
 }
 
 impl Halted {
-    /// A halt at this entry.
-    pub const fn new(at: LogIndex, why: Status) -> Self {
-        Self { at, why }
+    /// Creates a halt at `index`.
+    pub const fn new(index: LogIndex, reason: Status) -> Self {
+        Self { index, reason }
     }
 }
 
-/// How far a snapshot is.
+/// The progress of a snapshot that is being saved or installed.
 #[non_exhaustive]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotProgress {
-    /// Whether the snapshot comes from the leader. Otherwise this node saves its own state.
-    pub installs: bool,
-    /// Bytes that were written so far.
+    /// `true` for a snapshot from the leader, `false` if this node is saving its own state.
+    pub is_install: bool,
+    /// The number of bytes written so far.
     pub bytes: u64,
 }
 
 impl SnapshotProgress {
-    /// A snapshot of which nothing is written yet.
-    pub const fn new(installs: bool) -> Self {
-        Self { installs, bytes: 0 }
+    /// Returns the progress of a snapshot that has just started.
+    pub const fn new(is_install: bool) -> Self {
+        Self { is_install, bytes: 0 }
     }
 }
 
-/// Told to the state machine when a follower gains or loses a leader.
+/// Passed to the state machine when a follower starts or stops following a leader.
+///
+/// Corresponds to SOFAJRaft's `LeaderChangeContext`.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderChange {
-    /// The leader gained or lost.
+    /// The leader that the node starts or stops following.
     pub leader: PeerId,
-    /// The term.
+    /// The term of that leader.
     pub term: Term,
-    /// Why.
-    pub why: Status,
+    /// The reason for the change.
+    pub reason: Status,
 }
 
 impl LeaderChange {
-    /// A change.
-    pub const fn new(leader: PeerId, term: Term, why: Status) -> Self {
-        Self { leader, term, why }
+    /// Creates a leader change.
+    pub const fn new(leader: PeerId, term: Term, reason: Status) -> Self {
+        Self { leader, term, reason }
     }
 }

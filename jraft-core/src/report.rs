@@ -1,6 +1,7 @@
-//! `NodeReport`: all that a node knows of how it is, as plain data. The metrics, the status page and `jraft-admin top` show parts of it.
+//! A point-in-time report of a node's status, health and metrics.
 //!
-//! Counters begin at 0 with the node. Times end in their unit: `_ms`, `_us`.
+//! The Prometheus metrics, the status page and `jraft-admin` are all derived from [`NodeReport`].
+//! Counters start at 0 when the node starts. Durations carry their unit as a suffix: `_ms`, `_us`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,203 +9,246 @@ use std::time::Duration;
 use jraft_spi::metrics::HistogramSnapshot;
 use serde::{Deserialize, Serialize};
 
-/// Whole milliseconds of a time, as reports hold them.
-pub fn in_millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+use crate::node_status::NodeStatus;
+
+/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
+#[doc(hidden)]
+pub fn in_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// How a node is.
+/// A node's status, health and metrics, as returned by [`Node::report`](crate::Node::report).
+// Reports travel between versions: give each new field `#[serde(default)]`.
 #[non_exhaustive]
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeReport {
+    /// The node's identity, role, term, leader and configuration.
+    pub status: NodeStatus,
     /// The version of this library.
     pub version: String,
-    /// Which commands of the application it knows: `App::VERSION`.
+    /// The application's `App::VERSION`.
     pub app_version: u32,
-    /// The group.
-    pub group: String,
-    /// This node: its peer id.
-    pub node: String,
-    /// Milliseconds since 1970 by its clock.
+    /// The node's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// Since the node was opened.
+    /// Time since the node started.
     pub uptime_ms: u64,
-    /// What it is: the words of [`Role`](crate::status::Role).
-    pub role: String,
-    /// Its term.
-    pub term: u64,
-    /// The leader that it knows.
-    pub leader: Option<String>,
-    /// For so long it has known this leader, or none.
+    /// Time since the known leader last changed, including a change to no leader.
     pub leader_age_ms: u64,
-    /// Followers: for so long the leader has said nothing.
+    /// Time since the last message from the leader. `None` on a leader, or if there is no leader.
     pub leader_last_contact_ms: Option<u64>,
-    /// How often it has learnt of another leader than the last one.
+    /// The number of leader changes that this node has observed.
     pub leader_changes: u64,
-    /// The voters.
-    pub voters: Vec<String>,
-    /// The learners.
-    pub learners: Vec<String>,
-    /// Leaders: so many voters may fail before the group stops.
-    pub spare_voters: Option<u64>,
-    /// What a person should know, in words.
-    pub troubles: Vec<String>,
-    /// Leaders: which member has applied other entries, or had another state when the members were compared last.
-    pub states_differ: Option<String>,
-    /// Whether it has failed, and needs a restart.
-    pub failed: bool,
-    /// Whether clients and rolling restarts can count on it: what each check found.
+    /// The number of additional voter failures that the quorum survives. Set only on the leader.
+    pub failure_tolerance: Option<u64>,
+    /// Problems that need the operator's attention.
+    pub warnings: Vec<String>,
+    /// Describes a mismatch found by the log or state hash check. Set only on the leader.
+    pub state_divergence: Option<String>,
+    /// The readiness checks. The node is ready if none of them reports a problem.
     pub checks: Vec<Check>,
-    /// Its log and its disk.
+    /// Log, snapshot and disk metrics.
     pub log: LogReport,
-    /// Commands of the application.
+    /// Proposal counts and latencies.
     pub proposals: ProposalReport,
-    /// Linearizable reads.
+    /// Linearizable read counts.
     pub reads: ReadReport,
-    /// Elections in which it stood.
+    /// Election and step-down counts.
     pub elections: ElectionReport,
-    /// Leaders: what they know of the other members.
+    /// The replication progress of each other member. Empty except on the leader.
     pub peers: Vec<PeerReport>,
-    /// Options that differ from their default.
+    /// The options that differ from their defaults, by name.
     pub options: BTreeMap<String, String>,
 }
 
-/// One thing that must hold of a node before it is ready.
+impl NodeReport {
+    /// Creates a report with all metrics at zero.
+    pub(crate) fn new(status: NodeStatus) -> Self {
+        Self {
+            status,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            app_version: 0,
+            wall_ms: 0,
+            uptime_ms: 0,
+            leader_age_ms: 0,
+            leader_last_contact_ms: None,
+            leader_changes: 0,
+            failure_tolerance: None,
+            warnings: Vec::new(),
+            state_divergence: None,
+            checks: Vec::new(),
+            log: LogReport::default(),
+            proposals: ProposalReport::default(),
+            reads: ReadReport::default(),
+            elections: ElectionReport::default(),
+            peers: Vec::new(),
+            options: BTreeMap::new(),
+        }
+    }
+
+    /// Returns whether the node considers itself the leader.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.status.leader.as_ref() == Some(&self.status.id)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_test(peer: &str) -> Self {
+        Self::new(NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap()))
+    }
+}
+
+/// The result of one readiness check.
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Check {
-    /// What was looked at, in a word.
+    /// The name of the check, such as `leader` or `disk`.
     pub name: String,
-    /// What is wrong; nothing if it holds.
+    /// Why the check failed, or `None` if it passed.
     pub problem: Option<String>,
 }
 
 impl Check {
-    /// A check that found this.
-    pub fn new(name: &str, problem: Option<String>) -> Self {
+    pub(crate) fn new(name: &str, problem: Option<String>) -> Self {
         Self { name: name.to_owned(), problem }
     }
 }
 
-/// The log of a node, and the disk that it is on.
+/// Log, snapshot and disk metrics of a node.
+///
+/// Groups that share a log engine also share `written_entries` and the fields after it.
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogReport {
-    /// The first entry that is still there.
+    /// The index of the first entry that has not been compacted.
     pub first: u64,
-    /// The last entry, durable or not.
+    /// The index of the last entry, which may not be durable yet.
     pub last: u64,
-    /// The last entry that is known to be committed.
+    /// The commit index.
     pub committed: u64,
-    /// The last entry that the state machine has applied.
+    /// The applied index.
     pub applied: u64,
-    /// The last entry of the newest snapshot.
+    /// The last index included in the newest snapshot.
     pub snapshot: u64,
-    /// Snapshots that were saved, or fetched from a leader.
+    /// The number of snapshots saved or installed.
     pub snapshots: u64,
-    /// Snapshots that failed.
+    /// The number of snapshots that failed.
     pub snapshots_failed: u64,
-    /// How long it took to save the last snapshot.
+    /// The duration of the last snapshot save.
     pub snapshot_save_ms: Option<u64>,
-    /// How long it took to fetch and load the last snapshot of a leader.
+    /// The time taken to download and load the last snapshot from a leader.
     pub snapshot_install_ms: Option<u64>,
-    /// Estimated bytes of entries in memory.
+    /// The estimated size of the entries in memory.
     pub memory_bytes: u64,
-    /// About how many bytes of entries are on the disk.
+    /// The estimated size of the entries on disk.
     pub disk_bytes: u64,
-    /// Since the oldest entry was written; a recovered log is as old as its node.
+    /// The age of the oldest entry. Recovered entries count as written at startup.
     pub oldest_entry_age_ms: u64,
-    /// Entries that were written since the start. Groups that share a log engine share this number, and those below.
+    /// The number of entries written.
     pub written_entries: u64,
-    /// Their payloads.
+    /// The total payload size of the entries written.
     pub written_bytes: u64,
-    /// How long syncs took.
-    pub sync: HistogramSnapshot,
-    /// How long it took to save term and vote.
-    pub vote_save: HistogramSnapshot,
-    /// The age of the oldest write that has not ended: a disk that hangs ends none.
+    /// The latency of log fsyncs.
+    pub fsync: HistogramSnapshot,
+    /// The latency of persisting the term and vote.
+    pub meta_fsync: HistogramSnapshot,
+    /// The age of the oldest write in flight. A stalled disk shows here but in no histogram.
     pub disk_stall_ms: u64,
-    /// Whether there is no room on the disk.
-    pub disk_full: bool,
 }
 
-/// What became of commands, and how long each stage took.
+/// Proposal outcomes, and the latency of each stage of a proposal.
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProposalReport {
-    /// Commands that this node proposed and applied.
+    /// The number of commands that this node proposed and applied.
     pub committed: u64,
-    /// Commands that it refused, by reason.
-    pub refused: BTreeMap<String, u64>,
-    /// Commands of which it could not tell what became of them.
+    /// The number of rejected proposals, by reason.
+    pub rejected: BTreeMap<String, u64>,
+    /// The number of proposals with an unknown outcome.
     pub unknown: u64,
-    /// Commands that wait to be taken in.
-    pub waiting: u64,
-    /// From the call until a decision took the command in.
+    /// The current length of the proposal queue.
+    pub queued: u64,
+    /// Time spent in the proposal queue.
     pub queue: HistogramSnapshot,
-    /// From there until it was committed.
+    /// Time from leaving the queue until commit.
     pub commit: HistogramSnapshot,
-    /// From the commit until the state machine got the batch.
+    /// Time from commit until the state machine receives the batch.
     pub apply_wait: HistogramSnapshot,
-    /// One call of `on_apply`, which gets a batch.
+    /// The duration of one `on_apply` call, which applies a batch.
     pub apply: HistogramSnapshot,
-    /// All of it.
+    /// End-to-end latency.
     pub total: HistogramSnapshot,
 }
 
-/// Reads that went through this node.
+/// Counts of the linearizable reads requested on a node.
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReadReport {
-    /// Those that learnt their index from a majority, or from the leader.
+    /// Reads whose read index was confirmed by a quorum or obtained from the leader.
     pub by_index: u64,
-    /// Those that the lease of this leader allowed at once.
+    /// Reads served immediately under this node's leader lease.
     pub by_lease: u64,
-    /// Those that failed.
+    /// Reads that failed.
     pub failed: u64,
 }
 
-/// How elections ended in which a node stood.
+/// Counts of a node's campaigns and step-downs.
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ElectionReport {
-    /// It became leader.
+    /// Campaigns that this node won.
     pub won: u64,
-    /// It did not.
+    /// Campaigns that this node lost.
     pub lost: u64,
-    /// How often it has led no longer, by reason.
-    pub ended: BTreeMap<String, u64>,
+    /// The number of times that this node stepped down, by [`Cause`](jraft_spi::Cause).
+    pub step_downs: BTreeMap<String, u64>,
 }
 
-/// What a leader knows of another member.
+/// The leader's view of replication to another member.
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerReport {
-    /// Its peer id.
+    /// The member's peer ID.
     pub peer: String,
-    /// `probe`, `replicate`, `needs_snapshot` or `installs`.
-    pub state: String,
-    /// Entries that it lacks.
+    /// The state of its replicator.
+    pub state: ReplicationState,
+    /// The number of entries by which it lags the leader's log.
     pub lag: u64,
-    /// Since its last answer.
+    /// Time since its last response.
     pub last_contact_ms: u64,
-    /// Whether it has answered within an election timeout.
-    pub answers: bool,
-    /// The shortest recent round trip of a heartbeat.
+    /// Whether it has responded within the election timeout.
+    pub reachable: bool,
+    /// The minimum recent heartbeat round-trip time.
     pub round_trip_us: Option<u64>,
-    /// Bytes of entries on their way.
+    /// The size of the entries in flight.
     pub inflight_bytes: u64,
-    /// How many may be on their way.
+    /// The flow control limit on `inflight_bytes`.
     pub window_bytes: u64,
-    /// Failures since it last took entries.
+    /// The number of failed requests since it last accepted entries.
     pub errors: u64,
-    /// What its last call failed with.
+    /// The error of the last request, if that failed.
     pub error: Option<String>,
+}
+
+/// The state of the leader's replicator for one member.
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicationState {
+    /// Searching for the last index at which the logs match.
+    Probe,
+    /// Streaming entries.
+    Replicate,
+    /// The entries that the member needs are compacted.
+    NeedsSnapshot,
+    /// The member is installing a snapshot.
+    InstallingSnapshot,
+    /// A state introduced by a later version.
+    #[default]
+    #[serde(other)]
+    Unknown,
 }

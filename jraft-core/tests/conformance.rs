@@ -225,7 +225,7 @@ fn s0_01_a_node_responds_at_once_while_any_of_its_requests_is_in_flight() {
             assert_eq!(service.node().status().role, role);
             let response = peers.ask(vote_request("a:1", 7)).await.unwrap();
             assert!(matches!(response, RaftResponse::RequestVote(vote) if vote.granted), "{held}");
-            assert_eq!((service.node().report().term, clock.now()), (7, asked), "{held}");
+            assert_eq!((service.node().report().status.term.0, clock.now()), (7, asked), "{held}");
         });
     }
 }

@@ -165,7 +165,7 @@ fn a_member_with_an_older_program_halts_and_stays_until_it_is_upgraded() {
         assert_eq!(leader.handle().propose(NewCommand::Double).await.unwrap(), 10);
 
         let halted = until(old.node(), |status| status.halted.is_some()).await;
-        let at = halted.halted.unwrap().at;
+        let at = halted.halted.unwrap().index;
         assert_eq!((halted.role, halted.applied.next()), (Role::Follower, at));
         is_refused(old.handle().read(|state| state.0), at).await;
         is_refused(old.handle().read_local(|state| state.0), at).await;
@@ -176,7 +176,7 @@ fn a_member_with_an_older_program_halts_and_stays_until_it_is_upgraded() {
         // The other one needs the vote of the halted member, then its disk.
         leader.shutdown().await;
         assert_eq!(other.handle().propose(NewCommand::Add(1)).await.unwrap(), 12);
-        assert_eq!(until(old.node(), |_| true).await.halted.map(|halted| halted.at), Some(at));
+        assert_eq!(until(old.node(), |_| true).await.halted.map(|halted| halted.index), Some(at));
         old.shutdown().await;
         let upgraded = places.start_new(0).await;
         assert_eq!(upgraded.handle().read(|state| state.0).await.unwrap(), 12);
@@ -491,9 +491,9 @@ fn a_halt_in_a_time_callback_names_the_entry_that_carried_the_time() {
         let after = until(member.node(), |status| status.halted.is_some()).await;
         for status in [&before, &after] {
             let halted = status.halted.as_ref().unwrap();
-            assert!(halted.at > command && halted.at == before.last_log.index, "{status:?}");
-            assert_eq!(status.applied.next(), halted.at);
-            let why = halted.why.message();
+            assert!(halted.index > command && halted.index == before.last_log.index, "{status:?}");
+            assert_eq!(status.applied.next(), halted.index);
+            let why = halted.reason.message();
             assert!(why.contains("the time callback panicked: the timer is broken"), "{why}");
         }
     });

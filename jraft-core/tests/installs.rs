@@ -252,7 +252,7 @@ async fn halted(follower: &Follower) -> LogId {
     }
     let mut watch = follower.service.node().watch();
     let status = watch.until(|status| status.halted.is_some()).await;
-    assert_eq!((status.halted.unwrap().at.0, status.applied.0), (11, 10));
+    assert_eq!((status.halted.unwrap().index.0, status.applied.0), (11, 10));
     last
 }
 
@@ -273,7 +273,7 @@ fn a_halted_node_stores_a_snapshot_and_replicates_but_loads_it_only_after_a_rest
         }
         let status = node.watch().until(|status| status.committed.0 == 21).await;
         assert_eq!((status.snapshot.index.0, status.applied.0), (20, 10));
-        assert_eq!(status.halted.map(|halted| halted.at.0), Some(11));
+        assert_eq!(status.halted.map(|halted| halted.index.0), Some(11));
         assert_eq!(follower.text(), before);
 
         follower.service.shutdown().await;
@@ -292,8 +292,8 @@ fn t_fsm_5_a_snapshot_that_cannot_be_loaded_halts_the_state_machine_at_its_end()
         offer.add("state", b"\xff");
         assert_eq!(follower.install(&offer, 1).await, installed(1), "the node has it");
         let halted = follower.service.node().status().halted.unwrap();
-        assert_eq!(halted.at.0, 10);
-        assert!(halted.why.message().contains("cannot load the snapshot up to"), "{halted:?}");
+        assert_eq!(halted.index.0, 10);
+        assert!(halted.reason.message().contains("cannot load the snapshot up to"), "{halted:?}");
         assert_eq!(follower.install(&Offer::of(20, "twenty"), 1).await, installed(1));
         assert_eq!(follower.service.node().status().halted, Some(halted), "until a restart");
     });

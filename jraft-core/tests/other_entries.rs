@@ -70,7 +70,7 @@ fn a_member_that_has_applied_another_entry_is_named() {
         }
         let finds = || {
             let reports = [&a, &b].map(|one| one.node().report());
-            reports.into_iter().find_map(|report| report.states_differ)
+            reports.into_iter().find_map(|report| report.state_divergence)
         };
         // What the leader has sent is right. Only after a restart, the member reads it from its log.
         c.shutdown().await;

@@ -47,7 +47,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
         CliService::add_learners(any(), any(), any(), any());
         CliService::add_peer(any(), any(), any(), any());
         CliService::change_peers(any(), any(), any(), any());
-        CliService::compare(any(), any(), any());
+        CliService::check_hash(any(), any(), any());
         CliService::get_alive_learners(any(), any(), any());
         CliService::get_alive_members(any(), any(), any());
         CliService::get_alive_peers(any(), any(), any());

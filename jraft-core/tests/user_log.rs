@@ -216,8 +216,8 @@ fn a_routed_group_returns_commands_without_envelopes_and_internal_entries() {
         // A comparison writes a data entry that is no command.
         let node = services[0].node();
         let cli = jraft_core::admin::CliService::in_memory(&runtime, &network);
-        let compared = cli.compare(node.group(), &node.status().conf).await.unwrap();
-        assert!(compared.is_equal());
+        let compared = cli.check_hash(node.group(), &node.status().conf).await.unwrap();
+        assert!(compared.is_consistent());
 
         let handle = services[0].handle();
         let id = handle.new_request_id();

@@ -89,7 +89,11 @@ fn documented_access() -> BTreeMap<String, [bool; 4]> {
 async fn is_allowed(client: &dyn RaftClientService, name: &str) -> bool {
     match client.invoke(&endpoint(0), UserMessage::new(name, ""), TIMEOUT).await {
         Err(RpcError::Remote(status)) => !status.is(RaftError::EACCES),
-        Err(RpcError::NotConnected { .. } | RpcError::ConnectionLost { .. }) => false,
+        Err(
+            RpcError::NotConnected { .. }
+            | RpcError::ConnectionLost { .. }
+            | RpcError::Certificate { .. },
+        ) => false,
         // Like SOFAJRaft, the server ignores this request if it has no bolt header.
         Err(RpcError::TimedOut { .. }) => name == Class::AppendEntriesRequest.name(),
         _ => true,

@@ -120,7 +120,7 @@ fn members_and_leadership_are_administered_from_the_command_line() {
     });
     let rows = status["members"].as_array().unwrap();
     assert!(exit == 0 && rows.len() == 3, "{status}");
-    assert!(rows.iter().all(|row| row["answers"] == true && row["kind"] == "voter"), "{status}");
+    assert!(rows.iter().all(|row| row["reachable"] == true && row["kind"] == "voter"), "{status}");
     block_on(service.shutdown());
     cluster.shutdown();
 }
@@ -141,7 +141,7 @@ fn the_status_names_members_whose_state_machines_have_halted() {
     assert_eq!((exit, status.matches(&says).count()), (1, 3), "{status}");
     let (_, status) = admin.json(&["status"]);
     let rows = status["members"].as_array().unwrap();
-    assert!(rows.iter().all(|row| row["halted_at"] == at && row["trouble"] == true), "{status}");
+    assert!(rows.iter().all(|row| row["halted_at"] == at && row["unhealthy"] == true), "{status}");
     cluster.shutdown();
 }
 
@@ -176,15 +176,15 @@ fn the_status_shows_the_versions_of_members_while_they_differ() {
     block_on(first.node().wait_for_leader(Duration::from_secs(30))).unwrap();
     let (_, status, _) = admin.run(&["status"]);
     let line = |me: &str| status.lines().find(|line| line.starts_with(me)).unwrap().to_owned();
-    assert!(line(&old).ends_with("; runs version 1"), "{status}");
-    assert!(line(&new).ends_with("; runs version 2"), "{status}");
+    assert!(line(&old).ends_with("; app version 1"), "{status}");
+    assert!(line(&new).ends_with("; app version 2"), "{status}");
 
     block_on(first.shutdown());
     world.until("the port is closed", || TcpStream::connect(&old).is_err());
     let first = block_on(builder(&old, "old").start_app(Number::<2>(0))).unwrap();
     block_on(first.node().wait_for_leader(Duration::from_secs(30))).unwrap();
     let (_, status, _) = admin.run(&["status"]);
-    assert!(!status.contains("runs version"), "{status}");
+    assert!(!status.contains("app version"), "{status}");
     block_on(first.shutdown());
     block_on(second.shutdown());
 }
@@ -236,7 +236,7 @@ fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
     until("it knows no leader", Duration::from_secs(60), is_alone);
     let (exit, status, _) = admin.run(&["status"]);
     assert_eq!((exit, &admin.json(&["status"]).1["leader"]), (1, &Value::Null));
-    for part in ["has no leader; 1 of 3 members answer", "does not answer", "knows no leader"] {
+    for part in ["No leader. 1 of 3 members reachable", "  unreachable; ", "  no leader; "] {
         assert!(status.contains(part), "{part} is not in:\n{status}");
     }
     assert_eq!(alone.run(&["status"]).1.lines().count(), 4, "it names the members that it knows");
@@ -264,7 +264,7 @@ fn a_typo_in_the_name_of_a_group_is_told() {
     let cluster = TestCluster::start("units", &cluster::options(1000));
     let admin = Admin { peers: cluster.address(0).to_owned() };
     let (exit, out, _) = admin.run(&["status"]);
-    assert!(exit == 1 && out.starts_with("no node here is a member of unit:"), "{out}");
+    assert!(exit == 1 && out.starts_with("unit: No node of this group found"), "{out}");
     assert!(out.contains("the node here belongs to group units"), "{out}");
     cluster.shutdown();
 }
@@ -279,8 +279,8 @@ fn two_groups_of_one_name_are_told_apart() {
     });
     let (exit, status, _) = Admin { peers: peers.concat().join(",") }.run(&["status"]);
     assert_eq!(exit, 1, "{status}");
-    assert_eq!(status.matches(", leads;").count(), 2, "{status}");
-    assert_eq!(status.matches("another group of this name").count(), 3, "{status}");
+    assert_eq!(status.matches(", leader;").count(), 2, "{status}");
+    assert_eq!(status.matches("another group with the same name").count(), 3, "{status}");
     let (exit, why, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
     assert_eq!(
         (exit, why.matches("is left out: it belongs to another group").count()),
@@ -298,7 +298,7 @@ fn two_groups_of_one_name_are_told_apart() {
     assert_eq!(admin.done(&["add-learner", foreign]), [&foreign[..]]);
     let (exit, status) = admin.json(&["status"]);
     assert_eq!((exit, &status["members"][3]["peer"]), (1, &json!(foreign)), "{status}");
-    assert_eq!(status["members"][3]["kind"], "another group of this name", "{status}");
+    assert_eq!(status["members"][3]["kind"], "other_group", "{status}");
     [cluster, other].into_iter().for_each(TestCluster::shutdown);
 }
 
@@ -313,7 +313,7 @@ fn a_member_that_needs_help_is_named_and_tells_scripts() {
     let down = (cluster.await_leader() + 1) % 3;
     cluster.stop(down);
     let (exit, status, _) = admin.run(&["status"]);
-    let look = format!("; look at {}", cluster.address(down));
+    let look = format!(" Unhealthy: {}", cluster.address(down));
     assert!(exit == 1 && status.lines().next().unwrap().ends_with(&look), "{exit}: {status}");
     cluster.shutdown();
 }
@@ -336,13 +336,13 @@ fn commands_work_while_members_hang_and_name_them() {
         assert_eq!(admin.run(command).0, 0, "{command:?}");
     }
     let (exit, status, _) = admin.run(&["status"]);
-    let silent = format!("{}  voter, does not answer", cluster.address(0));
+    let silent = format!("{}  voter, unreachable", cluster.address(0));
     assert!(exit == 1 && status.contains(&silent), "{status}");
 
     let second = hang(&mut cluster, 1);
     until("no leader", Duration::from_secs(60), || cluster.leader().is_none());
     let (exit, status, _) = admin.run(&["status"]);
-    assert!(exit == 1 && status.matches("does not answer: ").count() == 2, "{status}");
+    assert!(exit == 1 && status.matches("  unreachable; ").count() == 2, "{status}");
     let (exit, _, why) = admin.run(&["leader"]);
     for at in [0, 1] {
         let silent = format!("{} did not answer", cluster.address(at));

@@ -288,7 +288,7 @@ fn a_member_whose_apply_reads_the_clock_is_named() {
     assert_eq!(taken.0, 200, "{taken:?}");
     let (is_equal, said) = compare();
     let [first, odd, last] = &members.peers;
-    let text = format!("{odd} has another state than {first} and {last} at entry ");
+    let text = format!("{odd} diverged from {first} and {last} at index ");
     assert!(!is_equal && said.contains(&text), "{said}");
     assert!(said.contains("; all were equal at entry "), "{said}");
 }

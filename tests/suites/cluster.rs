@@ -278,7 +278,7 @@ fn members_that_hang_delay_an_admin_client_by_two_seconds_at_most() {
     let limit = Duration::from_millis(2010);
     let responding = || {
         let answers = world.timeout(limit, cli.get_member_statuses(&group, &conf)).unwrap();
-        answers.iter().filter(|answer| answer.status.is_some()).count()
+        answers.iter().filter(|answer| answer.status().is_some()).count()
     };
 
     let _first = hang(&mut cluster, 0);

@@ -59,7 +59,7 @@ fn an_old_addition_halts_the_counter() {
         leave(&world, folder.path(), 0, false).await;
         let service = builder(&world, folder.path()).start_app(Counter::default()).await.unwrap();
         let status = service.node().watch().until(|status| status.halted.is_some()).await;
-        let why = status.halted.expect("it halts").why.to_string();
+        let why = status.halted.expect("it halts").reason.to_string();
         assert!(why.contains("22 bytes follow the value"), "{why}");
         service.shutdown().await;
     });

@@ -328,7 +328,7 @@ fn three_members_lose_their_disks_one_after_the_other_and_nothing_is_lost() {
                 .status()
                 .iter()
                 .find(leads)
-                .is_some_and(|one| one.restoring.is_empty() != wanted)
+                .is_some_and(|one| one.awaiting_readmission.is_empty() != wanted)
         };
         world.until("the leader restores it", || restores(true));
         world.until("it counts again", || restores(false));

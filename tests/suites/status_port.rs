@@ -93,7 +93,7 @@ fn a_process_is_ready_while_it_has_a_leader_and_live_without_one() {
         assert!(found.is_some_and(|(_, after)| *after >= before), "{name} fell from {before}");
     }
     let (status, page) = get(&port, "/");
-    assert!(status == 200 && page.contains("has led term"), "{page}");
+    assert!(status == 200 && page.contains("Leader is"), "{page}");
     for _ in 0..2 {
         block_on(services.remove(0).shutdown());
     }

@@ -157,11 +157,11 @@ impl<M: StateMachine> AppUnderTest for MachineGuest<M> {
     fn check_state(&mut self) -> Result<AppHash, String> {
         broken(&self.rules, &self.machine)?;
         let hash = match state_alone(&mut self.machine) {
-            Some(StateHash::Is(digest)) => hash_of(digest.as_bytes()),
-            Some(StateHash::Missing(why)) => {
+            Some(StateHash::Computed { hash, .. }) => hash_of(hash.as_bytes()),
+            Some(StateHash::Unavailable(why)) => {
                 return Err(format!("the state can be saved ({why})"));
             }
-            Some(StateHash::Busy) | None => 0,
+            Some(StateHash::Pending) | None => 0,
         };
         Ok(AppHash { exact: hash, without_order: hash })
     }

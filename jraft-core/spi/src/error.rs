@@ -113,7 +113,7 @@ impl fmt::Display for RaftError {
 /// A result value: a number and a text. A number outside [`RaftError`] is kept as it came.
 ///
 /// `Debug` writes the same sentence as `Display`: a `main` that returns a status prints it so.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Status {
     code: i32,
     message: String,

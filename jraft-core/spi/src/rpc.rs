@@ -42,6 +42,16 @@ pub enum RpcError {
         /// Why.
         reason: String,
     },
+    /// The connection failed or was closed because one side rejected the other's TLS certificate.
+    #[error("TLS connection to {to} failed: {reason}")]
+    Certificate {
+        /// The remote endpoint.
+        to: Endpoint,
+        /// Which certificate was rejected, and why.
+        reason: String,
+        /// Whether the request may have been sent before the connection closed.
+        maybe_sent: bool,
+    },
     /// The other side answered with an error.
     #[error("{0}")]
     Remote(Status),
@@ -66,7 +76,7 @@ pub enum RpcError {
 impl RpcError {
     /// Whether the request certainly had no effect.
     pub const fn is_not_sent(&self) -> bool {
-        matches!(self, Self::NotConnected { .. })
+        matches!(self, Self::NotConnected { .. } | Self::Certificate { maybe_sent: false, .. })
     }
 }
 

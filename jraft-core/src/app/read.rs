@@ -173,7 +173,7 @@ async fn ask(node: &Node) -> ControlFlow<Result<LogIndex, Rejection>, Rejection>
         }
         Err(why) => {
             let NodeStatus { error, halted, .. } = node.status();
-            match error.or_else(|| halted.map(|halted| halted.why)) {
+            match error.or_else(|| halted.map(|halted| halted.reason)) {
                 Some(error) => ControlFlow::Break(Err(Rejection::Failed(error))),
                 None => ControlFlow::Continue(why),
             }

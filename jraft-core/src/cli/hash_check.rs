@@ -1,164 +1,155 @@
-//! Compares the states of the members of a group.
+//! The client side of the state hash check, which detects replicas whose states have diverged.
+//!
+//! 1. The leader appends a hash check entry to the log ([`HashCheckRequest::Start`]).
+//! 2. On applying that entry, each member hashes the snapshot encoding of its state.
+//! 3. The checker polls every member for the hash at that index ([`HashCheckRequest::Poll`]).
+//! 4. On a mismatch it notifies all members ([`HashCheckRequest::Diverged`]), so that a later
+//!    leader still reports the divergence.
+//!
+//! Both [`CliService`] and the leader's periodic check use [`HashChecker`]. SOFAJRaft has no
+//! equivalent.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::env::Env;
-use jraft_spi::rpc::{RaftClientService, UserMessage};
+use jraft_spi::rpc::RaftClientService;
 use jraft_spi::{Configuration, GroupId, LogIndex, PeerId, RaftError, Status};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
-use super::service::{CliService, status_of};
-use super::together::Together;
-use crate::node_status::NodeStatus;
+use super::members::all_members;
+use super::service::{CliService, REQUEST_TIMEOUT, rpc_status};
+use crate::node_status::Halted;
+use crate::service::admin::codec::{decode, encode};
 
-/// So long the members may take to encode their states.
-const PATIENCE: Duration = Duration::from_secs(600);
-/// How often those are asked that are not ready.
-const PAUSE: Duration = Duration::from_millis(200);
-/// How long a member may take to answer.
-const QUESTION: Duration = Duration::from_secs(5);
+/// The maximum time for a member to apply the entry and hash its state.
+const HASH_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What a member is asked to do.
-pub(crate) const BEGIN: &[u8] = b"begin";
-/// What it is asked for.
-pub(crate) const SHOW: &[u8] = b"show";
-
-pub(crate) fn compare_request_name(group: &GroupId, peer: &PeerId) -> String {
-    format!("jraft.Compare/{group}/{peer}")
+/// Each node registers its own processor, so the name includes the node.
+pub(crate) fn hash_check_rpc_name(group: &GroupId, peer: &PeerId) -> String {
+    format!("jraft.HashCheck/{group}/{peer}")
 }
 
-/// What it is told, before the entry and the text.
-const DIFFER: &str = "differ ";
-
-/// Where the states differ, and the text that says how, if a member is told that.
-pub(crate) fn read_difference(body: &[u8]) -> Option<(LogIndex, String)> {
-    let (at, text) = str::from_utf8(body).ok()?.strip_prefix(DIFFER)?.split_once(' ')?;
-    Some((LogIndex(at.parse().ok()?), text.to_owned()))
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum HashCheckRequest {
+    /// Makes the leader append a hash check entry. The response is its `LogIndex`.
+    Start,
+    /// The response is a [`HashProgress`].
+    Poll,
+    /// Reports a mismatch at `index`. The response is `()`.
+    Diverged { index: LogIndex, message: String },
 }
 
-/// What a member found out about its state at one entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The recent hashes of one member, by the index of the hash check entry.
+pub(crate) type StateHashes = BTreeMap<LogIndex, StateHash>;
+
+/// The response to [`HashCheckRequest::Poll`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HashProgress {
+    /// Must be read before `hashes`. Otherwise an entry applied in between would appear skipped.
+    pub(crate) applied: LogIndex,
+    pub(crate) halted: Option<Halted>,
+    pub(crate) hashes: StateHashes,
+}
+
+impl HashProgress {
+    /// Returns the reason, if the member will never compute a hash at `index`.
+    fn unavailable_reason(&self, index: LogIndex) -> Option<String> {
+        if self.hashes.contains_key(&index) {
+            return None;
+        }
+        if let Some(halted) = &self.halted {
+            return Some(format!("state machine halted: {}", halted.reason.message()));
+        }
+        (self.applied >= index).then(|| {
+            format!("skipped index {index} through a snapshot or a restart; retry the check")
+        })
+    }
+}
+
+/// The hash of one member's state at one log index.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum StateHash {
-    /// It is still at work.
-    Busy,
-    /// The version of the application, and the lengths and checksums of the files of the encoded state.
-    Is(String),
-    /// There is none, and why.
-    Missing(String),
+    /// The member is still computing the hash.
+    Pending,
+    /// The member has computed the hash.
+    Computed {
+        /// The member's `App::VERSION`. Hashes from different versions are not comparable.
+        app_version: u32,
+        /// The name, length and checksum of each file of the encoded state.
+        hash: String,
+    },
+    /// No hash is available, for the given reason.
+    Unavailable(String),
 }
 
-/// The states of all members at one entry of the log.
+impl StateHash {
+    const fn is_computed(&self) -> bool {
+        matches!(self, Self::Computed { .. })
+    }
+}
+
+/// The result of [`CliService::check_hash`]: the state hashes of all members at one log index.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HashCheck {
-    /// The entry.
-    pub at: LogIndex,
-    /// The voters and learners, and what each has found.
+    /// The index at which the states were hashed.
+    pub index: LogIndex,
+    /// The hash of each voter and learner.
     pub members: BTreeMap<PeerId, StateHash>,
-    /// The newest earlier entry at which all of them were compared and equal.
-    pub equal_at: Option<LogIndex>,
-}
-
-/// What one member knows, by entry.
-pub(crate) type Digests = BTreeMap<LogIndex, StateHash>;
-
-pub(crate) fn write_digests(digests: &Digests) -> String {
-    let line = |(at, digest): (&LogIndex, &StateHash)| match digest {
-        StateHash::Busy => format!("{at} busy\n"),
-        StateHash::Is(digest) => format!("{at} is {digest}\n"),
-        StateHash::Missing(why) => format!("{at} missing {}\n", why.replace('\n', " ")),
-    };
-    digests.iter().map(line).collect()
-}
-
-/// What a member says beside its digests, on lines of their own: how far it is, and whether it goes on. Take it before them.
-pub(crate) fn write_progress(status: &NodeStatus) -> String {
-    let halted = status.halted.as_ref().map(|halted| halted.why.message().replace('\n', " "));
-    let halted = halted.map_or_else(String::new, |why| format!("{HALTED}{why}\n"));
-    format!("{APPLIED}{}\n{halted}", status.applied)
-}
-
-const APPLIED: &str = "applied ";
-const HALTED: &str = "halted ";
-
-/// Why a member will never tell its state at this entry, if it has told nothing so far.
-fn why_never(text: &str, at: LogIndex) -> Option<String> {
-    let halted = text.lines().find_map(|line| line.strip_prefix(HALTED));
-    if let Some(why) = halted {
-        return Some(format!("it has halted: {why}"));
-    }
-    let applied = text.lines().find_map(|line| line.strip_prefix(APPLIED)?.parse::<u64>().ok());
-    let passed = format!("it went past entry {at} by a snapshot, or has started since: try again");
-    (applied? >= at.0).then_some(passed)
-}
-
-fn read_digests(text: &str) -> Digests {
-    let read = |line: &str| {
-        let (at, digest) = line.split_once(' ')?;
-        let (kind, rest) = digest.split_once(' ').unwrap_or((digest, ""));
-        let digest = match kind {
-            "busy" => StateHash::Busy,
-            "is" => StateHash::Is(rest.to_owned()),
-            "missing" => StateHash::Missing(rest.to_owned()),
-            _ => return None,
-        };
-        Some((LogIndex(at.parse().ok()?), digest))
-    };
-    text.lines().filter_map(read).collect()
+    /// The index of the latest earlier check at which all hashes matched.
+    pub last_match: Option<LogIndex>,
 }
 
 impl CliService {
-    /// Compares the states of all members at one entry of the log. Each encodes its state as for a snapshot, and commands wait there meanwhile,
-    /// unless the `App` has a `fork`. Nothing is repaired: a majority may be the wrong side.
+    /// Compares the state hashes of all members at one log index.
+    ///
+    /// Each member encodes its state as for a snapshot. Unless the `App` implements `fork`, it
+    /// applies no commands meanwhile. A mismatch is reported but not repaired, because the majority
+    /// may hold the wrong state.
     ///
     /// # Errors
-    /// ENOENT: the group was not started with `start_app` or `start_forwarding`. Otherwise see [`CliService`].
-    pub async fn compare(
+    /// Returns `ENOENT` if the group was not started with `start_app` or `start_forwarding`,
+    /// `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is unreachable.
+    /// Failures of other members appear in the result as [`StateHash::Unavailable`].
+    ///
+    /// # Cancel safety
+    /// Once the check has started, the leader completes it even if the future is dropped.
+    pub async fn check_hash(
         &self,
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<HashCheck, Status> {
         let members = self.get_members(group, conf).await?;
-        let at = self.begin_to_compare(group, conf).await?;
-        let comparer = self.comparer(group);
-        let found = comparer.collect(&members, at).await;
-        if found.differs() {
-            // The leader compares by itself, too, but might miss a member that is stopped as soon as this returns.
-            comparer.tell(&members, &found).await;
-        }
-        Ok(found)
-    }
-
-    fn comparer<'a>(&'a self, group: &'a GroupId) -> HashChecker<'a> {
-        HashChecker { env: &self.env, client: self.transport(), group }
-    }
-
-    /// A new leader has to hear of all members first.
-    async fn begin_to_compare(
-        &self,
-        group: &GroupId,
-        conf: &Configuration,
-    ) -> Result<LogIndex, Status> {
-        let end = self.env.clock.now() + QUESTION;
-        loop {
+        let checker = HashChecker { env: &self.env, client: self.transport(), group };
+        let deadline = self.env.clock.now() + REQUEST_TIMEOUT;
+        let index = loop {
             let leader = self.get_leader(group, conf).await?;
-            match self.comparer(group).ask(&leader, BEGIN).await {
-                Err(why) if why.is(RaftError::EBUSY) && self.env.clock.now() < end => {
-                    self.env.sleep(PAUSE).await;
+            match checker.call(&leader, &HashCheckRequest::Start).await {
+                // A new leader must first learn the protocol version of every member.
+                Err(error) if error.is(RaftError::EBUSY) && self.env.clock.now() < deadline => {
+                    self.env.sleep(POLL_INTERVAL).await;
                 }
-                begun => {
-                    let strange =
-                        |_| Status::new(RaftError::EINVAL, format!("{leader} names no entry"));
-                    return String::from_utf8_lossy(&begun?).parse().map(LogIndex).map_err(strange);
-                }
+                result => break result?,
             }
+        };
+        let check = checker.collect(&members, index).await;
+        if check.has_diverged() {
+            // The leader does this too, but could miss a member that is stopped once this returns.
+            checker.broadcast_divergence(&members, &check).await;
         }
+        Ok(check)
     }
 }
 
-/// Asks the members of a group for their states.
+/// Collects the state hashes of a group's members.
 pub(crate) struct HashChecker<'a> {
     pub(crate) env: &'a Env,
     pub(crate) client: &'a dyn RaftClientService,
@@ -166,168 +157,167 @@ pub(crate) struct HashChecker<'a> {
 }
 
 impl HashChecker<'_> {
-    /// Waits until the members have looked at their states at this entry.
-    pub(crate) async fn collect(&self, members: &Configuration, at: LogIndex) -> HashCheck {
-        let mut asked = Together::new();
-        for peer in members.peers().iter().chain(members.learners()) {
-            asked.add(async move { (peer.clone(), self.await_digest(peer, at).await) });
+    /// Waits until each member has hashed its state at `index`, or has failed to.
+    pub(crate) async fn collect(&self, members: &Configuration, index: LogIndex) -> HashCheck {
+        let requests = FuturesUnordered::new();
+        for peer in all_members(members) {
+            requests.push(async move {
+                let hashes = self.poll_hashes(peer, index).await.unwrap_or_else(|reason| {
+                    BTreeMap::from([(index, StateHash::Unavailable(reason))])
+                });
+                (peer.clone(), hashes)
+            });
         }
-        let mut found = BTreeMap::new();
-        while let Some((peer, digests)) = asked.next().await {
-            found.insert(peer, digests);
-        }
-        HashCheck::of(at, found)
+        HashCheck::new(index, requests.collect().await)
     }
 
-    /// Lets all members know what was found: another one may lead tomorrow. Those that do not answer are asked again with the next comparison.
-    pub(crate) async fn tell(&self, members: &Configuration, found: &HashCheck) {
-        let body = Bytes::from(format!("{DIFFER}{} {found}", found.at));
-        let mut told = Together::new();
-        for peer in members.peers().iter().chain(members.learners()) {
-            told.add(self.ask(peer, body.clone()));
+    /// Notifies all members of a mismatch. Failures are ignored: the next check notifies again.
+    pub(crate) async fn broadcast_divergence(&self, members: &Configuration, check: &HashCheck) {
+        let request = HashCheckRequest::Diverged { index: check.index, message: check.to_string() };
+        let mut requests = FuturesUnordered::new();
+        for peer in all_members(members) {
+            requests.push(self.call::<()>(peer, &request));
         }
-        while told.next().await.is_some() {}
+        while requests.next().await.is_some() {}
     }
 
-    async fn ask(&self, peer: &PeerId, what: impl Into<Bytes>) -> Result<Bytes, Status> {
-        let request = UserMessage::new(compare_request_name(self.group, peer), what);
-        let answer = self.client.invoke(peer.endpoint(), request, QUESTION).await;
-        match answer.map_err(status_of) {
-            Err(why) if why.is(RaftError::ENOENT) => {
-                let text = format!(
-                    "{peer} cannot compare: was it started with `start_app` or `start_forwarding`?"
+    async fn call<T: DeserializeOwned>(
+        &self,
+        peer: &PeerId,
+        request: &HashCheckRequest,
+    ) -> Result<T, Status> {
+        let request = encode(&hash_check_rpc_name(self.group, peer), request)?;
+        let response = self.client.invoke(peer.endpoint(), request, REQUEST_TIMEOUT).await;
+        match response.map_err(rpc_status) {
+            Err(error) if error.is(RaftError::ENOENT) => {
+                let message = format!(
+                    "{peer} does not support hash checks: start it with `start_app` or \
+                     `start_forwarding`"
                 );
-                Err(Status::new(RaftError::ENOENT, text))
+                Err(Status::new(RaftError::ENOENT, message))
             }
-            answer => answer.map(|answer| answer.body),
+            response => decode(&response?.body),
         }
     }
 
-    /// Asks until the member has looked at its state.
-    async fn await_digest(&self, peer: &PeerId, at: LogIndex) -> Digests {
-        let end = self.env.clock.now() + PATIENCE;
+    /// Polls until the member has a result for `index`, and returns all its recent hashes.
+    async fn poll_hashes(&self, peer: &PeerId, index: LogIndex) -> Result<StateHashes, String> {
+        let deadline = self.env.clock.now() + HASH_TIMEOUT;
         loop {
-            let missing = |why: String| BTreeMap::from([(at, StateHash::Missing(why))]);
-            let shown = match self.ask(peer, SHOW).await {
-                Ok(text) => String::from_utf8_lossy(&text).into_owned(),
-                Err(why) => return missing(why.to_string()),
-            };
-            let digests = read_digests(&shown);
-            if !digests.contains_key(&at)
-                && let Some(why) = why_never(&shown, at)
-            {
-                return missing(why);
+            let response = self.call(peer, &HashCheckRequest::Poll).await;
+            let progress: HashProgress = response.map_err(|error| error.to_string())?;
+            if let Some(reason) = progress.unavailable_reason(index) {
+                return Err(reason);
             }
-            if digests.get(&at).is_some_and(|digest| *digest != StateHash::Busy) {
-                return digests;
+            if progress.hashes.get(&index).is_some_and(|hash| *hash != StateHash::Pending) {
+                return Ok(progress.hashes);
             }
-            if self.env.clock.now() >= end {
-                return missing(format!("it has not applied entry {at} within {PATIENCE:?}"));
+            if self.env.clock.now() >= deadline {
+                return Err(format!("no hash for index {index} within {HASH_TIMEOUT:?}"));
             }
-            self.env.sleep(PAUSE).await;
+            self.env.sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 impl HashCheck {
-    fn of(at: LogIndex, found: BTreeMap<PeerId, Digests>) -> Self {
-        let first = found.values().next().cloned().unwrap_or_default();
-        let is_equal = |(at, digest): &(&LogIndex, &StateHash)| {
-            matches!(digest, StateHash::Is(_))
-                && found.values().all(|digests| digests.get(at) == Some(digest))
+    fn new(index: LogIndex, by_peer: BTreeMap<PeerId, StateHashes>) -> Self {
+        let all_match = |(index, hash): &(&LogIndex, &StateHash)| {
+            hash.is_computed() && by_peer.values().all(|hashes| hashes.get(index) == Some(hash))
         };
-        let equal_at = first.range(..at).rev().find(is_equal).map(|(at, _)| *at);
-        let digest = |mut digests: Digests| digests.remove(&at).unwrap_or(StateHash::Busy);
-        let members = found.into_iter().map(|(peer, digests)| (peer, digest(digests))).collect();
-        Self { at, members, equal_at }
+        let first = by_peer.values().next();
+        let last_match = first.and_then(|hashes| hashes.range(..index).rev().find(all_match));
+        let last_match = last_match.map(|(index, _)| *index);
+        let hash = |mut hashes: StateHashes| hashes.remove(&index).unwrap_or(StateHash::Pending);
+        let members = by_peer.into_iter().map(|(peer, hashes)| (peer, hash(hashes))).collect();
+        Self { index, members, last_match }
     }
 
-    /// The members of each state, the largest number of them first. Two or more say that the replicas disagree.
+    /// Groups the members by application version and hash, largest group first. Members without a
+    /// hash are omitted.
     pub fn states(&self) -> Vec<Vec<&PeerId>> {
-        let mut states: BTreeMap<&str, Vec<&PeerId>> = BTreeMap::new();
-        for (peer, digest) in &self.members {
-            if let StateHash::Is(digest) = digest {
-                states.entry(digest).or_default().push(peer);
+        let mut states: BTreeMap<_, Vec<&PeerId>> = BTreeMap::new();
+        for (peer, hash) in &self.members {
+            if let StateHash::Computed { app_version, hash } = hash {
+                states.entry((app_version, hash)).or_default().push(peer);
             }
         }
         let mut states: Vec<_> = states.into_values().collect();
-        states.sort_by_key(|peers| std::cmp::Reverse(peers.len()));
+        states.sort_by_key(|peers| Reverse(peers.len()));
         states
     }
 
-    /// Whether the states of members differ that run the same version of the application. A new version may have more fields.
-    pub fn differs(&self) -> bool {
-        self.states().len() > 1 && self.versions().len() == 1
+    /// Returns whether the hashes differ although all members run the same application version.
+    /// Different versions may encode the same state differently.
+    pub fn has_diverged(&self) -> bool {
+        self.states().len() > 1 && self.app_versions().len() == 1
     }
 
-    /// The versions of the application that the members run, each with one that runs it.
-    fn versions(&self) -> BTreeMap<&str, &PeerId> {
-        let versions = self.members.iter().filter_map(|(peer, digest)| match digest {
-            StateHash::Is(digest) => Some((digest.split_once(' ')?.0, peer)),
+    /// Returns whether every member returned a hash and all hashes match.
+    pub fn is_consistent(&self) -> bool {
+        self.states().len() == 1 && self.members.values().all(StateHash::is_computed)
+    }
+
+    /// Returns each application version in use, with one member that runs it.
+    fn app_versions(&self) -> BTreeMap<u32, &PeerId> {
+        let versions = self.members.iter().filter_map(|(peer, hash)| match hash {
+            StateHash::Computed { app_version, .. } => Some((*app_version, peer)),
             _ => None,
         });
         versions.collect()
-    }
-
-    /// Whether every member has told its state, and all of them are equal.
-    pub fn is_equal(&self) -> bool {
-        self.states().len() == 1
-            && self.members.values().all(|digest| matches!(digest, StateHash::Is(_)))
     }
 }
 
 impl fmt::Display for HashCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = self.at;
+        let index = self.index;
         match &self.states()[..] {
-            [] => write!(f, "no member has told its state at entry {at}")?,
+            [] => write!(f, "no member returned a state hash at index {index}")?,
             [all] if all.len() == 1 => {
-                write!(f, "only {} has told its state at entry {at}", all[0])?
+                write!(f, "only {} returned a state hash at index {index}", all[0])?;
             }
-            [all] => write!(f, "{} have the same state at entry {at}", list(all))?,
-            _ if self.versions().len() > 1 => {
-                for (version, peer) in self.versions() {
-                    write!(f, "{peer} runs version {version} of the application; ")?;
+            [all] => write!(f, "{} have the same state at index {index}", list(all))?,
+            _ if self.app_versions().len() > 1 => {
+                for (version, peer) in self.app_versions() {
+                    write!(f, "{peer} runs application version {version}; ")?;
                 }
-                f.write_str("compare again when all members run the same")?;
+                f.write_str("retry when all members run the same version")?;
             }
-            [most, others @ ..] => {
-                for odd in others {
-                    let has = if odd.len() == 1 { "has" } else { "have" };
+            [largest, others @ ..] => {
+                for other in others {
                     write!(
                         f,
-                        "{} {has} another state than {} at entry {at}",
-                        list(odd),
-                        list(most)
+                        "{} diverged from {} at index {index}; ",
+                        list(other),
+                        list(largest)
                     )?;
-                    f.write_str("; ")?;
                 }
-                match self.equal_at {
-                    Some(equal) => write!(f, "all were equal at entry {equal}")?,
-                    None => f.write_str("no earlier comparison is known")?,
+                match self.last_match {
+                    Some(index) => write!(f, "all states matched at index {index}")?,
+                    None => f.write_str("no earlier match is known")?,
                 }
-                f.write_str(CAUSES)?;
+                f.write_str(DIVERGENCE_HINT)?;
             }
         }
-        for (peer, digest) in &self.members {
-            if let StateHash::Missing(why) = digest {
-                write!(f, "\n{peer}: {why}")?;
+        for (peer, hash) in &self.members {
+            if let StateHash::Unavailable(reason) = hash {
+                write!(f, "\n{peer}: {reason}")?;
             }
         }
         Ok(())
     }
 }
 
-/// What to look for when states differ.
-const CAUSES: &str = ". Do all members run the same program, and did they begin with the same state? Does `apply` read a clock, draw a random number, or depend on the order of a \
-    `HashMap`? See \"Members with different states\" in docs/operations.md";
+const DIVERGENCE_HINT: &str = ". Check that all members run the same binary and started from the \
+    same state, and that `apply` does not depend on clocks, random numbers or `HashMap` order. \
+    See \"Members with different states\" in docs/operations.md";
 
-/// `a, b and c`.
+/// Formats peers as `a, b and c`.
 fn list(peers: &[&PeerId]) -> String {
     let names: Vec<String> = peers.iter().map(|peer| peer.to_string()).collect();
     match &names[..] {
         [] => String::new(),
-        [one] => one.clone(),
+        [only] => only.clone(),
         [first @ .., last] => format!("{} and {last}", first.join(", ")),
     }
 }
@@ -336,62 +326,54 @@ fn list(peers: &[&PeerId]) -> String {
 mod tests {
     use super::*;
 
-    fn comparison(digests: &[(&str, &str)]) -> HashCheck {
-        let read = |(peer, text): &(&str, &str)| (peer.parse().unwrap(), read_digests(text));
-        HashCheck::of(LogIndex(9), digests.iter().map(read).collect())
+    /// Returns the given hashes at indexes 1, 2 and so on.
+    fn hashes(app_version: u32, hashes: &[&str]) -> StateHashes {
+        let computed = |hash: &&str| StateHash::Computed { app_version, hash: (*hash).to_owned() };
+        (1..).map(LogIndex).zip(hashes.iter().map(computed)).collect()
+    }
+
+    fn check<const N: usize>(index: u64, members: [StateHashes; N]) -> HashCheck {
+        let peers = ["a:1", "b:1", "c:1"].map(|peer| peer.parse().unwrap());
+        HashCheck::new(LogIndex(index), peers.into_iter().zip(members).collect())
     }
 
     #[test]
-    fn the_odd_member_is_named_and_where_all_were_equal() {
-        let found = [
-            ("a:1", "3 is 1 x\n5 is 1 y\n9 is 1 z\n"),
-            ("b:1", "3 is 1 x\n5 is 1 y\n9 is 1 z\n"),
-            ("c:1", "3 is 1 x\n5 is 1 u\n9 is 1 v\n"),
-        ];
-        let comparison = comparison(&found);
-        let text = "c:1 has another state than a:1 and b:1 at entry 9; all were equal at entry 3";
-        assert_eq!(comparison.to_string(), format!("{text}{CAUSES}"));
-        assert!(comparison.differs() && !comparison.is_equal());
+    fn names_diverged_member_and_last_match() {
+        let majority = hashes(1, &["x", "y", "z"]);
+        let check = check(3, [majority.clone(), majority, hashes(1, &["x", "u", "v"])]);
+        let text = "c:1 diverged from a:1 and b:1 at index 3; all states matched at index 1";
+        assert_eq!(check.to_string(), format!("{text}{DIVERGENCE_HINT}"));
+        assert!(check.has_diverged() && !check.is_consistent());
     }
 
     #[test]
-    fn a_member_that_cannot_tell_is_no_difference_and_no_success() {
-        let found = [("a:1", "9 is z\n"), ("b:1", "9 is z\n"), ("c:1", "9 missing use BTreeMap\n")];
-        let comparison = comparison(&found);
-        assert!(comparison.states().len() == 1 && !comparison.is_equal());
-        let text = "a:1 and b:1 have the same state at entry 9\nc:1: use BTreeMap";
-        assert_eq!(comparison.to_string(), text);
+    fn missing_hash_is_neither_divergence_nor_success() {
+        let missing = BTreeMap::from([(LogIndex(1), StateHash::Unavailable("timeout".into()))]);
+        let check = check(1, [hashes(1, &["z"]), hashes(1, &["z"]), missing]);
+        assert!(!check.has_diverged() && !check.is_consistent());
+        assert_eq!(check.to_string(), "a:1 and b:1 have the same state at index 1\nc:1: timeout");
     }
 
     #[test]
-    fn programs_of_different_versions_are_not_compared() {
-        let comparison = comparison(&[("a:1", "9 is 1 x\n"), ("b:1", "9 is 2 y\n")]);
-        let text = "a:1 runs version 1 of the application; b:1 runs version 2 of the application; compare again when all members run the same";
-        assert_eq!(comparison.to_string(), text);
-        assert!(!comparison.differs());
+    fn different_app_versions_are_not_compared() {
+        let check = check(1, [hashes(1, &["x"]), hashes(2, &["y"])]);
+        let text = "a:1 runs application version 1; b:1 runs application version 2; \
+                    retry when all members run the same version";
+        assert_eq!(check.to_string(), text);
+        assert!(!check.has_diverged());
     }
 
     #[test]
-    fn digests_survive_the_wire() {
-        let digests = BTreeMap::from([
-            (LogIndex(1), StateHash::Busy),
-            (LogIndex(2), StateHash::Is("12 bytes".to_owned())),
-            (LogIndex(3), StateHash::Missing("why not".to_owned())),
-        ]);
-        assert_eq!(read_digests(&write_digests(&digests)), digests);
-    }
-
-    #[test]
-    fn nobody_waits_for_a_member_that_will_never_tell() {
-        let mut status = NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap());
-        status.applied = LogIndex(9);
-        let text = write_progress(&status);
-        assert_eq!((read_digests(&text), why_never(&text, LogIndex(10))), (Digests::new(), None));
-        let why = why_never(&text, LogIndex(9)).unwrap();
-        assert!(why.starts_with("it went past entry 9 "), "{why}");
-        let why = Status::new(RaftError::ESTATEMACHINE, "no seat\nis free");
-        status.halted = Some(crate::node_status::Halted::new(LogIndex(5), why));
-        let why = why_never(&write_progress(&status), LogIndex(10));
-        assert_eq!(why.unwrap(), "it has halted: no seat is free");
+    fn stops_polling_member_that_skipped_the_entry_or_halted() {
+        let mut progress =
+            HashProgress { applied: LogIndex(9), halted: None, hashes: hashes(1, &["x"]) };
+        assert_eq!(progress.unavailable_reason(LogIndex(1)), None);
+        assert_eq!(progress.unavailable_reason(LogIndex(10)), None);
+        let reason = progress.unavailable_reason(LogIndex(9)).unwrap();
+        assert!(reason.starts_with("skipped index 9 "), "{reason}");
+        let error = Status::new(RaftError::ESTATEMACHINE, "bad command");
+        progress.halted = Some(Halted::new(LogIndex(10), error));
+        let reason = progress.unavailable_reason(LogIndex(11));
+        assert_eq!(reason.unwrap(), "state machine halted: bad command");
     }
 }

@@ -10,7 +10,7 @@ use super::service::CliService;
 use super::together::Together;
 
 /// How long members may take to say who leads, all together.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// So much later than the one before it a member is asked. If the members belong to two groups of one name, the first one decides.
 const HEAD_START: Duration = Duration::from_millis(50);
 /// The pause before a member is asked again.
@@ -27,7 +27,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<PeerId, Status> {
-        self.find_leader(group, conf, PATIENCE, false).await
+        self.find_leader(group, conf, DISCOVERY_TIMEOUT, false).await
     }
 
     /// The same, and goes on asking until there is a leader or the time is over: an election takes a moment.
@@ -56,7 +56,7 @@ impl CliService {
             if !after.is_zero() {
                 self.pause(after).await;
             }
-            let answer = self.ask_for_leader(group, &peer, end.since(clock.now())).await;
+            let answer = self.request_leader(group, &peer, end.since(clock.now())).await;
             (peer, answer)
         };
         let mut asked = Together::new();

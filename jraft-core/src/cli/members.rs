@@ -1,148 +1,201 @@
-//! Asks all members of a group what they know, at the same time.
+//! Collects the status of all members of a group concurrently.
 
 use std::collections::BTreeSet;
 #[cfg(feature = "http")]
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
-use super::leader::PATIENCE;
-use super::service::CliService;
-use super::together::Together;
+use super::leader::DISCOVERY_TIMEOUT;
+use super::service::{CliService, no_leader_known};
+use crate::closure::Rejection;
 use crate::node_status::NodeStatus;
 use crate::report::NodeReport;
+use crate::service::admin::processors::REPORT;
 
-/// What a node says to a tool.
+/// The result of querying one node, as returned by [`CliService::get_member_statuses`].
 #[non_exhaustive]
 #[derive(Clone, Debug)]
 pub struct MemberStatus {
-    /// The node.
+    /// The node that was queried.
     pub peer: PeerId,
-    /// The leader that it knows, or why it names none: see [`CliService::leader_known_to`].
+    /// The leader known to the node, or one of the errors of [`CliService::leader_known_to`].
     pub leader: Result<PeerId, Status>,
-    /// What it says of itself. Nodes of SOFAJRaft cannot.
-    pub status: Option<NodeStatus>,
-    /// All that it knows of how it is. Nodes of SOFAJRaft, and older ones of this library, cannot tell.
+    /// The node's report. `None` if the node is unreachable, denied access or runs SOFAJRaft.
     pub report: Option<Box<NodeReport>>,
-    /// The members of the group, if it leads.
+    /// The group's configuration, if the node is the leader.
     pub members: Option<Configuration>,
-    /// The `EACCES` error, if the caller's certificate may not read the status. The node's health
-    /// is then unknown.
+    /// The `EACCES` error, if the caller may not read the report. The node's health is then
+    /// unknown.
     pub denied: Option<Status>,
 }
 
-/// What the answer of a node tells of its place in the group.
+/// A node's relation to its group, derived from its [`MemberStatus`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState<'a> {
-    /// It leads.
-    Leads,
-    /// It has this leader.
-    Follows(&'a PeerId),
-    /// It belongs to the group, and knows no leader.
-    KnowsNoLeader,
-    /// There is no node of this group. The text may name others.
-    NoNode(&'a str),
-    /// It has not answered, and why.
-    Silent(&'a str),
-    /// It does not tell, and why.
-    Refuses(&'a str),
+    /// The node is the leader.
+    Leader,
+    /// The node follows this leader.
+    Follower(&'a PeerId),
+    /// The node is a member but knows no leader.
+    NoLeader,
+    /// The process at this address has no such node.
+    NotFound(&'a Status),
+    /// The request could not be sent, or timed out.
+    Unreachable(&'a Status),
+    /// The node rejected the request, for example because it is not a member.
+    Rejected(&'a Status),
 }
 
 impl MemberStatus {
-    /// What the node is to the group.
-    pub fn standing(&self) -> MemberState<'_> {
+    pub(crate) fn from_report(peer: PeerId, report: NodeReport) -> Self {
+        let status = &report.status;
+        // The same result as that of a `GetLeader` request.
+        let leader = status.leader.clone().ok_or_else(|| {
+            Rejection::outsider(status).map_or_else(|| no_leader_known(&peer), Status::from)
+        });
+        let members = report.is_leader().then(|| status.conf.clone());
+        Self { peer, leader, report: Some(Box::new(report)), members, denied: None }
+    }
+
+    /// Returns the node's relation to its group.
+    pub fn state(&self) -> MemberState<'_> {
         match &self.leader {
-            Ok(leader) if *leader == self.peer => MemberState::Leads,
-            Ok(leader) => MemberState::Follows(leader),
-            Err(why) => match why.error() {
-                RaftError::EHOSTDOWN | RaftError::ETIMEDOUT => MemberState::Silent(why.message()),
-                RaftError::ENOENT => MemberState::NoNode(why.message()),
-                RaftError::EAGAIN => MemberState::KnowsNoLeader,
-                _ => MemberState::Refuses(why.message()),
+            Ok(leader) if *leader == self.peer => MemberState::Leader,
+            Ok(leader) => MemberState::Follower(leader),
+            Err(error) => match error.error() {
+                RaftError::EHOSTDOWN | RaftError::ETIMEDOUT => MemberState::Unreachable(error),
+                RaftError::ENOENT => MemberState::NotFound(error),
+                RaftError::EAGAIN => MemberState::NoLeader,
+                _ => MemberState::Rejected(error),
             },
         }
     }
 
-    /// Whether it says that it leads.
-    pub fn leads(&self) -> bool {
+    /// Returns the status in the node's report, if there is a report.
+    pub fn status(&self) -> Option<&NodeStatus> {
+        self.report.as_ref().map(|report| &report.status)
+    }
+
+    /// Returns whether the node considers itself the leader.
+    pub fn is_leader(&self) -> bool {
         self.leader.as_ref() == Ok(&self.peer)
     }
 
-    /// Whether it belongs to another group of this name than `leader`.
-    pub(super) fn conflicts_with(&self, leader: &Self) -> bool {
-        let known = self.status.as_ref().zip(leader.status.as_ref());
-        self.leader != leader.leader
-            && known.is_some_and(|(ours, theirs)| ours.cluster_id.conflicts_with(theirs.cluster_id))
+    /// Returns whether the node belongs to a different group than `leader`, despite the same name.
+    /// Such a node may even have the address of a member.
+    pub(super) fn is_in_other_group(&self, leader: &Self) -> bool {
+        if self.leader == leader.leader {
+            return false;
+        }
+        let cluster_id =
+            |member: &Self| Some(member.status()?.cluster_id).filter(|id| id.current != 0);
+        if let (Some(ours), Some(theirs)) = (cluster_id(self), cluster_id(leader)) {
+            return ours.conflicts_with(theirs);
+        }
+        // SOFAJRaft nodes have no cluster ID, so fall back to the configuration.
+        let is_outside = |peer: &PeerId| {
+            leader.members.as_ref().is_some_and(|conf| all_members(conf).all(|other| other != peer))
+        };
+        is_outside(&self.peer) && self.leader.as_ref().is_ok_and(is_outside)
     }
 }
 
 impl CliService {
-    /// Asks the nodes of `conf`, the leaders that they name, and the members that those have. Nodes without a leader name the members that they
-    /// know: perhaps the group has moved on without them. Takes 2 s at most, also if some of them hang. There is an answer for each node; its
-    /// `leader` says if none came.
+    /// Returns the status of the nodes in `conf` and of every member discovered through them.
+    ///
+    /// Discovery follows the leader known to each node, and the configuration of each leader. It
+    /// also follows the configuration of a node without a leader, which may have been removed.
+    ///
+    /// The result has one element per node, starting with those of `conf` in their order. If a node
+    /// did not respond, [`MemberStatus::leader`] holds the error. Takes at most 2 seconds.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn get_member_statuses(
         &self,
         group: &GroupId,
         conf: &Configuration,
     ) -> Vec<MemberStatus> {
-        let end = self.env.clock.now() + PATIENCE;
-        let mut asked = Together::new();
-        let mut known = BTreeSet::new();
-        let mut answers = Vec::new();
-        let mut named: Vec<PeerId> = members_of(conf).cloned().collect();
+        let deadline = self.env.clock.now() + DISCOVERY_TIMEOUT;
+        let mut requests = FuturesUnordered::new();
+        let mut queried = BTreeSet::new();
+        let mut members = Vec::new();
+        let mut discovered: Vec<PeerId> = all_members(conf).cloned().collect();
         loop {
-            for peer in named.drain(..) {
-                if known.insert(peer.clone()) {
-                    asked.add(self.ask_member(group, peer, end));
+            for peer in discovered.drain(..) {
+                if queried.insert(peer.clone()) {
+                    requests.push(self.get_member_status(group, peer, deadline));
                 }
             }
-            let Some(answer) = asked.next().await else { return answers };
-            let members = answer.members.iter().flat_map(members_of);
-            named.extend(answer.leader.iter().chain(members).cloned());
-            let status = answer.status.iter().filter(|_| answer.leader.is_err());
-            named.extend(status.flat_map(|status| members_of(&status.conf)).cloned());
-            answers.push(answer);
+            let Some(member) = requests.next().await else { break };
+            let leaderless = member.status().filter(|_| member.leader.is_err());
+            let confs = member.members.iter().chain(leaderless.map(|status| &status.conf));
+            discovered.extend(member.leader.iter().chain(confs.flat_map(all_members)).cloned());
+            members.push(member);
         }
+        members.sort_by_key(|member| position(conf, &member.peer));
+        members
     }
 
-    /// Asks these nodes, and no others.
+    /// Returns the status of exactly these nodes, without discovery.
     #[cfg(feature = "http")]
     pub(crate) async fn get_statuses_of(
         &self,
         group: &GroupId,
         peers: Vec<PeerId>,
-        within: Duration,
+        timeout: Duration,
     ) -> Vec<MemberStatus> {
-        let end = self.env.clock.now() + within;
-        let mut asked = Together::new();
-        peers.into_iter().for_each(|peer| asked.add(self.ask_member(group, peer, end)));
-        let mut answers = Vec::new();
-        while let Some(answer) = asked.next().await {
-            answers.push(answer);
-        }
-        answers
+        let deadline = self.env.clock.now() + timeout;
+        let request = |peer| self.get_member_status(group, peer, deadline);
+        let requests: FuturesUnordered<_> = peers.into_iter().map(request).collect();
+        requests.collect().await
     }
 
-    async fn ask_member(&self, group: &GroupId, peer: PeerId, end: MonoTime) -> MemberStatus {
-        let left = || end.since(self.env.clock.now());
-        let (leader, status, report) = tokio::join!(
-            self.ask_for_leader(group, &peer, left()),
-            self.ask_for_status(group, &peer, left()),
-            self.ask_for_report(group, &peer, left())
-        );
-        let report = report.ok().map(Box::new);
-        let denied = status.as_ref().err().filter(|why| why.is(RaftError::EACCES)).cloned();
-        let mut answer =
-            MemberStatus { peer, leader, status: status.ok(), report, members: None, denied };
-        if answer.leads() {
-            let members = self.ask_for_members(group, &answer.peer, false, left()).await;
-            answer.members = members.ok();
+    /// Takes one RPC, unless the node provides no report.
+    async fn get_member_status(
+        &self,
+        group: &GroupId,
+        peer: PeerId,
+        deadline: MonoTime,
+    ) -> MemberStatus {
+        let remaining = || deadline.since(self.env.clock.now());
+        let error = match self.query(REPORT, group, &peer, remaining()).await {
+            Ok(report) => return MemberStatus::from_report(peer, report),
+            Err(error) => error,
+        };
+        let denied = error.is(RaftError::EACCES).then(|| error.clone());
+        // SOFAJRaft nodes, and nodes that deny the report, still serve `GetLeader` and `GetPeers`.
+        let leader = if error.is(RaftError::EHOSTDOWN) || remaining().is_zero() {
+            Err(error)
+        } else {
+            self.request_leader(group, &peer, remaining()).await
+        };
+        let mut member = MemberStatus { peer, leader, report: None, members: None, denied };
+        if member.is_leader() {
+            let members = self.request_members(group, &member.peer, false, remaining()).await;
+            member.members = members.ok();
         }
-        answer
+        member
     }
 }
 
-pub(super) fn members_of(conf: &Configuration) -> impl Iterator<Item = &PeerId> {
+/// Returns the leader of the first node whose leader confirms its role. The order matters if the
+/// nodes belong to several groups with the same name.
+pub(super) fn confirmed_leader(members: &[MemberStatus]) -> Option<&MemberStatus> {
+    let mut claimed = members.iter().filter_map(|member| member.leader.as_ref().ok());
+    claimed
+        .find_map(|peer| members.iter().find(|member| member.peer == *peer && member.is_leader()))
+}
+
+/// Returns the voters, then the learners.
+pub(super) fn all_members(conf: &Configuration) -> impl Iterator<Item = &PeerId> {
     conf.peers().iter().chain(conf.learners())
+}
+
+/// Returns a sort key that orders peers as in `conf`, with non-members last.
+pub(super) fn position(conf: &Configuration, peer: &PeerId) -> usize {
+    all_members(conf).position(|member| member == peer).unwrap_or(usize::MAX)
 }

@@ -1,4 +1,5 @@
-//! Administers groups from outside, over the network (`com.alipay.sofa.jraft.CliService`, `RouteTable`).
+//! The client side of group administration: SOFAJRaft's `CliService` and `RouteTable`, plus
+//! member statuses, flight records and the state hash check.
 
 mod hash_check;
 mod leader;
@@ -10,15 +11,14 @@ mod route;
 mod service;
 mod together;
 
-pub(crate) use hash_check::{
-    BEGIN, Digests, HashChecker, SHOW, compare_request_name, read_difference, write_digests,
-    write_progress,
-};
 pub use hash_check::{HashCheck, StateHash};
+pub(crate) use hash_check::{
+    HashCheckRequest, HashChecker, HashProgress, StateHashes, hash_check_rpc_name,
+};
 pub use members::{MemberState, MemberStatus};
-pub use overview::{LeaderLoad, MemberRow, Overview};
+pub use overview::{LeaderLoad, MemberRole, MemberRow, Membership, Overview};
 #[cfg(feature = "http")]
-pub(crate) use overview::{in_words, work};
+pub(crate) use overview::{format_duration, leader_load};
 pub use records::MemberRecords;
 pub use route::RouteTable;
 pub use service::CliService;

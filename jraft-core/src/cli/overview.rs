@@ -1,223 +1,362 @@
-//! `Overview`: how a group is, made of what its members say. The status page and `jraft-admin top` show it.
+//! Assesses the health of a group from the statuses of its members.
+//!
+//! `jraft-admin status`, `jraft-admin top` and the status page all display an [`Overview`], so they
+//! agree on what is unhealthy.
 
+#![allow(missing_docs, reason = "view models, hidden from the public documentation")]
+
+use std::fmt;
 use std::time::Duration;
 
 use jraft_spi::GroupId;
 use jraft_spi::metrics::HistogramSnapshot;
 use serde::Serialize;
 
-use super::members::{MemberState, MemberStatus, members_of};
-use crate::report::{NodeReport, PeerReport};
+use super::members::{MemberState, MemberStatus, confirmed_leader, position};
+use crate::report::NodeReport;
 
-/// How a group is.
+/// The maximum tolerated difference from the median clock. It exceeds the time needed to collect
+/// the reports.
+const MAX_CLOCK_SKEW_SECS: i64 = 10;
+
+const OTHER_GROUP_WARNING: &str = "writes to one group are missing from the other; \
+    see \"Two groups of one name\" in docs/operations.md";
+
+/// The health of a group.
 #[non_exhaustive]
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Overview {
-    /// The group.
     pub group: String,
-    /// In a sentence or two: who leads, and what may fail.
+    /// The leader and the failure tolerance, in one or two sentences.
     pub summary: String,
-    /// Whether a person should do something.
+    /// Whether there is no leader or some member is unhealthy.
     pub unhealthy: bool,
-    /// The leader, if there is one.
     pub leader: Option<String>,
-    /// Its term.
+    /// The leader's term, or 0 if unknown.
     pub term: u64,
-    /// The members, and those that were asked and are none.
+    /// The members in configuration order, then any other reachable nodes.
     pub members: Vec<MemberRow>,
-    /// What the leader did since the last look, or since it was started.
-    pub work: LeaderLoad,
-    /// What the leader said, for the next look.
+    pub load: LeaderLoad,
+    /// The leader's report, which is the baseline for the next overview's rates.
     #[serde(skip)]
     pub report: Option<Box<NodeReport>>,
 }
 
-/// One member in an [`Overview`].
+/// One node in an [`Overview`]. A value is `None` if the report that contains it is unavailable.
 #[non_exhaustive]
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct MemberRow {
-    /// Its peer id.
     pub peer: String,
-    /// `leads`, `follows`, `learns`, or what it is otherwise.
-    pub role: String,
-    /// Whether a person should look after it.
+    pub kind: Membership,
+    pub role: MemberRole,
+    pub reachable: bool,
+    /// Whether the node needs the operator's attention.
     pub unhealthy: bool,
-    /// Entries that it lacks, as the leader says.
+    /// The leader known to this node.
+    pub leader: Option<String>,
+    pub term: Option<u64>,
+    pub last_log_index: Option<u64>,
+    pub last_log_term: Option<u64>,
+    pub applied: Option<u64>,
+    /// The index at which the state machine halted.
+    pub halted_at: Option<u64>,
+    /// Replication lag in entries, from the leader's report.
     pub lag: Option<u64>,
-    /// Since the leader heard it last.
+    /// Time since the leader last received a response from this node.
     pub last_contact_ms: Option<u64>,
-    /// The shortest recent way from the leader and back.
+    /// The minimum recent round-trip time from the leader.
     pub round_trip_us: Option<u64>,
-    /// 99 of 100 syncs took no longer.
-    pub sync_p99_us: Option<u64>,
-    /// 99 of 100 batches were applied within this time.
+    pub fsync_p99_us: Option<u64>,
+    /// The p99 duration of applying one batch.
     pub apply_p99_us: Option<u64>,
-    /// Commands that wait to be taken in.
-    pub waiting: Option<u64>,
-    /// The version of its program's jraft.
+    /// The length of the proposal queue.
+    pub queued: Option<u64>,
+    /// The version of this library.
     pub version: Option<String>,
-    /// What is wrong with it.
-    pub troubles: Vec<String>,
+    pub app_version: Option<u32>,
+    pub warnings: Vec<String>,
 }
 
-/// What a leader does.
+/// A node's place in the leader's configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Membership {
+    Voter,
+    Learner,
+    NonMember,
+    /// The node belongs to another group with the same name.
+    OtherGroup,
+    /// The leader's configuration is unavailable.
+    Unknown,
+}
+
+/// The role shown for a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberRole {
+    Leader,
+    Follower,
+    Learner,
+    NoLeader,
+    NotFound,
+    Unreachable,
+    Rejected,
+}
+
+impl fmt::Display for Membership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Voter => "voter",
+            Self::Learner => "learner",
+            Self::NonMember => "not a member",
+            Self::OtherGroup => "another group with the same name",
+            Self::Unknown => "unknown",
+        })
+    }
+}
+
+impl fmt::Display for MemberRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Learner => "learner",
+            Self::NoLeader => "no leader",
+            Self::NotFound => "not found",
+            Self::Unreachable => "unreachable",
+            Self::Rejected => "request rejected",
+        })
+    }
+}
+
+/// The leader's load since the previous overview, or since its start.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct LeaderLoad {
-    /// Entries committed each second.
     pub commits_per_s: Option<f64>,
-    /// 99 of 100 commands were answered within this time.
     pub proposal_p99_us: Option<u64>,
-    /// 99 of 100 syncs took no longer.
-    pub sync_p99_us: Option<u64>,
-    /// Commands that wait to be taken in.
-    pub waiting: Option<u64>,
+    pub fsync_p99_us: Option<u64>,
+    /// The length of the proposal queue.
+    pub queued: Option<u64>,
 }
 
 impl Overview {
-    /// Sums up what the members have answered. With `before`, rates are those since that look.
-    pub fn new(group: &GroupId, answers: &[MemberStatus], before: Option<&Self>) -> Self {
-        let leader = answers.iter().find(|answer| answer.leads());
-        // The caller may still name a node that was replaced and is gone. The group does not need it.
-        let now = leader.and_then(|leader| leader.members.as_ref());
-        let is_gone = |answer: &MemberStatus| {
-            matches!(answer.standing(), MemberState::Silent(_))
-                && now.is_some_and(|now| members_of(now).all(|peer| *peer != answer.peer))
-        };
-        let answers: Vec<_> = answers.iter().filter(|answer| !is_gone(answer)).collect();
+    /// Assesses the group. Rates are relative to `previous`. If the nodes belong to several groups
+    /// with the same name, the first one that has a leader determines the group.
+    pub fn new(group: &GroupId, statuses: &[MemberStatus], previous: Option<&Self>) -> Self {
+        let leader = confirmed_leader(statuses);
+        let conf = leader.and_then(|leader| leader.members.as_ref());
+        let mut statuses: Vec<_> = statuses.iter().collect();
+        statuses
+            .sort_by_key(|member| (conf.map(|conf| position(conf, &member.peer)), &member.peer));
+        let clocks = statuses.iter().filter_map(|member| Some(member.report.as_ref()?.wall_ms));
+        let median_ms = median_clock(clocks.collect());
+        let mut members: Vec<_> =
+            statuses.iter().map(|member| MemberRow::new(member, leader, median_ms)).collect();
+        // The caller's list may still include a node that was removed and then stopped.
+        members.retain(|row| row.reachable || row.kind != Membership::NonMember);
         let report = leader.and_then(|leader| leader.report.clone());
-        let earlier = before.and_then(|before| before.report.as_deref());
-        let mut members: Vec<MemberRow> =
-            answers.iter().map(|answer| row(answer, report.as_deref())).collect();
-        for (member, answer) in members.iter_mut().zip(&answers) {
-            if leader.is_some_and(|leader| answer.conflicts_with(leader)) {
-                member.role = OTHER_GROUP.to_owned();
-                member.unhealthy = true;
-                member.troubles.push(OTHER_GROUP_ADVICE.to_owned());
-            }
-        }
-        members.sort_by(|one, other| one.peer.cmp(&other.peer));
-        let mut overview = Self {
+        let baseline = previous.and_then(|previous| previous.report.as_deref());
+        Self {
             group: group.to_string(),
+            summary: match leader {
+                Some(leader) => summary_with_leader(leader, &members),
+                None => summary_without_leader(&members),
+            },
+            unhealthy: leader.is_none() || members.iter().any(|row| row.unhealthy),
             leader: leader.map(|leader| leader.peer.to_string()),
-            term: report.as_ref().map_or(0, |report| report.term),
-            work: report.as_deref().map(|now| work(now, earlier)).unwrap_or_default(),
-            unhealthy: leader.is_none() || members.iter().any(|member| member.unhealthy),
+            term: report.as_ref().map_or(0, |report| report.status.term.0),
             members,
+            load: report.as_deref().map(|report| leader_load(report, baseline)).unwrap_or_default(),
             report,
-            ..Self::default()
-        };
-        overview.summary = overview.sum_up();
-        overview
-    }
-
-    fn sum_up(&self) -> String {
-        let count = self.members.len();
-        let silent = self.members.iter().filter(|member| member.role == SILENT).count();
-        let answer = match silent {
-            0 if count == 1 => "It is the only member.".to_owned(),
-            0 => format!("All {count} members answer"),
-            _ => format!("{} of {count} members answer", count - silent),
-        };
-        let Some(leader) = &self.leader else {
-            let why = self.members.iter().flat_map(|member| &member.troubles).next();
-            let why = why.map_or_else(String::new, |why| format!(" {why}"));
-            return format!("Nobody leads. {answer}.{why}");
-        };
-        let Some(report) = &self.report else { return format!("{leader} leads. {answer}.") };
-        let since = in_words(Duration::from_millis(report.leader_age_ms));
-        let leads = format!("{leader} has led term {} for {since}.", report.term);
-        let others = self.members.iter().filter(|member| member.role == OTHER_GROUP);
-        let others: Vec<&str> = others.map(|member| member.peer.as_str()).collect();
-        if !others.is_empty() {
-            return format!(
-                "{leads} THERE ARE TWO GROUPS OF THIS NAME: {} does not belong to this one.",
-                others.join(", ")
-            );
-        }
-        match report.spare_voters {
-            _ if count == 1 => format!("{leads} {answer}"),
-            Some(0) => format!("{leads} {answer}: the next loss stops the group."),
-            Some(1) => format!("{leads} {answer}; one may be lost."),
-            Some(spare) => format!("{leads} {answer}; {spare} may be lost."),
-            None => format!("{leads} {answer}."),
         }
     }
 }
 
-const SILENT: &str = "does not answer";
-const OTHER_GROUP: &str = "belongs to another group of this name";
-const OTHER_GROUP_ADVICE: &str = "What clients write there is missing here, and the reverse: see \"Two groups of one name\" in docs/operations.md";
+impl MemberRow {
+    fn new(member: &MemberStatus, leader: Option<&MemberStatus>, median_ms: Option<u64>) -> Self {
+        let peer = member.peer.to_string();
+        let (report, status) = (member.report.as_deref(), member.status());
+        let progress = leader.and_then(|leader| {
+            leader.report.as_ref()?.peers.iter().find(|other| other.peer == peer)
+        });
+        let kind = membership(member, leader);
+        let role = match member.state() {
+            MemberState::Leader => MemberRole::Leader,
+            MemberState::Follower(_) if kind == Membership::Learner => MemberRole::Learner,
+            MemberState::Follower(_) => MemberRole::Follower,
+            MemberState::NoLeader => MemberRole::NoLeader,
+            MemberState::NotFound(_) => MemberRole::NotFound,
+            MemberState::Unreachable(_) => MemberRole::Unreachable,
+            MemberState::Rejected(_) => MemberRole::Rejected,
+        };
+        let mut warnings = warnings(member, leader, median_ms);
+        if kind == Membership::OtherGroup {
+            warnings.push(OTHER_GROUP_WARNING.to_owned());
+        }
+        let follows_leader =
+            member.leader.is_ok() && leader.is_none_or(|leader| member.leader == leader.leader);
+        Self {
+            kind,
+            role,
+            reachable: role != MemberRole::Unreachable,
+            // The group does not depend on a non-member.
+            unhealthy: kind != Membership::NonMember && !(follows_leader && warnings.is_empty()),
+            leader: member.leader.as_ref().ok().map(ToString::to_string),
+            term: status.map(|status| status.term.0),
+            last_log_index: status.map(|status| status.last_log.index.0),
+            last_log_term: status.map(|status| status.last_log.term.0),
+            applied: status.map(|status| status.applied.0),
+            halted_at: status.and_then(|status| Some(status.halted.as_ref()?.index.0)),
+            lag: progress.map(|progress| progress.lag),
+            last_contact_ms: progress.map(|progress| progress.last_contact_ms),
+            round_trip_us: progress.and_then(|progress| progress.round_trip_us),
+            fsync_p99_us: report.and_then(|report| p99_us(&report.log.fsync)),
+            apply_p99_us: report.and_then(|report| p99_us(&report.proposals.apply)),
+            queued: report.map(|report| report.proposals.queued),
+            version: report.map(|report| report.version.clone()),
+            app_version: report.map(|report| report.app_version).filter(|version| *version > 0),
+            warnings,
+            peer,
+        }
+    }
 
-fn row(answer: &MemberStatus, leader: Option<&NodeReport>) -> MemberRow {
-    let peer = answer.peer.to_string();
-    let report = answer.report.as_deref();
-    let known = leader.and_then(|leader| leader.peers.iter().find(|known| known.peer == peer));
-    let learns = leader.is_some_and(|leader| leader.learners.contains(&peer));
-    let (role, trouble) = match answer.standing() {
-        MemberState::Leads => ("leads", None),
-        MemberState::Follows(_) if learns => ("learns", None),
-        MemberState::Follows(_) => ("follows", None),
-        MemberState::KnowsNoLeader => ("knows no leader", None),
-        MemberState::NoNode(_) => ("has no node of this group", None),
-        MemberState::Silent(why) => (SILENT, Some(why.to_owned())),
-        MemberState::Refuses(why) => ("refuses to answer", Some(why.to_owned())),
+    /// Returns the text of the role column. A node outside the group shows its membership instead.
+    pub fn label(&self) -> String {
+        match self.kind {
+            Membership::NonMember | Membership::OtherGroup => self.kind.to_string(),
+            _ => self.role.to_string(),
+        }
+    }
+}
+
+fn membership(member: &MemberStatus, leader: Option<&MemberStatus>) -> Membership {
+    let Some(leader) = leader else { return Membership::Unknown };
+    match &leader.members {
+        _ if member.is_in_other_group(leader) => Membership::OtherGroup,
+        Some(conf) if conf.contains(&member.peer) => Membership::Voter,
+        Some(conf) if conf.is_learner(&member.peer) => Membership::Learner,
+        Some(_) => Membership::NonMember,
+        None => Membership::Unknown,
+    }
+}
+
+fn warnings(
+    member: &MemberStatus,
+    leader: Option<&MemberStatus>,
+    median_ms: Option<u64>,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let MemberState::NotFound(error)
+    | MemberState::Unreachable(error)
+    | MemberState::Rejected(error) = member.state()
+    {
+        warnings.push(error.message().to_owned());
+    }
+    warnings
+        .extend(member.denied.iter().map(|error| format!("status denied: {}", error.message())));
+    let leader = leader.and_then(MemberStatus::status);
+    if leader.is_some_and(|leader| leader.awaiting_readmission.contains(&member.peer)) {
+        warnings.push("lost its data; excluded from the quorum until readmitted".to_owned());
+    }
+    if let Some(report) = &member.report {
+        warnings.extend(report.warnings.iter().cloned());
+        warnings.extend(median_ms.and_then(|median_ms| clock_warning(report.wall_ms, median_ms)));
+    }
+    warnings
+}
+
+/// Returns `None` for fewer than three clocks, because the wrong one cannot be identified.
+fn median_clock(mut clocks_ms: Vec<u64>) -> Option<u64> {
+    clocks_ms.sort_unstable();
+    (clocks_ms.len() > 2).then(|| clocks_ms[clocks_ms.len() / 2])
+}
+
+/// Group time is the median of the members' clocks, so one wrong clock is harmless. It is reported
+/// so that it can be fixed before a second one goes wrong.
+fn clock_warning(clock_ms: u64, median_ms: u64) -> Option<String> {
+    let skew = clock_ms.wrapping_sub(median_ms).cast_signed() / 1000;
+    let direction = if skew < 0 { "slow" } else { "fast" };
+    (skew.abs() > MAX_CLOCK_SKEW_SECS)
+        .then(|| format!("clock is {} s {direction} relative to the other members", skew.abs()))
+}
+
+fn reachable_count(rows: &[MemberRow]) -> String {
+    let members = || rows.iter().filter(|row| row.kind != Membership::NonMember);
+    let reachable = members().filter(|row| row.reachable).count();
+    format!("{reachable} of {} members reachable", members().count())
+}
+
+fn summary_with_leader(leader: &MemberStatus, rows: &[MemberRow]) -> String {
+    let (peer, report) = (&leader.peer, leader.report.as_deref());
+    let tenure = report.map_or_else(String::new, |report| {
+        let age = format_duration(Duration::from_millis(report.leader_age_ms));
+        format!(" (term {}, for {age})", report.status.term)
+    });
+    let others = rows.iter().filter(|row| row.kind == Membership::OtherGroup);
+    let others: Vec<&str> = others.map(|row| row.peer.as_str()).collect();
+    let reachable = reachable_count(rows);
+    let health = match report.and_then(|report| report.failure_tolerance) {
+        _ if !others.is_empty() => {
+            format!("SPLIT BRAIN: a second group with this name includes {}", others.join(", "))
+        }
+        Some(0) if rows.len() > 1 => format!("{reachable}; one more failure loses the quorum"),
+        Some(1) => format!("{reachable}; tolerates 1 failure"),
+        Some(failures @ 2..) => format!("{reachable}; tolerates {failures} failures"),
+        _ => reachable,
     };
-    let told = report.map(|report| report.troubles.clone()).unwrap_or_default();
-    let denied = answer.denied.as_ref().map(|why| format!("status denied: {}", why.message()));
-    let troubles: Vec<String> = trouble.into_iter().chain(denied).chain(told).collect();
-    let p99 = |times: &HistogramSnapshot| times.quantile(0.99).map(micros);
-    MemberRow {
-        unhealthy: answer.leader.is_err() || !troubles.is_empty(),
-        role: role.to_owned(),
-        lag: known.map(|known: &PeerReport| known.lag),
-        last_contact_ms: known.map(|known| known.last_contact_ms),
-        round_trip_us: known.and_then(|known| known.round_trip_us),
-        sync_p99_us: report.and_then(|report| p99(&report.log.sync)),
-        apply_p99_us: report.and_then(|report| p99(&report.proposals.apply)),
-        waiting: report.map(|report| report.proposals.waiting),
-        version: report.map(|report| report.version.clone()),
-        troubles,
-        peer,
-    }
+    format!("Leader is {peer}{tenure}. {health}.")
 }
 
-/// What a node did between two of its reports. Without an earlier one: since its start.
-pub(crate) fn work(now: &NodeReport, earlier: Option<&NodeReport>) -> LeaderLoad {
-    let since_start = NodeReport::default();
-    let is_same =
-        |earlier: &&NodeReport| earlier.node == now.node && earlier.uptime_ms < now.uptime_ms;
-    let earlier = earlier.filter(is_same);
-    let then = earlier.unwrap_or(&since_start);
-    let seconds = (now.uptime_ms - then.uptime_ms) as f64 / 1000.0;
-    let commits = now.log.committed.saturating_sub(then.log.committed) as f64;
-    let p99 = |now: &HistogramSnapshot, then: &HistogramSnapshot| {
-        now.since(then).quantile(0.99).map(micros)
+fn summary_without_leader(rows: &[MemberRow]) -> String {
+    let mut reachable = rows.iter().filter(|row| row.reachable).peekable();
+    if reachable.peek().is_some() && reachable.all(|row| row.role == MemberRole::NotFound) {
+        return "No node of this group found. Check the group name and the addresses.".to_owned();
+    }
+    // The leader may be unreachable only from here, for example because of a stale DNS entry.
+    let unreachable_leader = rows.iter().find_map(|follower| {
+        let leader = follower.leader.as_ref()?;
+        rows.iter()
+            .any(|row| row.peer == *leader && !row.reachable)
+            .then(|| format!("{} follows {leader}, which is unreachable from here", follower.peer))
+    });
+    format!("{}. {}.", unreachable_leader.as_deref().unwrap_or("No leader"), reachable_count(rows))
+}
+
+/// Returns a node's load since `baseline`, or since its start if `baseline` is missing or comes
+/// from another node or an earlier run.
+pub(crate) fn leader_load(report: &NodeReport, baseline: Option<&NodeReport>) -> LeaderLoad {
+    let baseline = baseline.filter(|baseline| {
+        baseline.status.id == report.status.id && baseline.uptime_ms < report.uptime_ms
+    });
+    let p99 = |histogram: fn(&NodeReport) -> &HistogramSnapshot| match baseline {
+        Some(baseline) => p99_us(&histogram(report).since(histogram(baseline))),
+        None => p99_us(histogram(report)),
     };
     LeaderLoad {
-        // The log may be older than the node.
-        commits_per_s: earlier.map(|_| commits / seconds),
-        proposal_p99_us: p99(&now.proposals.total, &then.proposals.total),
-        sync_p99_us: p99(&now.log.sync, &then.log.sync),
-        waiting: Some(now.proposals.waiting),
+        // Needs a baseline, because the commit index does not start at 0 after a restart.
+        commits_per_s: baseline.map(|baseline| {
+            let commits = report.log.committed.saturating_sub(baseline.log.committed);
+            commits as f64 * 1000.0 / (report.uptime_ms - baseline.uptime_ms) as f64
+        }),
+        proposal_p99_us: p99(|report| &report.proposals.total),
+        fsync_p99_us: p99(|report| &report.log.fsync),
+        queued: Some(report.proposals.queued),
     }
 }
 
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+fn p99_us(histogram: &HistogramSnapshot) -> Option<u64> {
+    histogram.quantile(0.99).map(|p99| u64::try_from(p99.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// As people say it: `41 ms`, `12 s`, `4 minutes`.
-pub(crate) fn in_words(time: Duration) -> String {
-    let count = |number: u64, unit: &str| {
-        if number == 1 { format!("1 {unit}") } else { format!("{number} {unit}s") }
-    };
-    match time.as_secs() {
-        0 => format!("{} ms", time.as_millis()),
+/// Formats a duration in a single unit: `41 ms`, `12 s`, `4 minutes`.
+pub(crate) fn format_duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        0 => format!("{} ms", duration.as_millis()),
         seconds @ 1..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => count(seconds / 60, "minute"),
-        seconds @ 7200..172_800 => count(seconds / 3600, "hour"),
-        seconds => count(seconds / 86_400, "day"),
+        seconds @ 120..7200 => format!("{} minutes", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} hours", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
     }
 }
 
@@ -226,44 +365,75 @@ mod tests {
     use jraft_spi::{ClusterId, RaftError, Status};
 
     use super::*;
-    use crate::node_status::NodeStatus;
 
-    fn answer(peer: &str, leader: &str, own: u64) -> MemberStatus {
-        let mut status = NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap());
-        status.cluster_id = ClusterId { current: own, parent: 0 };
-        MemberStatus {
-            peer: peer.parse().unwrap(),
-            leader: Ok(leader.parse().unwrap()),
-            status: Some(status),
-            report: Some(Box::default()),
-            members: None,
-            denied: None,
-        }
+    /// Returns the statuses of a healthy group `a:1,b:1,c:1` whose leader is `a:1`.
+    fn healthy() -> [MemberStatus; 3] {
+        ["a:1", "b:1", "c:1"].map(|peer| member(peer, "a:1", 1))
+    }
+
+    fn member(peer: &str, leader: &str, cluster_id: u64) -> MemberStatus {
+        let mut report = NodeReport::for_test(peer);
+        report.status.cluster_id = ClusterId { current: cluster_id, parent: 0 };
+        report.status.leader = Some(leader.parse().unwrap());
+        report.status.conf = "a:1,b:1,c:1".parse().unwrap();
+        report.wall_ms = 1_000_000;
+        MemberStatus::from_report(peer.parse().unwrap(), report)
+    }
+
+    fn assess(statuses: &[MemberStatus]) -> Overview {
+        Overview::new(&"g".parse().unwrap(), statuses, None)
+    }
+
+    fn unhealthy(statuses: &[MemberStatus]) -> Vec<String> {
+        let overview = assess(statuses);
+        let rows = overview.members.into_iter().filter(|row| row.unhealthy);
+        let peers: Vec<_> = rows.map(|row| row.peer).collect();
+        assert_eq!(overview.unhealthy, !peers.is_empty());
+        peers
     }
 
     #[test]
-    fn two_groups_of_one_name_are_shown() {
-        let answers = [answer("a:1", "a:1", 1), answer("b:1", "a:1", 1), answer("c:1", "c:1", 2)];
-        let group = "g".parse().unwrap();
-        let overview = Overview::new(&group, &answers, None);
-        assert!(overview.unhealthy && overview.summary.contains("c:1 does not belong"));
-        let roles: Vec<&str> = overview.members.iter().map(|member| member.role.as_str()).collect();
-        assert_eq!(roles, ["leads", "follows", OTHER_GROUP]);
-        let one = Overview::new(&group, &answers[..2], None);
-        assert!(!one.unhealthy, "{one:?}");
+    fn detects_two_groups_with_the_same_name() {
+        let mut statuses = healthy();
+        assert!(unhealthy(&statuses).is_empty());
+        statuses[2] = member("c:1", "c:1", 2);
+        assert_eq!(unhealthy(&statuses), ["c:1"]);
+        let overview = assess(&statuses);
+        assert_eq!(overview.members[2].kind, Membership::OtherGroup);
+        assert!(overview.summary.contains("SPLIT BRAIN"), "{}", overview.summary);
     }
 
     #[test]
-    fn a_silent_node_counts_only_while_it_is_a_member() {
-        let mut answers = [answer("a:1", "a:1", 1), answer("b:1", "a:1", 1)];
-        answers[1].leader = Err(Status::new(RaftError::EHOSTDOWN, "nobody listens"));
-        let look = |members: &str, mut answers: [MemberStatus; 2]| {
-            answers[0].members = Some(members.parse().unwrap());
-            Overview::new(&"g".parse().unwrap(), &answers, None)
+    fn unreachable_node_is_unhealthy_only_while_it_is_a_member() {
+        let mut statuses = healthy();
+        statuses[2].leader = Err(Status::new(RaftError::EHOSTDOWN, "connection refused"));
+        assert_eq!(unhealthy(&statuses), ["c:1"]);
+        statuses[0].members = Some("a:1,b:1".parse().unwrap());
+        assert!(unhealthy(&statuses).is_empty());
+        assert_eq!(assess(&statuses).members.len(), 2);
+    }
+
+    #[test]
+    fn voter_awaiting_readmission_is_unhealthy() {
+        let mut statuses = healthy();
+        let leader = &mut statuses[0].report.as_mut().unwrap().status;
+        leader.awaiting_readmission.push("b:1".parse().unwrap());
+        assert_eq!(unhealthy(&statuses), ["b:1"]);
+    }
+
+    #[test]
+    fn clock_far_from_the_median_is_unhealthy() {
+        let with_clock = |wall_ms| {
+            let mut statuses = healthy();
+            statuses[1].report.as_mut().unwrap().wall_ms = wall_ms;
+            statuses
         };
-        let missed = look("a:1,b:1", answers.clone());
-        assert!(missed.unhealthy && missed.members.len() == 2, "{missed:?}");
-        let replaced = look("a:1,c:1", answers);
-        assert!(!replaced.unhealthy && replaced.members.len() == 1, "{replaced:?}");
+        assert!(unhealthy(&with_clock(1_009_000)).is_empty());
+        for (wall_ms, warning) in [(1_060_000, "is 60 s fast"), (970_000, "is 30 s slow")] {
+            let statuses = with_clock(wall_ms);
+            assert_eq!(unhealthy(&statuses), ["b:1"]);
+            assert!(assess(&statuses).members[1].warnings[0].contains(warning));
+            assert!(unhealthy(&statuses[..2]).is_empty(), "two clocks have no median");
+        }
     }
 }

@@ -1,109 +1,100 @@
-//! Asks all members of a group what they remember, and makes one time of their clocks.
+//! Collects the flight records of all members and converts their timestamps to the local clock.
 
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::env::MonoTime;
-use jraft_spi::rpc::UserMessage;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
-use serde::de::DeserializeOwned;
 
-use super::leader::PATIENCE;
-use super::members::members_of;
+use super::leader::DISCOVERY_TIMEOUT;
+use super::members::confirmed_leader;
 use super::service::CliService;
-use super::together::Together;
 use crate::explain::Record;
 use crate::report::in_millis;
-use crate::service::{clock_request, read_told, records_request};
+use crate::service::admin::processors::{CLOCK, RECORDS};
 
-/// So often a member is asked for its clock. The quickest answer tells it best.
-const LOOKS: u32 = 5;
-/// A member that has told its clock lives. What it remembers may be long, and its link slow.
-const FOR_RECORDS: Duration = Duration::from_secs(5);
+/// The number of clock samples per member. The one with the shortest round trip is used.
+const CLOCK_SAMPLES: u32 = 5;
+/// Timeout for downloading the records. The member is known to be alive by then, but the response
+/// may be large and the link slow.
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(5);
 
-const OTHER_GROUP: &str = "it belongs to another group of this name. See \"Two groups of one name\" in docs/operations.md";
+const OTHER_GROUP: &str = "it belongs to another group with the same name; \
+    see \"Two groups of one name\" in docs/operations.md";
 
-/// What a member remembers.
+/// The flight records of one member, as returned by [`CliService::get_records`].
 #[non_exhaustive]
 #[derive(Clone, Debug)]
 pub struct MemberRecords {
     /// The member.
     pub peer: PeerId,
-    /// Its records, by the clock of this machine. ENOENT: it has none, since it runs SOFAJRaft or an older version. EINVAL: it belongs to another
-    /// group of this name, whose leaders explain nothing here.
+    /// Its records, with timestamps converted to the local clock.
+    ///
+    /// The error is `ENOENT` if the member runs SOFAJRaft, which has no flight recorder, and
+    /// `EINVAL` if it belongs to another group with the same name.
     pub records: Result<Vec<Record>, Status>,
 }
 
 impl CliService {
-    /// Asks the nodes of `conf`, and the members that they know, what they remember: see [`explain`](crate::admin::explain). Takes 4 s at most if some of
-    /// them hang, and 5 s more over slow links.
+    /// Returns the flight records of the nodes in `conf` and of every member discovered through
+    /// them, sorted by peer ID. Pass the records to [`explain`](crate::admin::explain).
+    ///
+    /// Takes at most 4 seconds if members hang, and up to 5 seconds more over slow links.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn get_records(&self, group: &GroupId, conf: &Configuration) -> Vec<MemberRecords> {
         let members = self.get_member_statuses(group, conf).await;
-        let end = self.env.clock.now() + PATIENCE;
-        let mut asked = Together::new();
-        let of = |peer: &PeerId| members.iter().find(|member| member.peer == *peer);
-        let known = members_of(conf).filter_map(|peer| of(peer)?.leader.as_ref().ok());
-        let leader = known.filter_map(of).find(|member| member.leads());
+        let deadline = self.env.clock.now() + DISCOVERY_TIMEOUT;
+        let leader = confirmed_leader(&members);
+        let requests = FuturesUnordered::new();
         for member in &members {
             let peer = member.peer.clone();
-            let is_foreign = leader.is_some_and(|leader| member.conflicts_with(leader));
-            asked.add(async move {
+            let is_foreign = leader.is_some_and(|leader| member.is_in_other_group(leader));
+            requests.push(async move {
                 let records = match is_foreign {
                     true => Err(Status::new(RaftError::EINVAL, OTHER_GROUP)),
-                    false => self.records_of(group, &peer, end).await,
+                    false => self.request_records(group, &peer, deadline).await,
                 };
                 MemberRecords { peer, records }
             });
         }
-        let mut told = Vec::new();
-        while let Some(member) = asked.next().await {
-            told.push(member);
-        }
-        told.sort_by(|a, b| a.peer.cmp(&b.peer));
-        told
+        let mut results: Vec<MemberRecords> = requests.collect().await;
+        results.sort_by(|a, b| a.peer.cmp(&b.peer));
+        results
     }
 
-    async fn records_of(
+    async fn request_records(
         &self,
         group: &GroupId,
         peer: &PeerId,
-        end: MonoTime,
+        deadline: MonoTime,
     ) -> Result<Vec<Record>, Status> {
         let mut best = (Duration::MAX, 0);
-        for look in 0..LOOKS {
-            let asked = self.env.clock.now();
-            // Over a slow link one look must do.
-            if look > 0 && asked + PATIENCE / 2 > end {
+        for sample in 0..CLOCK_SAMPLES {
+            let start = self.env.clock.now();
+            // On a slow link, settle for fewer samples.
+            if sample > 0 && start + DISCOVERY_TIMEOUT / 2 > deadline {
                 break;
             }
-            let here = self.env.wall_ms();
-            let there: u64 = self.told(peer, clock_request(group, peer), end).await?;
-            let took = self.env.clock.now().since(asked);
-            // The member looked at its clock in the middle of that time, or half of it away from there.
-            let middle = here.saturating_add(in_millis(took / 2));
-            best = best.min((took, ahead(middle, there)));
+            let local_ms = self.env.wall_ms();
+            let remote_ms: u64 = self.query(CLOCK, group, peer, deadline.since(start)).await?;
+            let round_trip = self.env.clock.now().since(start);
+            // Assume that the member read its clock halfway. The error is at most half a round trip.
+            let midpoint_ms = local_ms.saturating_add(in_millis(round_trip / 2));
+            best = best.min((round_trip, clock_offset(midpoint_ms, remote_ms)));
         }
-        let end = self.env.clock.now() + FOR_RECORDS;
-        let records: Vec<Record> = self.told(peer, records_request(group, peer), end).await?;
-        let moved =
-            |record: Record| Record { at: record.at.saturating_add_signed(best.1), ..record };
-        Ok(records.into_iter().map(moved).collect())
-    }
-
-    async fn told<T: DeserializeOwned>(
-        &self,
-        peer: &PeerId,
-        request: UserMessage,
-        end: MonoTime,
-    ) -> Result<T, Status> {
-        let answer = self.invoke(peer, request, end.since(self.env.clock.now())).await?;
-        let strange = |why| Status::new(RaftError::EINVAL, format!("{peer} sends {why}"));
-        read_told(&answer.body).map_err(strange)
+        let mut records: Vec<Record> = self.query(RECORDS, group, peer, RECORDS_TIMEOUT).await?;
+        for record in &mut records {
+            record.at = record.at.saturating_add_signed(best.1);
+        }
+        Ok(records)
     }
 }
 
-/// By how much this machine's clock is ahead of another one.
-fn ahead(here: u64, there: u64) -> i64 {
-    here.wrapping_sub(there).cast_signed()
+/// Returns the offset that converts a remote timestamp to the local clock.
+fn clock_offset(local_ms: u64, remote_ms: u64) -> i64 {
+    local_ms.wrapping_sub(remote_ms).cast_signed()
 }
 
 #[cfg(test)]
@@ -111,9 +102,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_of_a_clock_that_is_behind_are_moved_ahead() {
-        let at = |record: u64, here, there| record.saturating_add_signed(ahead(here, there));
-        assert_eq!(at(10_000, 90_000, 20_000), 80_000);
-        assert_eq!(at(80_000, 20_000, 90_000), 10_000);
+    fn offset_converts_remote_timestamps_to_local_clock() {
+        let convert =
+            |time: u64, local, remote| time.saturating_add_signed(clock_offset(local, remote));
+        assert_eq!(convert(10_000, 90_000, 20_000), 80_000);
+        assert_eq!(convert(80_000, 20_000, 90_000), 10_000);
     }
 }

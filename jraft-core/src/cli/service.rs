@@ -5,18 +5,19 @@ use std::time::Duration;
 use jraft_spi::env::Env;
 use jraft_spi::message::{CliCommand, CliRequest, CliResponse};
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RaftResponse};
-use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
+use jraft_spi::rpc::{RaftClientService, RpcError};
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
+use serde::de::DeserializeOwned;
 
 use crate::memory::Network;
 use crate::node_status::NodeStatus;
 use crate::report::NodeReport;
-use crate::service::{
-    REPORT, Runtime, UserClient, ask_node, read_status, read_told, status_request,
-};
+use crate::service::admin::codec::{decode, encode};
+use crate::service::admin::processors::{REPORT, Target};
+use crate::service::{Runtime, UserClient};
 
 /// How long a node may take to answer a question.
-const QUESTION: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader may take to change the members. A new voter may have to fetch a large snapshot first. A leader gives up
 /// by itself when a new voter is silent, and the connection notices a leader that is gone.
 const CHANGE: Duration = Duration::from_secs(24 * 3600);
@@ -65,10 +66,10 @@ impl CliService {
     /// # Errors
     /// It knows none (EAGAIN), or does not answer.
     pub async fn leader_known_to(&self, group: &GroupId, peer: &PeerId) -> Result<PeerId, Status> {
-        self.ask_for_leader(group, peer, QUESTION).await
+        self.request_leader(group, peer, REQUEST_TIMEOUT).await
     }
 
-    pub(super) async fn ask_for_leader(
+    pub(super) async fn request_leader(
         &self,
         group: &GroupId,
         peer: &PeerId,
@@ -78,14 +79,9 @@ impl CliService {
         match self.call(peer, RaftRequest::GetLeader(request), timeout).await {
             Ok(RaftResponse::GetLeader(leader)) => Ok(leader),
             Ok(_) => Err(strange(peer)),
-            Err(why) if why.is(RaftError::EAGAIN) => {
-                Err(Status::new(RaftError::EAGAIN, format!("{peer} knows no leader")))
-            }
+            Err(why) if why.is(RaftError::EAGAIN) => Err(no_leader_known(peer)),
             Err(why) if why.is(RaftError::ENOENT) => {
-                // Behind SOFAJRaft's words a node tells which groups it has.
-                let others = why.message().split_once("; ");
-                let others = others.map_or_else(String::new, |(_, others)| format!("; {others}"));
-                let text = format!("{peer} answers, and has no node of a group {group}{others}");
+                let text = format!("{peer} has no node of group {group}: {}", why.message());
                 Err(Status::new(RaftError::ENOENT, text))
             }
             Err(why) => Err(why),
@@ -97,30 +93,8 @@ impl CliService {
     /// # Errors
     /// ENOENT: there is no such node, or it is one of SOFAJRaft, which cannot tell. Otherwise see [`CliService`].
     pub async fn node_status(&self, group: &GroupId, peer: &PeerId) -> Result<NodeStatus, Status> {
-        self.ask_for_status(group, peer, QUESTION).await
-    }
-
-    pub(super) async fn ask_for_status(
-        &self,
-        group: &GroupId,
-        peer: &PeerId,
-        timeout: Duration,
-    ) -> Result<NodeStatus, Status> {
-        let request = status_request(group, peer);
-        let answer = self.invoke(peer, request, timeout).await?;
-        let strange = |why| Status::new(RaftError::EINVAL, format!("{peer} answers with {why}"));
-        read_status(group, peer, &answer.body).map_err(strange)
-    }
-
-    pub(super) async fn ask_for_report(
-        &self,
-        group: &GroupId,
-        peer: &PeerId,
-        timeout: Duration,
-    ) -> Result<NodeReport, Status> {
-        let answer = self.invoke(peer, ask_node(REPORT, group, peer), timeout).await?;
-        let strange = |why| Status::new(RaftError::EINVAL, format!("{peer} answers with {why}"));
-        read_told(&answer.body).map_err(strange)
+        let report: NodeReport = self.query(REPORT, group, peer, REQUEST_TIMEOUT).await?;
+        Ok(report.status)
     }
 
     /// Its way to the nodes.
@@ -128,13 +102,17 @@ impl CliService {
         self.client.transport()
     }
 
-    pub(super) async fn invoke(
+    /// Calls the admin RPC `name` on one node and decodes the response.
+    pub(super) async fn query<T: DeserializeOwned>(
         &self,
+        name: &str,
+        group: &GroupId,
         peer: &PeerId,
-        request: UserMessage,
         timeout: Duration,
-    ) -> Result<UserMessage, Status> {
-        self.client.invoke(peer.endpoint(), request, timeout).await.map_err(status_of)
+    ) -> Result<T, Status> {
+        let request = encode(name, &Target { group: group.clone(), peer: peer.clone() })?;
+        let response = self.client.invoke(peer.endpoint(), request, timeout).await;
+        decode(&response.map_err(rpc_status)?.body)
     }
 
     /// The voters and learners.
@@ -313,7 +291,7 @@ impl CliService {
     ) -> Result<(), Status> {
         let leader = self.get_leader(group, conf).await?;
         let command = CliCommand::TransferLeader(to.cloned());
-        self.command(group, &leader, command, QUESTION).await.map(drop)
+        self.command(group, &leader, command, REQUEST_TIMEOUT).await.map(drop)
     }
 
     /// Makes one node save a snapshot, and waits until it is saved.
@@ -336,7 +314,7 @@ impl CliService {
         new_peers: &[PeerId],
     ) -> Result<(), Status> {
         let command = CliCommand::ResetPeer(new_peers.to_vec());
-        self.command(group, peer, command, QUESTION).await.map(drop)
+        self.command(group, peer, command, REQUEST_TIMEOUT).await.map(drop)
     }
 
     async fn members(
@@ -346,10 +324,10 @@ impl CliService {
         only_alive: bool,
     ) -> Result<Configuration, Status> {
         let leader = self.get_leader(group, conf).await?;
-        self.ask_for_members(group, &leader, only_alive, QUESTION).await
+        self.request_members(group, &leader, only_alive, REQUEST_TIMEOUT).await
     }
 
-    pub(super) async fn ask_for_members(
+    pub(super) async fn request_members(
         &self,
         group: &GroupId,
         leader: &PeerId,
@@ -402,16 +380,20 @@ impl CliService {
         timeout: Duration,
     ) -> Result<RaftResponse, Status> {
         let answer = self.client.call(to.endpoint(), request, timeout).await;
-        answer.map_err(status_of)
+        answer.map_err(rpc_status)
     }
 }
 
-pub(super) fn status_of(error: RpcError) -> Status {
+pub(super) fn rpc_status(error: RpcError) -> Status {
     match error {
         RpcError::Remote(status) => status,
-        RpcError::NotConnected { .. } => Status::new(RaftError::EHOSTDOWN, error.to_string()),
+        _ if error.is_not_sent() => Status::new(RaftError::EHOSTDOWN, error.to_string()),
         _ => Status::new(RaftError::ETIMEDOUT, error.to_string()),
     }
+}
+
+pub(super) fn no_leader_known(peer: &PeerId) -> Status {
+    Status::new(RaftError::EAGAIN, format!("{peer} knows no leader"))
 }
 
 /// The answer belongs to another request: nobody knows what was done.

@@ -1,6 +1,5 @@
 //! Why the leader changed, from what the members remember. Pure: it runs in nodes, tools and simulators.
 
-mod json;
 mod leader_terms;
 mod no_leader;
 mod order;

@@ -23,6 +23,13 @@ pub struct Record {
     pub(crate) fact: Fact,
 }
 
+impl Record {
+    /// Returns the record as one line of JSON, without a line terminator.
+    pub(crate) fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a record has no maps with non-string keys")
+    }
+}
+
 /// Its time of day (UTC), its member, and what happened.
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -87,4 +94,7 @@ pub(crate) struct Fall {
     pub(crate) limit: u64,
     /// How long each peer had been, in milliseconds, and why the last request to it failed.
     pub(crate) silent: Vec<(PeerId, u64, Option<String>)>,
+    /// The error of the last request to an unresponsive peer, if a certificate was rejected.
+    #[serde(default)]
+    pub(crate) certificate_error: Option<String>,
 }

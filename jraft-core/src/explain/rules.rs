@@ -150,9 +150,7 @@ fn killed(case: &Case<'_>) -> Option<Found> {
 /// The last requests to a majority failed over certificates.
 fn refused_by_tls(case: &Case<'_>) -> Option<Found> {
     let (_, fall) = case.fall()?;
-    let silent = fall.silent.iter().filter(|(_, silent, _)| *silent > fall.limit);
-    let errors: Vec<&String> = silent.filter_map(|(_, _, error)| error.as_ref()).collect();
-    let error = errors.iter().find(|error| error.contains("certificate"))?;
+    let error = fall.certificate_error.as_ref()?;
     Some((Cause::Tls, format!("its connections were refused: {error}")))
 }
 

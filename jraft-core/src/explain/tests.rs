@@ -34,7 +34,14 @@ impl Diagnosis {
     fn falls(mut self, cause: Cause, silent: u64) -> Self {
         let why = format!("says {cause}");
         let silent = ["b:1", "c:1"].map(|peer| (peer.parse().unwrap(), silent, None));
-        let fall = Fall { term: 7, cause, why, limit: 900, silent: silent.into() };
+        let fall = Fall {
+            term: 7,
+            cause,
+            why,
+            limit: 900,
+            silent: silent.into(),
+            certificate_error: None,
+        };
         self.add("a:1", END, Fact::Falls(fall));
         self
     }
@@ -226,7 +233,7 @@ fn certificates_are_named() {
     let mut story = Diagnosis::new().falls(Cause::QuorumLost, 950).lost(Cause::Unresponsive, 900);
     for record in &mut story.0 {
         if let Fact::Falls(fall) = &mut record.fact {
-            fall.silent[0].2 = Some("not connected to b:1: certificate expired".to_owned());
+            fall.certificate_error = Some("TLS connection to b:1 failed".to_owned());
         }
     }
     assert_eq!(story.cause(), Cause::Tls);

@@ -1,26 +1,27 @@
 //! Times and names, as sentences have them.
 
 use std::fmt;
+use std::time::{Duration, UNIX_EPOCH};
 
 use jraft_spi::PeerId;
 
-const DAY: u64 = 24 * 3600 * 1000;
+/// The last millisecond of the year 9999, which is the maximum in RFC 3339.
+const MAX_TIMESTAMP_MS: u64 = 253_402_300_799_999;
+
+/// Returns the UTC date and time of day of a Unix timestamp in milliseconds.
+fn date_and_time(millis: u64) -> (String, String) {
+    let time = UNIX_EPOCH + Duration::from_millis(millis.min(MAX_TIMESTAMP_MS));
+    let text = humantime::format_rfc3339_millis(time).to_string();
+    let (date, time) = text.trim_end_matches('Z').split_once('T').unwrap_or_default();
+    (date.to_owned(), time.to_owned())
+}
 
 /// A time of day (UTC), of milliseconds since 1970: `12:00:03.412`.
 pub(crate) struct Clock(pub(crate) u64);
 
 impl fmt::Display for Clock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = self.0 % DAY / 1000;
-        let minutes = seconds / 60;
-        write!(
-            f,
-            "{:02}:{:02}:{:02}.{:03}",
-            minutes / 60,
-            minutes % 60,
-            seconds % 60,
-            self.0 % 1000
-        )
+        f.write_str(&date_and_time(self.0).1)
     }
 }
 
@@ -36,16 +37,8 @@ impl Date {
 
 impl fmt::Display for Date {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Years begin in March here, so that the leap day is the last one. An era has 400 of them, and 146,097 days.
-        let days = self.0 / DAY + 719_468;
-        let day = days % 146_097;
-        let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-        let day = day - (365 * year + year / 4 - year / 100);
-        let month = (5 * day + 2) / 153;
-        let day = day - (153 * month + 2) / 5 + 1;
-        let month = if month < 10 { month + 3 } else { month - 9 };
-        let year = days / 146_097 * 400 + year + u64::from(month <= 2);
-        write!(f, "{year}-{month:02}-{day:02} {} UTC", Clock(self.0))
+        let (date, time) = date_and_time(self.0);
+        write!(f, "{date} {time} UTC")
     }
 }
 
@@ -83,6 +76,7 @@ mod tests {
             (951_782_400_000, "2000-02-29 00:00:00.000 UTC"),
             (1_798_761_599_999, "2026-12-31 23:59:59.999 UTC"),
             (4_107_542_400_000, "2100-03-01 00:00:00.000 UTC"),
+            (u64::MAX, "9999-12-31 23:59:59.999 UTC"),
         ] {
             assert_eq!(Date(millis).to_string(), text);
         }

@@ -269,7 +269,7 @@ impl Router<'_> {
             }
             // This member applies nothing more, so it will not learn it.
             if let Some(halted) = seen.halted {
-                return Ending::Unknown(halted.why);
+                return Ending::Unknown(halted.reason);
             }
         }
         Ending::Unknown(doubt)
@@ -304,7 +304,7 @@ fn ask(
                 let text = format!("{leader} answered with bytes that are no answer: {error}");
                 Ending::Unknown(Status::new(RaftError::EINTERNAL, text))
             }),
-            Err(error @ RpcError::NotConnected { .. }) => {
+            Err(error) if error.is_not_sent() => {
                 Ending::Refused(Status::new(RaftError::EHOSTDOWN, error.to_string()))
             }
             // The transport rejected the request before it reached a node.

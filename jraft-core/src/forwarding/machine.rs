@@ -78,7 +78,7 @@ impl RoutedMachine {
     /// Writes the state down as for a snapshot, and keeps only what tells it from others.
     fn compare(&mut self, at: LogIndex) {
         let missing = |why: &str| {
-            self.routing.digests.put(at, StateHash::Missing(why.to_owned()));
+            self.routing.digests.put(at, StateHash::Unavailable(why.to_owned()));
         };
         if !self.routing.is_recent(self.time) {
             return missing("it has applied the entry much later, or its clock is wrong");

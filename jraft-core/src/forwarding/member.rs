@@ -142,7 +142,7 @@ impl Routing {
         let node = self.node.lock().clone();
         let Some(node) = node else { return };
         let digests = Arc::clone(&self.digests);
-        digests.put(at, StateHash::Busy);
+        digests.put(at, StateHash::Pending);
         let own_version = self.program.version;
         let lane = format!("compare {}", node.id());
         node.inner().env.spawn_on_thread("comparison", lane, async move {

@@ -62,7 +62,7 @@ impl<'a> SnapshotWriter<'a> {
         Self { is_comparison: true, ..Self::new(draft, account) }
     }
 
-    /// Whether the state is only compared with that of other members ([`CliService::compare`](crate::admin::CliService::compare)), and not kept.
+    /// Whether the state is only compared with that of other members ([`CliService::check_hash`](crate::admin::CliService::check_hash)), and not kept.
     pub const fn is_comparison(&self) -> bool {
         self.is_comparison
     }

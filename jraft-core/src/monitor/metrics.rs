@@ -2,7 +2,8 @@
 
 use jraft_spi::metrics::HistogramSnapshot;
 
-use crate::report::{NodeReport, PeerReport};
+use crate::node_status::Role;
+use crate::report::{NodeReport, PeerReport, ReplicationState};
 
 /// A metric of nodes.
 pub(super) struct Metric {
@@ -41,18 +42,22 @@ fn seconds(millis: u64) -> f64 {
 
 /// All of them, in the order in which they are printed.
 pub(super) const METRICS: &[Metric] = &[
-    metric("is_leader", "1 if this node leads", Gauge(|node| flag(leads(node)))),
+    metric("is_leader", "1 if this node leads", Gauge(|node| flag(node.is_leader()))),
     metric(
         "has_leader",
         "1 if this node knows a leader",
-        Gauge(|node| flag(node.leader.is_some())),
+        Gauge(|node| flag(node.status.leader.is_some())),
     ),
     metric(
         "is_learner",
         "1 if this node never votes",
-        Gauge(|node| flag(node.learners.contains(&node.node))),
+        Gauge(|node| flag(node.status.conf.is_learner(&node.status.id))),
     ),
-    metric("failed", "1 if this node needs a restart", Gauge(|node| flag(node.failed))),
+    metric(
+        "failed",
+        "1 if this node needs a restart",
+        Gauge(|node| flag(node.status.role == Role::Error)),
+    ),
     metric(
         "ready",
         "1 if clients can count on this node, as /readyz says",
@@ -61,15 +66,19 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "states_differ",
         "1 if the leader has found that a member has another state, or has applied other entries",
-        Gauge(|node| flag(node.states_differ.is_some())),
+        Gauge(|node| flag(node.state_divergence.is_some())),
     ),
-    metric("term", "Raft's term", Gauge(|node| node.term as f64)),
-    metric("voters", "Members that vote", Gauge(|node| node.voters.len() as f64)),
-    metric("learners", "Members that do not vote", Gauge(|node| node.learners.len() as f64)),
+    metric("term", "Raft's term", Gauge(|node| node.status.term.0 as f64)),
+    metric("voters", "Members that vote", Gauge(|node| node.status.conf.peers().len() as f64)),
+    metric(
+        "learners",
+        "Members that do not vote",
+        Gauge(|node| node.status.conf.learners().len() as f64),
+    ),
     metric(
         "spare_voters",
         "Leaders: so many more voters may fail before the group stops",
-        Gauge(|node| node.spare_voters.map_or(f64::NAN, |spare| spare as f64)),
+        Gauge(|node| node.failure_tolerance.map_or(f64::NAN, |spare| spare as f64)),
     ),
     metric(
         "leader_changes_total",
@@ -89,7 +98,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "leaderships_ended_total",
         "How often this node has led no longer, by `cause`",
-        Counters("cause", |node| named(&node.elections.ended)),
+        Counters("cause", |node| named(&node.elections.step_downs)),
     ),
     metric(
         "proposals_total",
@@ -101,12 +110,12 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "refused_total",
         "Commands that this node refused, by `why`",
-        Counters("why", |node| named(&node.proposals.refused)),
+        Counters("why", |node| named(&node.proposals.rejected)),
     ),
     metric(
         "waiting_proposals",
         "Commands that wait to be taken in",
-        Gauge(|node| node.proposals.waiting as f64),
+        Gauge(|node| node.proposals.queued as f64),
     ),
     metric(
         "proposal_seconds",
@@ -141,14 +150,18 @@ pub(super) const METRICS: &[Metric] = &[
             vec![("index", reads.by_index), ("lease", reads.by_lease), ("failed", reads.failed)]
         }),
     ),
-    metric("sync_seconds", "Syncs of the log", Histogram(|node| &node.log.sync)),
-    metric("vote_save_seconds", "Saves of term and vote", Histogram(|node| &node.log.vote_save)),
+    metric("sync_seconds", "Syncs of the log", Histogram(|node| &node.log.fsync)),
+    metric("vote_save_seconds", "Saves of term and vote", Histogram(|node| &node.log.meta_fsync)),
     metric(
         "disk_waits_seconds",
         "The age of the oldest write that has not ended. A disk that hangs shows here, and in no histogram",
         Gauge(|node| seconds(node.log.disk_stall_ms)),
     ),
-    metric("disk_full", "1 if there is no room", Gauge(|node| flag(node.log.disk_full))),
+    metric(
+        "disk_full",
+        "1 if there is no room",
+        Gauge(|node| flag(node.status.disk_full.is_some())),
+    ),
     metric(
         "log_entries_total",
         "Entries written to the log",
@@ -195,7 +208,12 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "peer_needs_snapshot",
         "1 if a peer lacks entries that are gone, so that it needs a snapshot",
-        Peers(|peer| flag(matches!(&*peer.state, "needs_snapshot" | "installs"))),
+        Peers(|peer| {
+            flag(matches!(
+                peer.state,
+                ReplicationState::NeedsSnapshot | ReplicationState::InstallingSnapshot
+            ))
+        }),
     ),
     metric(
         "peer_silent_seconds",
@@ -223,10 +241,6 @@ pub(super) const METRICS: &[Metric] = &[
         Peers(|peer| peer.errors as f64),
     ),
 ];
-
-fn leads(node: &NodeReport) -> bool {
-    node.leader.as_ref() == Some(&node.node)
-}
 
 fn named(counts: &std::collections::BTreeMap<String, u64>) -> Vec<(&str, u64)> {
     counts.iter().map(|(name, count)| (name.as_str(), *count)).collect()

@@ -80,5 +80,9 @@ fn labelled(labels: &str, label: &str, value: &str) -> String {
 }
 
 fn labels(report: &NodeReport) -> String {
-    format!("group=\"{}\",node=\"{}\"", escaped(&report.group), escaped(&report.node))
+    format!(
+        "group=\"{}\",node=\"{}\"",
+        escaped(report.status.group.as_ref()),
+        escaped(&report.status.id.to_string())
+    )
 }

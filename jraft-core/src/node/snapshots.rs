@@ -106,9 +106,11 @@ async fn ask_to_install(
         match answer {
             Err(RpcError::TimedOut { .. }) if idle < timeout => {}
             // The peer fetches the rest when it has a connection again.
-            Err(RpcError::ConnectionLost { .. } | RpcError::NotConnected { .. })
-                if idle < patience =>
-            {
+            Err(
+                RpcError::ConnectionLost { .. }
+                | RpcError::NotConnected { .. }
+                | RpcError::Certificate { .. },
+            ) if idle < patience => {
                 node.env.sleep(PAUSE).await;
             }
             _ => return answer,

@@ -107,8 +107,8 @@ impl ViewCell {
             | copy(&mut view.halted, state.halted())
             | copy(&mut view.disk_full, state.disk_is_full())
             | copy(&mut view.no_leader, state.no_leader());
-        if view.restoring != state.restoring() {
-            view.restoring = state.restoring().to_vec();
+        if view.awaiting_readmission != state.restoring() {
+            view.awaiting_readmission = state.restoring().to_vec();
             changed = true;
         }
         if other_leader {
@@ -195,7 +195,7 @@ impl ViewCell {
 
     /// Why the state machine has halted.
     pub(crate) fn why_halted(&self) -> Option<Status> {
-        self.cell.lock().status.halted.as_ref().map(|halted| halted.why.clone())
+        self.cell.lock().status.halted.as_ref().map(|halted| halted.reason.clone())
     }
 
     pub(crate) fn leader(&self) -> Option<PeerId> {

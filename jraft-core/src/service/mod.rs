@@ -12,9 +12,6 @@ mod processors;
 mod runtime;
 mod storages;
 
-pub(crate) use admin::records::{clock_request, records_request};
-pub(crate) use admin::rpc::{REPORT, ask_node, read_told};
-pub(crate) use admin::status::{read_status, status_request};
 pub use block_on::block_on;
 pub use builder::RaftGroupBuilder;
 pub use engine::SharedLogEngine;

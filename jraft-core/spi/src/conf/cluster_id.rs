@@ -4,7 +4,7 @@
 ///
 /// The first leader of a group draws the number and writes it into the log. A group that goes on with few survivors, or from a copy, begins
 /// a new history: it may lack what the old one has acknowledged. SOFAJRaft knows nothing of this.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ClusterId {
     /// This history; 0 if it is not known.
     pub current: u64,

@@ -85,7 +85,7 @@ pub(super) fn nearest(
     let tolerated = (meant.len() / 3).max(1);
     let (distance, name) = names
         .into_iter()
-        .map(|name| (typing_errors(meant.as_bytes(), name.as_bytes()), name))
+        .map(|name| (strsim::osa_distance(&meant, name), name))
         .min_by_key(|(distance, _)| *distance)?;
     (distance <= tolerated).then_some(name)
 }
@@ -119,23 +119,4 @@ fn camel_case(name: &str) -> String {
         camel += rest;
     }
     camel
-}
-
-/// How many letters were left out, added, replaced, or swapped with their neighbour.
-fn typing_errors(a: &[u8], b: &[u8]) -> usize {
-    let mut before: Vec<usize> = Vec::new();
-    let mut above: Vec<usize> = (0..=b.len()).collect();
-    for i in 1..=a.len() {
-        let mut row = vec![i];
-        for j in 1..=b.len() {
-            let replaced = above[j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut least = replaced.min(above[j] + 1).min(row[j - 1] + 1);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                least = least.min(before[j - 2] + 1);
-            }
-            row.push(least);
-        }
-        before = std::mem::replace(&mut above, row);
-    }
-    above[b.len()]
 }

@@ -131,7 +131,7 @@ fn an_older_program_does_not_drop_a_part_of_a_newer_state() {
         let older = host.builder("b:1", "").start_app(Older::default()).await.unwrap();
         newer.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         let status = older.node().watch().until(|status| status.halted.is_some()).await;
-        let why = status.halted.unwrap().why.to_string();
+        let why = status.halted.unwrap().reason.to_string();
         assert!(why.contains("the group runs version 2 of the application"), "{why}");
         host.runtime.shutdown().await;
     });
@@ -294,7 +294,7 @@ fn a_state_without_an_order_is_not_called_different() {
         }
         let tool = CliService::in_memory(&host.runtime, &host.network);
         let conf = "a:1,b:1,c:1".parse().unwrap();
-        let found = tool.compare(&"g".parse().unwrap(), &conf).await.unwrap();
+        let found = tool.check_hash(&"g".parse().unwrap(), &conf).await.unwrap();
         assert!(
             found.states().is_empty() && found.to_string().contains("use `BTreeMap`"),
             "{found}"

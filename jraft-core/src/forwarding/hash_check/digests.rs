@@ -7,7 +7,7 @@ use jraft_spi::LogIndex;
 use jraft_spi::snapshot::{SnapshotDraft, SnapshotTable};
 use jraft_spi::storage::StorageError;
 
-use crate::cli::{Digests, StateHash, write_digests};
+use crate::cli::{StateHash, StateHashes};
 use crate::fsm::{SaveSnapshot, SnapshotWriter};
 use crate::sync::Mutex;
 
@@ -16,7 +16,7 @@ const MOST: usize = 16;
 
 /// The states of this member at the entries at which the group was compared.
 #[derive(Debug, Default)]
-pub(in crate::forwarding) struct OwnDigests(Mutex<Digests>);
+pub(in crate::forwarding) struct OwnDigests(Mutex<StateHashes>);
 
 impl OwnDigests {
     pub(in crate::forwarding) fn put(&self, at: LogIndex, digest: StateHash) {
@@ -27,8 +27,8 @@ impl OwnDigests {
         }
     }
 
-    pub(super) fn show(&self) -> String {
-        write_digests(&self.0.lock())
+    pub(super) fn all(&self) -> StateHashes {
+        self.0.lock().clone()
     }
 }
 
@@ -45,9 +45,9 @@ pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, more: &[u8
                 Some((len, crc)) => format!("{}:{len}:{crc:08x}", file.name),
                 None => file.name.clone(),
             });
-            StateHash::Is(format!("{version} {}", each.collect::<Vec<_>>().join(",")))
+            StateHash::Computed { app_version: version, hash: each.collect::<Vec<_>>().join(",") }
         }
-        Err(why) => StateHash::Missing(why),
+        Err(why) => StateHash::Unavailable(why),
     }
 }
 

@@ -4,14 +4,15 @@ use std::future::Future;
 use std::time::Duration;
 
 use jraft_spi::identity::Access;
-use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
-use jraft_spi::{LogIndex, RaftError, Status, Term};
+use jraft_spi::rpc::{Replier, UserProcessor, UserRequest};
+use jraft_spi::{LogIndex, Status, Term};
 
-use crate::cli::{BEGIN, HashChecker, SHOW, compare_request_name, read_difference, write_progress};
+use crate::cli::{HashCheckRequest, HashChecker, HashProgress, hash_check_rpc_name};
 use crate::closure::Outcome;
 use crate::forwarding::envelope;
 use crate::forwarding::member::Member;
 use crate::forwarding::versions::Needs;
+use crate::service::admin::codec::{decode, encode};
 
 /// A leader does not compare by itself if commands wait longer for the encoding of the state.
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
@@ -27,7 +28,7 @@ pub(in crate::forwarding) struct Compare {
 
 impl Compare {
     pub(in crate::forwarding) fn new(member: Member) -> Self {
-        Self { name: compare_request_name(member.node.group(), member.node.id()), member }
+        Self { name: hash_check_rpc_name(member.node.group(), member.node.id()), member }
     }
 }
 
@@ -85,16 +86,16 @@ async fn report(leader: &Member, at: LogIndex) -> bool {
     let comparer = HashChecker { env: &shared.env, client: &*shared.client, group: node.group() };
     let members = node.status().conf;
     let found = comparer.collect(&members, at).await;
-    if found.differs() {
+    if found.has_diverged() {
         slog::error!(shared.env.log, "{}", found);
         shared.compared(Some((at, found.to_string())));
-        comparer.tell(&members, &found).await;
-    } else if found.is_equal() {
+        comparer.broadcast_divergence(&members, &found).await;
+    } else if found.is_consistent() {
         shared.compared(None);
     } else {
         slog::warn!(shared.env.log, "{}", found);
     }
-    found.is_equal()
+    found.is_consistent()
 }
 
 impl UserProcessor for Compare {
@@ -107,33 +108,30 @@ impl UserProcessor for Compare {
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
-        let name = self.name.clone();
-        let answer = move |text: String| Ok(UserMessage::new(name, text));
-        if let Err(why) = self.member.node.allow_tools() {
-            return reply.send(Err(why));
-        }
-        match &request.body[..] {
-            SHOW => {
-                let progress = write_progress(&self.member.node.status());
-                reply.send(answer(progress + &self.member.routing.digests.show()));
+        let node = &self.member.node;
+        match node.allow_tools().and_then(|()| decode(&request.body)) {
+            Ok(HashCheckRequest::Poll) => {
+                let status = node.status();
+                let hashes = self.member.routing.digests.all();
+                let progress =
+                    HashProgress { applied: status.applied, halted: status.halted, hashes };
+                reply.send(encode(&self.name, &progress));
             }
-            BEGIN => {
-                let leader = self.member.clone();
-                self.member.node.inner().env.spawn_on_loop("comparison", async move {
+            Ok(HashCheckRequest::Start) => {
+                let (leader, name) = (self.member.clone(), self.name.clone());
+                node.inner().env.spawn_on_loop("comparison", async move {
                     let begun = begin(&leader).await;
-                    reply.send(begun.clone().and_then(|at| answer(at.to_string())));
+                    reply.send(begun.clone().and_then(|at| encode(&name, &at)));
                     if let Ok(at) = begun {
                         report(&leader, at).await;
                     }
                 });
             }
-            other => reply.send(match read_difference(other) {
-                Some(difference) => {
-                    self.member.node.inner().compared(Some(difference));
-                    answer(String::new())
-                }
-                None => Err(Status::new(RaftError::EINVAL, "`begin` and `show` are known")),
-            }),
+            Ok(HashCheckRequest::Diverged { index, message }) => {
+                node.inner().compared(Some((index, message)));
+                reply.send(encode(&self.name, &()));
+            }
+            Err(error) => reply.send(Err(error)),
         }
     }
 }

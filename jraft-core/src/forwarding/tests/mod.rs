@@ -158,13 +158,13 @@ fn a_member_whose_state_differs_is_named() {
         let tool = CliService::in_memory(&host.runtime, &host.network);
         let group = "g".parse().unwrap();
         let conf = "a:1,b:1,c:1".parse().unwrap();
-        let equal = tool.compare(&group, &conf).await.unwrap();
-        assert!(equal.is_equal(), "{equal}");
+        let equal = tool.check_hash(&group, &conf).await.unwrap();
+        assert!(equal.is_consistent(), "{equal}");
         lines.lock().push("by chance".to_owned());
-        let odd = tool.compare(&group, &conf).await.unwrap();
-        let (at, before) = (odd.at, equal.at);
+        let odd = tool.check_hash(&group, &conf).await.unwrap();
+        let (at, before) = (odd.index, equal.index);
         let text = format!(
-            "c:1 has another state than a:1 and b:1 at entry {at}; all were equal at entry {before}."
+            "c:1 diverged from a:1 and b:1 at entry {at}; all were equal at entry {before}."
         );
         assert!(odd.to_string().starts_with(&text), "{odd}");
         host.runtime.shutdown().await;
@@ -184,7 +184,7 @@ fn a_difference_is_reported_until_a_comparison_finds_none() {
         let report = |count| {
             let (env, members) = (host.runtime.env(), &members);
             let differs = |member: &&RaftGroupService<RawHandle>| {
-                member.node().report().states_differ.is_some()
+                member.node().report().state_divergence.is_some()
             };
             async move {
                 while members.iter().filter(differs).count() != count {
@@ -193,7 +193,7 @@ fn a_difference_is_reported_until_a_comparison_finds_none() {
             }
         };
         lines.lock().push("by chance".to_owned());
-        assert!(tool.compare(&group, &conf).await.unwrap().differs());
+        assert!(tool.check_hash(&group, &conf).await.unwrap().has_diverged());
         report(1).await;
         let leader = tool.get_leader(&group, &conf).await.unwrap();
         tool.transfer_leader(&group, &conf, None).await.unwrap();
@@ -205,8 +205,8 @@ fn a_difference_is_reported_until_a_comparison_finds_none() {
         // The next leader knows it, too.
         report(1).await;
         lines.lock().retain(|line| line != "by chance");
-        let equal = tool.compare(&group, &conf).await.unwrap();
-        assert!(equal.is_equal(), "{equal}");
+        let equal = tool.check_hash(&group, &conf).await.unwrap();
+        assert!(equal.is_consistent(), "{equal}");
         report(0).await;
         host.runtime.shutdown().await;
     });
@@ -224,12 +224,12 @@ fn a_member_without_data_gets_the_state_of_the_leader_if_states_differ() {
         lines.lock().push("by chance".to_owned());
         let tool = CliService::in_memory(&host.runtime, &host.network);
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
-        let found = tool.compare(&group, &conf).await.unwrap();
-        assert!(found.differs(), "{found}");
+        let found = tool.check_hash(&group, &conf).await.unwrap();
+        assert!(found.has_diverged(), "{found}");
         members.pop().unwrap().shutdown().await;
         let emptied = host.builder("c:1", "a:1,b:1,c:1").start_forwarding(Journal::default());
         let emptied = emptied.await.unwrap();
-        while emptied.node().report().log.snapshot < found.at.0 {
+        while emptied.node().report().log.snapshot < found.index.0 {
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }
         host.runtime.shutdown().await;
@@ -270,15 +270,15 @@ fn a_leader_compares_by_itself_and_reports_a_difference() {
         }
         loop {
             let said: Vec<String> = seen.try_iter().collect();
-            if said.iter().any(|line| line.starts_with("c:1 has another state than a:1 and b:1 at"))
-            {
+            if said.iter().any(|line| line.starts_with("c:1 diverged from a:1 and b:1 at")) {
                 break;
             }
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }
         let mut reports = members.iter().map(|member| member.node().report());
-        let told = reports.find(|report| report.states_differ.is_some()).expect("the leader tells");
-        assert!(told.troubles.contains(told.states_differ.as_ref().unwrap()), "{told:?}");
+        let told =
+            reports.find(|report| report.state_divergence.is_some()).expect("the leader tells");
+        assert!(told.warnings.contains(told.state_divergence.as_ref().unwrap()), "{told:?}");
         host.runtime.shutdown().await;
     });
 }

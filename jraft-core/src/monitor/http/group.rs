@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
+use jraft_spi::{Configuration, GroupId, PeerId};
 
-use crate::cli::{CliService, LeaderLoad, MemberStatus, Overview, work};
+use crate::cli::{CliService, LeaderLoad, MemberStatus, Overview, leader_load};
 use crate::explain::{Diagnosis, Record, explain, explain_no_leader};
 use crate::node::Node;
 use crate::report::NodeReport;
@@ -93,8 +93,11 @@ impl Groups {
         if let Some(members) = watched.filter(|_| nodes.is_empty()) {
             return self.cli.get_member_statuses(group, &members).await;
         }
-        let mut answers: Vec<MemberStatus> = nodes.iter().map(answer_of).collect();
-        let confs = answers.iter().filter_map(|answer| answer.members.as_ref());
+        let mut answers: Vec<MemberStatus> = nodes
+            .iter()
+            .map(|node| MemberStatus::from_report(node.id().clone(), node.report()))
+            .collect();
+        let confs = answers.iter().filter_map(|answer| Some(&answer.status()?.conf));
         let mut others: Vec<PeerId> =
             confs.flat_map(|conf| conf.peers().iter().chain(conf.learners())).cloned().collect();
         others.sort();
@@ -153,7 +156,7 @@ impl Groups {
             };
             let mut history = self.history.lock();
             let past = history.entry(group).or_default();
-            let done = report.as_deref().map(|report| work(report, past.last.as_deref()));
+            let done = report.as_deref().map(|report| leader_load(report, past.last.as_deref()));
             past.points.push_back(done.unwrap_or_default());
             past.last = report;
             if past.points.len() > POINTS {
@@ -170,17 +173,4 @@ impl Groups {
 /// Why leaders changed, and at last why there is none now.
 fn tell(records: &[Record]) -> Vec<Diagnosis> {
     explain(records).into_iter().chain(explain_no_leader(records)).collect()
-}
-
-fn answer_of(node: &Node) -> MemberStatus {
-    let status = node.status();
-    let unknown = || Status::new(RaftError::EAGAIN, "Unknown leader");
-    MemberStatus {
-        peer: node.id().clone(),
-        leader: status.leader.clone().ok_or_else(unknown),
-        members: Some(status.conf.clone()),
-        status: Some(status),
-        report: Some(Box::new(node.report())),
-        denied: None,
-    }
 }

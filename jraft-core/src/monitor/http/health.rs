@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::node_status::Role;
 use crate::report::NodeReport;
 use crate::service::Runtime;
 
@@ -30,18 +31,22 @@ pub(super) async fn live(runtime: &Runtime) -> Health {
         checks.push((format!("loop {number}"), problem));
     }
     let reports = runtime.reports();
-    let has_failed = !reports.is_empty() && reports.iter().all(|report| report.failed);
-    let why = reports.iter().flat_map(|report| &report.troubles).next().cloned();
+    let has_failed =
+        !reports.is_empty() && reports.iter().all(|report| report.status.role == Role::Error);
+    let why = reports.iter().flat_map(|report| &report.warnings).next().cloned();
     checks.push(("nodes".to_owned(), has_failed.then(|| why.unwrap_or_else(|| "failed".into()))));
     sum_up(checks)
 }
 
 /// Whether clients, and the next step of a rolling restart, can count on the nodes of this process.
 pub(super) fn ready(reports: &[NodeReport], group: Option<&str>) -> Health {
-    let asked = reports.iter().filter(|report| group.is_none_or(|group| report.group == group));
+    let asked = reports
+        .iter()
+        .filter(|report| group.is_none_or(|group| report.status.group.as_ref() == group));
     let checks: Vec<_> = asked
         .flat_map(|report| {
-            let name = |check: &str| format!("{} {} {check}", report.group, report.node);
+            let name =
+                |check: &str| format!("{} {} {check}", report.status.group, report.status.id);
             report.checks.iter().map(move |check| (name(&check.name), check.problem.clone()))
         })
         .collect();

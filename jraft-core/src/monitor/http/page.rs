@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::group::History;
-use crate::cli::{LeaderLoad, MemberRow, Overview, in_words};
+use crate::cli::{LeaderLoad, MemberRole, MemberRow, Overview, format_duration};
 use crate::explain::Diagnosis;
 
 pub(super) const STYLE: &str = include_str!("page.css");
@@ -63,7 +63,7 @@ pub(super) fn of_group(
         escaped(&group.summary)
     );
     put(&mut body, &members(&group.members));
-    put(&mut body, &numbers(&group.work, history));
+    put(&mut body, &numbers(&group.load, history));
     if !stories.is_empty() {
         let story = |story: &Diagnosis| format!("<li>{}</li>", escaped(&story.text));
         let items: String = stories.iter().map(story).collect();
@@ -96,28 +96,29 @@ fn members(members: &[MemberRow]) -> String {
     for member in members {
         let class = if member.unhealthy { " class=\"bad\"" } else { "" };
         // The shape of the sign says the same as the word: nobody needs to see colours.
-        let sign = match &member.role[..] {
+        let sign = match member.role {
             _ if member.unhealthy => "✕",
-            "leads" => "●",
+            MemberRole::Leader => "●",
             _ => "○",
         };
-        let heard =
-            member.last_contact_ms.map(|ms| format!("{} ago", in_words(Duration::from_millis(ms))));
+        let heard = member
+            .last_contact_ms
+            .map(|ms| format!("{} ago", format_duration(Duration::from_millis(ms))));
         let cells = [
             ("number", member.lag.map(grouped)),
             ("number", heard),
             ("number wide", member.round_trip_us.map(time)),
-            ("number wide", member.sync_p99_us.map(time)),
+            ("number wide", member.fsync_p99_us.map(time)),
             ("wide", member.version.clone()),
         ];
         put(&mut rows, &format!("<tr{class}><th scope=\"row\">{}</th>", escaped(&member.peer)));
-        put(&mut rows, &format!("<td>{sign} {}</td>", escaped(&member.role)));
+        put(&mut rows, &format!("<td>{sign} {}</td>", escaped(&member.label())));
         for (class, text) in cells {
             let text = text.unwrap_or_default();
             put(&mut rows, &format!("<td class=\"{class}\">{}</td>", escaped(&text)));
         }
         put(&mut rows, "</tr>");
-        for trouble in &member.troubles {
+        for trouble in &member.warnings {
             put(
                 &mut rows,
                 &format!("<tr><td colspan=\"7\" class=\"why\">{}</td></tr>", escaped(trouble)),
@@ -142,13 +143,13 @@ fn numbers(work: &LeaderLoad, history: &History) -> String {
         ),
         (
             "Sync, p99",
-            work.sync_p99_us.map(time),
-            line(|work| work.sync_p99_us.map(|micros| micros as f64)),
+            work.fsync_p99_us.map(time),
+            line(|work| work.fsync_p99_us.map(|micros| micros as f64)),
         ),
         (
             "Proposals waiting",
-            work.waiting.map(grouped),
-            line(|work| work.waiting.map(|count| count as f64)),
+            work.queued.map(grouped),
+            line(|work| work.queued.map(|count| count as f64)),
         ),
     ];
     let card = |(name, value, line): (&str, Option<String>, String)| {

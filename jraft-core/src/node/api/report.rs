@@ -22,10 +22,7 @@ impl Node {
     pub fn report(&self) -> NodeReport {
         let node = self.inner();
         let now = node.env.clock.now();
-        let mut report = NodeReport::default();
-        report.version = env!("CARGO_PKG_VERSION").to_owned();
-        report.group = node.id.group.to_string();
-        report.node = node.id.peer.to_string();
+        let mut report = NodeReport::new(self.status());
         report.wall_ms = node.env.wall_ms();
         report.uptime_ms = in_millis(now.since(node.meters.began));
         let applied = node.view.applied();
@@ -33,7 +30,7 @@ impl Node {
         let (leader_known, changes) = node.view.leader_changes();
         report.leader_age_ms = in_millis(now.since(leader_known));
         report.leader_changes = changes;
-        report.proposals.waiting = node.proposals.len() as u64;
+        report.proposals.queued = node.proposals.len() as u64;
         node.meters.add_to_report(&mut report);
         node.disks.lane.meters.add_to_report(now, &mut report.log);
         let changed = node.options.rows().into_iter().filter(|row| row.value != row.default);

@@ -34,11 +34,11 @@ impl LoadSampler {
         };
         let beat = LoadSample {
             written: log.written_entries - self.written,
-            sync: longest(&log.sync, &self.sync).max(log.disk_stall_ms),
+            sync: longest(&log.fsync, &self.sync).max(log.disk_stall_ms),
             apply: longest(&apply, &self.apply),
             waiting: node.proposals.len() as u64,
         };
-        (self.written, self.sync, self.apply) = (log.written_entries, log.sync, apply);
+        (self.written, self.sync, self.apply) = (log.written_entries, log.fsync, apply);
         if !is_first && (beat.written + beat.waiting > 0 || beat.sync > 0) {
             node.recorder.beat(now, beat);
         }

@@ -237,23 +237,23 @@ impl NodeMetrics {
         report.reads.failed = callers.failed_reads.get();
         report.elections.won = turn.won.get();
         report.elections.lost = turn.lost.get();
-        report.elections.ended = named(&turn.ended);
+        report.elections.step_downs = named(&turn.ended);
         report.log.snapshots = turn.snapshots.get();
         report.log.snapshots_failed = turn.snapshots_failed.get();
         report.proposals.unknown = machine.unknown.get();
         // All members know it, and one of them tells.
-        let leads = report.leader.as_ref() == Some(&report.node);
+        let leads = report.is_leader();
         if let Some(found) = self.states_differ.lock().as_ref().filter(|_| leads) {
-            report.states_differ = Some(found.clone());
+            report.state_divergence = Some(found.clone());
         }
-        report.troubles.extend(report.states_differ.clone());
+        report.warnings.extend(report.state_divergence.clone());
     }
 
     fn add_proposals(&self, report: &mut ProposalReport) {
         let Self { turn, machine, callers, .. } = self;
         report.committed = machine.proposals.get();
-        report.refused = named(&turn.refused);
-        report.refused.insert("busy".to_owned(), callers.busy.get());
+        report.rejected = named(&turn.refused);
+        report.rejected.insert("busy".to_owned(), callers.busy.get());
         report.queue = turn.queue.snapshot();
         report.commit = turn.commit.snapshot();
         report.apply_wait = machine.apply_wait.snapshot();
@@ -287,7 +287,7 @@ mod tests {
         meters.machine.enter(None, Some((APPLY, at(14))), at(16));
         meters.machine.applied(LogIndex(9), || unreachable!("no batch ends there"));
         meters.machine.applied(LogIndex(11), || at(17));
-        let mut report = NodeReport::default();
+        let mut report = NodeReport::for_test("a:1");
         meters.add_to_report(&mut report);
         let ProposalReport { committed, queue, commit, apply_wait, apply, total, .. } =
             report.proposals;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
+use jraft_spi::rpc::RpcError;
 
 use super::load_sample::LoadSample;
 use crate::explain::{Fact, Fall};
@@ -137,12 +138,18 @@ pub(super) fn fact(note: &LogEvent) -> Fact {
                         let error = peer.error.as_ref().map(|error| shorten(error.to_string()));
                         (peer.peer.clone(), in_millis(peer.silent), error)
                     });
+                    let unresponsive = vitals.iter().flat_map(|vitals| vitals.silent());
+                    let certificate_error = unresponsive
+                        .filter_map(|peer| peer.error.as_ref())
+                        .find(|error| matches!(error, RpcError::Certificate { .. }));
                     Fact::Falls(Fall {
                         term: from.1.0,
                         cause: why.cause(),
                         why: shorten(why.to_string()),
                         limit: vitals.as_ref().map_or(0, |vitals| in_millis(vitals.limit)),
                         silent: silent.collect(),
+                        certificate_error: certificate_error
+                            .map(|error| shorten(error.to_string())),
                     })
                 }
                 _ => Fact::Other,
@@ -168,7 +175,7 @@ pub(super) fn fact(note: &LogEvent) -> Fact {
             Fact::PeerSilent { peer: peer.clone(), silent: in_millis(*silent) }
         }
         LogEvent::Halted(halted) => {
-            Fact::MachineFails { why: shorten(halted.why.message().to_owned()) }
+            Fact::MachineFails { why: shorten(halted.reason.message().to_owned()) }
         }
         LogEvent::NoLeader(_, code) => Fact::NoLeader { code: *code },
         LogEvent::LongCall(..) => Fact::MachineFails { why: note.to_string() },

@@ -132,7 +132,7 @@ pub(crate) enum LogEvent {
     LongCall(&'static str, Duration),
     #[error(
         "{}. Until then it stores entries and votes, but serves no reads. See \"A command halts \
-         state machines\" in docs/operations.md", .0.why.message()
+         state machines\" in docs/operations.md", .0.reason.message()
     )]
     Halted(Halted),
     /// A member has applied other entries than this leader.

@@ -344,7 +344,7 @@ impl NodeState {
 
     /// Why this node cannot serve its callers, though it takes part.
     pub(in crate::raft) fn why_halted(&self) -> Option<Reason> {
-        self.halted().map(|halted| Reason::Halted(halted.why.clone()))
+        self.halted().map(|halted| Reason::Halted(halted.reason.clone()))
     }
 
     /// The other voters, of both configurations.

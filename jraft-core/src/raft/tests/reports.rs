@@ -7,7 +7,7 @@ use crate::report::NodeReport;
 
 impl Group {
     fn report(&self, i: usize) -> NodeReport {
-        let mut report = NodeReport::default();
+        let mut report = NodeReport::for_test("a:1");
         self.state(i).add_to_report(self.now, self.members[i].applied, &mut report);
         report
     }
@@ -33,16 +33,16 @@ fn a_member_that_lost_its_data_is_not_ready_and_no_spare_until_it_counts_again()
     let mut group = Group::founded(3, options).in_directories();
     group.tick_for_a_second();
     assert_eq!(group.problems(2), [""; 0]);
-    assert_eq!(group.report(0).spare_voters, Some(1));
+    assert_eq!(group.report(0).failure_tolerance, Some(1));
     group.wipe(2);
     group.tick_for_a_second();
     assert_eq!(group.state(2).last_log(), group.state(0).last_log(), "it has everything");
     let problems = group.problems(2);
     assert!(problems.len() == 1 && problems[0].contains("does not count"), "{problems:?}");
-    assert_eq!(group.report(0).spare_voters, Some(0));
+    assert_eq!(group.report(0).failure_tolerance, Some(0));
 
     let _answer = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
     group.tick_for_a_second();
     assert_eq!(group.problems(2), [""; 0]);
-    assert_eq!(group.report(0).spare_voters, Some(1));
+    assert_eq!(group.report(0).failure_tolerance, Some(1));
 }

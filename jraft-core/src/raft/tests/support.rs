@@ -263,7 +263,7 @@ impl Group {
 
     /// Carries out what was decided.
     pub(super) fn turn(&mut self, i: usize) {
-        let halted = self.state(i).halted().map(|halted| halted.at.prev());
+        let halted = self.state(i).halted().map(|halted| halted.index.prev());
         let applied = halted.unwrap_or(self.members[i].applied);
         self.step(i, |state, step| state.on_turn_end(applied, step));
         for effect in std::mem::take(&mut self.members[i].outbox) {

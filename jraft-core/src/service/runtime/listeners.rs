@@ -11,10 +11,8 @@ use jraft_spi::stats::PortStats;
 use tokio::sync::Mutex;
 
 use crate::memory::Network;
-use crate::node::{Node, NodeManager};
-use crate::service::admin::records::tell_records;
-use crate::service::admin::rpc::{REPORT, Tells};
-use crate::service::admin::status::TellStatus;
+use crate::node::NodeManager;
+use crate::service::admin::processors::admin_processors;
 use crate::service::error::StartError;
 use crate::service::processors::Registry;
 
@@ -82,16 +80,8 @@ impl Listeners {
             port.users += 1;
         } else {
             let registry = Arc::new(Registry::default());
-            let status: Arc<dyn UserProcessor> = Arc::new(TellStatus(Arc::clone(&self.manager)));
-            let report: Arc<dyn UserProcessor> = Arc::new(Tells {
-                question: REPORT,
-                manager: Arc::clone(&self.manager),
-                tell: Node::report,
-            });
-            let records = tell_records(&self.manager);
-            registry
-                .add(&[&[status, report][..], &records, processors].concat())
-                .map_err(duplicate)?;
+            let admin = admin_processors(&self.manager);
+            registry.add(&[&admin, processors].concat()).map_err(duplicate)?;
             let raft = Arc::clone(&self.manager) as Arc<dyn RaftServerService>;
             let users = Arc::clone(&registry) as Arc<dyn UserProcessors>;
             let listening = factory.listen(at, raft, users).await?;

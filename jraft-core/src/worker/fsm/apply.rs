@@ -156,7 +156,7 @@ impl FsmWorker {
         self.publish(applied);
         let is_cut = left > 0 && failure.is_none();
         let failure = failure.map(|(_, cause)| halted(applied.next(), &cause));
-        let status = failure.as_ref().map(|halted| halted.why.clone());
+        let status = failure.as_ref().map(|halted| halted.reason.clone());
         let status = status.or_else(|| is_cut.then(shut_down));
         self.closures(|lane| lane.end_run(run, slots, applied, status.as_ref()));
         if let Some(halted) = failure {

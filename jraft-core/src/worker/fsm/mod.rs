@@ -227,13 +227,13 @@ impl FsmWorker {
     /// called. The node keeps replicating and voting.
     pub(super) fn halt(&mut self, halted: Halted) {
         self.halted = Some(halted.clone());
-        self.tell(&FsmNotice::Error(halted.why.clone()));
+        self.tell(&FsmNotice::Error(halted.reason.clone()));
         self.node.offer(Event::Halted(halted));
     }
 
     /// Why nothing more is applied.
     pub(super) fn end_of_work(&self) -> Option<Status> {
-        self.error.clone().or_else(|| self.halted.as_ref().map(|halted| halted.why.clone()))
+        self.error.clone().or_else(|| self.halted.as_ref().map(|halted| halted.reason.clone()))
     }
 
     fn when_applied(&mut self, index: LogIndex, call: WhenApplied) {

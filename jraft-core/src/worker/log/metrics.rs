@@ -62,8 +62,8 @@ impl LogMetrics {
         let oldest = since.filter(|since| *since > 0).min().map(MonoTime::from_nanos);
         let waits = oldest.map_or(Duration::ZERO, |oldest| now.since(oldest));
         report.disk_stall_ms = in_millis(waits);
-        report.sync = self.sync.snapshot();
-        report.vote_save = self.vote_save.snapshot();
+        report.fsync = self.sync.snapshot();
+        report.meta_fsync = self.vote_save.snapshot();
         report.written_entries = self.entries.get();
         report.written_bytes = self.bytes.get();
     }

@@ -241,8 +241,8 @@ pub(crate) fn conclude(world: &Arc<World>) {
     // Metrics use the node's simulated clock, so they must be deterministic too.
     for node in (0..world.nodes.len()).filter_map(|node| world.observer.node(node)) {
         let report = node.report();
-        if let Some(differ) = &report.states_differ {
-            return world.executor.fail(format!("I-5: {} reports: {differ}", report.node));
+        if let Some(differ) = &report.state_divergence {
+            return world.executor.fail(format!("I-5: {} reports: {differ}", report.status.id));
         }
         format!("{report:?}").bytes().for_each(|byte| world.executor.note(byte.into()));
     }

@@ -311,7 +311,7 @@ impl World {
         if let Some(halted) = &status.halted
             && !self.nodes[node].armed.lock().may_halt()
         {
-            let why = &halted.why;
+            let why = &halted.reason;
             self.executor.fail(format!("I-27: the state machine of node {node} halted: {why}"));
         }
     }

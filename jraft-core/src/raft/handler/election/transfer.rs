@@ -186,7 +186,11 @@ impl NodeState {
                 self.step_down(answer.term, Reason::HigherTermAnswered(to), step);
             }
             // Perhaps only the answer was lost, and it stands.
-            Err(RpcError::TimedOut { .. } | RpcError::ConnectionLost { .. }) => {}
+            Err(
+                RpcError::TimedOut { .. }
+                | RpcError::ConnectionLost { .. }
+                | RpcError::Certificate { maybe_sent: true, .. },
+            ) => {}
             other => {
                 self.give_up_transfer(Reason::WillNotStand(to.clone(), other.err()), step);
                 self.successor_refuses(to, step);

@@ -5,7 +5,6 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, LogIndex, PeerId};
 
-use crate::node_status::Role;
 use crate::raft::state::leadership::Leadership;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
@@ -13,20 +12,13 @@ use crate::report::{Check, LogReport, NodeReport, PeerReport, in_millis};
 
 impl NodeState {
     pub(crate) fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
-        let names = |peers: &[PeerId]| peers.iter().map(ToString::to_string).collect();
-        report.role = self.role.to_string();
-        report.term = self.term.0;
         report.app_version = self.setup.app_version;
-        report.leader = self.leader.as_ref().map(ToString::to_string);
-        report.voters = names(self.conf.conf.peers());
-        report.learners = names(self.conf.conf.learners());
-        report.failed = self.role == Role::Error;
         if self.leader.is_some() && self.leadership.is_none() {
             report.leader_last_contact_ms = Some(millis(now, self.last_leader_contact));
         }
-        let halted = self.halted().map(|halted| &halted.why);
+        let halted = self.halted().map(|halted| &halted.reason);
         let troubles = [self.error(), halted, self.disk_is_full(), self.no_leader()];
-        report.troubles =
+        report.warnings =
             troubles.into_iter().flatten().map(|why| why.message().to_owned()).collect();
         report.log.applied = applied.0;
         self.add_log(now, &mut report.log);
@@ -35,8 +27,8 @@ impl NodeState {
             let peers = leadership.replicators.values();
             let limit = self.timing().election_timeout;
             report.peers = peers.map(|peer| peer_report(peer, last, limit, now)).collect();
-            report.spare_voters = Some(self.spare_voters(leadership, now));
-            report.states_differ = leadership.agreement.differences();
+            report.failure_tolerance = Some(self.spare_voters(leadership, now));
+            report.state_divergence = leadership.agreement.differences();
         }
         report.checks = self.checks(now, applied);
     }
@@ -51,7 +43,6 @@ impl NodeState {
         report.memory_bytes = self.log.bytes_in_memory() as u64;
         report.disk_bytes = self.retention.bytes_after(self.log.first().prev());
         report.oldest_entry_age_ms = millis(now, self.retention.oldest().unwrap_or(now));
-        report.disk_full = self.disk_is_full().is_some();
     }
 
     /// So many of the voters that answer and count may fail before no majority is left. While members change, both groups of voters need one.
@@ -83,7 +74,7 @@ impl NodeState {
             () if !self.conf.matches_incarnation(self.me(), self.incarnation) => Some(
                 "it lost its data, and does not count until the leader has restored it".to_owned(),
             ),
-            () => self.halted().map(|halted| halted.why.message().to_owned()),
+            () => self.halted().map(|halted| halted.reason.message().to_owned()),
         };
         let has_leader = match &self.leader {
             None => Some("it knows no leader".to_owned()),
@@ -110,18 +101,18 @@ impl NodeState {
 }
 
 fn peer_report(peer: &Replicator, last: u64, limit: Duration, now: MonoTime) -> PeerReport {
-    let mut report = PeerReport::default();
-    report.peer = peer.peer.to_string();
-    report.state = peer.state_name().to_owned();
-    report.lag = last.saturating_sub(peer.matched().0);
-    report.last_contact_ms = millis(now, peer.contact.last_answer());
-    report.answers = peer.contact.has_answered_within(limit, now);
-    report.round_trip_us = peer.pace().round_trip().map(|nanos| nanos / 1000);
-    report.inflight_bytes = peer.inflight_bytes() as u64;
-    report.window_bytes = peer.pace().window() as u64;
-    report.errors = peer.errors().into();
-    report.error = peer.contact.last_error().map(|error| error.to_string());
-    report
+    PeerReport {
+        peer: peer.peer.to_string(),
+        state: peer.replication_state(),
+        lag: last.saturating_sub(peer.matched().0),
+        last_contact_ms: millis(now, peer.contact.last_answer()),
+        reachable: peer.contact.has_answered_within(limit, now),
+        round_trip_us: peer.pace().round_trip().map(|nanos| nanos / 1000),
+        inflight_bytes: peer.inflight_bytes() as u64,
+        window_bytes: peer.pace().window() as u64,
+        errors: peer.errors().into(),
+        error: peer.contact.last_error().map(|error| error.to_string()),
+    }
 }
 
 fn millis(now: MonoTime, since: MonoTime) -> u64 {

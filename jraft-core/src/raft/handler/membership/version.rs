@@ -41,7 +41,7 @@ impl NodeState {
         MemberReport {
             versions: self.own_readable(),
             wall_ms: 0,
-            halted_at: self.halted().map(|halted| halted.at),
+            halted_at: self.halted().map(|halted| halted.index),
             applied: None,
         }
     }

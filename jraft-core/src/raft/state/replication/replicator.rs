@@ -13,6 +13,7 @@ use super::flow_control::FlowControl;
 use crate::raft::state::effect::Step;
 use crate::raft::state::ids::Version;
 use crate::raft::state::log_event::LogEvent;
+use crate::report::ReplicationState;
 
 /// Where replication to a peer stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,12 +193,12 @@ impl Replicator {
     }
 
     /// Where replication stands, for reports.
-    pub(crate) const fn state_name(&self) -> &'static str {
+    pub(crate) const fn replication_state(&self) -> ReplicationState {
         match self.state {
-            ReplicatorState::Probe => "probe",
-            ReplicatorState::Replicate => "replicate",
-            ReplicatorState::NeedsSnapshot => "needs_snapshot",
-            ReplicatorState::Installs(_) => "installs",
+            ReplicatorState::Probe => ReplicationState::Probe,
+            ReplicatorState::Replicate => ReplicationState::Replicate,
+            ReplicatorState::NeedsSnapshot => ReplicationState::NeedsSnapshot,
+            ReplicatorState::Installs(_) => ReplicationState::InstallingSnapshot,
         }
     }
 

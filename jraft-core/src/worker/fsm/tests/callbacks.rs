@@ -64,11 +64,12 @@ impl StateMachine for Machine {
     }
 
     fn on_start_following(&mut self, change: &LeaderChange) {
-        self.0.push(format!("role follows {} in {}: {}", change.leader, change.term, change.why));
+        self.0
+            .push(format!("role follows {} in {}: {}", change.leader, change.term, change.reason));
     }
 
     fn on_stop_following(&mut self, change: &LeaderChange) {
-        self.0.push(format!("role left {} in {}: {}", change.leader, change.term, change.why));
+        self.0.push(format!("role left {} in {}: {}", change.leader, change.term, change.reason));
     }
 
     fn on_error(&mut self, why: &Status) {
@@ -120,7 +121,7 @@ impl Fixture {
     #[track_caller]
     fn assert_halted_after(&self, applied: u64) {
         assert_eq!(self.worker.applied, LogIndex(applied));
-        assert_eq!(self.worker.halted.as_ref().map(|halted| halted.at.0), Some(applied + 1));
+        assert_eq!(self.worker.halted.as_ref().map(|halted| halted.index.0), Some(applied + 1));
         let committed: Vec<_> = (1..=applied).map(|index| index.to_string()).collect();
         let failed: Vec<_> = (applied + 1..=10).map(|i| format!("{i} ESTATEMACHINE")).collect();
         assert_eq!((self.calls.of("committed "), self.calls.of("failed ")), (committed, failed));

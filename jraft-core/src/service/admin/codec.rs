@@ -1,0 +1,69 @@
+//! Encodes and decodes the bodies of admin requests and responses.
+
+use jraft_spi::rpc::UserMessage;
+use jraft_spi::{RaftError, Status};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The maximum size of a request or response body.
+pub(super) const MAX_BODY_BYTES: usize = 1 << 20;
+
+/// Encodes `body` as a message of the RPC `name`.
+pub(crate) fn encode(name: &str, body: &impl Serialize) -> Result<UserMessage, Status> {
+    let bytes = rmp_serde::to_vec_named(body).map_err(|error| {
+        Status::new(RaftError::EINTERNAL, format!("cannot encode {name}: {error}"))
+    })?;
+    Ok(UserMessage::new(name, bytes))
+}
+
+/// Decodes a body. Fails with `EINVAL` if it is malformed or exceeds [`MAX_BODY_BYTES`].
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
+    let invalid = |message| Status::new(RaftError::EINVAL, message);
+    if body.len() > MAX_BODY_BYTES {
+        let len = body.len();
+        return Err(invalid(format!(
+            "admin message too large: {len} bytes (limit {MAX_BODY_BYTES})"
+        )));
+    }
+    rmp_serde::from_slice(body)
+        .map_err(|error| invalid(format!("malformed admin message: {error}")))
+}
+
+#[cfg(all(test, not(feature = "shuttle")))]
+mod tests {
+    use jraft_spi::{ClusterId, LogId, LogIndex, Term};
+
+    use super::*;
+    use crate::node_status::{Halted, Role, SnapshotProgress};
+    use crate::report::{NodeReport, PeerReport, ReplicationState};
+
+    #[test]
+    fn report_round_trips() {
+        let mut report = NodeReport::for_test("a:1");
+        let round_trip = |report: &NodeReport| decode(&encode("x", report).unwrap().body);
+        assert_eq!(round_trip(&report), Ok(report.clone()));
+
+        let status = &mut report.status;
+        status.role = Role::Error;
+        status.leader = Some("b:1::7".parse().unwrap());
+        status.conf = "a:1,b:1::7,c:1/learner".parse().unwrap();
+        status.cluster_id = ClusterId { current: u64::MAX, parent: 5 };
+        status.last_log = LogId::new(LogIndex(7), Term(3));
+        status.snapshot_progress = Some(SnapshotProgress::new(true));
+        status.error = Some(Status::from_wire(4711, "two\nlines"));
+        status.halted = Some(Halted::new(LogIndex(5), Status::new(RaftError::ESTATEMACHINE, "x")));
+        let state = ReplicationState::NeedsSnapshot;
+        report.peers.push(PeerReport { state, ..PeerReport::default() });
+        assert_eq!(round_trip(&report), Ok(report.clone()));
+    }
+
+    #[test]
+    fn rejects_malformed_and_oversized_bodies() {
+        let body = encode("x", &NodeReport::for_test("a:1")).unwrap().body;
+        for bad in [&b""[..], b"role leader", &body[..body.len() - 1]] {
+            assert!(decode::<NodeReport>(bad).unwrap_err().is(RaftError::EINVAL));
+        }
+        let large = encode("x", &"x".repeat(MAX_BODY_BYTES)).unwrap().body;
+        assert!(decode::<String>(&large).unwrap_err().message().contains("too large"));
+    }
+}
