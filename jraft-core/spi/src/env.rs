@@ -1,6 +1,8 @@
-//! The seams to the world: time, randomness, tasks, logging. One [`Env`] is made per loop and handed down; nothing is global.
+//! The environment of an event loop: clock, random numbers, task spawning and logging.
 //!
-//! In production they are tokio's runtime and the operating system, in the tests a simulator.
+//! Each event loop has one [`Env`], which is passed to its components; there is no global state.
+//! Production uses tokio and the operating system. The simulator substitutes deterministic
+//! implementations.
 
 use std::fmt;
 use std::future::Future;
@@ -9,35 +11,35 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// A boxed future that can move between threads.
+/// A boxed `Send` future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A boxed future that is done already.
+/// Returns a boxed future that is immediately ready with `value`.
 pub fn ready<T: Send + 'static>(value: T) -> BoxFuture<'static, T> {
     Box::pin(std::future::ready(value))
 }
 
-/// A point of a monotonic clock: nanoseconds from an arbitrary start.
+/// A monotonic clock reading, in nanoseconds from an arbitrary origin. Arithmetic saturates.
 ///
-/// A type of our own, since a simulator cannot make a `std::time::Instant`.
+/// It replaces [`std::time::Instant`], which a simulator cannot construct.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MonoTime(u64);
 
 impl MonoTime {
-    /// The start of the clock.
+    /// The origin of the clock.
     pub const ZERO: Self = Self(0);
 
-    /// A point `nanos` nanoseconds after the start.
+    /// Creates a reading `nanos` nanoseconds after the origin.
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the start.
+    /// Returns the nanoseconds since the origin.
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// How long `earlier` lies in the past; zero if it does not.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -61,61 +63,74 @@ impl Sub<Duration> for MonoTime {
     }
 }
 
-/// Time.
+/// A source of monotonic time, wall-clock time and timers.
 pub trait Clock: Send + Sync + 'static {
-    /// The monotonic now.
+    /// Returns the current monotonic time.
     fn now(&self) -> MonoTime;
-    /// The wall clock, for log lines, for the time that messages carry, and for the time of the group: the median of the voters' clocks. A
-    /// node decides nothing by its own one alone.
+    /// Returns the current wall-clock time.
+    ///
+    /// It is used for logging, message timestamps and group time, which is the median of the
+    /// voters' clocks. No decision depends on the local wall clock alone.
     fn wall(&self) -> SystemTime;
-    /// Resolves at `at`, or soon after; never before.
+    /// Returns a future that completes at or shortly after `at`, never before.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future must cancel the timer and have no other effect.
     fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()>;
-    /// How long the machine was suspended since some time in the past. The monotonic clock went on meanwhile.
+    /// Returns the total time the machine has been suspended since an arbitrary origin. The
+    /// monotonic clock includes that time. The default implementation returns zero.
     fn suspended(&self) -> Duration {
         Duration::ZERO
     }
-    /// Blocks the calling thread, which must be a lane, to leave a disk to others. A simulated clock does nothing.
+    /// Blocks the calling worker thread, to throttle background disk I/O. Never called on the event
+    /// loop. The default implementation, which suits simulated clocks, does nothing.
     fn sleep_blocking(&self, _time: Duration) {}
 }
 
-/// Randomness: one stream per purpose, so that a new user of randomness does not disturb the others. The purpose names the
-/// node, too: nodes of one loop must not draw the same numbers.
+/// A source of independent random number streams.
+///
+/// Each purpose has its own stream, so adding a consumer does not change the values that others
+/// get.
 pub trait Rng: Send + Sync + 'static {
-    /// An endless stream of uniformly distributed numbers.
+    /// Returns an infinite stream of uniformly distributed values.
+    ///
+    /// Callers include the node ID in `purpose`, so that nodes on one event loop get different
+    /// values.
     fn stream(&self, purpose: &str) -> Box<dyn FnMut() -> u64 + Send>;
 }
 
 /// Where a task runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// The loop of this environment: must not block.
+    /// On the environment's event loop. The task must not block.
     Loop,
-    /// A lane: a plain thread of this name with a parking loop, for work that may block.
+    /// On a dedicated worker thread with this name. The task may block.
     Thread(String),
 }
 
-/// Makes tasks.
+/// Spawns tasks.
 pub trait Spawner: Send + Sync + 'static {
-    /// Runs `task` at `place`. `name` appears in traces and, for a lane, names the thread.
+    /// Runs `task` to completion at `place`. `name` identifies the task in traces.
     fn spawn(&self, name: &'static str, place: &Place, task: BoxFuture<'static, ()>);
 }
 
-/// The seams of one loop.
+/// The clock, random numbers, spawner and logger of one event loop. Cheap to clone.
 #[non_exhaustive]
 #[derive(Clone)]
 pub struct Env {
-    /// Time.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
+    /// The source of random numbers.
     pub rng: Arc<dyn Rng>,
-    /// Tasks.
+    /// The task spawner.
     pub spawn: Arc<dyn Spawner>,
-    /// Where log lines go.
+    /// The logger.
     pub log: slog::Logger,
 }
 
 impl Env {
-    /// Bundles the four.
+    /// Creates an environment from its parts.
     pub fn new(
         clock: Arc<dyn Clock>,
         rng: Arc<dyn Rng>,
@@ -125,7 +140,7 @@ impl Env {
         Self { clock, rng, spawn, log }
     }
 
-    /// Runs a task on the loop.
+    /// Spawns `task` on the event loop. It must not block.
     pub fn spawn_on_loop(
         &self,
         name: &'static str,
@@ -134,7 +149,7 @@ impl Env {
         self.spawn.spawn(name, &Place::Loop, Box::pin(task));
     }
 
-    /// Runs a task on a lane of its own.
+    /// Spawns `task` on a dedicated worker thread called `thread_name`. It may block.
     pub fn spawn_on_thread(
         &self,
         name: &'static str,
@@ -144,13 +159,17 @@ impl Env {
         self.spawn.spawn(name, &Place::Thread(lane.into()), Box::pin(task));
     }
 
-    /// The wall clock in milliseconds since 1970; 0 if it shows an earlier time.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch, or 0 if it is earlier.
     pub fn wall_ms(&self) -> u64 {
         let since = self.clock.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Resolves after `wait`.
+    /// Returns a future that completes once `wait` has elapsed from this call.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the timer.
     pub fn sleep(&self, wait: Duration) -> BoxFuture<'static, ()> {
         self.clock.sleep_until(self.clock.now() + wait)
     }
@@ -162,12 +181,14 @@ impl fmt::Debug for Env {
     }
 }
 
-/// Named, seeded randomness: xoshiro256++, whose numbers stay the same in every version (`rand`'s `StdRng` need not).
+/// A deterministic [`Rng`]: each stream depends only on the seed and its purpose.
+///
+/// It uses xoshiro256++, whose output is stable across versions, unlike that of `rand`'s `StdRng`.
 #[derive(Clone, Copy, Debug)]
 pub struct SeededRng(u64);
 
 impl SeededRng {
-    /// All streams of this value derive from `seed`.
+    /// Creates a generator whose streams derive from `seed`.
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }

@@ -1,31 +1,31 @@
-//! Error codes and results on the wire: `RaftError` (the reference's numbers) and `Status` (a code and a text).
+//! Error codes and statuses. Corresponds to SOFAJRaft's `RaftError` and `Status`.
 
 use std::fmt;
 
-/// Declares [`RaftError`] once: its name, its number on the wire, what it means.
+/// Defines [`RaftError`] from a list of names and wire values.
 macro_rules! raft_errors {
     ($($(#[doc = $doc:literal])+ $name:ident = $number:literal,)+) => {
-        /// The reference's error codes, with its numbers.
-        #[allow(clippy::upper_case_acronyms, reason = "the names are those of the reference")]
+        /// An error code. The names and numbers are SOFAJRaft's.
+        #[allow(clippy::upper_case_acronyms, reason = "the names are SOFAJRaft's")]
         #[non_exhaustive]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum RaftError { $($(#[doc = $doc])+ $name,)+ }
 
         impl RaftError {
-            /// Every code, in the order of the numbers.
+            /// All codes, in ascending numeric order.
             pub const ALL: &'static [Self] = &[$(Self::$name,)+];
 
-            /// The number on the wire.
+            /// Returns the wire value.
             pub const fn number(self) -> i32 {
                 match self { $(Self::$name => $number,)+ }
             }
 
-            /// The name, as in a printed status.
+            /// Returns the name, for example `EBUSY`.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)+ }
             }
 
-            /// The code of a number; [`Self::UNKNOWN`] for a number that is not in the table.
+            /// Returns the code for a wire value, or [`Self::UNKNOWN`] if there is none.
             pub const fn from_number(number: i32) -> Self {
                 match number { $($number => Self::$name,)+ _ => Self::UNKNOWN }
             }
@@ -46,7 +46,7 @@ raft_errors! {
     EAGAIN = 1002,
     /// Interrupted, or replaced by a retry.
     EINTR = 1003,
-    /// Internal error; also any transport failure that a client sees.
+    /// Internal error. Clients also report transport failures with this code.
     EINTERNAL = 1004,
     /// Cancelled.
     ECANCELED = 1005,
@@ -54,9 +54,9 @@ raft_errors! {
     EHOSTDOWN = 1006,
     /// Shut down.
     ESHUTDOWN = 1007,
-    /// Not permitted now, for example because this node does not lead.
+    /// Not permitted in the current state, for example because this node is not the leader.
     EPERM = 1008,
-    /// Busy: a queue is full, or another operation is under way.
+    /// A queue is full, or a conflicting operation is in progress.
     EBUSY = 1009,
     /// Timed out.
     ETIMEDOUT = 1010,
@@ -64,17 +64,17 @@ raft_errors! {
     ESTALE = 1011,
     /// Not found.
     ENOENT = 1012,
-    /// Exists already.
+    /// Already exists.
     EEXISTS = 1013,
-    /// Input or output failed.
+    /// I/O error.
     EIO = 1014,
     /// Invalid value.
     EINVAL = 1015,
     /// Access denied.
     EACCES = 1016,
-    /// A timeout of Raft itself: election, step-down, timeout-now.
+    /// A Raft timeout expired: election, step-down or TimeoutNow.
     ERAFTTIMEDOUT = 10001,
-    /// The user's state machine failed.
+    /// The application's state machine failed.
     ESTATEMACHINE = 10002,
     /// A new peer did not catch up.
     ECATCHUP = 10003,
@@ -84,23 +84,23 @@ raft_errors! {
     ESETPEER = 10005,
     /// The node is shutting down.
     ENODESHUTDOWN = 10006,
-    /// A request named a higher term.
+    /// A request had a higher term.
     EHIGHERTERMREQUEST = 10007,
-    /// A response, or a vote request, named a higher term.
+    /// A response or a vote request had a higher term.
     EHIGHERTERMRESPONSE = 10008,
     /// The node is in the error state.
     EBADNODE = 10009,
-    /// Stepping down in order to vote.
+    /// The node stepped down to vote for a candidate.
     EVOTEFORCANDIDATE = 10010,
-    /// A new leader was seen.
+    /// The node discovered a new leader.
     ENEWLEADER = 10011,
-    /// Two leaders in one term.
+    /// Two leaders exist in the same term.
     ELEADERCONFLICT = 10012,
     /// Leadership is being transferred.
     ETRANSFERLEADERSHIP = 10013,
-    /// The log at the index is gone.
+    /// The entry at the requested index was compacted.
     ELOGDELETED = 10014,
-    /// There is no more user log to read.
+    /// The log has no further application entries.
     ENOMOREUSERLOG = 10015,
 }
 
@@ -110,9 +110,20 @@ impl fmt::Display for RaftError {
     }
 }
 
-/// A result value: a number and a text. A number outside [`RaftError`] is kept as it came.
+/// The result of an operation: a numeric code and a message.
 ///
-/// `Debug` writes the same sentence as `Display`: a `main` that returns a status prints it so.
+/// Codes that [`RaftError`] does not define are preserved. `Debug` prints the same as `Display`, so
+/// that a status returned from `main` is readable.
+///
+/// # Examples
+///
+/// ```
+/// use jraft_spi::{RaftError, Status};
+///
+/// let status = Status::new(RaftError::EBUSY, "apply queue is full");
+/// assert!(status.is(RaftError::EBUSY));
+/// assert_eq!(status.to_string(), "apply queue is full (EBUSY)");
+/// ```
 #[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Status {
     code: i32,
@@ -120,48 +131,48 @@ pub struct Status {
 }
 
 impl Status {
-    /// Success.
+    /// Returns the success status: code 0 and an empty message.
     pub const fn ok() -> Self {
         Self { code: 0, message: String::new() }
     }
 
-    /// A status of a known code.
+    /// Creates a status with a known code.
     pub fn new(error: RaftError, message: impl Into<String>) -> Self {
         Self { code: error.number(), message: message.into() }
     }
 
-    /// A status from the wire, whose number need not be in the table.
+    /// Creates a status from a wire value, which need not be a known code.
     pub fn from_wire(code: i32, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 
-    /// Whether the code is 0.
+    /// Returns whether the code is 0.
     pub const fn is_ok(&self) -> bool {
         self.code == 0
     }
 
-    /// The code; `UNKNOWN` for a number that is not in the table.
+    /// Returns the code, or [`RaftError::UNKNOWN`] if it is not a known one.
     pub const fn error(&self) -> RaftError {
         RaftError::from_number(self.code)
     }
 
-    /// The number, as on the wire.
+    /// Returns the code's wire value.
     pub const fn code(&self) -> i32 {
         self.code
     }
 
-    /// The text.
+    /// Returns the message.
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// Whether this is an error of the given code.
+    /// Returns whether the code is `error`.
     pub fn is(&self, error: RaftError) -> bool {
         self.code == error.number()
     }
 }
 
-/// The text, and the code behind it: `apply queue is full (EBUSY)`.
+/// Formats the message followed by the code: `apply queue is full (EBUSY)`.
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_ok() {
@@ -190,7 +201,7 @@ mod tests {
     fn t_rpc_41_prints_the_text_first() {
         let busy = Status::new(RaftError::EBUSY, "apply queue is full");
         assert_eq!(busy.to_string(), "apply queue is full (EBUSY)");
-        assert_eq!(format!("{busy:?}"), busy.to_string(), "as a `main` that returns it prints it");
+        assert_eq!(format!("{busy:?}"), busy.to_string(), "Debug must match Display");
         assert_eq!(Status::ok().to_string(), "OK");
         assert_eq!(Status::from_wire(4711, "x").to_string(), "x (error 4711)");
     }

@@ -1,34 +1,34 @@
-//! Who sent a request, where certificates tell it, and what that allows.
+//! Peer identities from TLS certificates, and the access levels that requests require.
 
 use std::fmt;
 
-/// What a request needs of its sender. Without certificates everybody may do everything.
+/// The access level that a request requires. It is not enforced without TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Any certificate that the port accepts.
+    /// Any certificate that the listener accepts.
     Anyone,
-    /// That of a member or of an admin: for requests that show and do not change.
+    /// A member or admin certificate. For read-only requests.
     MemberOrAdmin,
-    /// That of a member: for requests of the protocol.
+    /// A member certificate. For Raft protocol requests.
     Member,
-    /// That of an admin: for requests that change a group.
+    /// An admin certificate. For requests that modify a group.
     Admin,
 }
 
-/// Who is at the other end of a connection, as its certificate says.
+/// The identity of a connection's remote end, derived from its certificate.
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// The URIs and DNS names of the certificate. There may be none.
+    /// The certificate's URI and DNS names. May be empty.
     pub names: Vec<String>,
-    /// Whether it may speak as a member of the groups of this port.
+    /// Whether the peer may act as a member of the groups on this listener.
     pub is_member: bool,
-    /// Whether it may change these groups.
+    /// Whether the peer may administer the groups on this listener.
     pub is_admin: bool,
 }
 
 impl Identity {
-    /// Whether it may send a request that needs this.
+    /// Returns whether this identity may send a request that requires `access`.
     pub const fn has_access(&self, access: Access) -> bool {
         match access {
             Access::Anyone => true,
@@ -42,7 +42,7 @@ impl Identity {
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.names[..] {
-            [] => f.write_str("somebody whose certificate has no names"),
+            [] => f.write_str("a peer whose certificate has no names"),
             names => f.write_str(&names.join(", ")),
         }
     }

@@ -1,8 +1,18 @@
-//! What the node and its adapters agree on.
+//! Types and traits shared by `jraft-core` and its storage and transport implementations.
 //!
-//! Vocabulary ([`entity`], [`conf`], [`option`], [`error`], [`message`]), ports ([`rpc`], [`storage`], [`snapshot`]) and the
-//! seams to the world ([`mod@env`]). No behaviour: a package that implements a log, a transport or a simulator depends
-//! on this one alone. Users of the library meet all of it through `jraft_core`.
+//! Depend on this crate to implement a custom log, snapshot store, transport or simulator in a
+//! separate crate. Applications use these items through `jraft_core`.
+//!
+//! | Modules | Contents |
+//! | - | - |
+//! | [`entity`], [`conf`], [`error`], [`message`] | log entries, IDs, configurations, RPCs |
+//! | [`option`] | node options, with parsing and validation |
+//! | [`storage`], [`snapshot`], [`rpc`] | storage and transport traits |
+//! | [`mod@env`] | clock, random numbers, task spawning |
+//! | [`metrics`], [`stats`] | counters, histograms, transport statistics |
+//!
+//! The crate also contains the encodings and checksums of these types. It contains no consensus
+//! logic, and opens no files or sockets.
 
 pub mod cause;
 pub mod conf;

@@ -1,7 +1,8 @@
-//! Meters: counters, gauges and histograms that belong to the node, the port or the disk that they measure.
+//! Lock-free counters, gauges and histograms.
 //!
-//! There is no registry and nothing global: the owner holds its meters in a struct, and a report copies them. Measure a batch, not each
-//! operation: a look at the clock costs as much as ten of these.
+//! There is no global registry: each component owns its metrics, and reports copy their values.
+//! Time batches rather than single operations, because reading the clock costs about as much as ten
+//! metric updates.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,48 +10,50 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Counts up.
+/// A monotonically increasing counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Adds.
+    /// Adds `count` to the counter.
     pub fn add(&self, count: u64) {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// The sum so far.
+    /// Returns the current total.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Holds the last value.
+/// A value that can go up and down.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
 impl Gauge {
-    /// Replaces the value.
+    /// Sets the value.
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// The last value.
+    /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Counts durations in buckets: four for each power of two, so a quantile is off by at most an eighth.
+/// A histogram of durations, with four buckets per power of two.
+///
+/// Quantiles are reported as bucket upper bounds. Above 62.5 µs, they overestimate by at most 25%.
 pub struct Histogram {
     buckets: [AtomicU64; BUCKETS],
-    /// In nanoseconds.
+    /// The sum of all samples, in nanoseconds.
     sum: AtomicU64,
 }
 
 /// The width of the first buckets, in nanoseconds.
 const UNIT: u64 = 15_625;
-/// The last one holds all that takes longer than 28 s.
+/// The last bucket counts all samples longer than about 28 s.
 const BUCKETS: usize = 80;
 
 impl Default for Histogram {
@@ -60,14 +63,14 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts a duration `times` times: once for each operation of a batch.
+    /// Records `times` samples of `duration`, for example one per operation in a batch.
     pub fn record(&self, duration: Duration, times: u64) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.buckets[bucket(nanos)].fetch_add(times, Ordering::Relaxed);
         self.sum.fetch_add(nanos.saturating_mul(times), Ordering::Relaxed);
     }
 
-    /// A copy of what was counted so far.
+    /// Returns a copy of the current counts.
     pub fn snapshot(&self) -> HistogramSnapshot {
         let mut counts: Vec<u64> =
             self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
@@ -83,7 +86,7 @@ impl fmt::Debug for Histogram {
     }
 }
 
-/// Where a duration is counted. An upper edge belongs to its bucket, as with `le` in Prometheus.
+/// Returns the bucket for a duration. Upper bounds are inclusive, like Prometheus's `le`.
 fn bucket(nanos: u64) -> usize {
     let units = nanos.saturating_sub(1) / UNIT;
     if units < 4 {
@@ -94,7 +97,7 @@ fn bucket(nanos: u64) -> usize {
     ((power - 1) * 4 + quarter).min(BUCKETS - 1)
 }
 
-/// The upper edge of a bucket, in nanoseconds.
+/// Returns the upper bound of `bucket`, in nanoseconds.
 const fn edge(bucket: usize) -> u64 {
     if bucket < 4 {
         return UNIT * (bucket as u64 + 1);
@@ -103,27 +106,30 @@ const fn edge(bucket: usize) -> u64 {
     (UNIT << (power - 2)) * (4 + bucket as u64 % 4 + 1)
 }
 
-/// What a [`Histogram`] had counted when it was asked.
+/// A point-in-time copy of a [`Histogram`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HistogramSnapshot {
-    /// For each bucket, up to the last one that is not empty.
+    /// The count of each bucket, without trailing zeros.
     counts: Vec<u64>,
     sum_ns: u64,
 }
 
 impl HistogramSnapshot {
-    /// How many durations were counted.
+    /// Returns the number of samples.
     pub fn count(&self) -> u64 {
         self.counts.iter().fold(0, |sum, count| sum.saturating_add(*count))
     }
 
-    /// All durations together.
+    /// Returns the sum of all samples.
     pub const fn sum(&self) -> Duration {
         Duration::from_nanos(self.sum_ns)
     }
 
-    /// So much of the durations, from 0 to 1, were not longer than this: 0.5 gives the median. Nothing if none was counted.
+    /// Returns the upper bound of the bucket that contains the quantile `q`, or `None` if there are
+    /// no samples.
+    ///
+    /// `q` is clamped to `0.0..=1.0`; 0.5 is the median and 0.99 is p99.
     pub fn quantile(&self, part: f64) -> Option<Duration> {
         let count = self.count();
         let rank = (part.clamp(0.0, 1.0) * count as f64).ceil().max(1.0) as u64;
@@ -137,7 +143,7 @@ impl HistogramSnapshot {
             .map(|bucket| Duration::from_nanos(edge(bucket.min(BUCKETS - 1))))
     }
 
-    /// What was counted since `earlier`, which was copied from the same histogram.
+    /// Returns the samples recorded since `earlier`, a snapshot of the same histogram.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let before = earlier.counts.iter().copied().chain(std::iter::repeat(0));
@@ -145,7 +151,8 @@ impl HistogramSnapshot {
         Self { counts: counts.collect(), sum_ns: self.sum_ns.saturating_sub(earlier.sum_ns) }
     }
 
-    /// The buckets for Prometheus: upper edges from 62.5 us to 8.192 s, each twice the one before, and how many durations were not longer.
+    /// Returns cumulative Prometheus buckets as `(upper bound, count)`. The bounds double from 62.5
+    /// µs to 8.192 s.
     pub fn cumulative_buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
         (0..18).map(|step| {
             let end = (step + 1) * 4;

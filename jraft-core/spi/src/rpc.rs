@@ -1,4 +1,8 @@
-//! Ports of the transport: what a node needs of a network, and what a network needs of a node.
+//! Traits between a node and its transport.
+//!
+//! A custom transport implements [`RaftRpcFactory`], [`RaftClientService`] and [`RpcListener`]. It
+//! delivers incoming requests to the [`RaftServerService`] and [`UserProcessors`] that the library
+//! provides. Corresponds to SOFAJRaft's `rpc` package.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,32 +18,32 @@ use crate::identity::{Access, Identity};
 use crate::message::{RaftRequest, RaftResponse};
 use crate::stats::{PeerStats, PortStats};
 
-/// Why a call brought no answer of the expected kind.
+/// The reason why an RPC or a listener failed.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RpcError {
-    /// There is no connection: the request was certainly not sent.
+    /// There is no connection. The request was not sent.
     #[error("not connected to {to}: {reason}")]
     NotConnected {
-        /// The endpoint.
+        /// The remote endpoint.
         to: Endpoint,
-        /// What the last attempt to connect ended with.
+        /// The error of the last connection attempt.
         reason: String,
     },
-    /// No answer came in time: perhaps handled.
-    #[error("{to} did not answer within {:?}", rounded(*after))]
+    /// No response arrived in time. The request may have been processed.
+    #[error("{to} did not respond within {:?}", rounded(*after))]
     TimedOut {
-        /// The endpoint.
+        /// The remote endpoint.
         to: Endpoint,
         /// The timeout of the call.
         after: Duration,
     },
-    /// The connection was lost before the answer came: perhaps handled.
+    /// The connection closed before the response arrived. The request may have been processed.
     #[error("the connection to {to} was lost: {reason}")]
     ConnectionLost {
-        /// The endpoint.
+        /// The remote endpoint.
         to: Endpoint,
-        /// Why.
+        /// The reason why the connection closed.
         reason: String,
     },
     /// The connection failed or was closed because one side rejected the other's TLS certificate.
@@ -52,49 +56,57 @@ pub enum RpcError {
         /// Whether the request may have been sent before the connection closed.
         maybe_sent: bool,
     },
-    /// The other side answered with an error.
+    /// The remote side responded with an error.
     #[error("{0}")]
     Remote(Status),
-    /// The other side answered with something that is no answer to this request.
-    #[error("{to} answered with {response}")]
+    /// The response is malformed, or does not match the request.
+    #[error("{to} responded with {response}")]
     Unexpected {
-        /// The endpoint.
+        /// The remote endpoint.
         to: Endpoint,
-        /// What came.
+        /// A description of the response.
         response: String,
     },
     /// The listener could not be opened.
     #[error("cannot listen on {endpoint}: {reason}")]
     Listen {
-        /// The address.
+        /// The address to listen on.
         endpoint: Endpoint,
-        /// Why.
+        /// The underlying error.
         reason: String,
     },
 }
 
 impl RpcError {
-    /// Whether the request certainly had no effect.
+    /// Returns whether the request was definitely not sent, so that it is safe to retry.
     pub const fn is_not_sent(&self) -> bool {
         matches!(self, Self::NotConnected { .. } | Self::Certificate { maybe_sent: false, .. })
     }
 }
 
-/// A time as people say it: the rest of a longer timeout has odd nanoseconds.
+/// Rounds a timeout for display. It is often the remainder of a deadline, with nanosecond noise.
 fn rounded(time: Duration) -> Duration {
     let unit = if time < Duration::from_secs(1) { 1 } else { 100 };
     let millis = time.saturating_add(Duration::from_millis(unit) / 2).as_millis();
     Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX) / unit * unit)
 }
 
-/// Makes clients and listeners. One per runtime and kind of transport.
+/// Creates the clients and listeners of one transport. A runtime has one factory per transport.
 pub trait RaftRpcFactory: Send + Sync + 'static {
-    /// A client with connections of its own. Each node asks for one, as in the reference.
+    /// Creates a client with its own connections. As in SOFAJRaft, each node has its own client.
     fn client(&self) -> Arc<dyn RaftClientService>;
 
-    /// Opens a port. Requests of the protocol go to `raft`, all others by name to `user`.
+    /// Starts listening on `at`. The future completes when the listener accepts connections.
     ///
-    /// The future resolves when connections are accepted.
+    /// Raft requests are dispatched to `raft`, and all others by name to `user`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RpcError::Listen`] if the address cannot be bound.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future must close the listener if it was already opened.
     fn listen(
         &self,
         at: &Endpoint,
@@ -103,25 +115,41 @@ pub trait RaftRpcFactory: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>>;
 }
 
-/// An open port. Dropping it closes the port in the background.
+/// An open listener. Dropping it closes it in the background.
 pub trait RpcListener: Send + Sync {
-    /// The address that clients use.
+    /// Returns the address that clients connect to.
     fn endpoint(&self) -> &Endpoint;
-    /// Stops accepting, closes the connections.
+    /// Stops accepting connections and closes the open ones.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, closing is complete no later than after the listener is dropped.
     fn close(&self) -> BoxFuture<'static, ()>;
 
-    /// What it has counted so far.
+    /// Returns the listener's statistics. The default implementation returns zeros.
     fn stats(&self) -> PortStats {
         PortStats::default()
     }
 }
 
-/// Sends requests.
+/// The client side of a transport.
 pub trait RaftClientService: Send + Sync + 'static {
-    /// Sends a request of the protocol. It is queued when `call` returns, the future only waits for the answer.
+    /// Sends a Raft request. It is queued before `call` returns; the future only awaits the
+    /// response.
     ///
-    /// Entries and probes to one endpoint arrive in the order of the calls. Heartbeats, votes and other short requests may
-    /// overtake them.
+    /// Appends and probes to one endpoint must arrive in call order. Heartbeats, votes and other
+    /// short requests may overtake them.
+    ///
+    /// # Errors
+    ///
+    /// - [`RpcError::NotConnected`] if the request was not sent.
+    /// - [`RpcError::TimedOut`] or [`RpcError::ConnectionLost`] if the outcome is unknown.
+    /// - [`RpcError::Remote`] if the peer responded with an error.
+    /// - [`RpcError::Unexpected`] if the response is invalid.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future discards the response. The request may still be processed.
     fn call(
         &self,
         to: &Endpoint,
@@ -129,7 +157,19 @@ pub trait RaftClientService: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>>;
 
-    /// Sends a request of the application.
+    /// Sends an application request to the [`UserProcessor`] registered for its name.
+    ///
+    /// # Errors
+    ///
+    /// - [`RpcError::NotConnected`] if the request was not sent.
+    /// - [`RpcError::TimedOut`] or [`RpcError::ConnectionLost`] if the outcome is unknown.
+    /// - [`RpcError::Remote`] if the peer has no such processor, denied access, or responded with
+    ///   an error.
+    /// - [`RpcError::Unexpected`] if the response is invalid.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future discards the response. The request may still be processed.
     fn invoke(
         &self,
         to: &Endpoint,
@@ -137,24 +177,40 @@ pub trait RaftClientService: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>>;
 
-    /// Tries a new connection, and says when it did so if the machine *refused* it: then no process listens at this port any more.
-    /// Silence, an unreachable network and every other error are no refusal. Answers within a second.
+    /// Opens a new connection to test whether the process at `to` has exited. Completes within one
+    /// second.
+    ///
+    /// Returns the time of the attempt if the connection was *refused*, which shows that nothing
+    /// listens on the port. Returns `None` on success, a timeout or any other error. The default
+    /// implementation always returns `None`.
     fn probe_port_closed(&self, _to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         ready(None)
     }
 
-    /// What it has counted so far, for each endpoint that it knows.
+    /// Returns statistics for each known endpoint. The default implementation returns none.
     fn stats(&self) -> Vec<PeerStats> {
         Vec::new()
     }
 }
 
-/// Answers requests of the protocol. Called by adapters, implemented by the node: not for users to implement.
+/// Handles incoming Raft requests. The library implements it, and transports call it.
 pub trait RaftServerService: Send + Sync + 'static {
-    /// Decides in the order of the calls, and answers when the answer may leave: within this call or later, on any thread.
+    /// Submits `request`. Requests are processed in call order.
+    ///
+    /// `reply` is completed during this call or later, on any thread, once the response is safe to
+    /// send.
     fn handle(&self, request: RaftRequest, reply: Replier<RaftResponse>);
 
-    /// The same for a caller that awaits the answer. The request has arrived when this returns.
+    /// Submits `request` like [`handle`](Self::handle), and returns a future for the response.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`Status`] with which the node rejected the request.
+    ///
+    /// # Cancel safety
+    ///
+    /// The request is submitted before this method returns. Dropping the future only discards the
+    /// response.
     fn handle_async(
         &self,
         request: RaftRequest,
@@ -164,62 +220,64 @@ pub trait RaftServerService: Send + Sync + 'static {
         answer
     }
 
-    /// A connection has ended on which a leader at this address sent heartbeats. Perhaps its process has ended, too.
+    /// Reports that a connection that carried heartbeats from `leader` has closed, so the leader's
+    /// process may have exited.
     fn on_leader_disconnected(&self, _leader: &Endpoint) {}
 }
 
-/// Finds the processor of a request of the application.
+/// A registry of application request processors.
 pub trait UserProcessors: Send + Sync + 'static {
-    /// The processor registered under `name`.
+    /// Returns the processor registered under `name`, if any.
     fn find(&self, name: &str) -> Option<Arc<dyn UserProcessor>>;
     /// Returns the names of all requests that are registered now, including the library's own.
     fn names(&self) -> Vec<String>;
 }
 
-/// Answers one kind of request of the application, on the port of the node.
+/// Handles one kind of application request on the node's port.
 pub trait UserProcessor: Send + Sync + 'static {
-    /// The name of the request; on bolt the class name.
+    /// Returns the request name. The bolt transport sends it as the Java class name.
     fn request_name(&self) -> &str;
     /// Declares who may send this request when TLS is on. The transport rejects other senders with
     /// `EACCES` before [`handle`](Self::handle) is called.
     fn access(&self) -> Access;
-    /// Called on the loop: must not block. The [`Replier`] may go to any thread.
+    /// Handles a request. It runs on the event loop and must not block; `reply` may be completed
+    /// later from any thread.
     fn handle(&self, request: UserRequest, reply: Replier);
 }
 
-/// A named body: opaque to the library.
+/// An application request or response. The library does not interpret the body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserMessage {
-    /// The name; on bolt the class name.
+    /// The message name. The bolt transport sends it as the Java class name.
     pub name: String,
-    /// The bytes.
+    /// The payload.
     pub body: Bytes,
 }
 
 impl UserMessage {
-    /// A message.
+    /// Creates a message from its name and payload.
     pub fn new(name: impl Into<String>, body: impl Into<Bytes>) -> Self {
         Self { name: name.into(), body: body.into() }
     }
 }
 
-/// A request of the application, as it arrived.
+/// An incoming application request.
 #[non_exhaustive]
 #[derive(Clone, Debug)]
 pub struct UserRequest {
-    /// The bytes.
+    /// The payload.
     pub body: Bytes,
-    /// Who sent it; none on a port without TLS.
+    /// The sender's identity, or `None` if the connection does not use TLS.
     pub identity: Option<Arc<Identity>>,
 }
 
 impl UserRequest {
-    /// A request with this body. Its sender is not known.
+    /// Creates a request from an unidentified sender.
     pub const fn new(body: Bytes) -> Self {
         Self { body, identity: None }
     }
 
-    /// The same, sent by somebody who is known.
+    /// Sets the sender's identity.
     #[must_use]
     pub fn with_identity(mut self, identity: Option<Arc<Identity>>) -> Self {
         self.identity = identity;
@@ -229,16 +287,26 @@ impl UserRequest {
 
 type SendAnswer<T> = Box<dyn FnOnce(Result<T, Status>) + Send + Sync>;
 
-/// Answers one request, once. Dropped without an answer it answers EINTERNAL.
+/// Sends the response to one request. If dropped unused, it responds with `EINTERNAL`.
+///
+/// # Examples
+///
+/// ```
+/// use jraft_spi::rpc::{Replier, UserMessage, UserRequest};
+///
+/// fn echo(request: UserRequest, reply: Replier) {
+///     reply.send(Ok(UserMessage::new("demo.Echo", request.body)));
+/// }
+/// ```
 pub struct Replier<T = UserMessage>(Option<SendAnswer<T>>);
 
 impl<T> Replier<T> {
-    /// A token that hands the answer to `send`, on the thread that answers.
+    /// Creates a replier that passes the response to `send`, on the responding thread.
     pub fn new(send: impl FnOnce(Result<T, Status>) + Send + Sync + 'static) -> Self {
         Self(Some(Box::new(send)))
     }
 
-    /// Answers. An error goes out as the reference's ErrorResponse.
+    /// Sends the response. An error is sent as SOFAJRaft's `ErrorResponse`.
     pub fn send(mut self, result: Result<T, Status>) {
         if let Some(send) = self.0.take() {
             send(result);
@@ -247,19 +315,28 @@ impl<T> Replier<T> {
 }
 
 impl<T: Send + 'static> Replier<T> {
-    /// A token, and its answer for a caller that can wait.
+    /// Creates a replier, and a future that completes with its response.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the response is discarded.
     pub fn channel() -> (Self, BoxFuture<'static, Result<T, Status>>) {
         let (sender, answer) = oneshot::channel();
-        // The caller may have given up.
+        // The receiver may have been dropped.
         let reply = Self::new(move |result| drop(sender.send(result)));
-        (reply, Box::pin(async move { answer.await.expect("a replier always answers") }))
+        (
+            reply,
+            Box::pin(
+                async move { answer.await.expect("a replier responds even when it is dropped") },
+            ),
+        )
     }
 }
 
 impl<T> Drop for Replier<T> {
     fn drop(&mut self) {
         if let Some(send) = self.0.take() {
-            let text = "the request was dropped without an answer";
+            let text = "the request was dropped without a response";
             send(Err(Status::new(RaftError::EINTERNAL, text)));
         }
     }
@@ -289,7 +366,7 @@ mod tests {
                 to: "a:1".parse().unwrap(),
                 after: Duration::from_nanos(nanos),
             };
-            assert_eq!(error.to_string(), format!("a:1 did not answer within {told}"));
+            assert_eq!(error.to_string(), format!("a:1 did not respond within {expected}"));
         }
     }
 }

@@ -1,13 +1,15 @@
-//! Hooks for a simulator: named points, and locks that must never be waited for.
+//! Simulator hooks: named crash points, and a strict mode that forbids waiting for a lock.
 //!
-//! Only with the feature `sim`, which no package that users depend on turns on. Without it [`sim_point!`] is nothing.
+//! They require the `sim` feature, which the production crates do not enable. Without it,
+//! [`sim_point!`] expands to nothing.
 //!
 //! [`sim_point!`]: crate::sim_point
 
 #[cfg(feature = "sim")]
 pub use hooks::{is_strict, point, set_point_hook, set_strict};
 
-/// A durable or role step, by name: a simulator may let the node die here. Without the feature `sim` it is nothing.
+/// Marks a named point, such as a durable write or a role change, at which a simulator may crash
+/// the node. Expands to nothing without the `sim` feature.
 #[macro_export]
 #[cfg(feature = "sim")]
 macro_rules! sim_point {
@@ -16,7 +18,8 @@ macro_rules! sim_point {
     };
 }
 
-/// A durable or role step, by name: a simulator may let the node die here. Without the feature `sim` it is nothing.
+/// Marks a named point, such as a durable write or a role change, at which a simulator may crash
+/// the node. Expands to nothing without the `sim` feature.
 #[macro_export]
 #[cfg(not(feature = "sim"))]
 macro_rules! sim_point {
@@ -28,21 +31,21 @@ mod hooks {
     use std::cell::{Cell, RefCell};
     use std::rc::Rc;
 
-    /// Called at every point, with its name.
+    /// A callback that receives the name of each point reached.
     type PointHook = Rc<dyn Fn(&'static str)>;
 
     thread_local! {
-        // A simulator runs its nodes on one thread: its hook must not affect another test of the process.
+        // A simulation runs on one thread, and must not affect other tests in the process.
         static POINT_HOOK: RefCell<Option<PointHook>> = const { RefCell::new(None) };
         static STRICT: Cell<bool> = const { Cell::new(false) };
     }
 
-    /// Calls `points` at every point that this thread passes.
+    /// Sets or clears the callback for the points that this thread reaches.
     pub fn set_point_hook(hook: Option<PointHook>) {
         POINT_HOOK.set(hook);
     }
 
-    /// See [`sim_point!`](crate::sim_point).
+    /// Calls this thread's hook, if any. Use it through [`sim_point!`](crate::sim_point).
     pub fn point(name: &'static str) {
         let hook = POINT_HOOK.with_borrow(Clone::clone);
         if let Some(hook) = hook {
@@ -50,12 +53,13 @@ mod hooks {
         }
     }
 
-    /// Says that this thread is in a simulation, and so must never have to wait for a lock.
+    /// Sets strict mode for this thread. A simulation is single-threaded, so waiting for a lock
+    /// would deadlock; in strict mode it panics instead.
     pub fn set_strict(strict: bool) {
         STRICT.set(strict);
     }
 
-    /// Whether this thread is in a simulation.
+    /// Returns whether this thread is in strict mode.
     pub fn is_strict() -> bool {
         STRICT.get()
     }

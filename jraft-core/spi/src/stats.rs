@@ -1,99 +1,101 @@
-//! What ports and clients have counted: plain data, for reports. The transport owns the meters behind it.
+//! Transport statistics: point-in-time copies of the metrics that a transport owns.
 
 use serde::{Deserialize, Serialize};
 
 use crate::entity::Endpoint;
 
-/// What a port has counted since it was opened. All zero if the transport has no meters.
+/// A listener's statistics since it was opened. All zero if the transport collects none.
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PortStats {
-    /// Connections that are open now.
+    /// The currently open connections.
     pub connections: Connections,
-    /// Bytes that were read from its connections. With TLS, what was in them.
+    /// Bytes received. With TLS, counts plaintext bytes.
     pub received_bytes: u64,
-    /// Bytes that were written to its connections. With TLS, what was in them.
+    /// Bytes sent. With TLS, counts plaintext bytes.
     pub sent_bytes: u64,
-    /// Requests that were refused before a node or the application saw them, and bytes that are no requests.
+    /// Requests that were malformed, or were rejected before they reached a handler.
     pub bad_requests: BadRequests,
-    /// None without TLS.
+    /// TLS statistics, or `None` if TLS is disabled.
     pub tls: Option<TlsStats>,
 }
 
-/// Open connections, by what their clients have shown so far.
+/// The number of open connections, by kind of client.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Connections {
-    /// The certificate is listed as a member, or a granted vote or an accepted append has passed.
+    /// Connections with a member certificate, or that have carried a granted vote or an accepted
+    /// append.
     pub members: u64,
-    /// All other authenticated connections. Without TLS, those that have sent a complete frame.
+    /// Other authenticated connections. Without TLS, those that have sent a complete frame.
     pub clients: u64,
-    /// Connections that have not authenticated yet, or that wait for a free place.
+    /// Connections that have not authenticated yet, or are waiting for a free slot.
     pub unidentified: u64,
 }
 
-/// Why requests were refused, and how often.
+/// The number of requests that the transport rejected, by reason.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BadRequests {
-    /// The bytes are no frame, or no message of its kind.
+    /// The frame or its message was malformed.
     pub frame: u64,
-    /// Nobody answers requests of this name.
+    /// No processor is registered for the request name.
     pub unknown: u64,
-    /// A frame was longer than the option `max_frame_bytes`.
+    /// The frame exceeded the `max_frame_bytes` option.
     pub too_large: u64,
-    /// A frame stopped in the middle.
+    /// The client stopped sending in the middle of a frame.
     pub stalled: u64,
-    /// The certificate of the client does not allow the request.
+    /// The client's certificate does not grant the required access.
     pub forbidden: u64,
-    /// Too many connections waited for the application.
+    /// Too many connections were waiting for the application.
     pub busy: u64,
 }
 
-/// What TLS adds to the traffic of a port. Reloads and certificates are those of the runtime, and so the same for all its ports.
+/// A listener's TLS statistics. Reload counts and expiry times are shared by all listeners of a
+/// runtime.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TlsStats {
-    /// Connections that were let in.
+    /// Successful handshakes.
     pub handshakes: u64,
-    /// Connections that were refused, or gave up.
+    /// Handshakes that were rejected or aborted.
     pub failed_handshakes: u64,
-    /// Connections without TLS that were let in, during a migration.
+    /// Connections accepted without TLS, during a migration to TLS.
     pub plaintext: u64,
-    /// How often changed files were taken over.
+    /// Successful reloads of changed certificate files.
     pub reloads: u64,
-    /// How often changed files were not taken over, since they did not fit together.
+    /// Reloads that failed because the changed files were inconsistent.
     pub failed_reloads: u64,
-    /// When our own certificate ends (seconds since 1970).
+    /// The expiry time of this node's certificate, in seconds since the Unix epoch.
     pub cert_expires: u64,
-    /// When the first of the certificate authorities ends (seconds since 1970).
+    /// The earliest expiry time of a CA certificate, in seconds since the Unix epoch.
     pub ca_expires: u64,
 }
 
-/// What a client has counted for one endpoint since it first called it.
+/// A client's statistics for one endpoint, since its first call.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerStats {
-    /// Whom it calls.
+    /// The remote endpoint.
     pub to: Endpoint,
-    /// Bytes that were read from its connections.
+    /// Bytes received.
     pub received_bytes: u64,
-    /// Bytes that were written to its connections.
+    /// Bytes sent.
     pub sent_bytes: u64,
-    /// Calls that were not sent: there was no connection.
+    /// Calls that were not sent because there was no connection.
     pub not_connected: u64,
-    /// Calls without an answer in time.
+    /// Calls that timed out.
     pub timed_out: u64,
-    /// Calls whose connection was lost before the answer.
+    /// Calls whose connection closed before the response arrived.
     pub lost: u64,
 }
 
 impl PeerStats {
-    /// Nothing yet.
+    /// Creates statistics for `to` with all counts zero.
     pub const fn new(to: Endpoint) -> Self {
         Self { to, received_bytes: 0, sent_bytes: 0, not_connected: 0, timed_out: 0, lost: 0 }
     }

@@ -1,4 +1,9 @@
-//! Ports of the disk: blocking code, and a token that says when something is durable.
+//! Storage traits for the Raft log and the node's persistent metadata.
+//!
+//! A custom log implements [`LogEngine`], [`LogStorage`] and [`LogReader`], which together
+//! correspond to SOFAJRaft's `LogStorage`. A custom metadata store implements [`RaftMetaStorage`].
+//! The methods may block. Durability is reported separately, through a [`Durable`] callback, so
+//! that one fsync can cover many writes.
 
 use std::fmt;
 use std::io;
@@ -10,70 +15,73 @@ use crate::entity::{
     DecodeEntryError, EntryType, GroupId, LogEntry, LogId, LogIndex, PeerId, Term,
 };
 
-/// What to do with a member that lost entries or votes. Error texts end with it.
-pub const DATA_LOSS_REMEDY: &str = "move its data directory away, and start it with an empty one: the leader of its group restores \
-    it. Keep the old directory until then: if most of the other members lost theirs, too, it is needed. Never start it with an \
-    old copy, which has forgotten entries and votes that the others count on";
+/// Recovery instructions for a member that lost entries or votes. Appended to error messages.
+pub const DATA_LOSS_REMEDY: &str = "move its data directory away, and start it with an empty one: the leader \
+    restores its data. Keep the old directory until then, in case a majority of the members has \
+    lost data. Never start it from an old copy, which lacks entries and votes that the other \
+    members rely on";
 
-/// Why a storage failed. After any error but [`Full`](Self::Full) an engine is only closed, never called again.
+/// The reason why a storage operation failed.
+///
+/// After any error except [`Full`](Self::Full), the library only closes the log engine.
 #[non_exhaustive]
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
-    /// A call to the operating system failed.
+    /// An I/O operation failed.
     #[error("cannot {operation}: {source}")]
     Io {
-        /// What was tried, with the path.
+        /// The operation, including its path.
         operation: String,
-        /// Its error.
+        /// The underlying error.
         #[source]
         source: Arc<io::Error>,
     },
-    /// The disk is full. Nothing is broken: the log and the metadata are unchanged, except that the first `taken`
-    /// entries of an append are in the log. The rest of the call may be made again.
+    /// The disk is full, and the operation can be retried.
     ///
-    /// Only [`LogStorage`] and [`RaftMetaStorage::save`] may return this, and only if they know what the disk holds. If
-    /// a full disk leaves that unknown, they must return another error.
+    /// The log and the metadata are unchanged, except that the first `appended` entries of an
+    /// append are in the log. Only [`LogStorage`] and [`RaftMetaStorage::save`] may return this,
+    /// and only if the state of the disk is known. Otherwise they must return another error.
     ///
-    /// The calls that make a snapshot may return it, too: the published snapshots are unchanged, and the draft is of no
-    /// more use.
-    #[error("there is no room left for {} ({source}): free some space there", dir.display())]
+    /// Methods that create a snapshot may also return it. The published snapshots are then
+    /// unchanged, and the draft is discarded.
+    #[error("no space left for {} ({source}): free some disk space", dir.display())]
     Full {
-        /// The directory.
+        /// The directory on the full disk.
         dir: PathBuf,
-        /// What the operating system said.
+        /// The underlying error.
         #[source]
         source: Arc<io::Error>,
-        /// So many entries of an append are in the log nevertheless.
+        /// The number of entries that were appended before the disk filled up.
         appended: usize,
     },
-    /// The bytes on the disk are not what was written.
-    #[error("{} is damaged{}: {reason}; {DATA_LOSS_REMEDY}", file.display(), place(*offset, group, *index))]
+    /// The data on disk differs from what was written.
+    #[error("{} is corrupt{}: {reason}; {DATA_LOSS_REMEDY}", file.display(), place(*offset, group, *index))]
     Corrupt {
-        /// The file.
+        /// The corrupt file.
         file: PathBuf,
-        /// Where in the file.
+        /// The byte offset in the file, or 0 if unknown.
         offset: u64,
-        /// The group, as far as it is known.
+        /// The group, or an empty string if unknown.
         group: String,
-        /// The log index, as far as it is known; 0 otherwise.
+        /// The log index, or 0 if unknown.
         index: LogIndex,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: String,
     },
-    /// Another process, or another engine of this one, has the directory open.
+    /// Another process, or another engine in this process, has the directory open.
     #[error("{} is in use: {holder}", path.display())]
     Locked {
         /// The directory.
         path: PathBuf,
-        /// The process that has it open, as far as it is known.
+        /// A description of the lock holder, if known.
         holder: String,
     },
-    /// Anything else.
+    /// Any other failure.
     #[error("{0}")]
     Other(String),
 }
 
-/// As far as it is known.
+/// Formats the known parts of a corruption's location.
 fn place(offset: u64, group: &str, index: LogIndex) -> String {
     let byte = (offset > 0).then(|| format!("at byte {offset}"));
     let group = (!group.is_empty()).then(|| format!("in group {group}"));
@@ -82,12 +90,12 @@ fn place(offset: u64, group: &str, index: LogIndex) -> String {
 }
 
 impl StorageError {
-    /// Whether a full disk is the only problem: see [`Full`](Self::Full).
+    /// Returns whether this is the retryable [`Full`](Self::Full) error.
     pub const fn is_full(&self) -> bool {
         matches!(self, Self::Full { .. })
     }
 
-    /// An error of the operating system, with what was tried.
+    /// Creates an [`Io`](Self::Io) error, displayed as "cannot `operation`: `source`".
     pub fn io(operation: impl Into<String>, source: io::Error) -> Self {
         Self::Io { operation: operation.into(), source: Arc::new(source) }
     }
@@ -95,7 +103,7 @@ impl StorageError {
 
 impl From<io::Error> for StorageError {
     fn from(source: io::Error) -> Self {
-        Self::io("input or output failed", source)
+        Self::io("access the storage", source)
     }
 }
 
@@ -105,33 +113,44 @@ impl From<DecodeEntryError> for StorageError {
     }
 }
 
-/// Reports, exactly once, whether what was handed in before is on the disk.
+/// A one-shot callback that reports whether earlier writes are durable.
 ///
-/// May be finished later and from any thread. Dropped unfinished it reports an error, which stops the node.
-#[must_use = "a Durable that is dropped unfinished is a storage error"]
+/// It may be completed later, from any thread. Dropping it without completing it reports an error,
+/// which stops the node.
+///
+/// # Examples
+///
+/// ```
+/// use jraft_spi::storage::Durable;
+///
+/// fn sync(file: &std::fs::File, done: Durable) {
+///     done.finish(file.sync_data());
+/// }
+/// ```
+#[must_use = "dropping a Durable without completing it is a storage error"]
 pub struct Durable(Option<Finish>);
 
 type Finish = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
 impl Durable {
-    /// A token that hands its end to `done`.
+    /// Creates a callback that passes the result to `done`.
     pub fn new(done: impl FnOnce(Result<(), StorageError>) + Send + 'static) -> Self {
         Self(Some(Box::new(done)))
     }
 
-    /// Reports the end.
+    /// Reports the result of persisting the writes.
     pub fn finish<E: Into<StorageError>>(mut self, result: Result<(), E>) {
         if let Some(done) = self.0.take() {
             done(result.map_err(Into::into));
         }
     }
 
-    /// On the disk.
+    /// Reports that the writes are durable.
     pub fn ok(self) {
         self.finish(Ok::<(), StorageError>(()));
     }
 
-    /// Not on the disk, and perhaps never.
+    /// Reports that the writes may not be durable.
     pub fn fail(self, error: StorageError) {
         self.finish(Err(error));
     }
@@ -140,7 +159,7 @@ impl Durable {
 impl Drop for Durable {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
-            done(Err(StorageError::Other("a sync was dropped unfinished".into())));
+            done(Err(StorageError::Other("a sync was dropped before it completed".into())));
         }
     }
 }
@@ -151,71 +170,126 @@ impl fmt::Debug for Durable {
     }
 }
 
-/// How much to read at most; at least one entry is read if there is one.
+/// Limits the size of one read. A read returns at least one entry if any exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLimit {
-    /// Entries.
+    /// The maximum number of entries.
     pub entries: usize,
-    /// Payload bytes; the entry that passes the limit is still included.
+    /// The maximum payload size in bytes. The entry that exceeds the limit is still included.
     pub bytes: usize,
 }
 
-/// A place for logs, with one thread. It may hold the logs of several groups, and then one sync covers all of them. The
-/// built-in one, a data directory, holds the log of one group.
+/// Stores the logs of one or more groups, and is driven by one log worker.
+///
+/// One [`sync`](Self::sync) covers all of its groups. The built-in engine stores one group per data
+/// directory.
 pub trait LogEngine: Send + 'static {
-    /// Opens, or makes, the log of a group. What it recovered is durable when this returns. A group whose writer was
-    /// dropped is opened again, with all that was written.
+    /// Opens or creates the log of `group`. All recovered entries must be durable on return.
+    ///
+    /// A group can be reopened after its [`LogStorage`] is dropped, and must then contain
+    /// everything written before.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Locked`] if the log is in use, [`StorageError::Corrupt`] if it
+    /// cannot be recovered, and [`StorageError::Io`] or [`StorageError::Other`] for other failures.
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError>;
 
-    /// Makes all that was written before, of all groups, durable. `done` may be finished now or later.
+    /// Makes all earlier writes of all groups durable, and reports the result to `done`, during
+    /// this call or later.
     fn sync(&mut self, done: Durable);
 
-    /// Hands all that was written before, of all groups, to the operating system. It then survives the end of this
-    /// process, but perhaps not a loss of power. Called instead of [`Self::sync`] when no group needs more (the option
-    /// `sync`). An engine that keeps in memory what `append` took must implement it.
+    /// Passes all earlier writes of all groups to the operating system, so that they survive a
+    /// process crash but not necessarily a power failure.
+    ///
+    /// Called instead of [`sync`](Self::sync) if the `sync` option is off for all groups involved.
+    /// An engine that buffers appends in memory must implement it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] if a write fails.
     fn flush(&mut self) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Fails if files that are in use were removed: what is written to them is gone when they are closed. Called every few seconds.
+    /// Checks that the open files have not been deleted, which would lose later writes when they
+    /// are closed. Called every few seconds.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] or [`StorageError::Other`] if a file is missing.
     fn check_files(&mut self) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// False if no call here ever blocks: the engine then runs on the loop, without a thread.
+    /// Returns whether any method may block. If `false`, the engine runs on the event loop instead
+    /// of a worker thread. The default is `true`.
     fn may_block(&self) -> bool {
         true
     }
 
-    /// How many syncs reached the disk so far; for metrics.
+    /// Returns the number of fsyncs so far, for metrics. The default implementation returns 0.
     fn sync_count(&self) -> u64 {
         0
     }
 
-    /// Closes everything. Called once, last.
+    /// Closes the engine. Called once, after all other calls.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] if a final write or fsync fails.
     fn close(&mut self) -> Result<(), StorageError> {
         Ok(())
     }
 }
 
-/// The writer of one group's log. The order of calls is the order of the log.
+/// Writes one group's log. Operations must take effect in call order.
 pub trait LogStorage: Send + 'static {
-    /// Writes entries behind the last one. They are not durable yet.
+    /// Appends `entries` to the log. They are not durable until the next [`LogEngine::sync`]
+    /// completes.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Full`] if the disk is full and the remaining entries can be retried.
+    /// Any other error, such as [`StorageError::Io`], stops the node.
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError>;
 
-    /// Forgets all entries before `first_kept`.
+    /// Removes all entries before `first_kept`. Called for log compaction.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Full`] if the disk is full and the log is unchanged. Any other error
+    /// stops the node.
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError>;
 
-    /// Forgets all entries after `last_kept`.
+    /// Removes all entries after `last_kept`. Called when they conflict with the leader's log.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Full`] if the disk is full and the log is unchanged. Any other error
+    /// stops the node.
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError>;
 
-    /// Forgets all entries; the next one to be appended is `next`.
+    /// Removes all entries, and makes `next` the index of the next append. Called after a snapshot
+    /// is installed.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Full`] if the disk is full and the log is unchanged. Any other error
+    /// stops the node.
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError>;
 }
 
-/// Reads one group's log, from any thread. Sees everything that `append` returned `Ok` for, synced or not.
+/// Reads one group's log from any thread. It must see every successfully appended entry, durable or
+/// not.
 pub trait LogReader: Send + Sync + 'static {
-    /// Appends to `out` entries from `from` on; nothing if there is none at `from`.
+    /// Appends consecutive entries to `out`, starting at `from` and up to `limit`. Appends nothing
+    /// if the log has no entry at `from`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Corrupt`] if an entry fails validation, and [`StorageError::Io`] or
+    /// [`StorageError::Other`] if it cannot be read or decoded.
     fn read(
         &self,
         from: LogIndex,
@@ -224,19 +298,19 @@ pub trait LogReader: Send + Sync + 'static {
     ) -> Result<(), StorageError>;
 }
 
-/// An opened log: its writer, its reader, what it holds.
+/// The result of [`LogEngine::open`].
 #[non_exhaustive]
 pub struct OpenedLog {
-    /// The writer.
+    /// The log's writer.
     pub storage: Box<dyn LogStorage>,
-    /// The reader.
+    /// The log's reader.
     pub reader: Arc<dyn LogReader>,
-    /// What was found.
+    /// A summary of the recovered entries.
     pub recovered: Recovered,
 }
 
 impl OpenedLog {
-    /// Bundles the three.
+    /// Creates an opened log from its parts.
     pub fn new(
         storage: Box<dyn LogStorage>,
         reader: Arc<dyn LogReader>,
@@ -246,7 +320,7 @@ impl OpenedLog {
     }
 }
 
-/// What a log holds: enough to know every index's term and the configurations without the disk.
+/// A summary of a log, from which a node looks up terms and configurations without disk reads.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recovered {
@@ -254,14 +328,14 @@ pub struct Recovered {
     pub first: LogIndex,
     /// The last index; `first - 1` if the log is empty.
     pub last: LogIndex,
-    /// The first index of each term, in order.
+    /// The first index of each term, in ascending order.
     pub terms: Vec<(LogIndex, Term)>,
-    /// The configuration entries, in order.
+    /// The configuration entries, in ascending index order.
     pub configurations: Vec<ConfigurationEntry>,
-    /// About how large all entries together are, in bytes; 0 if the storage does not know.
+    /// The approximate total size of the entries in bytes, or 0 if unknown.
     pub bytes: u64,
-    /// A number that the storage drew when it was made, so that it is known again: the incarnation of its member. 0 if what the storage
-    /// holds does not outlive the process.
+    /// The member's incarnation: a random number generated when the storage was created, which lets
+    /// the group detect data loss. 0 if the storage does not outlive the process.
     pub incarnation: u64,
 }
 
@@ -272,7 +346,7 @@ impl Default for Recovered {
 }
 
 impl Recovered {
-    /// Nothing: the next entry is 1.
+    /// Returns the summary of an empty log whose next index is 1.
     pub const fn empty() -> Self {
         Self {
             first: LogIndex(1),
@@ -284,12 +358,13 @@ impl Recovered {
         }
     }
 
-    /// An empty log whose next entry follows `index`.
+    /// Returns the summary of an empty log whose next index is `index + 1`.
     pub fn empty_after(index: LogIndex) -> Self {
         Self { first: index.next(), last: index, ..Self::empty() }
     }
 
-    /// Whether the log continues a snapshot that ends at `end`: it holds that entry, or begins right behind it.
+    /// Returns whether the log continues a snapshot whose last entry is `end`: it contains that
+    /// entry, or starts immediately after it.
     pub fn continues(&self, end: LogId) -> bool {
         if self.first == end.index.next() {
             return true;
@@ -299,7 +374,8 @@ impl Recovered {
         (self.first..=self.last).contains(&end.index) && term == Some(end.term)
     }
 
-    /// Takes an entry in: the next one behind the last.
+    /// Adds `entry`, which must immediately follow the last one, to the summary. Does not update
+    /// [`bytes`](Self::bytes).
     pub fn push(&mut self, entry: &LogEntry) {
         let index = entry.id.index;
         let term = entry.id.term;
@@ -315,7 +391,12 @@ impl Recovered {
         }
     }
 
-    /// Reads a whole log through its reader: the simple way for a storage without an index of its own.
+    /// Builds the summary by reading the entries `first..=last`, for a storage that keeps no index.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Other`] if an entry is missing or out of order, or any error from
+    /// `reader`.
     pub fn scan(
         reader: &dyn LogReader,
         first: LogIndex,
@@ -336,7 +417,9 @@ impl Recovered {
             for entry in &entries {
                 if entry.id.index != next {
                     let found = entry.id.index;
-                    return Err(StorageError::Other(format!("entry {found} stands at {next}")));
+                    return Err(StorageError::Other(format!(
+                        "non-contiguous entries: expected index {next}, got {found}"
+                    )));
                 }
                 found.push(entry);
                 next = next.next();
@@ -384,11 +467,19 @@ pub struct ForcedConfiguration {
     pub up_to_term: Term,
 }
 
-/// Keeps a [`RaftMeta`]. Runs on the lane of the log.
+/// Stores a node's [`RaftMeta`]. The log worker calls it, and its methods may block.
+///
+/// Store the bytes of [`RaftMeta::encode`], so that no field is lost.
 pub trait RaftMetaStorage: Send + 'static {
-    /// What was saved last, durable when this returns; nothing if nothing was ever saved.
+    /// Returns the last saved metadata, or `None` if none was ever saved. The returned value must
+    /// be durable.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] if it cannot be read, and [`StorageError::Corrupt`] or
+    /// [`StorageError::Other`] if it cannot be decoded.
     fn load(&mut self) -> Result<Option<RaftMeta>, StorageError>;
 
-    /// Replaces it, all or nothing; `done` is finished when it is on the disk.
+    /// Atomically replaces the metadata, and completes `done` once it is durable or has failed.
     fn save(&mut self, meta: &RaftMeta, done: Durable);
 }

@@ -1,4 +1,4 @@
-//! Log entries have the bytes and checksums Java gives them, and no bytes make the decoder panic.
+//! Log entry encodings and checksums match SOFAJRaft's, and the decoder never panics.
 
 use crate::vectors::{Row, hex, rows};
 use bytes::Bytes;
@@ -84,29 +84,29 @@ fn t_sto_28_data_is_not_copied_out_of_shared_bytes() {
 fn refusals_say_what_is_wrong() {
     let error = |digits: &str| LogEntry::decode(&hex(digits)).unwrap_err().to_string();
     for (digits, text) in [
-        ("", "log entry: 0 bytes are too few"),
-        ("bbd2010000", "log entry: 5 bytes are too few"),
-        ("0bd201000000", "log entry: starts with [0b, d2], which is no known encoding"),
-        ("bbd202000000", "log entry: version 2 is unknown"),
-        ("bbd201000000", "log entry: the required field type is missing"),
+        ("", "log entry: truncated at 0 bytes"),
+        ("bbd2010000", "log entry: truncated at 5 bytes"),
+        ("0bd201000000", "log entry: unknown magic bytes [0b, d2]"),
+        ("bbd202000000", "log entry: unknown version 2"),
+        ("bbd201000000", "log entry: missing required field type"),
         ("bbd20100000008021001180132", "log entry: failed to decode Protobuf message: "),
         ("bbd2010000000802100118013205", "log entry: failed to decode Protobuf message: "),
-        ("bbd201000000080210011801", "log entry: the required field data is missing"),
-        ("bbd2010000000804100118013200", "log entry: entry type \"4\": 0 to 3 are known"),
+        ("bbd201000000080210011801", "log entry: missing required field data"),
+        ("bbd2010000000804100118013200", "log entry: entry type \"4\": expected 0 to 3"),
         ("bbd20100000008031001180122013a3200", "log entry: peer id \":\": port, idx and"),
         (
             "bbd201000000080210011 8ffffffffffffffffff013200",
-            "log entry: index is -1, a negative number",
+            "log entry: index must not be negative, got -1",
         ),
-        ("b8", "log entry: 1 bytes are too few"),
-        ("b800000002000000000000000100000000000000017fffffff", "log entry: 25 bytes are too few"),
+        ("b8", "log entry: truncated at 1 bytes"),
+        ("b800000002000000000000000100000000000000017fffffff", "log entry: truncated at 25 bytes"),
         (
             "b80000000200000000000000010000000000000001ffffffff00000000",
-            "log entry: number of peers is -1, a negative number",
+            "log entry: peer count must not be negative, got -1",
         ),
         (
             "b8000000020000000000000001000000000000000100000001ffff",
-            "log entry: length of a peer is -1, a negative number",
+            "log entry: peer length must not be negative, got -1",
         ),
     ] {
         let error = error(&digits.replace(' ', ""));
@@ -177,7 +177,7 @@ fn no_bytes_do_harm() {
 fn check_decoded(bytes: &[u8], entry: &LogEntry) {
     assert_eq!(LogEntry::decode(bytes).as_ref(), Ok(entry));
     assert_eq!(LogEntry::decode_bytes(&Bytes::copy_from_slice(bytes)).as_ref(), Ok(entry));
-    // Equality of peers does not look at the priority; the text does.
+    // `PeerId` equality ignores the priority, so compare the string forms too.
     let texts = |entry: &LogEntry| -> Vec<String> {
         entry.conf.iter().flat_map(|conf| conf.iter().map(ToString::to_string)).collect()
     };

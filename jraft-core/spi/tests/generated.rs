@@ -1,4 +1,4 @@
-//! The committed messages are what `proto/` says.
+//! The committed protobuf code is up to date with `proto/`.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ fn committed_messages_are_what_the_protos_say() {
         std::fs::write(&path, &fresh).unwrap();
     }
     let committed = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(committed == fresh, "{} is not what proto/ says; run: {COMMAND}", path.display());
+    assert!(committed == fresh, "{} is out of date; run: {COMMAND}", path.display());
 }
 
 fn generate() -> String {
@@ -25,7 +25,7 @@ fn generate() -> String {
     std::fs::read_to_string(dir.path().join("jraft.rs")).expect("one file for package jraft")
 }
 
-#[expect(clippy::disallowed_methods, reason = "a switch of this test, not of the library")]
+#[expect(clippy::disallowed_methods, reason = "the variable configures this test, not the library")]
 fn update_asked() -> bool {
     std::env::var("UPDATE_PB").is_ok_and(|value| value == "1")
 }

@@ -1,4 +1,4 @@
-//! The options of a node: defaults against the reference's, all ways to write them, and what is refused.
+//! Node options: defaults compared with SOFAJRaft's, accepted spellings, errors and warnings.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,11 @@ use jraft_spi::{
     ReadOnlyOption, RpcOptions,
 };
 
-/// Class, declaring class, name, type and default of each option, read from the reference by reflection.
+/// The class, declaring class, name, type and default of each SOFAJRaft option, obtained by
+/// reflection.
 const JAVA: &str = include_str!("vectors/options-1.4.1.tsv");
 
-/// Where our default differs from Java's on purpose, and what it is.
+/// The options whose default deliberately differs from SOFAJRaft's, with our default.
 const DIFFERENT: [(&str, &str); 4] = [
     ("enableLogEntryChecksum", "true"),
     ("maxElectionDelayMs", "200"),
@@ -18,7 +19,7 @@ const DIFFERENT: [(&str, &str); 4] = [
     ("syncMeta", "true"),
 ];
 
-/// Options that Java does not have.
+/// Options that SOFAJRaft does not have.
 const OURS: [&str; 16] = [
     "apply_mode",
     "hash_check_interval_secs",
@@ -68,7 +69,7 @@ const REFUSED: [&str; 10] = [
     "snapshotUri",
 ];
 
-/// Options that are accepted and have no effect yet.
+/// Options that have a field but no effect.
 const NOT_YET: [&str; 5] = [
     "apply_batch",
     "decay_priority_gap",
@@ -115,7 +116,7 @@ fn names(warnings: &[OptionWarning]) -> Vec<&'static str> {
     names
 }
 
-/// Options that all differ from their defaults, except those that have only one value.
+/// Returns options that all differ from their defaults, except those with only one valid value.
 fn all_changed() -> NodeOptions {
     let mut options = NodeOptions::default();
     for row in options.rows() {
@@ -144,9 +145,9 @@ fn each_default_is_the_references_or_differs_on_purpose() {
     for (name, javas) in java_options() {
         let snake = snake_case(name);
         if let Some(row) = row(&default, &snake) {
-            let (_, said) = row.doc.split_once("Java: ").expect(row.doc);
+            let (_, said) = row.doc.split_once("SOFAJRaft: ").expect(row.doc);
             let said = said.split([',', ')']).next();
-            assert_eq!(said, Some(javas), "Java's default in the doc of {snake}");
+            assert_eq!(said, Some(javas), "SOFAJRaft's default in the doc of {snake}");
             let mut options = NodeOptions::default();
             let javas = match options.set(name, javas) {
                 Ok(_) => value(&options, &snake),
@@ -366,7 +367,7 @@ fn a_file_with_an_error_changes_nothing() {
         ("sync = false\nraft = 5", "`raft` cannot be `5`: expected a table of options"),
         (
             "sync = false\napply_batch = 0",
-            "`apply_batch` cannot be `0`: expected a whole number from 1 to",
+            "`apply_batch` cannot be `0`: expected an integer from 1 to",
         ),
         ("sync = false\napply_batch = 1.5", "`apply_batch` cannot be `1.5`"),
         ("sync = false\napply_batch = [1]", "`apply_batch` cannot be `a list`"),
@@ -387,8 +388,8 @@ fn a_file_with_an_error_changes_nothing() {
     for (json, part_of_error) in [
         ("[1]", "cannot read `a list`: expected a table of options"),
         ("7", "cannot read `7`: expected a table of options"),
-        ("null", "cannot read `nothing`"),
-        (r#"{"applyBatch": null}"#, "`apply_batch` cannot be `nothing`"),
+        ("null", "cannot read `null`"),
+        (r#"{"applyBatch": null}"#, "`apply_batch` cannot be `null`"),
         (r#"{"sync": false, "applyBatch": }"#, "cannot read options: expected value at line 1"),
     ] {
         let mut options = NodeOptions::default();
@@ -440,32 +441,32 @@ fn what_code_has_set_is_validated() {
     let spoiled: [(Spoil, &str); 6] = [
         (
             |o| o.election_timeout_ms = 9,
-            "option `election_timeout_ms` cannot be `9`: expected a whole number from 10 to 2147483647: \
-             heartbeats are at least 10 milliseconds apart, and a shorter timeout deposes healthy leaders",
+            "option `election_timeout_ms` cannot be `9`: expected an integer from 10 to 2147483647: \
+             heartbeats are at least 10 ms apart, so a shorter timeout would depose healthy leaders",
         ),
         (
             |o| o.raft.sync_meta = false,
-            "option `sync_meta` cannot be `false`: expected `true`: term and vote are always durable, \
-             since a node that forgets its vote may vote twice in a term",
+            "option `sync_meta` cannot be `false`: expected `true`: \
+             a node that loses its vote may vote twice in one term",
         ),
         (
             |o| o.rpc.max_connections = 0,
-            "option `max_connections` cannot be `0`: expected a whole number from 1 to 2147483647",
+            "option `max_connections` cannot be `0`: expected an integer from 1 to 2147483647",
         ),
         (
             |o| o.raft.max_logs_in_memory_bytes = 0,
             "option `max_logs_in_memory_bytes` cannot be `0`: \
-             expected -1 or a whole number from 1 to 9223372036854775807",
+             expected -1 or an integer from 1 to 9223372036854775807",
         ),
         (
             |o| o.rpc.max_frame_bytes = 524_288,
             "option `max_frame_bytes` cannot be `524288`: \
-             expected more than `max_body_size`, 524288: a full request must fit into a frame",
+             expected more than `max_body_size` (524288), so that a full request fits in a frame",
         ),
         (
             |o| o.raft.max_byte_count_per_rpc = 64 << 20,
-            "option `max_frame_bytes` cannot be `67108864`: \
-             expected more than `max_byte_count_per_rpc`, 67108864: a full request must fit into a frame",
+            "option `max_frame_bytes` cannot be `67108864`: expected more than \
+             `max_byte_count_per_rpc` (67108864), so that a full request fits in a frame",
         ),
     ];
     for (spoil, expected) in spoiled {
@@ -497,7 +498,7 @@ fn s0_20_warnings_name_what_has_no_effect_or_is_risky() {
     let warnings = options.set("applyBatch", "7").unwrap();
     assert_eq!(
         warnings[0].to_string(),
-        "option `apply_batch`: accepted, and has no effect yet: all tasks that wait are taken at once"
+        "option `apply_batch`: has no effect: all queued tasks are processed in one batch"
     );
     assert!(options.set("readOnlyOptions", "ReadOnlyLeaseBased").unwrap().is_empty());
     assert_eq!(options.raft.read_only_options, ReadOnlyOption::LeaseBased);

@@ -1,4 +1,5 @@
-//! Checksums, texts, configurations and ballots are those Java has: `vectors/`, recorded from SOFAJRaft 1.4.1.
+//! Checksums, string forms, configurations and ballots match the vectors recorded from SOFAJRaft
+//! 1.4.1.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -55,7 +56,7 @@ fn t_sto_30_t_tim_25_peer_ids() {
     for row in rows("peer_id.tsv") {
         let peer = PeerId::try_from(unquote(&row["text"]));
         if &row["result"] != "ok" {
-            // Java fails or throws; ours does not tell the two apart.
+            // SOFAJRaft either returns false or throws; both are a parse error here.
             let known = &row["result"] == "fail" || row["result"].starts_with("throws ");
             assert!(known && peer.is_err(), "{row:?} {peer:?}");
             continue;
@@ -103,7 +104,7 @@ fn t_cnf_5_and_6_texts_of_configurations() {
         assert_eq!(conf.to_string(), row["to_string"], "{row:?}");
         assert_eq!(conf.is_valid().to_string(), row["is_valid"], "{row:?}");
         assert_eq!(conf.is_empty().to_string(), row["is_empty"], "{row:?}");
-        // What the strict parser accepts, it reads the same way.
+        // The strict parser agrees with the lenient one on the input that it accepts.
         if let Ok(strict) = Configuration::try_from(unquote(&row["text"])) {
             assert_eq!(strict.to_string(), row["to_string"], "{row:?}");
         }

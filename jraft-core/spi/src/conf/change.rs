@@ -1,11 +1,11 @@
-//! `ConfigurationChange`: what is to become of the members of a group.
+//! Membership changes, expressed as edits to the current configuration.
 
 use std::fmt;
 
 use super::Configuration;
 use crate::entity::PeerId;
 
-/// A change of members, to be applied to the configuration that is in force when the leader begins with it.
+/// A membership change, applied to the configuration that is current when the leader starts it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigurationChange {
     edit: Edit,
@@ -31,77 +31,86 @@ impl ConfigurationChange {
         Self { edit, only_if: None, forced: false }
     }
 
-    /// These become voters.
+    /// Adds `peers` as voters.
     pub fn add_peers(peers: impl Into<Vec<PeerId>>) -> Self {
         Self::new(Edit::AddPeers(peers.into()))
     }
 
-    /// These are voters no longer.
+    /// Removes `peers` from the voters.
     pub fn remove_peers(peers: impl Into<Vec<PeerId>>) -> Self {
         Self::new(Edit::RemovePeers(peers.into()))
     }
 
-    /// These are the voters from then on. The learners stay.
+    /// Replaces the voters with `peers`. The learners are unchanged.
     pub fn set_peers(peers: impl Into<Vec<PeerId>>) -> Self {
         Self::new(Edit::SetPeers(peers.into()))
     }
 
-    /// A new voter takes the place of an old one. If that has been done already, nothing happens, so this can be repeated.
+    /// Replaces the voter `old` with `new`.
+    ///
+    /// The change is idempotent: it does nothing if `new` is a voter and `old` is not.
     pub const fn replace(old: PeerId, new: PeerId) -> Self {
         Self::new(Edit::Replace(old, new))
     }
 
-    /// These become learners.
+    /// Adds `learners`.
     pub fn add_learners(learners: impl Into<Vec<PeerId>>) -> Self {
         Self::new(Edit::AddLearners(learners.into()))
     }
 
-    /// These are learners no longer.
+    /// Removes `learners`.
     pub fn remove_learners(learners: impl Into<Vec<PeerId>>) -> Self {
         Self::new(Edit::RemoveLearners(learners.into()))
     }
 
-    /// These are the learners from then on.
+    /// Replaces the learners with `learners`. The voters are unchanged.
     pub fn set_learners(learners: impl Into<Vec<PeerId>>) -> Self {
         Self::new(Edit::SetLearners(learners.into()))
     }
 
-    /// A learner becomes a voter.
+    /// Promotes `learner` to a voter.
     pub const fn promote(learner: PeerId) -> Self {
         Self::new(Edit::Promote(learner))
     }
 
-    /// These are the voters and learners from then on.
+    /// Replaces both the voters and the learners with those of `conf`.
     pub const fn set_all(conf: Configuration) -> Self {
         Self::new(Edit::SetAll(conf))
     }
 
-    /// Refuses the change if the configuration is not this one.
+    /// Makes the change conditional: it is rejected unless the current configuration equals `conf`.
     #[must_use = "the change is returned"]
     pub fn only_if(mut self, conf: Configuration) -> Self {
         self.only_if = Some(conf);
         self
     }
 
-    /// Makes the change even if most of the new voters do not answer. The group may then stand still until they do.
+    /// Makes the change even if a majority of the new voters is unreachable. The group may then be
+    /// unavailable until they respond.
     #[must_use = "the change is returned"]
     pub const fn force(mut self) -> Self {
         self.forced = true;
         self
     }
 
-    /// See [`Self::force`].
+    /// Returns whether [`force`](Self::force) was called.
     pub const fn is_forced(&self) -> bool {
         self.forced
     }
 
-    /// The configuration after the change of `now`.
+    /// Returns the configuration that results from applying this change to `current`.
     ///
     /// # Errors
-    /// Why the change makes no sense.
+    ///
+    /// - [`ConfigurationError::Mismatch`] if the [`only_if`](Self::only_if) condition fails.
+    /// - [`ConfigurationError::AlreadyExists`] if a voter to add is already a voter.
+    /// - [`ConfigurationError::NotFound`] if a voter to remove or replace, or a learner to promote,
+    ///   is not in `current`.
+    /// - [`ConfigurationError::InvalidPort`] if a new member's port is out of range.
+    /// - Any error of [`Configuration::check`] for the result.
     pub fn apply(&self, now: &Configuration) -> Result<Configuration, String> {
         let new = self.edit(now)?;
-        // Who is a member already may have any port, so that it can be removed.
+        // Existing members may have any port, so that a member with an invalid one can be removed.
         let is_known = |peer: &&PeerId| now.contains(peer) || now.is_learner(peer);
         for peer in new.peers().iter().chain(new.learners()).filter(|peer| !is_known(peer)) {
             peer.clone().validate_port().map_err(|reason| reason.to_string())?;

@@ -1,27 +1,30 @@
-//! `ClusterId`: which group this is. Two groups can have the same name, and members with the same addresses.
+//! The cluster ID, which distinguishes groups that have the same name and member addresses.
 
-/// The number of the history that a group has, and of the one out of which it grew.
+/// The ID of a group's history, and of the history that it was derived from.
 ///
-/// The first leader of a group draws the number and writes it into the log. A group that goes on with few survivors, or from a copy, begins
-/// a new history: it may lack what the old one has acknowledged. SOFAJRaft knows nothing of this.
+/// The first leader generates a random ID at bootstrap and stores it in the log. A group that is
+/// recovered with a forced configuration or from a backup gets a new ID, because it may lack
+/// entries that the old group acknowledged. SOFAJRaft has no cluster ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ClusterId {
-    /// This history; 0 if it is not known.
+    /// The current ID, or 0 if it is unknown or not yet generated.
     pub current: u64,
-    /// The history before it; 0 if there is none.
+    /// The ID before the last recovery, or 0 if there was none.
     pub parent: u64,
 }
 
 impl ClusterId {
-    /// Nothing is known.
+    /// The ID of a group that has not bootstrapped, or of a peer that does not send one.
     pub const UNKNOWN: Self = Self { current: 0, parent: 0 };
 
-    /// As messages and files hold it: nothing, or both numbers.
+    /// Returns the values stored in messages and files: none for [`UNKNOWN`](Self::UNKNOWN),
+    /// otherwise `current` and `parent`.
     pub fn to_wire(self) -> impl Iterator<Item = u64> {
         [self.current, self.parent].into_iter().filter(move |_| self != Self::UNKNOWN)
     }
 
-    /// Reads [`Self::numbers`].
+    /// Parses the output of [`to_wire`](Self::to_wire). Returns [`UNKNOWN`](Self::UNKNOWN) unless
+    /// there are exactly two values.
     pub fn from_wire(numbers: &[u64]) -> Self {
         match *numbers {
             [own, parent] => Self { current: own, parent },
@@ -29,26 +32,29 @@ impl ClusterId {
         }
     }
 
-    /// What follows when a group goes on without those who have its newest entries. The next leader draws the number.
+    /// Returns the ID after a recovery that may have lost committed entries. Its `current` is 0
+    /// until the next leader generates one.
     pub const fn child(self) -> Self {
         match self.current {
-            // It has begun anew already, and no leader has drawn a number since.
+            // Already recovered, and no leader has generated an ID since.
             0 => self,
             own => Self { current: 0, parent: own },
         }
     }
 
-    /// Whether these are two histories for certain: what clients write into one of them, the other one lacks.
+    /// Returns whether both IDs are known and differ. Writes to one such group never reach the
+    /// other.
     pub const fn conflicts_with(self, other: Self) -> bool {
         self.current != 0 && other.current != 0 && self.current != other.current
     }
 
-    /// Whether a member of this history may hear one of `other`: it is the same history, or one that grew out of this. What is not known
-    /// may be.
+    /// Returns whether a node with this ID accepts RPCs from a node with `other`.
+    ///
+    /// It does if `other` is the same ID, its direct child, or unknown.
     pub const fn accepts(self, other: Self) -> bool {
         match (self.current, other.current) {
             (_, 0) => true,
-            // This history has begun anew, and refuses those that stay in the old one.
+            // A recovered node rejects the nodes that remain in the old history.
             (0, theirs) => theirs != self.parent,
             (ours, theirs) => ours == theirs || ours == other.parent,
         }
@@ -86,7 +92,7 @@ mod tests {
             (new, of(3, 2), true),
             (old, of(3, 2), false),
         ] {
-            assert_eq!(ours.accepts(theirs), heard, "{ours:?} hears {theirs:?}");
+            assert_eq!(ours.accepts(theirs), heard, "{ours:?} accepts {theirs:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The members of a group at one time (`Configuration`): voters and learners.
+//! The voters and learners of a group. Corresponds to SOFAJRaft's `Configuration`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,9 +8,18 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::entity::{ParseError, PeerId, advice, text_conversions};
 
-/// Voters in the order given, and learners. The text is `a:1,b:1,c:1/learner`.
+/// The voters and learners of a group.
 ///
-/// Equal if the voters are the same in the same order, and the learners are the same in any order.
+/// The string form is `a:1,b:1,c:1/learner`. Two configurations are equal if they have the same
+/// voters in the same order, and the same learners in any order.
+///
+/// # Examples
+///
+/// ```
+/// let conf: jraft_spi::Configuration = "a:8081,b:8081,c:8081,d:8081/learner".parse()?;
+/// assert_eq!((conf.peers().len(), conf.learners().len(), conf.quorum()), (3, 1, 2));
+/// # Ok::<(), jraft_spi::ParseError>(())
+/// ```
 #[derive(Debug, Clone, Default)]
 pub struct Configuration {
     peers: Vec<PeerId>,
@@ -18,14 +27,17 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// The configuration of these voters and learners. A learner given twice is kept once, a voter given twice twice.
+    /// Creates a configuration. Duplicate learners are removed; duplicate voters are kept, and
+    /// rejected by [`check`](Self::check).
     pub fn new(peers: Vec<PeerId>, mut learners: Vec<PeerId>) -> Self {
         let mut seen = BTreeSet::new();
         learners.retain(|learner| seen.insert(learner.clone()));
         Self { peers, learners }
     }
 
-    /// Reads a text as Java does: items that are not peers are skipped, and so is text after `/learner`. `None` if blank.
+    /// Parses `text` as SOFAJRaft does, ignoring invalid items and anything after `/learner`.
+    ///
+    /// Returns `None` if `text` is blank. Use [`str::parse`] for operator input.
     pub fn parse_lenient(text: &str) -> Option<Self> {
         if text.trim().is_empty() {
             return None;
@@ -42,40 +54,43 @@ impl Configuration {
         Some(Self::new(peers, learners))
     }
 
-    /// The voters, in their order.
+    /// Returns the voters, in order.
     pub fn peers(&self) -> &[PeerId] {
         &self.peers
     }
 
-    /// The learners, each once.
+    /// Returns the learners, without duplicates.
     pub fn learners(&self) -> &[PeerId] {
         &self.learners
     }
 
-    /// See [`Endpoint::validate_port`](crate::Endpoint::validate_port).
+    /// Returns `self` if every member has a port that a process can listen on.
     ///
     /// # Errors
-    /// As there, for any of the members.
+    ///
+    /// Returns [`ParseError`] for the first member whose port is not between 1 and 65535.
     pub fn validate_ports(self) -> Result<Self, ParseError> {
         let mut members = self.peers.iter().chain(&self.learners).cloned();
         members.try_for_each(|member| member.validate_port().map(drop))?;
         Ok(self)
     }
 
-    /// Whether there are no voters.
+    /// Returns whether there are no voters.
     pub fn is_empty(&self) -> bool {
         self.peers.is_empty()
     }
 
-    /// Whether there are voters, and none of them is a learner.
+    /// Returns whether there is at least one voter, and no voter is also a learner.
     pub fn is_valid(&self) -> bool {
         !self.peers.is_empty() && !self.peers.iter().any(|peer| self.is_learner(peer))
     }
 
-    /// Whether these can be the members of a group.
+    /// Checks that a group can run with this configuration.
     ///
     /// # Errors
-    /// There is no voter, or a member is named twice.
+    ///
+    /// Returns [`ConfigurationError::NoVoters`], [`ConfigurationError::DuplicateVoter`] or
+    /// [`ConfigurationError::VoterIsLearner`].
     pub fn check(&self) -> Result<(), String> {
         if self.is_empty() {
             return Err("a group needs a peer that votes".to_owned());
@@ -90,7 +105,7 @@ impl Configuration {
         }
     }
 
-    /// Whether both name the same members, in any order.
+    /// Returns whether `other` has the same voters and learners, ignoring their order.
     pub fn has_same_members(&self, other: &Self) -> bool {
         self.peers.len() == other.peers.len()
             && self.peers.iter().all(|peer| other.contains(peer))
@@ -98,22 +113,22 @@ impl Configuration {
             && self.learners.iter().all(|learner| other.is_learner(learner))
     }
 
-    /// Whether `peer` is a voter.
+    /// Returns whether `peer` is a voter.
     pub fn contains(&self, peer: &PeerId) -> bool {
         self.peers.contains(peer)
     }
 
-    /// Whether `peer` is a learner.
+    /// Returns whether `peer` is a learner.
     pub fn is_learner(&self, peer: &PeerId) -> bool {
         self.learners.contains(peer)
     }
 
-    /// How many voters are a majority.
+    /// Returns the quorum size: a majority of the voters.
     pub fn quorum(&self) -> usize {
         self.peers.len() / 2 + 1
     }
 
-    /// The voters that are here and not in `old`, and those that are in `old` and not here.
+    /// Returns the voters that were added and those that were removed, relative to `old`.
     pub fn diff(&self, old: &Self) -> (Vec<PeerId>, Vec<PeerId>) {
         (self.without(old), old.without(self))
     }
@@ -134,26 +149,26 @@ const LEARNER: &str = "/learner";
 impl FromStr for Configuration {
     type Err = ParseError;
 
-    /// Reads a text and refuses it if any item is no peer: a misspelt member must not be left out silently.
+    /// Parses `text` strictly, so that a misspelled member is an error and is not silently dropped.
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let refuse = |reason: String| Err(ParseError::new("configuration", text, reason));
         if matches!(text.trim(), "" | "-") {
-            return refuse("it has no members, host:port,host:port is expected".into());
+            return refuse("no members, expected host:port,host:port".into());
         }
         if let Some(right) = with_commas(text) {
-            return refuse(format!("commas separate the members: {right}"));
+            return refuse(format!("separate the members with commas: {corrected}"));
         }
         let mut peers = Vec::new();
         let mut learners = Vec::new();
         for item in text.split(',').map(str::trim) {
             if item.is_empty() {
-                return refuse("a member is missing between two commas, or at an end".into());
+                return refuse("empty member between two commas or at either end".into());
             }
             match item.strip_suffix(LEARNER) {
                 Some(learner) => learners.push(learner.trim_end().parse()?),
                 None if item.contains('/') => {
                     let reason =
-                        advice(item).unwrap_or_else(|| "only /learner may follow it".into());
+                        advice(item).unwrap_or_else(|| "the only valid suffix is /learner".into());
                     return Err(ParseError::new("peer id", item, reason));
                 }
                 None => peers.push(item.parse()?),
@@ -163,7 +178,7 @@ impl FromStr for Configuration {
     }
 }
 
-/// The text as it was meant, if something else stands where commas belong.
+/// Returns the corrected string if `text` separates valid peers by semicolons or whitespace.
 fn with_commas(text: &str) -> Option<String> {
     let is_separator = |char: char| matches!(char, ',' | ';') || char.is_whitespace();
     let items: Vec<&str> = text.split(is_separator).filter(|item| !item.is_empty()).collect();
@@ -188,7 +203,7 @@ impl fmt::Display for Configuration {
 
 impl PartialEq for Configuration {
     fn eq(&self, other: &Self) -> bool {
-        // Learners are unique on both sides.
+        // Neither side has duplicate learners, so equal length and inclusion imply equality.
         self.peers == other.peers
             && self.learners.len() == other.learners.len()
             && self.learners.iter().all(|learner| other.is_learner(learner))
@@ -229,24 +244,21 @@ mod tests {
     #[test]
     fn strict_text_names_the_bad_item() {
         for (text, reason) in [
-            ("", "configuration \"\": it has no members, host:port,host:port is expected"),
-            (" ", "configuration \" \": it has no members, host:port,host:port is expected"),
+            ("", "configuration \"\": no members, expected host:port,host:port"),
+            (" ", "configuration \" \": no members, expected host:port,host:port"),
             (
                 "a:1,,b:1",
-                "configuration \"a:1,,b:1\": a member is missing between two commas, or at an end",
+                "configuration \"a:1,,b:1\": empty member between two commas or at either end",
             ),
-            (
-                "a:1,",
-                "configuration \"a:1,\": a member is missing between two commas, or at an end",
-            ),
-            ("a:1,bad,b:1", "peer id \"bad\": no port, host:port is expected"),
-            ("a:1,/learner", "peer id \"\": it is empty"),
-            ("a:1,b:1/Learner", "peer id \"b:1/Learner\": only /learner may follow it"),
-            ("a:1;b:2", "configuration \"a:1;b:2\": commas separate the members: a:1,b:2"),
-            ("a:1 b:2", "configuration \"a:1 b:2\": commas separate the members: a:1,b:2"),
-            ("http://a:1", "peer id \"http://a:1\": without http://, that is a:1"),
+            ("a:1,", "configuration \"a:1,\": empty member between two commas or at either end"),
+            ("a:1,bad,b:1", "peer id \"bad\": no port, expected host:port"),
+            ("a:1,/learner", "peer id \"\": must not be empty"),
+            ("a:1,b:1/Learner", "peer id \"b:1/Learner\": the only valid suffix is /learner"),
+            ("a:1;b:2", "configuration \"a:1;b:2\": separate the members with commas: a:1,b:2"),
+            ("a:1 b:2", "configuration \"a:1 b:2\": separate the members with commas: a:1,b:2"),
+            ("http://a:1", "peer id \"http://a:1\": omit http:// and write a:1"),
             ("a:1,::1:2", "peer id \"::1:2\": an IPv6 address needs brackets: [::1]:2"),
-            ("a:1/learnerx", "peer id \"a:1/learnerx\": only /learner may follow it"),
+            ("a:1/learnerx", "peer id \"a:1/learnerx\": the only valid suffix is /learner"),
         ] {
             assert_eq!(text.parse::<Configuration>().unwrap_err().to_string(), reason);
         }

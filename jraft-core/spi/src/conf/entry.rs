@@ -1,32 +1,35 @@
-//! A configuration and where in the log it stands (`ConfigurationEntry`).
+//! A configuration with its position in the log. Corresponds to SOFAJRaft's `ConfigurationEntry`.
 
 use std::collections::BTreeMap;
 
 use super::{ClusterId, Configuration};
 use crate::entity::{EntryPeers, EntryType, LogEntry, LogId, PeerId};
 
-/// A configuration at a place in the log; during a change of members also the one before it.
+/// A configuration and the ID of the log entry that holds it.
+///
+/// During a membership change this is a joint configuration, and also holds the old members.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConfigurationEntry {
-    /// The entry that holds it, or the last one of the snapshot that does.
+    /// The ID of the configuration entry, or of the last entry of the snapshot that holds it.
     pub id: LogId,
-    /// The members.
+    /// The current members; in a joint configuration, the new ones.
     pub conf: Configuration,
-    /// The members before the change; empty if there is none under way.
+    /// The old members of a joint configuration; otherwise empty.
     pub old_conf: Configuration,
-    /// What is known of the incarnations of the voters.
+    /// The incarnation of each voter for which it is known.
     pub incarnations: BTreeMap<PeerId, u64>,
-    /// Which group this is.
+    /// The cluster ID of the group.
     pub cluster_id: ClusterId,
 }
 
 impl ConfigurationEntry {
-    /// The configuration `conf` at `id`. During a change of members, `old_conf` is the one before; otherwise it is empty.
+    /// Creates an entry without incarnations or cluster ID. `old_conf` is empty unless the
+    /// configuration is joint.
     pub fn new(id: LogId, conf: Configuration, old_conf: Configuration) -> Self {
         Self { id, conf, old_conf, ..Self::default() }
     }
 
-    /// The configuration an entry of the log holds; `None` if it holds none.
+    /// Extracts the configuration from a log entry. Returns `None` for other entry types.
     pub fn from_entry(entry: &LogEntry) -> Option<Self> {
         if entry.kind != EntryType::Configuration {
             return None;
@@ -39,7 +42,7 @@ impl ConfigurationEntry {
         Some(found)
     }
 
-    /// The members as an entry of the log names them. Learners before a change are not among them, as in Java.
+    /// Returns the member lists to store in a log entry. As in SOFAJRaft, old learners are omitted.
     pub fn to_peers(&self) -> EntryPeers {
         EntryPeers {
             peers: self.conf.peers().to_vec(),
@@ -50,33 +53,40 @@ impl ConfigurationEntry {
         }
     }
 
-    /// The incarnation of a voter: the number of the data directory with which it is a member. If it comes back with another one, it has
-    /// lost what it promised. `None` if it is not known, as that of a member that runs SOFAJRaft.
+    /// Returns the incarnation of the voter `peer`, or `None` if it is unknown, as for a SOFAJRaft
+    /// node.
+    ///
+    /// An incarnation identifies the data directory with which the voter joined. A voter that
+    /// returns with a different one has lost its persisted votes and entries.
     pub fn incarnation_of(&self, peer: &PeerId) -> Option<u64> {
         self.incarnations.get(peer).copied()
     }
 
-    /// Whether a member that says that this is its incarnation is the one that is meant here. What is not known, or not said (0), may be.
+    /// Returns whether `incarnation` matches the one recorded for `peer`. Also returns `true` if
+    /// none is recorded or `incarnation` is 0 (not reported).
     pub fn matches_incarnation(&self, peer: &PeerId, incarnation: u64) -> bool {
         incarnation == 0 || self.incarnation_of(peer).is_none_or(|known| known == incarnation)
     }
 
-    /// Remembers the incarnation of a voter, unless one is known.
+    /// Records the incarnation of `peer`. Does nothing if one is already recorded, `incarnation` is
+    /// 0, or `peer` is not a voter.
     pub fn record_incarnation(&mut self, peer: &PeerId, incarnation: u64) {
         if incarnation != 0 && self.contains(peer) {
             self.incarnations.entry(peer.clone()).or_insert(incarnation);
         }
     }
 
-    /// Takes over what was known `before` of the voters that are still there.
+    /// Copies from `before` the incarnations of the voters that remain.
     pub fn inherit_incarnations(&mut self, before: &Self) {
         for (peer, incarnation) in &before.incarnations {
             self.record_incarnation(peer, *incarnation);
         }
     }
 
-    /// The same for an entry that says nothing of them: a leader that runs SOFAJRaft has written it, and what was known of the group and
-    /// the voters that stay is still true.
+    /// Copies the incarnations and the cluster ID from `before` if this entry lacks them.
+    ///
+    /// A SOFAJRaft leader writes neither, but the previous values remain valid for the group and
+    /// for the voters that remain.
     pub fn inherit_missing(&mut self, before: &Self) {
         if self.incarnations.is_empty() {
             self.inherit_incarnations(before);
@@ -86,7 +96,7 @@ impl ConfigurationEntry {
         }
     }
 
-    /// What [`EntryPeers::incarnations`] holds.
+    /// Encodes the incarnations and the cluster ID for [`EntryPeers::incarnations`].
     fn list_incarnations(&self) -> Vec<u64> {
         if self.incarnations.is_empty() && self.cluster_id == ClusterId::UNKNOWN {
             return Vec::new();
@@ -96,7 +106,7 @@ impl ConfigurationEntry {
         voters.iter().map(of).chain(self.cluster_id.to_wire()).collect()
     }
 
-    /// Reads that.
+    /// Decodes the output of [`Self::list_incarnations`].
     pub(crate) fn set_incarnations(&mut self, listed: &[u64]) {
         let voters = self.list_peers();
         for (peer, incarnation) in voters.iter().zip(listed) {
@@ -105,32 +115,33 @@ impl ConfigurationEntry {
         self.cluster_id = ClusterId::from_wire(listed.get(voters.len()..).unwrap_or_default());
     }
 
-    /// Whether no change of members is under way.
+    /// Returns whether this is not a joint configuration.
     pub fn is_stable(&self) -> bool {
         self.old_conf.is_empty()
     }
 
-    /// Whether there are voters, and no peer is a voter in one configuration and a learner in either.
+    /// Returns whether there is at least one voter, and no peer is both a voter and a learner
+    /// across the new and old configurations.
     pub fn is_valid(&self) -> bool {
         !self.conf.is_empty() && !self.list_peers().iter().any(|peer| self.is_learner(peer))
     }
 
-    /// Whether `peer` is a voter, now or before the change.
+    /// Returns whether `peer` is a voter in the new or the old configuration.
     pub fn contains(&self, peer: &PeerId) -> bool {
         self.conf.contains(peer) || self.old_conf.contains(peer)
     }
 
-    /// Whether `peer` is a learner, now or before the change.
+    /// Returns whether `peer` is a learner in the new or the old configuration.
     pub fn is_learner(&self, peer: &PeerId) -> bool {
         self.conf.is_learner(peer) || self.old_conf.is_learner(peer)
     }
 
-    /// The voters of both configurations, each once, in their order.
+    /// Returns the new voters followed by the old ones, without duplicates.
     pub fn list_peers(&self) -> Vec<PeerId> {
         union(self.conf.peers(), self.old_conf.peers())
     }
 
-    /// The learners of both configurations, each once, in their order.
+    /// Returns the new learners followed by the old ones, without duplicates.
     pub fn list_learners(&self) -> Vec<PeerId> {
         union(self.conf.learners(), self.old_conf.learners())
     }
@@ -213,7 +224,7 @@ mod tests {
         );
         assert!(joint.matches_incarnation(&other, 8));
         joint.cluster_id = ClusterId { current: 5, parent: 6 };
-        assert_eq!(joint.to_peers().incarnations, [0, 0, 7, 5, 6], "of voters and the group");
+        assert_eq!(joint.to_peers().incarnations, [0, 0, 7, 5, 6], "voters, then cluster ID");
         let logged = LogEntry::configuration(joint.id, joint.to_peers());
         assert_eq!(ConfigurationEntry::from_entry(&logged).as_ref(), Some(&joint));
         let meta = crate::snapshot::snapshot_meta(&joint);

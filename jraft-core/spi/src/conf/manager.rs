@@ -1,26 +1,27 @@
-//! The configurations of the log and that of the last snapshot (`ConfigurationManager`).
+//! The history of configurations. Corresponds to SOFAJRaft's `ConfigurationManager`.
 
 use std::collections::VecDeque;
 
 use super::ConfigurationEntry;
 use crate::entity::LogIndex;
 
-/// Which configuration was in force at which index, as far as the log and the snapshot reach back.
+/// Finds the configuration in effect at any index since the last snapshot.
 #[derive(Debug, Clone, Default)]
 pub struct ConfigurationManager {
-    /// By index, without gaps in its order: each is greater than the one before.
+    /// The configuration entries of the log, in strictly ascending index order.
     entries: VecDeque<ConfigurationEntry>,
     snapshot: ConfigurationEntry,
 }
 
 impl ConfigurationManager {
-    /// Knows nothing yet: an empty configuration at index 0.
+    /// Creates a manager with an empty configuration at index 0.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds the configuration of an entry appended to the log. Refused, with `false`, if it is not the newest one.
-    #[must_use = "a refused configuration is a broken log"]
+    /// Adds the configuration of a newly appended entry. Returns `false`, and adds nothing, unless
+    /// its index is above that of every known entry.
+    #[must_use = "a rejected configuration means that the log is inconsistent"]
     pub fn add(&mut self, mut entry: ConfigurationEntry) -> bool {
         entry.inherit_missing(self.last());
         let newest = self.entries.back().is_none_or(|last| last.id.index < entry.id.index);
@@ -30,34 +31,35 @@ impl ConfigurationManager {
         newest
     }
 
-    /// The log starts at `first_kept` now.
+    /// Removes the configurations before `first_kept`.
     pub fn truncate_prefix(&mut self, first_kept: LogIndex) {
         let gone = self.entries.partition_point(|entry| entry.id.index < first_kept);
         self.entries.drain(..gone);
     }
 
-    /// The log ends at `last_kept` now.
+    /// Removes the configurations after `last_kept`.
     pub fn truncate_suffix(&mut self, last_kept: LogIndex) {
         let kept = self.entries.partition_point(|entry| entry.id.index <= last_kept);
         self.entries.truncate(kept);
     }
 
-    /// The configuration at the end of the last snapshot, at the id of its last entry.
+    /// Sets the configuration of the latest snapshot. `entry.id` is the snapshot's last entry.
     pub fn set_snapshot(&mut self, entry: ConfigurationEntry) {
         self.snapshot = entry;
     }
 
-    /// The configuration of the last snapshot.
+    /// Returns the configuration of the latest snapshot.
     pub fn snapshot(&self) -> &ConfigurationEntry {
         &self.snapshot
     }
 
-    /// The newest configuration of the log, or that of the snapshot.
+    /// Returns the latest configuration in the log, or the snapshot's if the log has none.
     pub fn last(&self) -> &ConfigurationEntry {
         self.entries.back().unwrap_or(&self.snapshot)
     }
 
-    /// The newest configuration of the log that is not behind `index`, or that of the snapshot.
+    /// Returns the latest configuration at or before `index`, or the snapshot's if the log has
+    /// none.
     pub fn get(&self, index: LogIndex) -> &ConfigurationEntry {
         match self.newest(index) {
             Some(newest) => &self.entries[newest],
@@ -65,13 +67,13 @@ impl ConfigurationManager {
         }
     }
 
-    /// The same, and all that follow it in the log.
+    /// Returns the configuration in effect at `index`, followed by all later ones.
     pub fn since(&self, index: LogIndex) -> impl Iterator<Item = &ConfigurationEntry> {
         let behind = self.newest(index).map_or(0, |newest| newest + 1);
         std::iter::once(self.get(index)).chain(self.entries.range(behind..))
     }
 
-    /// The place of the newest one of the log that is not behind `index`.
+    /// Returns the position in `entries` of the latest configuration at or before `index`.
     fn newest(&self, index: LogIndex) -> Option<usize> {
         self.entries.partition_point(|entry| entry.id.index <= index).checked_sub(1)
     }
@@ -97,7 +99,7 @@ mod tests {
         manager
     }
 
-    /// Index of the configuration in force at each index.
+    /// Returns the index of the configuration in effect at each of `indices`.
     fn found<const N: usize>(manager: &ConfigurationManager, indices: [u64; N]) -> [u64; N] {
         indices.map(|index| manager.get(LogIndex(index)).id.index.0)
     }
@@ -137,7 +139,7 @@ mod tests {
         assert!(manager.add(first) && manager.add(entry(2, "a:1")));
         assert!(manager.add(entry(3, "a:1,b:1")));
         assert_eq!(manager.last().incarnation_of(&a), Some(1));
-        assert_eq!(manager.last().incarnation_of(&b), None, "it left, and came back");
+        assert_eq!(manager.last().incarnation_of(&b), None, "b was removed and added again");
     }
 
     #[test]

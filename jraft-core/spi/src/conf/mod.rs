@@ -1,4 +1,6 @@
-//! The members of a group: configurations, the entries of the log that hold them, and the history of both.
+//! Group membership: configurations, configuration entries and membership changes.
+//!
+//! Corresponds to SOFAJRaft's `conf` package.
 
 mod change;
 mod cluster_id;

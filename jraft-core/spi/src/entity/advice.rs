@@ -1,18 +1,19 @@
-//! What is wrong with an address that a person has written, and how it is written instead.
+//! Hints for common mistakes in addresses.
 
 use std::net::Ipv6Addr;
 
 use super::ParseError;
 
-/// The right form, for the usual mistakes.
+/// Returns a hint with the corrected address, if `text` has a URL scheme or an unbracketed IPv6
+/// host.
 pub(crate) fn advice(text: &str) -> Option<String> {
-    // Only what is shown as a whole is repeated.
+    // The hint echoes the input, so skip input that is too long or unsafe to print.
     if text.len() > ParseError::MAX_TEXT_CHARS || text.contains(char::is_control) {
         return None;
     }
     if let Some((scheme, rest)) = text.split_once("://") {
         let address = rest.trim_end_matches('/');
-        return Some(format!("without {scheme}://, that is {address}"));
+        return Some(format!("omit {scheme}:// and write {address}"));
     }
     let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     match text.rsplit_once(':') {
@@ -36,7 +37,7 @@ mod tests {
             ("::1:8081", "an IPv6 address needs brackets: [::1]:8081"),
             ("2001:db8::1:8081", "an IPv6 address needs brackets: [2001:db8::1]:8081"),
             ("fe80::1", "an IPv6 address needs brackets and a port, as in [fe80::1]:8081"),
-            ("http://a:8081/", "without http://, that is a:8081"),
+            ("http://a:8081/", "omit http:// and write a:8081"),
         ] {
             assert_eq!(advice(text).as_deref(), Some(right));
         }

@@ -1,54 +1,60 @@
-//! Checksums of log entries, the same as in Java.
+//! Log entry checksums, compatible with SOFAJRaft's.
 
 use super::crc64::crc64;
 use super::{LogEntry, LogIndex, Term};
 
-/// An entry whose checksum does not fit its content.
+/// The error for an entry whose stored checksum does not match its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "The log entry is corrupted, index={index}, term={term}, expectedChecksum={}, realChecksum={}",
     .expected.cast_signed(), .actual.cast_signed()
 )]
 pub struct ChecksumMismatch {
-    /// Index of the entry.
+    /// The index of the entry.
     pub index: LogIndex,
-    /// Term of the entry.
+    /// The term of the entry.
     pub term: Term,
-    /// The checksum the entry carries.
+    /// The checksum stored in the entry.
     pub expected: u64,
-    /// The checksum of what it holds.
+    /// The checksum computed from the content.
     pub actual: u64,
 }
 
 impl LogEntry {
-    /// The checksum of what the entry holds: its type, id, peers and data.
+    /// Computes the checksum of the entry's type, ID, peers and data.
     pub fn compute_checksum(&self) -> u64 {
         self.checksum_with(Self::data_checksum(&self.data))
     }
 
-    /// The part of the checksum that the data of an entry contribute, whatever its place in the log.
+    /// Computes the payload's contribution to the checksum. It does not depend on the entry's ID,
+    /// so it can be computed before the entry is appended.
     pub fn data_checksum(data: &[u8]) -> u64 {
         crc64(data)
     }
 
-    /// The same, given [`Self::data_checksum`] of the data.
+    /// Computes the entry's checksum from a precomputed [`data_checksum`](Self::data_checksum).
     pub fn checksum_with(&self, data: u64) -> u64 {
         let mut sum = u64::from(self.kind as u8) ^ self.id.checksum() ^ data;
         if let Some(conf) = &self.conf {
-            // Xor on purpose: the order of the peers and the list they are in do not count, as in Java.
+            // As in SOFAJRaft, the checksum ignores the order of the peers and which list they are
+            // in.
             sum = conf.iter().fold(sum, |sum, peer| sum ^ peer.checksum());
         }
         sum
     }
 
-    /// The entry, carrying its checksum.
+    /// Computes the checksum and stores it in the entry.
     #[must_use]
     pub fn with_checksum(mut self) -> Self {
         self.checksum = Some(self.compute_checksum());
         self
     }
 
-    /// Compares the checksum the entry carries, if any, with that of what it holds.
+    /// Verifies the stored checksum. An entry without one passes.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ChecksumMismatch`] if the stored checksum differs from the computed one.
     pub fn verify_checksum(&self) -> Result<(), ChecksumMismatch> {
         let Some(expected) = self.checksum else { return Ok(()) };
         let actual = self.compute_checksum();

@@ -1,4 +1,6 @@
-//! Log entries as bytes, version 2: six bytes of header and a `PBLogEntry`. Reads version 1 as well.
+//! SOFAJRaft's V2 log entry format: a six-byte header followed by a `PBLogEntry` message.
+//!
+//! Decoding also accepts the V1 format.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -8,7 +10,16 @@ use super::{EntryPeers, LogEntry, PeerId, codec_v1};
 use crate::pb;
 
 impl LogEntry {
-    /// The entry as bytes, version 2.
+    /// Encodes the entry in SOFAJRaft's V2 format.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use jraft_spi::{LogEntry, LogId, LogIndex, Term};
+    ///
+    /// let entry = LogEntry::data(LogId::new(LogIndex(7), Term(2)), "command".into());
+    /// assert_eq!(LogEntry::decode(&entry.encode()), Ok(entry));
+    /// ```
     pub fn encode(&self) -> Bytes {
         let message = self.to_pb();
         let mut out = BytesMut::with_capacity(HEADER.len() + message.encoded_len());
@@ -17,7 +28,7 @@ impl LogEntry {
         out.freeze()
     }
 
-    /// Appends the bytes of [`Self::encode`] to `out`, which grows as needed, and returns how many they are.
+    /// Appends the V2 encoding of the entry to `out`, and returns its length in bytes.
     pub fn encode_into(&self, out: &mut Vec<u8>) -> usize {
         let message = self.to_pb();
         let len = HEADER.len() + message.encoded_len();
@@ -27,7 +38,12 @@ impl LogEntry {
         len
     }
 
-    /// Reads an entry of version 2 or 1, copying its data.
+    /// Decodes an entry in the V2 or V1 format, copying its payload.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`DecodeEntryError`] if `bytes` is truncated, has an unknown header or contains an
+    /// invalid field. The checksum is not verified; see [`verify_checksum`](Self::verify_checksum).
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeEntryError> {
         match bytes {
             [codec_v1::MAGIC, ..] => codec_v1::decode(bytes, Bytes::copy_from_slice),
@@ -35,7 +51,12 @@ impl LogEntry {
         }
     }
 
-    /// Reads an entry of version 2 or 1; its data stays in `bytes`.
+    /// Decodes an entry in the V2 or V1 format without copying: the payload is a slice of `bytes`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`DecodeEntryError`] if `bytes` is truncated, has an unknown header or contains an
+    /// invalid field.
     pub fn decode_bytes(bytes: &Bytes) -> Result<Self, DecodeEntryError> {
         match bytes[..] {
             [codec_v1::MAGIC, ..] => codec_v1::decode(bytes, |data| bytes.slice_ref(data)),
@@ -66,10 +87,10 @@ impl LogEntry {
     }
 }
 
-/// Bytes before the message: magic, version, three reserved ones.
+/// Two magic bytes, the version, and three reserved bytes.
 const HEADER: [u8; 6] = [0xBB, 0xD2, 1, 0, 0, 0];
 
-/// The message after the header.
+/// Validates the header and returns the protobuf message after it.
 fn message_part(bytes: &[u8]) -> Result<&[u8], DecodeEntryError> {
     let Some(([magic0, magic1, version, ..], message)) = bytes.split_first_chunk::<6>() else {
         return Err(DecodeEntryError::TooShort(bytes.len()));

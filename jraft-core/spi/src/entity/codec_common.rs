@@ -1,42 +1,42 @@
-//! What both encodings of log entries share: the errors of reading one, and the rules for what is read.
+//! Errors and field validation shared by the V1 and V2 log entry decoders.
 
 use std::sync::Arc;
 
 use super::{EntryPeers, EntryType, LogId, LogIndex, ParseError, Term};
 
-/// Bytes that are not a log entry.
+/// The error for bytes that are not a valid log entry.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeEntryError {
-    /// The bytes end too early.
-    #[error("log entry: {0} bytes are too few")]
+    /// The input is truncated. Holds its length in bytes.
+    #[error("log entry: truncated at {0} bytes")]
     TooShort(usize),
-    /// The first bytes belong to no known encoding.
-    #[error("log entry: starts with {0:02x?}, which is no known encoding")]
+    /// The input does not start with the magic bytes of a known format.
+    #[error("log entry: unknown magic bytes {0:02x?}")]
     BadMagic([u8; 2]),
-    /// A version 2 header with another version.
-    #[error("log entry: version {0} is unknown")]
+    /// The header has the V2 magic bytes but an unknown version.
+    #[error("log entry: unknown version {0}")]
     UnknownVersion(u8),
-    /// The message is malformed.
+    /// The protobuf message is malformed.
     #[error("log entry: {0}")]
     BadMessage(String),
     /// The message lacks a required field.
-    #[error("log entry: the required field {0} is missing")]
+    #[error("log entry: missing required field {0}")]
     MissingField(&'static str),
-    /// The type of the entry or a peer is not valid.
+    /// The entry type or a peer ID is invalid.
     #[error("log entry: {0}")]
     BadValue(#[from] ParseError),
-    /// A number is negative that must not be.
-    #[error("log entry: {field} is {value}, a negative number")]
+    /// An index, term, count or length is negative.
+    #[error("log entry: {field} must not be negative, got {value}")]
     Negative {
-        /// Which number.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The decoded value.
         value: i64,
     },
 }
 
-/// The kind and the id of an entry, from the numbers of an encoding.
+/// Validates the decoded type, index and term of an entry.
 pub(super) fn head(
     kind: i32,
     index: i64,
@@ -46,13 +46,14 @@ pub(super) fn head(
     Ok((EntryType::try_from(kind)?, id))
 }
 
-/// The members of an entry. `None` if it names none and is not a configuration.
+/// Returns the value for [`LogEntry::conf`](super::LogEntry::conf): `None` unless the entry is a
+/// configuration or lists a peer.
 pub(super) fn conf(kind: EntryType, peers: EntryPeers) -> Option<Arc<EntryPeers>> {
     let names = kind == EntryType::Configuration || peers.iter().next().is_some();
     names.then(|| Arc::new(peers))
 }
 
-/// A number that must not be negative.
+/// Converts `value` to an unsigned type.
 pub(super) fn natural<T: TryFrom<i64>>(
     field: &'static str,
     value: i64,

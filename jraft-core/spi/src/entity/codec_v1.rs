@@ -1,4 +1,4 @@
-//! Log entries as bytes, version 1: written by old members only, no learners, no checksum.
+//! Decoder for SOFAJRaft's legacy V1 log entry format, which has no learners and no checksum.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -40,13 +40,13 @@ impl LogEntry {
     }
 }
 
-/// First byte of the encoding.
+/// The first byte of a V1 entry.
 pub(super) const MAGIC: u8 = 0xB8;
 
 /// Length of an entry that names no peer and has no data.
 const EMPTY_LEN: usize = 29;
 
-/// Reads an entry that starts with [`MAGIC`]; `take` makes its data of a part of `bytes`.
+/// Decodes an entry that starts with [`MAGIC`]. `take` converts the payload slice to `Bytes`.
 pub(super) fn decode<'a>(
     bytes: &'a [u8],
     take: impl FnOnce(&'a [u8]) -> Bytes,
@@ -82,12 +82,12 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn peers(&mut self) -> Result<Vec<PeerId>, DecodeEntryError> {
         let count = i32::from_be_bytes(self.array()?);
-        let count: usize = natural("number of peers", count.into())?;
-        // Grows with the peers that are read: the number may be wrong.
+        let count: usize = natural("peer count", count.into())?;
+        // Do not preallocate: `count` is untrusted.
         let mut peers = Vec::new();
         for _ in 0..count {
             let len = i16::from_be_bytes(self.array()?);
-            let len = natural("length of a peer", len.into())?;
+            let len = natural("peer length", len.into())?;
             peers.push(PeerId::from_bytes(self.take(len)?)?);
         }
         Ok(peers)

@@ -1,6 +1,6 @@
-//! CRC-64: ECMA-182, most significant bit first, start 0, no final xor.
+//! CRC-64/ECMA-182: most significant bit first, initial value 0, no final XOR.
 
-/// CRC-64/ECMA-182 of `bytes`; 0 for none.
+/// Computes the CRC-64/ECMA-182 of `bytes`. Returns 0 for empty input.
 pub fn crc64(bytes: &[u8]) -> u64 {
     if bytes.len() > LONG {
         return crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Ecma182, bytes);
@@ -13,15 +13,15 @@ pub fn crc64(bytes: &[u8]) -> u64 {
     })
 }
 
-/// CRC-64 of two big-endian numbers, the 16 bytes of a log id.
+/// Computes the CRC-64 of two big-endian integers, such as the index and term of a log ID.
 pub(super) fn crc64_pair(first: u64, second: u64) -> u64 {
     number_before::<8>(first) ^ number_before::<0>(second)
 }
 
-/// CRC-64 of a big-endian number and so many zeros behind it.
+/// Computes the CRC-64 of a big-endian integer followed by `ZEROS` zero bytes.
 ///
-/// The checksum is linear, so the bytes are looked up apart, each in the table of its distance to the end. Leading zeros change nothing, and most numbers
-/// are small.
+/// A CRC is linear, so each byte is looked up independently, in the table for its distance from the
+/// end. Leading zero bytes contribute nothing, so small integers need only four lookups.
 fn number_before<const ZEROS: usize>(number: u64) -> u64 {
     let [b0, b1, b2, b3, b4, b5, b6, b7] = number.to_be_bytes().map(usize::from);
     let low =
@@ -35,7 +35,7 @@ fn number_before<const ZEROS: usize>(number: u64) -> u64 {
         ^ TABLES[ZEROS + 4][b3]
 }
 
-/// More bytes than this go to the vector instructions, whose start costs more than a few table steps.
+/// Longer inputs use SIMD. For shorter ones, its setup costs more than the table lookups.
 const LONG: usize = 32;
 
 const POLYNOMIAL: u64 = 0x42F0_E1EB_A9EA_3693;
@@ -68,7 +68,7 @@ const fn tables() -> [[u64; 256]; 16] {
 mod tests {
     use super::*;
 
-    /// The definition, a bit at a time.
+    /// Computes the CRC bit by bit, from its definition.
     fn plain(bytes: &[u8]) -> u64 {
         bytes.iter().fold(0, |sum, byte| {
             (0..8).fold(sum ^ (u64::from(*byte) << 56), |sum: u64, _| {

@@ -1,4 +1,4 @@
-//! Where a process listens: host and port (`Endpoint`).
+//! Network addresses. Corresponds to SOFAJRaft's `Endpoint`.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use super::{ParseError, advice, text_conversions};
 
-/// Host and port. The host is a text and never resolved here: `localhost` is not `127.0.0.1`. An IPv6 host keeps its
-/// brackets. Cheap to clone.
+/// A host and port, written `host:port`. Cheap to clone.
+///
+/// Hosts are compared as strings and never resolved, so `localhost` differs from `127.0.0.1`. An
+/// IPv6 host includes its brackets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
     host: Arc<str>,
@@ -16,36 +18,39 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Greatest length of a text that is parsed, in bytes.
+    /// The maximum length of an endpoint or peer ID string, in bytes.
     pub const MAX_TEXT_LEN: usize = 1024;
 
-    /// The endpoint of `host`, an IPv6 address in brackets, and `port`.
+    /// Creates an endpoint without validation. An IPv6 `host` must include its brackets.
     pub fn new(host: impl Into<Arc<str>>, port: i32) -> Self {
         Self { host: host.into(), port }
     }
 
-    /// The host as it was written.
+    /// Returns the host, as it was written.
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// The port. Not checked: a process that does not listen there may have any.
+    /// Returns the port, which may be out of range; see [`validate_port`](Self::validate_port).
     pub fn port(&self) -> i32 {
         self.port
     }
 
-    /// Refuses an address at which no process can listen. To be asked about what a person gives: SOFAJRaft nodes may send any port.
+    /// Returns `self` if a process can listen on its port.
+    ///
+    /// Use this for operator input only: SOFAJRaft nodes may send any port.
     ///
     /// # Errors
-    /// The port is not one of 1 to 65535.
+    ///
+    /// Returns [`ParseError`] if the port is not between 1 and 65535.
     pub fn validate_port(self) -> Result<Self, ParseError> {
         if (1..=65_535).contains(&self.port) {
             return Ok(self);
         }
-        Err(ParseError::new("address", &self.to_string(), "ports are 1 to 65535"))
+        Err(ParseError::new("address", &self.to_string(), "port must be between 1 and 65535"))
     }
 
-    /// Whether this is `0.0.0.0:0`, which stands for no endpoint.
+    /// Returns whether this is `0.0.0.0:0`, the placeholder for "no endpoint".
     pub fn is_any(&self) -> bool {
         &*self.host == ANY_HOST && self.port == 0
     }
@@ -58,7 +63,7 @@ impl FromStr for Endpoint {
         let parts = Parts::split("endpoint", text)?;
         match *parts.rest {
             [port] => Ok(Self::new(parts.host, parts.number(port)?)),
-            _ => Err(parts.refuse("host:port is expected")),
+            _ => Err(parts.refuse("expected host:port")),
         }
     }
 }
@@ -71,15 +76,16 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Host of the endpoint that stands for none.
+/// The host of the placeholder endpoint.
 pub(super) const ANY_HOST: &str = "0.0.0.0";
 
 const TOO_LONG: &str = "longer than 1024 bytes";
 
-/// Most parts a text may have after its host: port, idx, priority, and one too many.
+/// The maximum number of parts to split off after the host: port, idx, priority, and one more to
+/// detect excess parts.
 const MAX_PARTS: usize = 4;
 
-/// The parts of an endpoint or peer, split at the colons.
+/// An endpoint or peer ID string, split at the colons.
 pub(super) struct Parts<'a> {
     pub(super) host: &'a str,
     pub(super) rest: Vec<&'a str>,
@@ -94,7 +100,7 @@ impl<'a> Parts<'a> {
             return refuse(TOO_LONG);
         }
         if text.trim().is_empty() {
-            return refuse("it is empty");
+            return refuse("must not be empty");
         }
         let (host, rest) = match text.find(']') {
             Some(end) if text.starts_with('[') => {
@@ -104,7 +110,8 @@ impl<'a> Parts<'a> {
                 let (host, rest) = text.split_at(end + 1);
                 match rest.strip_prefix(':') {
                     Some(rest) => (host, rest),
-                    // Java accepts a missing colon after the bracket; the printed text has it. Nothing else adds to a text.
+                    // SOFAJRaft accepts a missing colon after the bracket. Formatting adds it, and
+                    // the result must still fit the length limit.
                     None if text.len() == Endpoint::MAX_TEXT_LEN => return refuse(TOO_LONG),
                     None => (host, rest),
                 }
@@ -112,15 +119,15 @@ impl<'a> Parts<'a> {
             _ => match text.split_once(':') {
                 Some(parts) => parts,
                 None if text.parse::<u16>().is_ok() => {
-                    return refuse("no host, host:port is expected");
+                    return refuse("no host, expected host:port");
                 }
-                None => return refuse("no port, host:port is expected"),
+                None => return refuse("no port, expected host:port"),
             },
         };
         Ok(Self { host, rest: rest.split(':').take(MAX_PARTS).collect(), kind, text })
     }
 
-    /// A number as Java reads it: decimal, with or without a sign, 32 bits.
+    /// Parses an optionally signed 32-bit decimal integer, as SOFAJRaft does.
     pub(super) fn number(&self, part: &str) -> Result<i32, ParseError> {
         part.parse().map_err(|_| self.refuse("port, idx and priority must be numbers"))
     }
@@ -130,7 +137,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Says how it is written, if that is known, and otherwise `why` it is wrong.
+/// Creates an error with a hint if one applies, and with `reason` otherwise.
 fn refusal(kind: &'static str, text: &str, reason: &'static str) -> ParseError {
     match advice(text) {
         Some(right) => ParseError::new(kind, text, right),
@@ -138,7 +145,8 @@ fn refusal(kind: &'static str, text: &str, reason: &'static str) -> ParseError {
     }
 }
 
-/// An IPv6 address, with a numeric scope or none. The name of an interface is refused: its meaning is that of one machine.
+/// Returns whether `text` is an IPv6 address with an optional numeric scope. Interface names are
+/// rejected, because they are only meaningful on one machine.
 fn is_ipv6(text: &str) -> bool {
     let (address, scope) = text.split_once('%').unwrap_or((text, "0"));
     address.parse::<Ipv6Addr>().is_ok()
@@ -163,10 +171,10 @@ mod tests {
     #[test]
     fn refuses_with_a_reason() {
         for (text, reason) in [
-            ("", "endpoint \"\": it is empty"),
-            ("a", "endpoint \"a\": no port, host:port is expected"),
-            ("8081", "endpoint \"8081\": no host, host:port is expected"),
-            ("a:1:2", "endpoint \"a:1:2\": host:port is expected"),
+            ("", "endpoint \"\": must not be empty"),
+            ("a", "endpoint \"a\": no port, expected host:port"),
+            ("8081", "endpoint \"8081\": no host, expected host:port"),
+            ("a:1:2", "endpoint \"a:1:2\": expected host:port"),
             ("a:x", "endpoint \"a:x\": port, idx and priority must be numbers"),
             ("[a]:1", "endpoint \"[a]:1\": no IPv6 address in the brackets"),
             ("[fe80::1%+2]:1", "endpoint \"[fe80::1%+2]:1\": no IPv6 address in the brackets"),
@@ -181,7 +189,7 @@ mod tests {
         assert!(reachable("a:1").is_ok() && reachable("a:65535").is_ok());
         for text in ["a:0", "a:65536", "a:-1"] {
             let reason = reachable(text).unwrap_err().to_string();
-            assert_eq!(reason, format!("address {text:?}: ports are 1 to 65535"));
+            assert_eq!(reason, format!("address {text:?}: port must be between 1 and 65535"));
         }
     }
 

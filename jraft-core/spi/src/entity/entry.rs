@@ -1,4 +1,4 @@
-//! An entry of the log (`LogEntry`), its kind and the members it names.
+//! Log entries. Corresponds to SOFAJRaft's `LogEntry`.
 
 use std::sync::Arc;
 
@@ -6,51 +6,52 @@ use bytes::Bytes;
 
 use super::{LogId, ParseError, PeerId};
 
-/// What an entry is for. The numbers are those of the wire.
+/// The type of a log entry. The discriminants are the wire values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 #[repr(u8)]
 pub enum EntryType {
-    /// Never written; it may be read from the log of another program.
+    /// Never written by this library, but may occur in a log written by SOFAJRaft.
     #[default]
     Unknown = 0,
     /// An entry without a command.
     NoOp = 1,
     /// A command for the state machine.
     Data = 2,
-    /// A change of the members.
+    /// A configuration, written for a membership change or by a new leader.
     Configuration = 3,
 }
 
-/// The members an entry of kind [`EntryType::Configuration`] names.
+/// The member lists of an [`EntryType::Configuration`] entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EntryPeers {
-    /// Voters.
+    /// The voters; in a joint configuration, the new ones.
     pub peers: Vec<PeerId>,
-    /// Voters before the change, while it lasts.
+    /// The old voters of a joint configuration; otherwise empty.
     pub old_peers: Vec<PeerId>,
-    /// Learners.
+    /// The learners.
     pub learners: Vec<PeerId>,
-    /// Learners before the change.
+    /// The old learners of a joint configuration; otherwise empty.
     pub old_learners: Vec<PeerId>,
-    /// The incarnations of the voters, in the order of [`ConfigurationEntry::list_peers`](crate::ConfigurationEntry::list_peers); 0 where
-    /// it is not known. Behind them the two numbers of the [`ClusterId`](crate::Lineage) of the group, if it is known. Empty in entries of
-    /// SOFAJRaft.
+    /// The incarnation of each voter (0 if unknown), followed by the two values of the
+    /// [`ClusterId`](crate::ClusterId) if it is known. Empty in entries written by SOFAJRaft.
+    ///
+    /// Voters are in the order of [`list_peers`](crate::ConfigurationEntry::list_peers).
     pub incarnations: Vec<u64>,
 }
 
-/// An entry of the log. Cheap to clone.
+/// A Raft log entry. Cheap to clone.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct LogEntry {
-    /// Where it is, and which leader wrote it.
+    /// The index and term.
     pub id: LogId,
-    /// What it is for.
+    /// The entry type.
     pub kind: EntryType,
-    /// The members it names, if it names any.
+    /// The member lists of a configuration entry.
     pub conf: Option<Arc<EntryPeers>>,
-    /// The command. Empty and absent are the same, as on the wire.
+    /// The payload. An absent payload is represented as empty, as on the wire.
     pub data: Bytes,
-    /// The checksum it carries, if any.
+    /// The stored checksum, if any.
     pub checksum: Option<u64>,
 }
 
@@ -63,7 +64,7 @@ impl TryFrom<i32> for EntryType {
             1 => Ok(Self::NoOp),
             2 => Ok(Self::Data),
             3 => Ok(Self::Configuration),
-            _ => Err(ParseError::new("entry type", &number.to_string(), "0 to 3 are known")),
+            _ => Err(ParseError::new("entry type", &number.to_string(), "expected 0 to 3")),
         }
     }
 }
@@ -75,7 +76,7 @@ impl From<EntryType> for i32 {
 }
 
 impl EntryPeers {
-    /// All ids of the four lists.
+    /// Returns an iterator over the peers of all four lists.
     pub fn iter(&self) -> impl Iterator<Item = &PeerId> {
         let lists = [&self.peers, &self.old_peers, &self.learners, &self.old_learners];
         lists.into_iter().flatten()
@@ -83,23 +84,24 @@ impl EntryPeers {
 }
 
 impl LogEntry {
-    /// A command for the state machine.
+    /// Creates an entry with a command for the state machine.
     pub fn data(id: LogId, data: Bytes) -> Self {
         Self { id, kind: EntryType::Data, conf: None, data, checksum: None }
     }
 
-    /// An entry without a command.
+    /// Creates an entry without a command.
     pub fn no_op(id: LogId) -> Self {
         Self { id, kind: EntryType::NoOp, conf: None, data: Bytes::new(), checksum: None }
     }
 
-    /// A change of the members.
+    /// Creates a configuration entry.
     pub fn configuration(id: LogId, peers: EntryPeers) -> Self {
         let conf = Some(Arc::new(peers));
         Self { id, kind: EntryType::Configuration, conf, data: Bytes::new(), checksum: None }
     }
 
-    /// Roughly the memory the entry holds. Limits are compared with it, so it is the same on all machines.
+    /// Estimates the entry's memory use in bytes. The estimate is the same on every platform,
+    /// because memory limits are enforced against it.
     pub fn estimated_bytes(&self) -> usize {
         let ids = self.conf.as_ref().map_or(0, |conf| conf.iter().count());
         ENTRY_BYTES + self.data.len() + PEER_BYTES * ids
@@ -119,7 +121,7 @@ mod tests {
             assert_eq!(i32::from(EntryType::try_from(number).unwrap()), number);
         }
         let error = EntryType::try_from(4).unwrap_err();
-        assert_eq!(error.to_string(), "entry type \"4\": 0 to 3 are known");
+        assert_eq!(error.to_string(), "entry type \"4\": expected 0 to 3");
         assert!(EntryType::try_from(-1).is_err());
     }
 

@@ -1,4 +1,4 @@
-//! Names of raft groups, and of nodes: one peer of one group.
+//! Identifiers of Raft groups and of their nodes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,31 +6,33 @@ use std::sync::Arc;
 
 use super::{ParseError, PeerId, text_conversions};
 
-/// Name of a raft group: a letter, then letters, digits, `-` and `_`. Cheap to clone.
+/// The name of a Raft group: an ASCII letter followed by letters, digits, `-` and `_`. Cheap to
+/// clone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(Arc<str>);
 
-/// A node: one peer of one group. A process can hold several.
+/// Identifies a node: one peer of one group. A process can host several nodes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId {
-    /// The group.
+    /// The group that the node belongs to.
     pub group: GroupId,
-    /// The peer in it.
+    /// The node's peer ID within the group.
     pub peer: PeerId,
 }
 
 impl GroupId {
-    /// Greatest length of a name in bytes. The header of a request has at most 32767 bytes, for this name and two peer ids.
+    /// The maximum length of a group name, in bytes. The name and two peer IDs must fit in a
+    /// request header of 32,767 bytes.
     pub const MAX_LEN: usize = 30_000;
 
-    /// The name.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
 impl NodeId {
-    /// The node of `peer` in `group`.
+    /// Creates the ID of the node `peer` in `group`.
     pub fn new(group: GroupId, peer: PeerId) -> Self {
         Self { group, peer }
     }

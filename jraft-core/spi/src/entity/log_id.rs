@@ -1,11 +1,11 @@
-//! Terms, log indices and the pair of both (`LogId`).
+//! Terms, log indexes and log IDs. Corresponds to SOFAJRaft's `LogId`.
 
 use std::cmp::Ordering;
 use std::fmt;
 
 use super::crc64::crc64_pair;
 
-/// A term of leadership; 0 is before the first one.
+/// A Raft term. The first election is for term 1.
 #[derive(
     Debug,
     Clone,
@@ -21,7 +21,7 @@ use super::crc64::crc64_pair;
 )]
 pub struct Term(pub u64);
 
-/// A position in the log; the first entry has 1, and 0 is before it.
+/// A position in the log. The first entry has index 1.
 #[derive(
     Debug,
     Clone,
@@ -37,26 +37,30 @@ pub struct Term(pub u64);
 )]
 pub struct LogIndex(pub u64);
 
-/// Names an entry of the log. Ordered by term first: the newer log is the one whose last id is greater.
+/// The index and term of a log entry.
+///
+/// IDs are ordered by term, then by index, so the log with the greater last ID is more up to date.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Hash, Default, serde::Serialize, serde::Deserialize,
 )]
 pub struct LogId {
-    /// Position in the log.
+    /// The position of the entry in the log.
     pub index: LogIndex,
-    /// Term of the leader that wrote the entry.
+    /// The term of the leader that created the entry.
     pub term: Term,
 }
 
 impl Term {
-    /// Before the first term.
+    /// The term before the first election.
     pub const ZERO: Self = Self(0);
 
-    /// The largest term that is accepted from a peer or a file: no group reaches it by elections. It is far below the
-    /// largest number on the wire, which has no successor.
+    /// The maximum term accepted from a peer or a file.
+    ///
+    /// Elections never reach it. It is far below the maximum wire value, which could not be
+    /// incremented.
     pub const MAX: Self = Self(1 << 62);
 
-    /// The term after this one.
+    /// Returns the next term, saturating at `u64::MAX`.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -64,16 +68,16 @@ impl Term {
 }
 
 impl LogIndex {
-    /// Before the first entry.
+    /// The index before the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// The index after this one.
+    /// Returns the next index, saturating at `u64::MAX`.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// The index before this one; 0 has none and stays 0.
+    /// Returns the previous index, saturating at 0.
     #[must_use]
     pub const fn prev(self) -> Self {
         Self(self.0.saturating_sub(1))
@@ -81,15 +85,15 @@ impl LogIndex {
 }
 
 impl LogId {
-    /// No entry: index 0, term 0.
+    /// The ID that represents "no entry": index 0, term 0.
     pub const NONE: Self = Self::new(LogIndex::ZERO, Term::ZERO);
 
-    /// The entry at `index`, written in `term`.
+    /// Creates the ID of the entry at `index` in `term`.
     pub const fn new(index: LogIndex, term: Term) -> Self {
         Self { index, term }
     }
 
-    /// CRC-64 of the index and the term.
+    /// Computes the CRC-64 of the index and term.
     pub fn checksum(self) -> u64 {
         crc64_pair(self.index.0, self.term.0)
     }

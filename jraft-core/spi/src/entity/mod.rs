@@ -1,4 +1,6 @@
-//! The basic values of raft: terms and indices, peers and groups, log entries, ballots.
+//! Basic Raft types: terms, indexes, peer and group IDs, log entries and ballots.
+//!
+//! Corresponds to SOFAJRaft's `entity` package.
 
 mod advice;
 mod ballot;

@@ -1,9 +1,10 @@
-//! The error of a text that cannot be parsed, and the conversions of every type with a text form.
+//! The parse error, and string conversions for the types that have a string form.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
 
-/// A text that cannot be parsed.
+/// The error for a string that is not a valid peer ID, endpoint, group ID, configuration or similar
+/// value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} {text:?}: {reason}")]
 pub struct ParseError {
@@ -13,10 +14,10 @@ pub struct ParseError {
 }
 
 impl ParseError {
-    /// How many characters of the offending text are shown.
+    /// The maximum number of input characters that the error retains.
     pub const MAX_TEXT_CHARS: usize = 64;
 
-    /// `text` is not a valid `kind`, because of `why`.
+    /// Creates an error stating that `text` is not a valid `kind`. Long input is truncated.
     pub fn new(kind: &'static str, text: &str, reason: impl Into<Cow<'static, str>>) -> Self {
         let text = match text.char_indices().nth(Self::MAX_TEXT_CHARS) {
             Some((end, _)) => format!("{}…", &text[..end]),
@@ -25,17 +26,17 @@ impl ParseError {
         Self { kind, text, reason: reason.into() }
     }
 
-    /// What the text should have been, for example `peer id`.
+    /// Returns the kind of value that was expected, for example `peer id`.
     pub fn kind(&self) -> &'static str {
         self.kind
     }
 
-    /// The offending text, or its first characters.
+    /// Returns the input, truncated to [`MAX_TEXT_CHARS`](Self::MAX_TEXT_CHARS) characters.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Whether the text was a configuration without members: empty, or a dash.
+    /// Returns whether the input was a configuration without members: blank or `-`.
     #[doc(hidden)]
     pub fn is_empty_configuration(&self) -> bool {
         self.kind == "configuration" && matches!(self.text.trim(), "" | "-")
@@ -48,7 +49,8 @@ impl From<Infallible> for ParseError {
     }
 }
 
-/// `TryFrom` for texts, for a type that has `FromStr<Err = ParseError>`; with `serde`, also serde as that text.
+/// Implements `TryFrom` for string types in terms of `FromStr<Err = ParseError>`. With `serde`,
+/// also serializes the type as its string form.
 macro_rules! text_conversions {
     ($type:ty, serde) => {
         $crate::entity::text_conversions!($type);

@@ -1,4 +1,4 @@
-//! A member of a group: endpoint, idx, and priority in elections (`PeerId`).
+//! Identifiers of group members. Corresponds to SOFAJRaft's `PeerId`.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -9,11 +9,22 @@ use super::crc64::crc64;
 use super::endpoint::{ANY_HOST, Parts};
 use super::{Endpoint, ParseError, text_conversions};
 
-/// A member of a group. `idx` tells members at the same endpoint apart; the priority does not count in comparisons.
-/// Cheap to clone.
+/// Identifies a group member by endpoint and `idx`, and carries its election priority. Cheap to
+/// clone.
 ///
-/// The text is `host:port`, `host:port:idx`, `host:port::priority` or `host:port:idx:priority`. The empty peer id,
-/// which stands for no member, is `0.0.0.0:0`.
+/// `idx` distinguishes members that share an endpoint. Comparison and hashing ignore the priority.
+///
+/// The string form is `host:port`, `host:port:idx`, `host:port::priority` or
+/// `host:port:idx:priority`. The [empty](Self::empty) ID, `0.0.0.0:0`, represents "no member".
+///
+/// # Examples
+///
+/// ```
+/// let peer: jraft_spi::PeerId = "10.0.0.1:8081::100".parse()?;
+/// assert_eq!((peer.endpoint().port(), peer.idx(), peer.priority()), (8081, 0, 100));
+/// assert_eq!(peer, "10.0.0.1:8081".parse()?);
+/// # Ok::<(), jraft_spi::ParseError>(())
+/// ```
 #[derive(Debug, Clone)]
 pub struct PeerId {
     endpoint: Endpoint,
@@ -22,55 +33,58 @@ pub struct PeerId {
 }
 
 impl PeerId {
-    /// The priority that is left out of the text: the member may stand in every election.
+    /// The default priority, omitted from the string form. The member may campaign in every
+    /// election.
     pub const PRIORITY_DISABLED: i32 = -1;
-    /// The priority of a member that leads only if no other does.
+    /// The priority of a member that campaigns only if no other member becomes leader.
     pub const PRIORITY_NEVER: i32 = 0;
 
-    /// The member `idx` at `endpoint`.
+    /// Creates a peer ID from its parts.
     pub fn new(endpoint: Endpoint, idx: i32, priority: i32) -> Self {
         Self { endpoint, idx, priority }
     }
 
-    /// The empty peer id: `0.0.0.0:0`.
+    /// Returns the empty peer ID, `0.0.0.0:0`.
     pub fn empty() -> Self {
         Self::from(Endpoint::new(ANY_HOST, 0))
     }
 
-    /// Whether this is the empty peer id.
+    /// Returns whether this is the empty peer ID.
     pub fn is_empty(&self) -> bool {
         self.endpoint.is_any() && self.idx == 0
     }
 
-    /// See [`Endpoint::validate_port`].
+    /// Returns `self` if a process can listen on its port.
     ///
     /// # Errors
-    /// As there.
+    ///
+    /// Returns [`ParseError`] if the port is not between 1 and 65535.
     pub fn validate_port(self) -> Result<Self, ParseError> {
         self.endpoint.clone().validate_port().map(|_| self)
     }
 
-    /// Where the member is.
+    /// Returns the member's network address.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// Number of the member at its endpoint, mostly 0.
+    /// Returns the number that distinguishes members at the same endpoint, usually 0.
     pub fn idx(&self) -> i32 {
         self.idx
     }
 
-    /// Priority in elections: below 0 disabled; 0 leads only if no other member does.
+    /// Returns the election priority. A negative value disables priorities; for 0, see
+    /// [`PRIORITY_NEVER`](Self::PRIORITY_NEVER).
     pub fn priority(&self) -> i32 {
         self.priority
     }
 
-    /// CRC-64 of the text, idx and priority included.
+    /// Computes the CRC-64 of the string form, including `idx` and the priority.
     pub fn checksum(&self) -> u64 {
         crc64(&self.to_bytes())
     }
 
-    /// The text, one byte a character, as log entries keep it. Characters that do not fit lose their upper bits.
+    /// Encodes the string form as log entries store it: the low byte of each UTF-16 code unit.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let text = self.to_string();
         if text.is_ascii() {
@@ -79,9 +93,9 @@ impl PeerId {
         text.encode_utf16().map(|unit| unit.to_be_bytes()[1]).collect()
     }
 
-    /// Reverse of [`Self::to_bytes`].
+    /// Decodes the output of [`Self::to_bytes`].
     pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, ParseError> {
-        // Each byte is a character, so a character may need two bytes of our text.
+        // Each byte is one Latin-1 character. Convert only enough to detect oversized input.
         let head = &bytes[..bytes.len().min(Endpoint::MAX_TEXT_LEN + 1)];
         head.iter().map(|byte| char::from(*byte)).collect::<String>().parse()
     }
@@ -103,7 +117,9 @@ impl FromStr for PeerId {
             [port, idx] => (port, idx, "-1"),
             [port, "", priority] => (port, "0", priority),
             [port, idx, priority] => (port, idx, priority),
-            _ => return Err(parts.refuse("more than host:port:idx:priority")),
+            _ => {
+                return Err(parts.refuse("too many parts, expected at most host:port:idx:priority"));
+            }
         };
         let endpoint = Endpoint::new(parts.host, parts.number(port)?);
         Ok(Self::new(endpoint, parts.number(idx)?, parts.number(priority)?))
@@ -165,7 +181,7 @@ mod tests {
 
     #[test]
     fn what_is_parsed_is_printed_within_the_limit() {
-        // The scope of an address may begin with zeros, so that its text has any length.
+        // An IPv6 scope may have leading zeros, which allows a valid string of any length.
         let text = |len: usize, rest: &str| {
             let zeros = "0".repeat(len - "[::1%1]".len() - rest.len());
             format!("[::1%{zeros}1]{rest}")
@@ -186,7 +202,10 @@ mod tests {
     #[test]
     fn refuses_with_a_reason() {
         let error = |text: &str| text.parse::<PeerId>().unwrap_err().to_string();
-        assert_eq!(error("a:1:2:3:4"), "peer id \"a:1:2:3:4\": more than host:port:idx:priority");
+        assert_eq!(
+            error("a:1:2:3:4"),
+            "peer id \"a:1:2:3:4\": too many parts, expected at most host:port:idx:priority"
+        );
         assert!(error("a:1:").starts_with("peer id \"a:1:\": port, idx and priority"));
     }
 

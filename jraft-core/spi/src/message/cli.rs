@@ -1,79 +1,80 @@
-//! What tools ask of a group: its members, leadership, snapshots (the messages of `cli.proto`).
+//! Admin requests: membership changes, leadership transfer and snapshots (see `cli.proto`).
 
 use crate::conf::Configuration;
 use crate::entity::{GroupId, PeerId};
 
-/// A request of a tool. Nodes with the option `disable_cli` refuse all of them.
+/// An admin request. A node with the `disable_cli` option rejects all of them.
 ///
-/// GetLeader is none of them: applications need it to find their way.
+/// GetLeader is not an admin request, because applications need it for routing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CliRequest {
-    /// The group.
+    /// The target group.
     pub group: GroupId,
-    /// The addressed node; needed if several nodes of the group live in the process.
+    /// The target node. Required if the process hosts several nodes of the group.
     pub peer: Option<PeerId>,
-    /// What it should do.
+    /// The operation to perform.
     pub command: CliCommand,
-    /// Who asks, for people: the address and the names in the certificate, as the port knows them that took the request. It is not sent.
+    /// The caller's address and certificate names, for logging. Set by the receiving transport; not
+    /// sent over the wire.
     pub caller: String,
 }
 
-/// What a [`CliRequest`] asks for. Only leaders do it, except for the last two.
+/// The operation of a [`CliRequest`]. All but `ResetPeer` and `Snapshot` require the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CliCommand {
-    /// Tell the members.
+    /// List the members.
     GetPeers {
-        /// Only those that have answered the leader lately.
+        /// Whether to list only the members that have responded to the leader recently.
         only_alive: bool,
     },
     /// Add a voter.
     AddPeer(PeerId),
     /// Remove a voter.
     RemovePeer(PeerId),
-    /// Make these the voters.
+    /// Replace the voters.
     ChangePeers(Vec<PeerId>),
     /// Add learners.
     AddLearners(Vec<PeerId>),
     /// Remove learners.
     RemoveLearners(Vec<PeerId>),
-    /// Make these the learners.
+    /// Replace the learners.
     ResetLearners(Vec<PeerId>),
-    /// Hand leadership over to this peer, or to the best follower.
+    /// Transfer leadership to this peer, or to the most suitable follower if `None`.
     TransferLeader(Option<PeerId>),
-    /// Make these the members, without asking the others.
+    /// Force this configuration on the target node, without consensus.
     ResetPeer(Vec<PeerId>),
     /// Save a snapshot.
     Snapshot,
 }
 
-/// The answer to a [`CliRequest`] that was carried out.
+/// The response to a successful [`CliRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CliResponse {
-    /// TransferLeader, ResetPeer, Snapshot: done.
+    /// The response to `TransferLeader`, `ResetPeer` and `Snapshot`.
     Done,
-    /// GetPeers: the members.
+    /// The response to `GetPeers`.
     Members(Configuration),
-    /// AddPeer: the voters.
+    /// The voters before and after `AddPeer`.
     AddPeer(PeerListChange),
-    /// RemovePeer: the voters.
+    /// The voters before and after `RemovePeer`.
     RemovePeer(PeerListChange),
-    /// ChangePeers: the voters.
+    /// The voters before and after `ChangePeers`.
     ChangePeers(PeerListChange),
-    /// AddLearners, RemoveLearners, ResetLearners: the learners.
+    /// The learners before and after `AddLearners`, `RemoveLearners` or `ResetLearners`.
     Learners(PeerListChange),
 }
 
-/// The voters, or the learners, before and after a change.
+/// The voters or learners before and after a membership change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerListChange {
-    /// Before.
+    /// The list before the change.
     pub old: Vec<PeerId>,
-    /// After.
+    /// The list after the change.
     pub new: Vec<PeerId>,
 }
 
 impl CliCommand {
-    /// The name of the message.
+    /// Returns the name of the RPC, for example `AddPeer`.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::GetPeers { .. } => "GetPeers",
@@ -91,7 +92,7 @@ impl CliCommand {
 }
 
 impl PeerListChange {
-    /// Both lists.
+    /// Returns `[old, new]`.
     pub fn lists(&self) -> [&[PeerId]; 2] {
         [&self.old, &self.new]
     }

@@ -1,6 +1,10 @@
-//! The messages of the protocol as plain values. Adapters turn them into bytes and refuse bytes that make no message.
+//! Raft RPC messages, independent of their encoding.
 //!
-//! Not `non_exhaustive` on purpose: an adapter must handle every message, so a new one must not compile silently.
+//! A transport encodes them, and rejects malformed input before it reaches a node. The enums are
+//! deliberately exhaustive: a transport must handle every message, so adding one must break its
+//! build.
+//!
+//! Fields marked as an *extension* do not exist in SOFAJRaft, which neither sends nor reads them.
 
 mod cli;
 mod report;
@@ -18,54 +22,54 @@ use crate::snapshot::SnapshotUri;
 pub use cli::{CliCommand, CliRequest, CliResponse, PeerListChange};
 pub use report::{AppliedHash, MemberReport, SupportedVersions};
 
-/// A request from one node, or one tool, to another.
+/// A request to a node, from another node or from an admin client.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RaftRequest {
-    /// Asks whether the process answers; part of the reference's connection procedure.
+    /// Checks that the process is alive. SOFAJRaft sends it when it connects.
     Ping,
-    /// Vote or pre-vote.
+    /// Requests a vote or pre-vote.
     RequestVote(RequestVoteRequest),
-    /// Heartbeat, probe or entries.
+    /// Replicates entries, probes the follower's log, or sends a heartbeat.
     AppendEntries(AppendEntriesRequest),
-    /// Start an election at once.
+    /// Makes the receiver campaign immediately.
     TimeoutNow(TimeoutNowRequest),
-    /// Asks for the leader of this group.
+    /// Requests the ID of the group's leader.
     GetLeader(GetLeaderRequest),
-    /// Asks the leader up to where a follower must have applied its log before it may answer a read.
+    /// Requests the index that a follower must apply before it serves a linearizable read.
     ReadIndex(ReadIndexRequest),
-    /// Fetch a snapshot and continue from it.
+    /// Makes the receiver fetch and install a snapshot.
     InstallSnapshot(InstallSnapshotRequest),
-    /// Read a part of a file of a snapshot.
+    /// Reads a chunk of a snapshot file.
     GetFile(GetFileRequest),
-    /// What a tool asks for.
+    /// An admin request.
     Cli(CliRequest),
 }
 
-/// The answer to the request of the same name.
+/// The response to the [`RaftRequest`] variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RaftResponse {
-    /// Alive.
+    /// The process is alive.
     Ping,
-    /// Answer to a vote or a pre-vote.
+    /// The result of a vote or pre-vote.
     RequestVote(RequestVoteResponse),
-    /// Answer to a heartbeat, a probe or entries.
+    /// The result of a heartbeat, probe or append.
     AppendEntries(AppendEntriesResponse),
-    /// Answer to TimeoutNow.
+    /// Whether the receiver campaigns.
     TimeoutNow(TimeoutNowResponse),
-    /// The leader.
+    /// The current leader.
     GetLeader(PeerId),
-    /// Answer to ReadIndex.
+    /// The read index.
     ReadIndex(ReadIndexResponse),
-    /// Answer to InstallSnapshot.
+    /// The result of a snapshot installation.
     InstallSnapshot(InstallSnapshotResponse),
-    /// The part of the file.
+    /// A chunk of a snapshot file.
     GetFile(GetFileResponse),
-    /// Answer to a tool.
+    /// The result of an admin request.
     Cli(CliResponse),
 }
 
 impl RaftRequest {
-    /// The name of the message, for log lines and errors.
+    /// Returns the name of the RPC, for logs and errors.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Ping => "Ping",
@@ -81,10 +85,11 @@ impl RaftRequest {
         }
     }
 
-    /// The group and the addressed node, where the request names them.
+    /// Returns the target group and node. The node is optional in some requests; `Ping` and
+    /// `GetFile` have no target.
     pub const fn target(&self) -> Option<(&GroupId, Option<&PeerId>)> {
         match self {
-            // The reader id of a GetFile tells which node it is for.
+            // GetFile is routed by its reader ID.
             Self::Ping | Self::GetFile(_) => None,
             Self::RequestVote(request) => Some((&request.group, Some(&request.peer))),
             Self::AppendEntries(request) => Some((&request.group, Some(&request.peer))),
@@ -97,61 +102,63 @@ impl RaftRequest {
     }
 }
 
-/// RequestVote, and pre-vote.
+/// A candidate's request for a vote or pre-vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestVoteRequest {
-    /// The group.
+    /// The target group.
     pub group: GroupId,
     /// The candidate.
     pub server: PeerId,
-    /// The addressed node.
+    /// The target node.
     pub peer: PeerId,
     /// The candidate's term; for a pre-vote its current term plus one.
     pub term: Term,
-    /// Which group the sender belongs to. SOFAJRaft does not say.
+    /// The sender's cluster ID (extension).
     pub cluster_id: ClusterId,
-    /// The candidate's last log id.
+    /// The ID of the candidate's last log entry.
     pub last_log: LogId,
     /// Whether this is a pre-vote.
     pub pre_vote: bool,
-    /// The candidate would found a new group, and does so only with the votes of all. SOFAJRaft's candidates never say this.
+    /// Whether the candidate would bootstrap a new group, which requires the votes of all voters
+    /// (extension).
     pub needs_all_votes: bool,
 }
 
-/// Answer to [`RequestVoteRequest`].
+/// The response to a [`RequestVoteRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestVoteResponse {
-    /// The responder's own current term.
+    /// The responder's current term.
     pub term: Term,
     /// Whether the vote is granted.
     pub granted: bool,
-    /// The incarnation of the responder; 0 if it does not say.
+    /// The responder's incarnation, or 0 if not reported (extension).
     pub incarnation: u64,
-    /// Why not, for the log of the candidate. SOFAJRaft does not say.
+    /// The reason for a rejection, for diagnostics (extension).
     pub rejection: Option<VoteRejection>,
-    /// What it says of itself.
+    /// The responder's versions and health (extension).
     pub report: MemberReport,
 }
 
-/// Why a node does not vote for a candidate.
+/// The reason why a node rejected a vote request. The discriminants are the wire values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteRejection {
-    /// It hears a leader.
+    /// The node is in contact with a leader.
     HasLeader = 1,
-    /// Its log has entries that the candidate lacks.
+    /// The node's log is more up to date than the candidate's.
     NewerLog = 2,
-    /// The candidate is no member, as far as it knows.
+    /// The candidate is not in the node's configuration.
     NotMember = 3,
-    /// It has just started, or has granted a lease to a leader.
+    /// The node has granted a leader lease, or has just started and may have granted one.
     LeaseActive = 4,
-    /// It has voted for another candidate, or is in a later term.
+    /// The node has voted for another candidate, or is in a later term.
     AlreadyVoted = 5,
-    /// The candidate would found a new group, and it has heard of one that has data, or the candidate does not ask all.
+    /// The candidate would bootstrap a new group, but the node knows of an existing one with data,
+    /// or the candidate does not require all votes.
     BootstrapDenied = 6,
 }
 
 impl VoteRejection {
-    /// All of them.
+    /// All reasons, in wire order.
     pub const ALL: [Self; 6] = [
         Self::HasLeader,
         Self::NewerLog,
@@ -161,214 +168,224 @@ impl VoteRejection {
         Self::BootstrapDenied,
     ];
 
-    /// That of a number on the wire; none for one of a later version.
+    /// Returns the reason for a wire value, or `None` if this version does not know it.
     pub fn from_number(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|refusal| *refusal as u32 == number)
     }
 }
 
-/// The three forms of AppendEntries, told apart by shape on the wire.
+/// The purpose of an AppendEntries request. On the wire, it is implied by which fields are present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendKind {
-    /// No entries: the leader is alive. Never waits behind entries.
+    /// Asserts leadership. Has no entries, and is never queued behind entries.
     Heartbeat,
-    /// No entries: does the previous log id match.
+    /// Tests whether the follower's log contains the previous log ID. Has no entries.
     Probe,
-    /// At least one entry.
+    /// Replicates at least one entry.
     Entries,
 }
 
-/// AppendEntries in all its forms.
+/// A leader's request to append entries, or a probe or heartbeat.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AppendEntriesRequest {
-    /// The group.
+    /// The target group.
     pub group: GroupId,
     /// The leader.
     pub server: PeerId,
-    /// The addressed node.
+    /// The target node.
     pub peer: PeerId,
     /// The leader's term.
     pub term: Term,
-    /// Which group the sender belongs to. SOFAJRaft does not say.
+    /// The sender's cluster ID (extension).
     pub cluster_id: ClusterId,
-    /// The log id before the first entry.
+    /// The ID of the entry that precedes `entries`.
     pub prev: LogId,
     /// The leader's commit index.
     pub committed: LogIndex,
-    /// The form.
+    /// Whether this is a heartbeat, a probe or an append.
     pub kind: AppendKind,
     /// The entries, in order, the first at `prev.index + 1`; empty unless `kind` is `Entries`.
     pub entries: EntryBatch,
-    /// The lease that the leader wants, if it wants any. SOFAJRaft neither sends nor reads this.
+    /// A request to grant or release the leader lease (extension).
     pub lease: Option<LeaseRequest>,
-    /// What all members can read, as far as the leader knows. Only heartbeats say it.
+    /// The cluster version: the highest versions that all members support, as far as the leader
+    /// knows. Only set in heartbeats (extension).
     pub versions: SupportedVersions,
 }
 
-/// A leader asks a voter for a promise: neither to vote nor to stand for election for a while. If a majority promises that, the leader can
-/// answer reads without asking the other members.
+/// A leader's request that a voter neither vote nor campaign for a period.
+///
+/// While a quorum has granted the lease, the leader serves reads without contacting other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseRequest {
-    /// Rises within a term, from 1. Voters ignore requests with a lower number than the highest that they have seen.
+    /// A sequence number that starts at 1 in each term. Voters ignore a request whose number is
+    /// below the highest they have received.
     pub number: u64,
-    /// For how long, from when the voter gets the request, in milliseconds. With 0 the voter is free again.
+    /// The lease duration in milliseconds, measured from receipt. 0 releases the lease.
     pub ms: u64,
 }
 
-/// Answer to [`AppendEntriesRequest`].
+/// The response to an [`AppendEntriesRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendEntriesResponse {
     /// The responder's term.
     pub term: Term,
-    /// Whether the request fitted and, for entries, is on the responder's disk.
+    /// Whether the previous log ID matched and any entries are persisted.
     pub success: bool,
-    /// The responder's last log index: with a mismatch, and with an accepted request without entries.
+    /// The responder's last log index. Set after a mismatch, and for an accepted heartbeat or
+    /// probe.
     pub last_log_index: Option<LogIndex>,
-    /// The incarnation of the responder; 0 if it does not say.
+    /// The responder's incarnation, or 0 if not reported (extension).
     pub incarnation: u64,
-    /// The number of the [`LeaseRequest`] that the responder obeys; 0 if there is none.
+    /// The number of the [`LeaseRequest`] that the responder has accepted, or 0 (extension).
     pub lease: u64,
-    /// What the responder says of itself. Only answers to heartbeats do.
+    /// The responder's versions and health. Only set for heartbeats (extension).
     pub report: MemberReport,
 }
 
-/// TimeoutNow.
+/// A leader's request that a follower campaign immediately, to complete a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeoutNowRequest {
-    /// The group.
+    /// The target group.
     pub group: GroupId,
-    /// The leader that hands over.
+    /// The current leader.
     pub server: PeerId,
-    /// The addressed node.
+    /// The target node.
     pub peer: PeerId,
     /// The leader's term.
     pub term: Term,
-    /// Which group the sender belongs to. SOFAJRaft does not say.
+    /// The sender's cluster ID (extension).
     pub cluster_id: ClusterId,
-    /// Why the leader hands over, for people. SOFAJRaft does not say.
+    /// The reason for the transfer, for diagnostics (extension).
     pub cause: Cause,
 }
 
-/// Answer to [`TimeoutNowRequest`].
+/// The response to a [`TimeoutNowRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeoutNowResponse {
-    /// The responder's term, or the term of its coming election.
+    /// The responder's term, or the term in which it is about to campaign.
     pub term: Term,
-    /// Whether it starts an election.
+    /// Whether the responder starts an election.
     pub success: bool,
 }
 
-/// GetLeader.
+/// A request for the ID of a group's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GetLeaderRequest {
-    /// The group.
+    /// The target group.
     pub group: GroupId,
-    /// Which node to ask, if several nodes of the group live in the process.
+    /// The node to query, if the process hosts several nodes of the group.
     pub peer: Option<PeerId>,
 }
 
-/// ReadIndex (Raft thesis 6.4): asked for all reads that wait at the asking node.
+/// A follower's request for the read index (Raft thesis, section 6.4). One request covers a batch
+/// of pending reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadIndexRequest {
-    /// The group.
+    /// The target group.
     pub group: GroupId,
-    /// The node that asks.
+    /// The requesting node.
     pub server: PeerId,
-    /// The addressed node. Old versions of the reference leave it out.
+    /// The target node. Older SOFAJRaft versions omit it.
     pub peer: Option<PeerId>,
-    /// How the leader should make sure that it leads.
+    /// How the leader confirms its leadership.
     pub option: ReadOnlyOption,
 }
 
-/// Answer to [`ReadIndexRequest`].
+/// The response to a [`ReadIndexRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndexResponse {
-    /// What the asking node must have applied.
+    /// The index that the requester must apply before it serves the reads.
     pub index: LogIndex,
-    /// Whether the leader is sure that it leads. If not, the index is worth nothing.
+    /// Whether the leader confirmed its leadership. If `false`, `index` is meaningless.
     pub success: bool,
 }
 
-/// InstallSnapshot (Raft paper 7). The receiver fetches the files itself, and answers when it has loaded them.
+/// A leader's request to install a snapshot (Raft paper, section 7).
+///
+/// The receiver fetches the files with [`GetFileRequest`], and responds after it has loaded them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallSnapshotRequest {
-    /// The group.
+    /// The target group.
     pub group: GroupId,
     /// The leader.
     pub server: PeerId,
-    /// The addressed node.
+    /// The target node.
     pub peer: PeerId,
     /// The leader's term.
     pub term: Term,
-    /// Which group the sender belongs to. SOFAJRaft does not say.
+    /// The sender's cluster ID (extension).
     pub cluster_id: ClusterId,
-    /// The last entry of the snapshot, and the members after it.
+    /// The ID of the snapshot's last entry, and the configuration at that entry.
     pub last: Box<ConfigurationEntry>,
-    /// Where the files are.
+    /// Where to fetch the files.
     pub uri: SnapshotUri,
 }
 
-/// Answer to [`InstallSnapshotRequest`].
+/// The response to an [`InstallSnapshotRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InstallSnapshotResponse {
     /// The responder's term.
     pub term: Term,
-    /// Whether the responder now has everything up to the end of the snapshot on its disk.
+    /// Whether the responder has persisted everything up to the snapshot's last entry.
     pub success: bool,
 }
 
-/// GetFile.
+/// A request for a chunk of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GetFileRequest {
-    /// Names an open snapshot: the last part of its [`SnapshotUri`].
+    /// The reader ID from the [`SnapshotUri`], which identifies an open snapshot.
     pub reader_id: i64,
-    /// The name of the file; [`TABLE_NAME`](crate::snapshot::TABLE_NAME) for the table of the snapshot.
+    /// The file name, or [`TABLE_NAME`](crate::snapshot::TABLE_NAME) for the snapshot table.
     pub name: String,
-    /// The first byte that is wanted.
+    /// The offset of the chunk, in bytes.
     pub offset: u64,
-    /// How many bytes are wanted.
+    /// The maximum length of the chunk, in bytes.
     pub count: u64,
 }
 
-/// Answer to [`GetFileRequest`].
+/// The response to a [`GetFileRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GetFileResponse {
-    /// The bytes; fewer than were asked for if the file ends or the sender is throttled.
+    /// The chunk. Shorter than requested at the end of the file, or if the sender is throttled.
     pub data: Bytes,
-    /// Whether the file ends here.
+    /// Whether the chunk reaches the end of the file.
     pub eof: bool,
 }
 
-/// Entries that several peers and the disk share: cloning it copies none of them.
+/// A reference-counted batch of entries, shared by the log writer and the requests to all peers.
 ///
-/// An adapter may leave its encoded form in it, so that entries sent to several peers are encoded once.
+/// A transport can cache the batch's encoding in it, so that entries sent to several peers are
+/// encoded only once.
 #[derive(Clone, Debug, Default)]
 pub struct EntryBatch {
     entries: Arc<Vec<LogEntry>>,
     encoded: Arc<OnceLock<EncodedBatch>>,
 }
 
-/// Finds the encoded form of a batch as long as a request holds it.
+/// A weak reference to a batch's cached encoding. See [`EntryBatch::for_request`].
 #[derive(Clone, Debug, Default)]
 pub struct SharedEncoding(Weak<OnceLock<EncodedBatch>>);
 
-/// The parts of a request that do not depend on the peer.
+/// The encoded parts of an AppendEntries request that are the same for every peer.
 #[derive(Clone, Debug)]
 pub struct EncodedBatch {
-    /// The metas, each with its tag and length.
+    /// The `EntryMeta` messages, each with its protobuf tag and length.
     pub metas: Bytes,
     /// The payloads, concatenated.
     pub data: Bytes,
 }
 
 impl EntryBatch {
-    /// A batch of these entries.
+    /// Creates a batch of `entries`.
     pub fn new(entries: Vec<LogEntry>) -> Self {
         Self { entries: Arc::new(entries), encoded: Arc::default() }
     }
 
-    /// The same entries for a request. Requests that exist at the same time share one encoded form through `shared`. It
-    /// is freed with the last of them, although the entries may stay in memory for long.
+    /// Returns a clone of the batch for use in a request.
+    ///
+    /// Concurrent requests share one cached encoding through `shared`. The encoding is freed with
+    /// the last of them, because the entries may stay in memory much longer.
     pub fn for_request(&self, shared: &mut SharedEncoding) -> Self {
         let encoded = shared.0.upgrade().unwrap_or_else(|| {
             let fresh = Arc::default();
@@ -378,22 +395,22 @@ impl EntryBatch {
         Self { entries: Arc::clone(&self.entries), encoded }
     }
 
-    /// The entries.
+    /// Returns the entries.
     pub fn entries(&self) -> &[LogEntry] {
         &self.entries
     }
 
-    /// Whether there is none.
+    /// Returns whether the batch has no entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// How many there are.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// The encoded form, made by `encode` the first time.
+    /// Returns the cached encoding, calling `encode` if there is none yet.
     pub fn encoded(&self, encode: impl FnOnce(&[LogEntry]) -> EncodedBatch) -> &EncodedBatch {
         self.encoded.get_or_init(|| encode(&self.entries))
     }

@@ -1,26 +1,27 @@
-//! What members say of themselves in heartbeats, and leaders of all of them.
+//! Version and health information that members exchange in heartbeats and vote responses.
 
 use crate::entity::LogIndex;
 
-/// What a member can read. SOFAJRaft and the first versions of this library do not say it: that counts as 1 and 1.
+/// The highest versions that a member supports. A member that reports none, such as a SOFAJRaft
+/// node, supports version 1 of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SupportedVersions {
-    /// Which formats of this library.
+    /// The version of this library's entry and snapshot formats.
     pub protocol_version: u32,
-    /// Up to which version it knows the commands of the application.
+    /// The version of the application's commands.
     pub app_version: u32,
 }
 
 impl SupportedVersions {
-    /// What a member can read that does not say it.
+    /// The lowest versions, assumed for a member that reports none.
     pub const MIN: Self = Self { protocol_version: 1, app_version: 1 };
 
-    /// That of two numbers on the wire, 0 for one that is missing.
+    /// Creates the versions from wire values, where 0 means absent.
     pub fn from_numbers(level: u32, app_version: u32) -> Self {
         Self { protocol_version: level.max(1), app_version: app_version.max(1) }
     }
 
-    /// What both can read.
+    /// Returns the versions that both sides support: the minimum of each field.
     pub fn min(self, other: Self) -> Self {
         Self {
             protocol_version: self.protocol_version.min(other.protocol_version),
@@ -35,26 +36,28 @@ impl Default for SupportedVersions {
     }
 }
 
-/// What a member says of itself in its answers to vote requests and heartbeats. The default is what one means that says nothing.
+/// A member's versions and health, sent in vote and heartbeat responses. The default represents a
+/// member that reports nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberReport {
-    /// What it can read.
+    /// The versions that the member supports.
     pub versions: SupportedVersions,
-    /// Its wall clock, in milliseconds since 1970; 0 if it does not say.
+    /// Its wall-clock time in milliseconds since the Unix epoch, or 0 if not reported.
     pub wall_ms: u64,
-    /// The entry at which its state machine has halted.
+    /// The index at which its state machine halted, if it did.
     pub halted_at: Option<LogIndex>,
-    /// What it has applied. Only answers to heartbeats say it.
+    /// The hash of its applied entries. Only set in heartbeat responses.
     pub applied: Option<AppliedHash>,
 }
 
-/// All entries that a member has applied from some entry on, in one number. Two members that have applied the same entries have the same sum.
+/// A hash of a range of applied entries. Members that applied the same entries have the same hash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppliedHash {
-    /// The entry before the first one: 0, or the end of the snapshot from which the member went on.
+    /// The exclusive start of the range: 0, or the last index of the snapshot that the member
+    /// started from.
     pub after: LogIndex,
-    /// The last one.
+    /// The inclusive end of the range.
     pub last: LogIndex,
-    /// The sum of the checksums of these entries, without what does not fit.
+    /// The wrapping sum of the entry checksums.
     pub hash: u64,
 }

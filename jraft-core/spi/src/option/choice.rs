@@ -1,4 +1,4 @@
-//! The options that are a choice between named ways (`ReadOnlyOption`, `ApplyTaskMode` and one of ours).
+//! Options whose value is one of several named modes.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::value::OptionValue;
 
-/// Defines an enum whose variants are written as the first of their names and read as any of them.
+/// Defines an enum option. Each variant is displayed as its first name and parsed from any of them.
 macro_rules! choice {
     (
         $(#[$attribute:meta])*
@@ -59,24 +59,24 @@ macro_rules! choice {
 }
 
 choice! {
-    /// How a linearizable read makes sure that the leader is still the leader.
+    /// How the leader confirms its leadership before it serves a linearizable read.
     pub enum ReadOnlyOption {
-        /// By a round of heartbeats that a quorum answers: correct whatever the clocks do.
+        /// Exchange heartbeats with a quorum. Correct regardless of clock behaviour.
         #[default]
         Safe = "safe" | "Safe" | "ReadOnlySafe" | "READ_ONLY_SAFE",
-        /// By the lease that the last answers of a quorum give: no round trip, but reads can be stale if clocks run at
-        /// different speeds.
+        /// Rely on the leader lease. Saves a round trip, but reads can be stale if the members'
+        /// clocks run at different rates.
         LeaseBased = "lease_based" | "LeaseBased" | "ReadOnlyLeaseBased" | "READ_ONLY_LEASE_BASED",
     }
 }
 
 choice! {
-    /// What happens to a task when the queue of the node is full.
+    /// How a node applies backpressure when its proposal queue is full.
     pub enum ApplyTaskMode {
-        /// It comes back at once as busy.
+        /// Reject the task immediately as busy.
         #[default]
         NonBlocking = "non_blocking" | "NonBlocking",
-        /// The caller waits for room.
+        /// Make the caller wait until the queue has capacity.
         Blocking = "blocking" | "Blocking",
     }
 }
@@ -84,10 +84,11 @@ choice! {
 choice! {
     /// Where the state machine runs.
     pub enum ApplyMode {
-        /// On a thread of its own, where it may block.
+        /// On a dedicated worker thread, where it may block.
         #[default]
         Thread = "thread" | "Thread",
-        /// On the loop of the node: no hand-over between threads, but a state machine that blocks also blocks the node.
+        /// On the node's event loop. Avoids a thread handoff, but a state machine that blocks
+        /// stalls the node.
         Inline = "inline" | "Inline",
     }
 }

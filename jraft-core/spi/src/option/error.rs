@@ -1,80 +1,81 @@
-//! What reading options can answer: an error, a warning, or a row of the listing.
+//! Option errors, warnings and listings.
 
 use std::fmt;
 
-/// Why an option was not accepted. No option was changed.
+/// The error for an invalid option name or value. The options are left unchanged.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OptionError {
     /// No option has this name.
     #[error("unknown option `{name}`{}", did_you_mean(.nearest.as_deref()))]
     Unknown {
-        /// The name as it was written.
+        /// The name as given.
         name: String,
-        /// The option whose name is spelled most alike, if one is near, in the style of `name`.
+        /// The most similar option name, if any is close, in the same case style as `name`.
         nearest: Option<String>,
     },
-    /// The option exists, and cannot have this value.
+    /// The value is invalid for this option.
     #[error("option `{name}` cannot be `{value}`: expected {expected}")]
     BadValue {
         /// The name of the option.
         name: String,
-        /// The value as it was written.
+        /// The value as given.
         value: String,
-        /// The values it can have.
+        /// A description of the valid values.
         expected: String,
     },
-    /// Java has the option. Here it is set elsewhere, or not at all.
-    #[error("option `{name}` is not accepted: {reason}")]
+    /// The option exists in SOFAJRaft, but is configured differently here or not at all.
+    #[error("option `{name}` is not supported: {reason}")]
     Unsupported {
         /// The name of the option.
         name: String,
-        /// The reason, and where to set it instead.
+        /// The reason, and what to use instead.
         reason: String,
     },
-    /// The option stands twice in one file, for instance flat and nested.
+    /// The option occurs twice in one file, for example both at the top level and nested.
     #[error("option `{name}` is given twice")]
     Duplicate {
         /// The name of the option.
         name: String,
     },
-    /// What was read is not a set of options at all.
+    /// The input is not a table of options or a `name=value` pair.
     #[error("cannot read `{text}`: expected {expected}")]
     Syntax {
-        /// What was read, as far as it is known.
+        /// The input, or a description of it.
         text: String,
-        /// What was expected.
+        /// The expected form.
         expected: String,
     },
-    /// The file is broken: the message is that of its format.
+    /// The deserializer rejected the input.
     #[error("cannot read options: {message}")]
     Format {
-        /// What the deserializer says.
+        /// The deserializer's error message.
         message: String,
     },
 }
 
-/// A warning about an option that was accepted: it has no effect, weakens a promise, or does not go with another one.
+/// A warning about a valid option that has no effect, weakens a guarantee, or conflicts with
+/// another option.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OptionWarning {
     /// The name of the option, in `snake_case`.
     pub name: &'static str,
-    /// What the reader should know.
+    /// The reason for the warning.
     pub reason: String,
 }
 
-/// One option as `--help` and the start banner show it.
+/// The name, value and documentation of one option, for help output and startup logs.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OptionRow {
-    /// The name, in `snake_case`. No two options have the same one.
+    /// The unique name, in `snake_case`.
     pub name: &'static str,
-    /// The value it has, as [`NodeOptions::set`](super::NodeOptions::set) reads it.
+    /// The current value, in the form that [`NodeOptions::set`](super::NodeOptions::set) accepts.
     pub value: String,
     /// The default value.
     pub default: String,
-    /// One line: what it does, its unit, and Java's default.
+    /// A single-line description, including the unit and SOFAJRaft's default.
     pub doc: &'static str,
 }
 

@@ -1,6 +1,7 @@
-//! The names of options: Java's two styles, Java's options that do not exist here, and suggestions for wrong names.
+//! Option name handling: `camelCase` and `snake_case`, SOFAJRaft options without an equivalent, and
+//! spelling suggestions.
 
-/// Options of Java that change nothing here, and why. They are accepted, with a warning.
+/// SOFAJRaft options that are accepted and ignored, with the warning for each.
 pub(super) const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("shared_timer_pool", TIMERS),
     ("timer_pool_size", TIMERS),
@@ -11,52 +12,46 @@ pub(super) const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("cli_rpc_thread_pool_size", THREADS),
     ("raft_rpc_thread_pool_size", THREADS),
     ("rpc_processor_thread_pool_size", THREADS),
-    ("file_check_hole", "has no effect: files of a snapshot are read as they are, holes included"),
-    ("open_statistics", "has no effect: it switches statistics of RocksDB, which is not used"),
+    ("file_check_hole", "has no effect: snapshot files are read in full, including holes"),
+    ("open_statistics", "has no effect: it enables RocksDB statistics, and RocksDB is not used"),
     (
         "disruptor_publish_event_wait_timeout_secs",
-        "has no effect: nothing waits for a full queue, it answers busy",
+        "has no effect: a full queue rejects tasks as busy instead of waiting",
     ),
-    ("startup_old_storage", "has no effect: there is no older format of the log"),
-    (
-        "enable_bolt_reconnect",
-        "has no effect: a lost connection is always made again when it is needed",
-    ),
+    ("startup_old_storage", "has no effect: there is no older log format"),
+    ("enable_bolt_reconnect", "has no effect: lost connections are always reopened on demand"),
 ];
 
-/// Options of Java that are objects or paths, and where they are set here.
+/// SOFAJRaft options that hold objects or paths, with what to use instead.
 pub(super) const REFUSED: &[(&str, &str)] = &[
-    ("fsm", "the state machine is given to the builder: `.start(fsm)`"),
-    ("initial_conf", "the first members are given to the builder: `.initial_conf(..)`"),
+    ("fsm", "pass the state machine to the builder: `.start(fsm)`"),
+    ("initial_conf", "pass the initial members to the builder: `.initial_conf(..)`"),
     ("log_uri", DATA_DIR),
     ("raft_meta_uri", DATA_DIR),
     ("snapshot_uri", DATA_DIR),
     ("snapshot_temp_uri", DATA_DIR),
     (
         "service_factory",
-        "storages are given to the builder: `.log_engine(..)`, `.meta_storage(..)`, `.snapshot_storage(..)`",
+        "pass storages to the builder: `.log_engine(..)`, `.meta_storage(..)`, \
+         `.snapshot_storage(..)`",
     ),
-    (
-        "snapshot_throttle",
-        "it is an object in Java; here it is the option `snapshot_bytes_per_sec`",
-    ),
-    ("metric_registry", "it is an object in Java; a node here has its own metrics"),
+    ("snapshot_throttle", "use the option `snapshot_bytes_per_sec`"),
+    ("metric_registry", "each node owns its metrics"),
     (
         "append_entries_executors",
-        "it is an object in Java; the threads here belong to the `.runtime(..)` of the builder",
+        "threads belong to the runtime; pass one to the builder: `.runtime(..)`",
     ),
 ];
 
 const TIMERS: &str = "has no effect: all nodes of a runtime share its timers";
-const THREADS: &str =
-    "has no effect: the threads belong to the runtime, and none waits for a request";
+const THREADS: &str = "has no effect: threads belong to the runtime, and none blocks on a request";
 const DATA_DIR: &str =
-    "the place of log, term, vote and snapshots is given to the builder: `.data_dir(path)`";
+    "pass the directory for the log, metadata and snapshots to the builder: `.data_dir(path)`";
 
-/// Longer names get no suggestion, since comparing them takes time.
+/// Longer names get no suggestion, which bounds the cost of computing edit distances.
 const LONGEST_NAME: usize = 64;
 
-/// What the list says about `name`, with the name as the list has it.
+/// Returns the `(name, message)` pair for `name`.
 pub(super) fn look_up(
     list: &[(&'static str, &'static str)],
     name: &str,
@@ -64,7 +59,7 @@ pub(super) fn look_up(
     list.iter().find(|(listed, _)| *listed == name).copied()
 }
 
-/// The name in `snake_case`, if it is written in one of the two styles and not in a mixture.
+/// Converts a `camelCase` or `snake_case` name to `snake_case`. Returns `None` for mixed styles.
 pub(super) fn snake_case(written: &str) -> Option<String> {
     if !is_camel_case(written) {
         return Some(written.to_owned());
@@ -73,7 +68,7 @@ pub(super) fn snake_case(written: &str) -> Option<String> {
     pure.then(|| split_words(written))
 }
 
-/// The name of `names` that `written` is most likely meant to be, in `snake_case`.
+/// Returns the entry of `names` that is closest to `written`, if any is close enough.
 pub(super) fn nearest(
     written: &str,
     names: impl IntoIterator<Item = &'static str>,
@@ -90,7 +85,7 @@ pub(super) fn nearest(
     (distance <= tolerated).then_some(name)
 }
 
-/// The option `name` in the style in which `written` is.
+/// Converts `name` to the case style of `written`.
 pub(super) fn in_style_of(written: &str, name: &str) -> String {
     if is_camel_case(written) { camel_case(name) } else { name.to_owned() }
 }

@@ -1,4 +1,4 @@
-//! Reading options from names and texts: one pair, or a file in any format that serde reads.
+//! Sets options by name, from `name=value` pairs or from any self-describing serde format.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -16,18 +16,18 @@ use super::{
     table::Table,
 };
 
-/// A file of options, before its names are looked up.
+/// A parsed options file, before its names are resolved.
 enum Layer {
     Text(String),
     Table(Vec<(String, Self)>),
-    /// A value that no option has, in words.
+    /// The description of a value whose type no option accepts.
     Other(&'static str),
 }
 
-/// Where a name is looked up.
+/// The section in which a name is looked up.
 #[derive(Clone, Copy, PartialEq)]
 enum Place {
-    /// In `NodeOptions` and in its parts, since no name occurs in two of them.
+    /// `NodeOptions` and both of its sections. Names are unique across them.
     Anywhere,
     Raft,
     Rpc,
@@ -36,10 +36,27 @@ enum Place {
 const A_TABLE: &str = "a table of options";
 
 impl NodeOptions {
-    /// Takes over the options of a file, in any format that serde reads and that says what its values are.
+    /// Overrides options from a file in a self-describing serde format, such as TOML or JSON, and
+    /// returns warnings for those that have no effect.
     ///
-    /// Names are in `camelCase` or `snake_case`. The options of the parts stand under `raft` (or `raftOptions`) and
-    /// `rpc` (or `rpcOptions`), or flat beside the others. On an error nothing is changed.
+    /// Names may be in `camelCase` or `snake_case`. Raft and RPC options may be at the top level,
+    /// or nested under `raft` (or `raftOptions`) and `rpc` (or `rpcOptions`).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`OptionError::Format`] if deserialization fails, [`OptionError::Syntax`] if the
+    /// input is not a table, [`OptionError::Duplicate`] if an option occurs twice, or any error of
+    /// [`set`](Self::set). On error, `self` is unchanged.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// let mut options = jraft_spi::NodeOptions::default();
+    /// let json = r#"{ "electionTimeoutMs": 500, "raft": { "max_entries_size": 64 } }"#;
+    /// options.merge(&mut serde_json::Deserializer::from_str(json))?;
+    /// assert_eq!((options.election_timeout_ms, options.raft.max_entries_size), (500, 64));
+    /// # Ok::<(), jraft_spi::OptionError>(())
+    /// ```
     pub fn merge<'de, D: Deserializer<'de>>(
         &mut self,
         deserializer: D,
@@ -52,13 +69,25 @@ impl NodeOptions {
         Ok(warnings)
     }
 
-    /// Gives one option a value, as text. The name is in `camelCase` or `snake_case`, bare or with the part before a
-    /// dot: `maxEntriesSize`, `raft.max_entries_size`. On an error nothing is changed.
+    /// Sets one option from a string, and returns a warning if the option has no effect.
+    ///
+    /// `name` may be in `camelCase` or `snake_case`, with an optional section prefix:
+    /// `maxEntriesSize` or `raft.max_entries_size`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`OptionError::Unknown`] for an unknown name, [`OptionError::BadValue`] for an
+    /// invalid value, and [`OptionError::Unsupported`] for a SOFAJRaft option that holds an object
+    /// or a path. On error, `self` is unchanged.
     pub fn set(&mut self, name: &str, value: &str) -> Result<Vec<OptionWarning>, OptionError> {
         self.assign_named(Place::Anywhere, name, value).map(Vec::from_iter)
     }
 
-    /// As [`NodeOptions::set`], from `name=value` with or without blanks around the parts.
+    /// Sets one option from a `name=value` string, ignoring whitespace around both parts.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`OptionError::Syntax`] if `pair` has no `=`, or any error of [`set`](Self::set).
     pub fn set_pair(&mut self, pair: &str) -> Result<Vec<OptionWarning>, OptionError> {
         let Some((name, value)) = pair.split_once('=') else {
             let text = pair.to_owned();
@@ -68,7 +97,7 @@ impl NodeOptions {
         self.set(name.trim(), value.trim())
     }
 
-    /// Takes over all of `layer`. If it fails, a part may have been taken over.
+    /// Applies all options of `layer`. On error, some may already have been applied.
     fn apply(&mut self, place: Place, layer: Layer) -> Result<Vec<OptionWarning>, OptionError> {
         let Layer::Table(table) = layer else {
             return Err(OptionError::Syntax { text: layer.into_text(), expected: A_TABLE.into() });
@@ -102,7 +131,7 @@ impl NodeOptions {
         Ok(())
     }
 
-    /// Gives one option a value; `written` may start with the name of a part and a dot.
+    /// Sets one option. `written` may have a section prefix.
     fn assign_named(
         &mut self,
         place: Place,
@@ -154,7 +183,7 @@ impl Place {
     }
 }
 
-/// The place and the bare name of what is written, which may begin with the name of a part and a dot.
+/// Splits an optional `section.` prefix from a name.
 fn split(place: Place, written: &str) -> (Place, &str) {
     let dotted = written.split_once('.').filter(|_| place == Place::Anywhere);
     match dotted.and_then(|(part, bare)| Some((Place::named(part)?, bare))) {
@@ -163,7 +192,8 @@ fn split(place: Place, written: &str) -> (Place, &str) {
     }
 }
 
-/// The error for a name that is unknown in `place`. Inside a part, the name and the suggestion begin with their part.
+/// Creates the error for an unknown name. Within a section, the name and the suggestion include
+/// their section prefix.
 fn unknown(place: Place, bare: &str) -> OptionError {
     let of_java =
         [java::WITHOUT_EFFECT, java::REFUSED].into_iter().flatten().map(|(name, _)| *name);
@@ -182,7 +212,8 @@ fn unknown(place: Place, bare: &str) -> OptionError {
 }
 
 impl Layer {
-    /// The value as text. A table or a list becomes a text that no option accepts.
+    /// Returns the value as a string. A table or a list becomes a description that no option
+    /// accepts.
     fn into_text(self) -> String {
         match self {
             Self::Text(text) => text,
@@ -228,7 +259,7 @@ impl<'de> Visitor<'de> for LayerVisitor {
     }
 
     fn visit_unit<E: Error>(self) -> Result<Layer, E> {
-        Ok(Layer::Other("nothing"))
+        Ok(Layer::Other("null"))
     }
 
     fn visit_none<E: Error>(self) -> Result<Layer, E> {
@@ -260,7 +291,7 @@ impl<'de> Visitor<'de> for LayerVisitor {
     }
 }
 
-/// Reads one of the structs: options that are left out have their defaults, and warnings are lost.
+/// Implements `Deserialize`. Missing options keep their defaults, and warnings are discarded.
 macro_rules! deserialize {
     ($($options:ident from $place:ident: $part:expr;)+) => {
         $(impl<'de> Deserialize<'de> for $options {

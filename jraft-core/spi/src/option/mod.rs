@@ -1,8 +1,11 @@
-//! The options of a node, with Java's names, units and defaults (`NodeOptions`, `RaftOptions`, `RpcOptions`).
+//! Node options, with SOFAJRaft's names and units: [`NodeOptions`], [`RaftOptions`] and
+//! [`RpcOptions`].
 //!
-//! They are data and nothing else: they can be printed, compared and read from a file. Objects and paths, which Java
-//! keeps in `NodeOptions` too, are given to the builder. Options come in layers, of which the later wins:
-//! `NodeOptions::default()`, then [`NodeOptions::merge`] of a file, then [`NodeOptions::set`], then code.
+//! Options are plain data that can be printed, compared and loaded from a file. Objects and paths,
+//! which SOFAJRaft also keeps in `NodeOptions`, are passed to the builder instead.
+//!
+//! Start from `NodeOptions::default()`, then override it with [`NodeOptions::merge`],
+//! [`NodeOptions::set`] or field assignments. The last value wins.
 
 mod choice;
 mod error;

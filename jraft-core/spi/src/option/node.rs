@@ -1,4 +1,4 @@
-//! The options of a node (`NodeOptions`), which hold those of its parts.
+//! The top-level options of a node. Corresponds to SOFAJRaft's `NodeOptions`.
 
 use super::{
     choice::{ApplyMode, ApplyTaskMode, ReadOnlyOption},
@@ -10,7 +10,7 @@ use super::{
 };
 
 options! {
-    /// All options of a node, as pure data.
+    /// All options of a node, including the [`raft`](Self::raft) and [`rpc`](Self::rpc) sections.
     ///
     /// ```
     /// # use jraft_spi::NodeOptions;
@@ -23,54 +23,72 @@ options! {
     /// # }
     /// ```
     pub struct NodeOptions {
-        /// The fixed part of each election timeout, and how long a follower waits for a silent leader
-        /// (milliseconds; Java: 1000).
+        /// How long a follower waits without contact from the leader before it campaigns. A random
+        /// delay of up to `max_election_delay_ms` is added (milliseconds; SOFAJRaft: 1000).
         election_timeout_ms: u64 = 1000, 10..=MAX,
-            because "heartbeats are at least 10 milliseconds apart, and a shorter timeout deposes healthy leaders";
-        /// The priority of this node, instead of the one in the configuration; -1 is none. Members of higher priority stand for
-        /// election first, and one of 0 only if no other member leads for long. The others must find it in the configuration:
-        /// `host:port::100` (Java: -1).
+            because "heartbeats are at least 10 ms apart, so a shorter timeout would depose healthy \
+             leaders";
+        /// This node's election priority, overriding the one in the configuration; -1 means none.
+        /// Higher priorities campaign first, and priority 0 campaigns only after a long time
+        /// without a leader. Other members only see the priority in the configuration, as in
+        /// `host:port::100` (SOFAJRaft: -1).
         election_priority: i32 = -1, OrMinusOne(0..=MAX);
-        /// By how much, at least, the target priority decreases after an election without a winner (Java: 10).
-        decay_priority_gap: u32 = 10, 0..=MAX, not_yet "the target falls to the next priority that a member has";
-        /// How much of the election timeout the lease of a leader lasts (percent; Java: 90).
+        /// The minimum decrease of the target priority after a failed election (SOFAJRaft: 10).
+        decay_priority_gap: u32 = 10, 0..=MAX, not_yet "the target decreases to the next lower priority of any member";
+        /// The duration of the leader lease, relative to the election timeout (percent; SOFAJRaft:
+        /// 90).
         leader_lease_time_ratio: u32 = 90, 1..=100,
-            because "beyond the election timeout, others may elect a leader while the lease still holds";
-        /// The time between snapshots; 0 or less takes none by itself (seconds; Java: 3600).
+            because "with a lease longer than the election timeout, another leader could be elected \
+             during it";
+        /// The interval between periodic snapshots; 0 or less disables them (seconds; SOFAJRaft:
+        /// 3600).
         snapshot_interval_secs: i64 = 3600, -MAX..=MAX;
-        /// How often the leader compares the states of all members, if commands wait less than 200 ms for that; 0 is never. The first time is an hour
-        /// after its election, or earlier if this is less. Only groups that were started with `start_app`: files of other state machines may differ
-        /// though they hold the same (seconds; ours).
+        /// The interval between state hash checks, in which the leader compares the states of all
+        /// members; 0 disables them. The first check runs an hour after the election, or after this
+        /// interval if it is shorter. Checks run only if they delay commands by less than 200 ms,
+        /// and only in groups started with `start_app`, because other state machines may write
+        /// different files for equal states (seconds; not in SOFAJRaft).
         hash_check_interval_secs: u64 = 86_400, 0..=MAX;
-        /// Takes no snapshot before this many entries were applied since the last one (entries; Java: 0).
+        /// The minimum number of entries applied between two snapshots (entries; SOFAJRaft: 0).
         snapshot_log_index_margin: u64 = 0, 0..=MAX;
-        /// A new peer counts as caught up, and joins, when it lacks at most this many entries (entries; Java: 1000).
+        /// The maximum lag at which a new peer counts as caught up and joins the configuration
+        /// (entries; SOFAJRaft: 1000).
         catchup_margin: u64 = 1000, 0..=MAX;
-        /// Fetches no file of a snapshot that it has already, in its own last one or from a fetch that was interrupted. The leader needs this
-        /// option, too, since it has to compute a SHA-256 of each file (Java: false).
+        /// Skips fetching snapshot files that exist locally, in the last snapshot or from an
+        /// interrupted fetch. Must also be set on the leader, which then computes a SHA-256 of each
+        /// file (SOFAJRaft: false).
         filter_before_copy_remote: bool = false, Any;
-        /// Refuses requests that administer the group, such as a transfer of its leadership (Java: false).
+        /// Rejects admin requests, such as membership changes and leadership transfers (SOFAJRaft:
+        /// false).
         disable_cli: bool = false, Any;
-        /// Measures what the node does (Java: false).
-        enable_metrics: bool = false, Any, not_yet "it waits for metrics";
-        /// What happens to a task when the queue is full: `non_blocking` or `blocking` (Java: NonBlocking).
+        /// Enables metrics collection (SOFAJRaft: false).
+        enable_metrics: bool = false, Any, not_yet "metrics are always collected";
+        /// How backpressure works when the proposal queue is full: `non_blocking` rejects the task,
+        /// and `blocking` waits for capacity (SOFAJRaft: NonBlocking).
         apply_task_mode: ApplyTaskMode = ApplyTaskMode::NonBlocking, Any;
-        /// Where the state machine runs: `lane`, a thread of its own, or `inline`, on the loop of the node (ours).
+        /// Where the state machine runs: `thread` for a dedicated worker thread, or `inline` for
+        /// the node's event loop (not in SOFAJRaft).
         apply_mode: ApplyMode = ApplyMode::Thread, Any;
-        /// For so long a node that shuts down applies what it has accepted. The rest gets an unknown outcome, and is applied at the next
-        /// start. Handing leadership over may take 2 seconds more (milliseconds; ours).
+        /// How long a node keeps applying accepted tasks during shutdown. The remaining tasks get
+        /// an unknown outcome, and are applied after the next start if they commit. Leadership
+        /// transfer may add up to 2 seconds (milliseconds; not in SOFAJRaft).
         shutdown_timeout_ms: u64 = 5000, 0..=MAX;
         parts {
-            /// The options of the protocol and of the log.
+            /// Replication, log and snapshot options.
             raft: RaftOptions,
-            /// The options of the transport.
+            /// Transport options.
             rpc: RpcOptions,
         }
     }
 }
 
 impl NodeOptions {
-    /// Whether a node can run with these options. The start of a node asks this too.
+    /// Checks that a node can run with these options. Starting a node also calls this.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`OptionError::BadValue`] for the first option that is out of range, or if
+    /// `max_frame_bytes` is too small for a full request.
     pub fn validate(&self) -> Result<(), OptionError> {
         self.check()?;
         self.raft.check()?;
@@ -84,7 +102,7 @@ impl NodeOptions {
                     name: "max_frame_bytes".to_owned(),
                     value: self.rpc.max_frame_bytes.to_string(),
                     expected: format!(
-                        "more than `{name}`, {bytes}: a full request must fit into a frame"
+                        "more than `{name}` ({bytes}), so that a full request fits in a frame"
                     ),
                 });
             }
@@ -92,8 +110,8 @@ impl NodeOptions {
         Ok(())
     }
 
-    /// Warnings about options that a node can run with: they weaken a promise, do not go together, or were changed and
-    /// have no effect yet.
+    /// Returns warnings for valid options that weaken a guarantee, conflict with each other, or
+    /// differ from their default but have no effect.
     pub fn warnings(&self) -> Vec<OptionWarning> {
         let mut warnings = Vec::new();
         self.list_risks(&mut warnings);
@@ -103,7 +121,7 @@ impl NodeOptions {
         warnings
     }
 
-    /// All options, those of the parts after the others, always in the same order.
+    /// Lists all options in a stable order: top-level, then Raft, then RPC.
     pub fn rows(&self) -> Vec<OptionRow> {
         let mut rows = Vec::new();
         self.list(&mut rows);
@@ -123,18 +141,19 @@ impl NodeOptions {
         warn(
             "election_heartbeat_factor",
             self.heartbeat_ms().saturating_mul(3) > self.election_timeout_ms,
-            "fewer than three heartbeats in an election timeout: one that is late can cost the leadership",
+            "fewer than three heartbeats per election timeout: one late heartbeat can cause \
+             an election",
         );
-        warn("sync", !raft.sync, "a power cut can lose entries that were acknowledged");
+        warn("sync", !raft.sync, "a power failure can lose acknowledged entries");
         warn(
             "enable_log_entry_checksum",
             !raft.enable_log_entry_checksum,
-            "an entry damaged on the disk or on the network is applied as it is",
+            "entries corrupted on disk or in transit are applied undetected",
         );
         warn(
             "max_logs_in_memory_bytes",
             memory == -1,
-            "a slow disk or state machine can fill the memory",
+            "a slow disk or state machine can exhaust memory",
         );
         warn(
             "max_logs_in_memory_bytes",
@@ -145,16 +164,16 @@ impl NodeOptions {
             "leader_lease_time_ratio",
             raft.read_only_options == ReadOnlyOption::LeaseBased
                 && self.leader_lease_time_ratio == 100,
-            "lease-based reads without any room for clocks of different speed can be stale",
+            "lease-based reads have no margin for clock drift and can be stale",
         );
         warn(
             "apply_mode",
             self.apply_mode == ApplyMode::Inline && self.apply_task_mode == ApplyTaskMode::Blocking,
-            "on the loop, a state machine that waits for room in the queue blocks the node for ever",
+            "an inline state machine that waits for queue capacity deadlocks the node",
         );
     }
 
-    /// The time between heartbeats; the reference has the same floor.
+    /// Returns the heartbeat interval, which has the same lower bound as in SOFAJRaft.
     fn heartbeat_ms(&self) -> u64 {
         let heartbeats = u64::from(self.raft.election_heartbeat_factor.max(1));
         (self.election_timeout_ms / heartbeats).max(SHORTEST_HEARTBEAT_MS)

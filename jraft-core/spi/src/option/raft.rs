@@ -1,4 +1,4 @@
-//! The options of the protocol and of the log (`RaftOptions`).
+//! Replication, log and snapshot options. Corresponds to SOFAJRaft's `RaftOptions`.
 
 use super::{
     choice::ReadOnlyOption,
@@ -7,7 +7,8 @@ use super::{
 };
 
 options! {
-    /// The options of the protocol and of the log: the `raft` part of [`NodeOptions`](super::NodeOptions).
+    /// Replication, log and snapshot options: the `raft` section of
+    /// [`NodeOptions`](super::NodeOptions).
     ///
     /// ```
     /// # let mut options = jraft_spi::NodeOptions::default();
@@ -16,75 +17,90 @@ options! {
     /// # options.validate().unwrap();
     /// ```
     pub struct RaftOptions {
-        /// The part of a snapshot file that one request fetches (bytes; Java: 131072).
+        /// The maximum size of a snapshot chunk fetched by one request (bytes; SOFAJRaft: 131072).
         max_byte_count_per_rpc: u32 = 131_072, 1..=MAX;
-        /// The most entries in one AppendEntries request, of which a peer takes up to 65536 (entries; Java: 1024).
+        /// The maximum number of entries per AppendEntries request. Receivers accept up to 65536
+        /// (entries; SOFAJRaft: 1024).
         max_entries_size: u32 = 1024, 1..=65_536;
-        /// The most data in one AppendEntries request, unless its only entry is larger (bytes; Java: 524288).
+        /// The maximum payload of an AppendEntries request. A larger entry is sent on its own
+        /// (bytes; SOFAJRaft: 524288).
         max_body_size: u32 = 524_288, 1..=MAX;
-        /// The most data that is gathered for one write to the log, unless one entry is larger (bytes; Java: 262144).
+        /// The maximum size of a batched log write (bytes; SOFAJRaft: 262144).
         max_append_buffer_size: u32 = 262_144, 1..=MAX,
-            not_yet "the log takes all that waits at once, up to 4 MiB";
-        /// The random part of each election timeout, so that peers do not become candidates at the same time; it may be short, since members help one
-        /// candidate after the other (milliseconds; Java: 1000).
-        max_election_delay_ms: u64 = 200, 1..=MAX, because "without a random part, elections collide for ever";
-        /// Stops taking entries when those in memory, not yet on disk or not yet applied, are this much; -1 is without
-        /// limit (bytes; Java: -1, with which a slow disk fills the memory).
+            not_yet "each write takes all queued entries, up to 4 MiB";
+        /// The maximum random delay added to each election timeout, to avoid split votes. It can be
+        /// short, because members support only one candidate at a time (milliseconds; SOFAJRaft:
+        /// 1000).
+        max_election_delay_ms: u64 = 200, 1..=MAX, because "without a random delay, split votes could repeat indefinitely";
+        /// The maximum size of the entries held in memory until they are persisted and applied. At
+        /// the limit, the node applies backpressure and accepts no new entries. -1 means unlimited,
+        /// which lets a slow disk exhaust memory (bytes; SOFAJRaft: -1).
         max_logs_in_memory_bytes: i64 = 256 << 20, OrMinusOne(1..=i64::MAX);
-        /// How many heartbeats a leader sends in one election timeout (heartbeats; Java: 10).
+        /// The number of heartbeats per election timeout (SOFAJRaft: 10).
         election_heartbeat_factor: u32 = 10, 1..=MAX;
-        /// The most tasks or reads that are taken from their queue at a time (tasks; Java: 32).
-        apply_batch: u32 = 32, 1..=MAX, not_yet "all tasks that wait are taken at once";
-        /// Syncs the log to the disk before an entry counts as stored; without it a power cut can lose what was
-        /// acknowledged (Java: true).
+        /// The maximum number of tasks or reads dequeued at a time (tasks; SOFAJRaft: 32).
+        apply_batch: u32 = 32, 1..=MAX, not_yet "all queued tasks are processed in one batch";
+        /// Fsyncs the log before an entry counts as persisted. If disabled, a power failure can
+        /// lose acknowledged entries (SOFAJRaft: true).
         sync: bool = true, Any;
-        /// Syncs term and vote to the disk before they count; cannot be switched off (Java: false).
+        /// Fsyncs the term and vote before they take effect. Cannot be disabled (SOFAJRaft: false).
         sync_meta: bool = true, AlwaysTrue,
-            because "term and vote are always durable, since a node that forgets its vote may vote twice in a term";
-        /// Sends further entries before the earlier ones are acknowledged (Java: true).
+            because "a node that loses its vote may vote twice in one term";
+        /// Pipelines replication: sends more entries before earlier ones are acknowledged
+        /// (SOFAJRaft: true).
         replicator_pipeline: bool = true, Any;
-        /// The most unanswered AppendEntries requests to one peer (requests; Java: 256).
+        /// The maximum number of AppendEntries requests in flight to one peer (requests; SOFAJRaft:
+        /// 256).
         max_replicator_inflight_msgs: u32 = 256, 1..=MAX;
-        /// The room of each queue of a node: tasks, reads and entries to apply (events; Java: 16384).
+        /// The capacity of each of the node's queues: proposals, reads and entries to apply
+        /// (events; SOFAJRaft: 16384).
         disruptor_buffer_size: u32 = 16384, 1..=MAX;
-        /// Keeps a checksum with each entry, and verifies it when the entry is read or received
-        /// (Java: false, with which a damaged entry is applied).
+        /// Stores a checksum with each entry, and verifies it when the entry is read or received.
+        /// If disabled, corrupt entries can be applied undetected (SOFAJRaft: false).
         enable_log_entry_checksum: bool = true, Any;
-        /// How the leader makes sure that it still leads before it answers a read. With `safe` it asks a majority. With `lease_based` it
-        /// relies on the promise of a majority to elect no other leader for a while. All clocks must then run at nearly the same speed,
-        /// see `leader_lease_time_ratio` (Java: ReadOnlySafe).
+        /// How the leader confirms its leadership before it serves a read. `safe` contacts a
+        /// quorum. `lease_based` relies on a lease from a quorum, and requires all clocks to run at
+        /// nearly the same rate; see `leader_lease_time_ratio` (SOFAJRaft: ReadOnlySafe).
         read_only_options: ReadOnlyOption = ReadOnlyOption::Safe, Any;
-        /// How far a follower may lag behind the leader's commit and still serve reads; -1 is without limit
-        /// (entries; Java: -1).
+        /// The maximum lag behind the leader's commit index at which a follower serves reads; -1
+        /// means unlimited (entries; SOFAJRaft: -1).
         max_read_index_lag: i64 = -1, OrMinusOne(0..=MAX);
-        /// A candidate whose vote timed out goes back to asking whether it could win, before it raises the term again.
-        /// With false, a node whose requests arrive, but which gets no answers, deposes each new leader (Java: true).
+        /// Makes a candidate whose election times out step down and run a pre-vote before it
+        /// increments its term again. If disabled, a node that can send but not receive deposes
+        /// every new leader (SOFAJRaft: true).
         step_down_when_vote_timedout: bool = true, Any;
-        /// The size of the files the log is cut into (bytes; ours).
+        /// The size of a write-ahead log segment file (bytes; not in SOFAJRaft).
         wal_segment_bytes: u64 = 64 << 20, 8192..=LARGEST_SEGMENT;
-        /// Takes a snapshot when the log has grown by this much since the last one, or by the size of that one if it is larger;
-        /// 0 takes them by time only (bytes; ours).
+        /// Triggers a snapshot when the log has grown by this much since the last one, or by the
+        /// size of that snapshot if it is larger; 0 disables the trigger (bytes; not in SOFAJRaft).
         snapshot_log_bytes: u64 = 256 << 20, 0..=i64::MAX;
-        /// Saves a last snapshot before a graceful shutdown, so that the next start has less to apply (ours).
+        /// Takes a snapshot during graceful shutdown, so that the next start replays fewer entries
+        /// (not in SOFAJRaft).
         snapshot_at_shutdown: bool = false, Any;
-        /// A leader restores a voter that lost its data directory, and lets it count again when it has all entries. With false, it has to be
-        /// removed and added (ours).
+        /// Lets the leader restore a voter that lost its data directory, and readmit it to the
+        /// quorum once it has caught up. If disabled, the voter must be removed and added again
+        /// (not in SOFAJRaft).
         readmit_after_data_loss: bool = true, Any;
-        /// A leader hands over to a member of higher priority when that has caught up (ours).
+        /// Makes the leader transfer leadership to a higher-priority member once that member has
+        /// caught up (not in SOFAJRaft).
         prefer_higher_priority: bool = false, Any;
-        /// Fetches a snapshot with at most this many bytes in a second; 0 is without limit (bytes; ours).
+        /// The maximum rate at which a snapshot is fetched; 0 means unlimited (bytes per second;
+        /// not in SOFAJRaft).
         snapshot_bytes_per_sec: u64 = 0, 0..=i64::MAX;
-        /// How many snapshots stay on the disk (snapshots; ours).
+        /// The number of snapshots to retain on disk (not in SOFAJRaft).
         max_snapshots: u32 = 1, 1..=1000;
-        /// How much of the log stays behind a snapshot, for followers that are slightly behind (bytes; ours).
+        /// How much log compaction retains before the snapshot index, so that a lagging follower
+        /// can catch up without a snapshot (bytes; not in SOFAJRaft).
         log_retention_bytes: u64 = 64 << 20, 0..=i64::MAX;
-        /// How long the log stays behind a snapshot at most (seconds; ours).
+        /// The maximum time for which the log before the snapshot index is retained (seconds; not
+        /// in SOFAJRaft).
         log_retention_secs: u64 = 3600, 0..=MAX;
-        /// How much of the log stays at most for a follower that fetches a snapshot or catches up. One that needs more is sent
-        /// another snapshot (bytes; ours).
+        /// The maximum amount of log retained for a follower that is fetching a snapshot or
+        /// catching up. A follower that needs more receives another snapshot (bytes; not in
+        /// SOFAJRaft).
         log_retention_for_peer_bytes: u64 = 1 << 30, 0..=i64::MAX;
     }
 }
 
-/// The log keeps places in a file in four bytes.
+/// The write-ahead log stores offsets within a segment in four bytes.
 const LARGEST_SEGMENT: i64 = 1 << 31;

@@ -1,33 +1,37 @@
-//! The one place where an option is defined: [`options!`] makes its field, default, name, limit and doc.
+//! The [`options!`] macro, which derives each option's field, default, parser, validation and
+//! documentation from one definition.
 
 use super::{
     error::{OptionError, OptionRow, OptionWarning},
     value::{Limit, OptionValue},
 };
 
-/// What [`options!`] makes of a table, besides the struct.
+/// Access by name to the options of one struct, excluding its nested sections. Implemented by
+/// [`options!`].
 pub(super) trait Table: Default {
-    /// The names of its own options, in `snake_case`.
+    /// The option names, in `snake_case`.
     const NAMES: &'static [&'static str];
 
-    /// Gives the option `name` a value, or answers `None` if it is not one of its own.
+    /// Parses `text` and assigns it to the option `name`. Returns `None` if there is no such
+    /// option.
     fn assign(
         &mut self,
         name: &str,
         text: &str,
     ) -> Option<Result<Option<OptionWarning>, OptionError>>;
 
-    /// The first of its own options that is beyond its limit, as an error.
+    /// Returns an error for the first option that is out of range.
     fn check(&self) -> Result<(), OptionError>;
 
-    /// Adds its own options in the order of the table.
+    /// Appends a row for each option, in definition order.
     fn list(&self, rows: &mut Vec<OptionRow>);
 
-    /// Adds a warning for each of its own options that was changed and has no effect yet.
+    /// Appends a warning for each option that differs from its default but has no effect.
     fn list_without_effect(&self, warnings: &mut Vec<OptionWarning>);
 }
 
-/// The rule of one option: its limit, why it is there, and whether the option waits for a later version.
+/// The validation rule of one option. `because` explains the limit, and `no_effect` why the option
+/// is ignored; either may be empty.
 pub(super) struct Rule<L> {
     pub(super) name: &'static str,
     pub(super) limit: L,
@@ -55,7 +59,7 @@ impl<L> Rule<L> {
     }
 
     pub(super) fn without_effect(&self) -> Option<OptionWarning> {
-        let reason = || format!("accepted, and has no effect yet: {}", self.not_yet);
+        let reason = || format!("has no effect: {}", self.not_yet);
         (!self.not_yet.is_empty()).then(|| OptionWarning::new(self.name, reason()))
     }
 
@@ -73,14 +77,15 @@ impl<L> Rule<L> {
     }
 }
 
-/// Defines a struct of options. An option reads
+/// Defines a struct of options. Each option has the form:
 ///
 /// ```text
-/// /// One line for `--help`: what it does (unit; Java: its default there).
-/// name: type = default, limit [, because "why the limit"] [, not_yet "what it waits for"];
+/// /// Description (unit; SOFAJRaft: its default there).
+/// name: type = default, limit [, because "reason for the limit"] [, no_effect "reason"];
 /// ```
 ///
-/// and `parts` are structs of options inside, which are not options themselves.
+/// The default and the `no_effect` reason are appended to the field's documentation. `parts` lists
+/// nested option structs.
 macro_rules! options {
     (
         $(#[$attribute:meta])*

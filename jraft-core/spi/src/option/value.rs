@@ -1,33 +1,33 @@
-//! The values an option can have, as text: what they look like, and which of them are allowed.
+//! Parsing and range checks for option values.
 
 use std::{fmt::Display, ops::RangeInclusive};
 
-/// The largest value of Java's `int`, the type of nearly all its options.
+/// The maximum value of a Java `int`, the type of most SOFAJRaft options.
 pub(super) const MAX: i64 = i32::MAX as i64;
 
-/// A type an option can have.
+/// The type of an option.
 pub(super) trait OptionValue: Display + PartialEq + Sized {
     fn parse(text: &str) -> Option<Self>;
 
-    /// The values of this type, in words.
+    /// Describes the values of this type, for error messages.
     fn expected() -> String;
 }
 
-/// Which values of its type an option can have.
+/// A constraint on an option's value.
 pub(super) trait Limit<T> {
     fn allows(&self, value: &T) -> bool;
 
-    /// The allowed values, in words.
+    /// Describes the allowed values, for error messages.
     fn expected(&self) -> String;
 }
 
-/// All values of the type.
+/// Allows every value of the type.
 pub(super) struct Any;
 
-/// Only `true`, for what cannot be switched off.
+/// Allows only `true`, for an option that cannot be disabled.
 pub(super) struct AlwaysTrue;
 
-/// These numbers, and -1 for "off" or "without limit", as in Java.
+/// Allows a range, and -1 for "disabled" or "unlimited", as in SOFAJRaft.
 pub(super) struct OrMinusOne(pub(super) RangeInclusive<i64>);
 
 impl<T: OptionValue> Limit<T> for Any {
@@ -95,7 +95,7 @@ macro_rules! whole_numbers {
             }
 
             fn expected() -> String {
-                "a whole number".to_owned()
+                "an integer".to_owned()
             }
         })+
     };

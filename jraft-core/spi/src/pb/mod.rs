@@ -1,9 +1,9 @@
-//! The messages of the wire and of the disk, generated from `proto/`, which says what they mean.
+//! Protobuf messages for RPCs and files, generated from and documented in `proto/`.
 //!
-//! `tests/generated.rs` fails when the committed code is not what `proto/` says, and tells how to make it anew.
+//! `tests/generated.rs` fails if this code is out of date, and prints the command to regenerate it.
 
 #[rustfmt::skip]
-// Generated code is not written by our rules.
+// Generated code is exempt from the workspace lints.
 #[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all, clippy::use_self)]
 mod jraft;
 

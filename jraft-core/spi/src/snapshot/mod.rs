@@ -1,4 +1,8 @@
-//! Ports of the place where snapshots are kept (`SnapshotStorage` and its reader and writer).
+//! Snapshot storage traits, and the table that describes a snapshot.
+//!
+//! A snapshot is written as a [`SnapshotDraft`], sealed with its [`SnapshotTable`], and then
+//! published atomically as [`SnapshotFiles`]. These correspond to SOFAJRaft's `SnapshotStorage`,
+//! `SnapshotWriter` and `SnapshotReader`.
 
 mod names;
 mod table;
@@ -18,60 +22,101 @@ pub use uri::SnapshotUri;
 use crate::entity::LogIndex;
 use crate::storage::StorageError;
 
-/// Keeps the snapshots of one node. All calls may block; they come from the snapshot lane, one at a time.
+/// Stores the snapshots of one node.
+///
+/// The snapshot worker calls the methods one at a time. They may block.
 pub trait SnapshotStorage: Send + 'static {
-    /// Opens the newest snapshot that is whole, and removes what a crash left half done.
+    /// Opens the newest complete snapshot, and removes any incomplete ones left by a crash.
     ///
     /// # Errors
-    /// There are snapshots, and none of them can be read.
+    ///
+    /// Returns [`StorageError::Io`] if the storage cannot be read, and [`StorageError::Corrupt`] or
+    /// [`StorageError::Other`] if snapshots exist but none is usable.
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError>;
 
-    /// Begins a new snapshot. A draft that was begun earlier and not published is removed.
+    /// Starts a new snapshot, discarding any unpublished draft.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Full`] if the disk is full, and [`StorageError::Io`] for other I/O
+    /// failures.
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError>;
 
-    /// As [`create`](Self::create), for a snapshot that is fetched. The draft may have some of `files` already, whole: an earlier draft of this
-    /// kind, perhaps of an earlier process, has left them.
+    /// Starts a draft for a snapshot that is fetched from the leader.
+    ///
+    /// The draft may already contain complete copies of some of `files`, left by an interrupted
+    /// fetch, possibly before a restart. The default implementation calls [`create`](Self::create).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Full`] if the disk is full, and [`StorageError::Io`] for other I/O
+    /// failures.
     fn resume(&mut self, _files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
         self.create()
     }
 
-    /// Publishes a sealed draft: from now on it is the newest snapshot, also after a crash at any moment. All or nothing.
+    /// Atomically and durably makes a sealed draft the newest snapshot.
     ///
-    /// `installed` tells that the snapshot came from a leader, so that the log may not reach its end yet.
-    /// [`OpenedSnapshot::installed`] repeats this after a restart, until [`settle`](Self::settle) was called.
+    /// `installed` is `true` for a snapshot from the leader, whose last entry may be beyond the
+    /// local log. The storage must persist the flag and report it in [`OpenedSnapshot::installed`]
+    /// until [`finish_install`](Self::finish_install) is called.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Other`] if the draft is not sealed or not newer than the newest
+    /// snapshot, [`StorageError::Full`] if the disk is full, and [`StorageError::Io`] for other I/O
+    /// failures.
     fn publish(
         &mut self,
         draft: Box<dyn SnapshotDraft>,
         installed: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError>;
 
-    /// The log goes on behind the newest snapshot, on the disk, too.
+    /// Clears the `installed` flag, once the log on disk continues from the newest snapshot. Must
+    /// be idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] if the change cannot be persisted.
     fn finish_install(&mut self) -> Result<(), StorageError>;
 
-    /// Keeps a small file of lines for people: what the node remembers of a bad moment. It may forget old ones. A storage need not do that.
+    /// Saves a small diagnostic text file: a dump of the node's flight recorder.
+    ///
+    /// The storage may delete older dumps. The default implementation discards the text.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] or [`StorageError::Full`] if the file cannot be written.
     fn save_records(&mut self, _name: &str, _lines: &str) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Removes snapshots that are not needed any more, except those that are still being read. Large files go piece by piece:
-    /// `removed` is told the bytes of each, and may wait, so that the log can use the disk. The rest stays if it fails.
+    /// Deletes obsolete snapshots, except those that are still being read.
+    ///
+    /// Large files are deleted incrementally. `removed` is called with the bytes freed by each
+    /// step, and may block to leave disk bandwidth for the log. If it fails, pruning stops.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] if a deletion or `removed` fails.
     fn prune(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError>;
 }
 
-/// What a [`SnapshotStorage`] found.
+/// The result of [`SnapshotStorage::open`].
 #[derive(Default)]
 #[non_exhaustive]
 pub struct OpenedSnapshot {
-    /// The newest snapshot.
+    /// The newest snapshot, if any.
     pub newest: Option<Arc<dyn SnapshotFiles>>,
-    /// It came from a leader, and the log may not have been made to fit before the process ended.
+    /// Whether the snapshot came from the leader, and the process may have stopped before the log
+    /// was adjusted to it.
     pub installed: bool,
-    /// The last entries of older snapshots that are kept, too. The log behind them stays.
+    /// The last index of each older snapshot that is retained. The log after them is not compacted.
     pub older: Vec<LogIndex>,
 }
 
 impl OpenedSnapshot {
-    /// Bundles the two.
+    /// Creates a result without older snapshots.
     pub fn new(newest: Option<Arc<dyn SnapshotFiles>>, installed: bool) -> Self {
         Self { newest, installed, older: Vec::new() }
     }
@@ -79,34 +124,52 @@ impl OpenedSnapshot {
 
 /// A snapshot that is being written.
 pub trait SnapshotDraft: Send {
-    /// Makes an empty file of this name, and the directories in the name.
+    /// Creates an empty file, and any parent directories in `name`.
     ///
     /// # Errors
-    /// There is a file of this name already.
+    ///
+    /// Returns [`io::ErrorKind::AlreadyExists`] if the file exists, [`io::ErrorKind::InvalidInput`]
+    /// if [`check_names`] rejects the name, or any other I/O error.
     fn create(&mut self, name: &str) -> io::Result<Box<dyn io::Write + Send>>;
 
-    /// Reads a file that was written before, from its beginning.
+    /// Opens a file of this draft for reading from the start.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::NotFound`] if the file does not exist, or any other I/O error.
     fn read(&self, name: &str) -> io::Result<Box<dyn io::Read + Send>>;
 
-    /// The directory of the draft, if it is one of the operating system.
+    /// Returns the draft's directory, or `None` if it is not in the local file system.
     fn dir(&self) -> Option<&Path>;
 
-    /// Adds the table, and makes everything durable. Nothing is written after this.
+    /// Writes the table and makes all files durable. The draft is not modified afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Full`] if the disk is full, and [`StorageError::Io`] or
+    /// [`StorageError::Other`] if a file in `table` is missing or cannot be persisted.
     fn seal(&mut self, table: &SnapshotTable) -> Result<(), StorageError>;
 }
 
-/// A published snapshot. It is not removed before it is dropped.
+/// A published snapshot. The storage must not delete it while this value exists.
 pub trait SnapshotFiles: Send + Sync + 'static {
-    /// What is in it.
+    /// Returns the snapshot's table.
     fn table(&self) -> &SnapshotTable;
 
-    /// Reads up to `into.len()` bytes of a file at `at`; fewer only at the end of the file.
-    fn read_at(&self, name: &str, at: u64, into: &mut [u8]) -> io::Result<usize>;
-
-    /// Reads a file from its beginning to its end, and gives each part to `take`.
+    /// Reads from the file `name` at offset `at`, and returns the number of bytes read. It is less
+    /// than `into.len()` only at the end of the file.
     ///
     /// # Errors
-    /// The file cannot be read, or `take` has failed.
+    ///
+    /// Returns [`io::ErrorKind::NotFound`] if the table does not list `name`, or any other I/O
+    /// error.
+    fn read_at(&self, name: &str, at: u64, into: &mut [u8]) -> io::Result<usize>;
+
+    /// Reads the entire file `name`, passing each chunk to `consume`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error from [`read_at`](Self::read_at) or `consume`.
     fn read_chunks(
         &self,
         name: &str,
@@ -124,6 +187,6 @@ pub trait SnapshotFiles: Send + Sync + 'static {
         }
     }
 
-    /// The directory, if it is one of the operating system.
+    /// Returns the snapshot's directory, or `None` if it is not in the local file system.
     fn dir(&self) -> Option<&Path>;
 }

@@ -1,22 +1,25 @@
-//! Which names the files of a snapshot may have. Names come from other machines, and become paths here.
+//! Validation of snapshot file names, which arrive from other nodes and become local paths.
 
 use std::collections::BTreeSet;
 
-/// The name of the table, in the directory of each snapshot and in the requests of followers.
+/// The file name of the snapshot table, on disk and in GetFile requests.
 pub const TABLE_NAME: &str = "__raft_snapshot_meta";
 
-/// The most files in one snapshot.
+/// The maximum number of files in a snapshot.
 pub const MAX_FILES: usize = 65_536;
 
-/// The longest name of a file or a directory that common file systems allow, in bytes.
+/// The maximum length of a path component on common file systems, in bytes.
 const MAX_PART: usize = 255;
-/// The longest name with its directories, in bytes.
+/// The maximum length of a file name including its directories, in bytes.
 pub const MAX_NAME_BYTES: usize = 1024;
 
-/// Checks the names of all files of a snapshot, for the side that sends them and for the side that receives them.
+/// Validates the file names of a snapshot. Both the sender and the receiver call it.
 ///
 /// # Errors
-/// Says which name is wrong, and why.
+///
+/// - [`InvalidSnapshot::FileName`] if a name is too long, reserved or repeated, could escape the
+///   snapshot directory, or is also a directory of another file.
+/// - [`InvalidSnapshot::TooManyFiles`] if there are more than [`MAX_FILES`].
 pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), String> {
     let mut known = BTreeSet::new();
     for name in names {
@@ -39,19 +42,19 @@ pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Strin
 
 fn check_name(name: &str) -> Result<(), &'static str> {
     if name.len() > MAX_NAME_BYTES {
-        return Err("it is too long");
+        return Err("too long");
     }
     if name == TABLE_NAME {
-        return Err("the table of the snapshot has this name");
+        return Err("reserved for the snapshot table");
     }
     if name.contains(|c: char| c.is_control() || c == '\\') {
-        return Err("it has a control character or a backslash");
+        return Err("contains a control character or a backslash");
     }
     for part in name.split('/') {
         match part {
             "" => return Err("a part of it is empty, or it begins with a slash"),
             "." | ".." => return Err("it leaves the directory of the snapshot"),
-            _ if part.len() > MAX_PART => return Err("a part of it is too long"),
+            _ if part.len() > MAX_PART => return Err("has a component that is too long"),
             _ => {}
         }
     }
@@ -108,8 +111,10 @@ mod tests {
 
     #[test]
     fn each_name_is_one_file() {
-        assert!(check(&["a", "b", "a"]).unwrap_err().contains("\"a\" is there twice"));
-        assert!(check(&["a/b", "a"]).unwrap_err().contains("\"a\" is a file and a directory"));
+        assert!(check(&["a", "b", "a"]).unwrap_err().contains("\"a\": listed twice"));
+        assert!(
+            check(&["a/b", "a"]).unwrap_err().contains("\"a\": is both a file and a directory")
+        );
         assert!(check(&["a", "a-b", "a/b/c"]).is_err());
         let many: Vec<String> = (0..=MAX_FILES).map(|i| i.to_string()).collect();
         assert!(check_names(many.iter().map(String::as_str)).is_err());

@@ -1,5 +1,6 @@
-//! `SnapshotTable`: what is in a snapshot (`LocalSnapshotMetaTable`). It lies beside the files, and is the first thing that a follower
-//! fetches.
+//! The snapshot table. Corresponds to SOFAJRaft's `LocalSnapshotMetaTable`.
+//!
+//! The table is stored next to the snapshot's files, and a follower fetches it first.
 
 use std::io;
 
@@ -12,41 +13,45 @@ use crate::conf::{Configuration, ConfigurationEntry};
 use crate::entity::{LogId, LogIndex, PeerId, Term};
 use crate::pb;
 
-/// The last entry of a snapshot, the members after it, and the files.
+/// Describes a snapshot: its last entry, its configuration and its files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotTable {
-    /// The members after the last entry, at the id of that entry.
+    /// The ID of the last included entry, and the configuration at that entry.
     pub last: ConfigurationEntry,
     /// The files, in the order in which they were added.
     pub files: Vec<SnapshotFile>,
 }
 
-/// One file of a snapshot.
+/// The metadata of one snapshot file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// Its name, relative to the directory of the snapshot, with `/` between its parts.
+    /// The path relative to the snapshot directory, with `/` as the separator.
     pub name: String,
-    /// Its length in bytes and its CRC-32 (IEEE). Snapshots of Java have neither.
+    /// The length in bytes and the CRC-32 (IEEE). `None` in snapshots written by SOFAJRaft.
     pub size_and_crc: Option<(u64, u32)>,
-    /// Its SHA-256. Only members with the option `filter_before_copy_remote` compute it.
+    /// The SHA-256. Only computed if the `filter_before_copy_remote` option is set.
     pub sha256: Option<Bytes>,
-    /// The checksum that a Java state machine gave it: any text.
+    /// An opaque checksum set by a SOFAJRaft state machine.
     pub checksum: Option<String>,
-    /// What a Java state machine wanted to know of it.
+    /// Opaque metadata set by a SOFAJRaft state machine.
     pub user_meta: Option<Bytes>,
 }
 
 impl SnapshotTable {
-    /// The message `LocalSnapshotPbMeta`.
+    /// Encodes the table as a `LocalSnapshotPbMeta` message.
     pub fn encode(&self) -> Vec<u8> {
         let files = self.files.iter().map(SnapshotFile::to_message).collect();
         pb::LocalSnapshotPbMeta { meta: Some(snapshot_meta(&self.last)), files }.encode_to_vec()
     }
 
-    /// Reads and checks a table.
+    /// Decodes and validates a `LocalSnapshotPbMeta` message.
     ///
     /// # Errors
-    /// Says what is wrong: the bytes are no table, a name is not allowed, the last entry or a peer makes no sense.
+    ///
+    /// - [`InvalidSnapshot::Malformed`] if the message is invalid or lacks a required field.
+    /// - [`InvalidSnapshot::Meta`] if the last entry or the configuration is invalid.
+    /// - [`InvalidSnapshot::FileName`] or [`InvalidSnapshot::TooManyFiles`] if [`check_names`]
+    ///   rejects the files.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         check_size(bytes)?;
         let table = pb::LocalSnapshotPbMeta::decode(bytes).map_err(|error| error.to_string())?;
@@ -58,12 +63,12 @@ impl SnapshotTable {
         Ok(Self { last, files })
     }
 
-    /// The file of this name.
+    /// Returns the file called `name`, if any.
     pub fn find(&self, name: &str) -> Option<&SnapshotFile> {
         self.files.iter().find(|file| file.name == name)
     }
 
-    /// The length of all files, as far as it is known, in bytes.
+    /// Returns the total size in bytes of the files whose size is known.
     pub fn bytes(&self) -> u64 {
         self.files
             .iter()
@@ -102,7 +107,8 @@ impl SnapshotFile {
     }
 }
 
-/// Refuses a table that takes far more memory than it has bytes: an empty file is two bytes in the message, and a hundred in memory.
+/// Bounds memory use before decoding: an empty file takes two bytes in the message, but about a
+/// hundred in memory.
 fn check_size(mut rest: &[u8]) -> Result<(), String> {
     let varint =
         |rest: &mut &[u8]| prost::decode_length_delimiter(rest).map_err(|error| error.to_string());
@@ -125,7 +131,7 @@ fn check_size(mut rest: &[u8]) -> Result<(), String> {
     if meta > MAX_META_BYTES { Err(format!("{meta} bytes name its members")) } else { Ok(()) }
 }
 
-/// The message `SnapshotMeta`, which requests to install carry, too.
+/// Converts to a `SnapshotMeta` message, as used in tables and InstallSnapshot requests.
 #[doc(hidden)]
 pub fn snapshot_meta(last: &ConfigurationEntry) -> pb::SnapshotMeta {
     let texts = |peers: &[PeerId]| peers.iter().map(ToString::to_string).collect();
@@ -140,10 +146,11 @@ pub fn snapshot_meta(last: &ConfigurationEntry) -> pb::SnapshotMeta {
     }
 }
 
-/// Reads it.
+/// Validates and converts a `SnapshotMeta` message.
 ///
 /// # Errors
-/// Says what makes no sense.
+///
+/// Returns [`InvalidSnapshot::Meta`] if the last entry or the configuration is invalid.
 #[doc(hidden)]
 pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry, String> {
     let number = |value: Option<i64>, what: &str| {
@@ -176,16 +183,16 @@ pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry,
     if last.is_valid() { Ok(last) } else { Err("its members make no group".to_owned()) }
 }
 
-/// The keys of the fields `meta` and `files` of `LocalSnapshotPbMeta`, and the wire type of numbers.
+/// The protobuf keys of `LocalSnapshotPbMeta.meta` and `.files`, and the varint wire type.
 const META_KEY: usize = 1 << 3 | 2;
 const FILE_KEY: usize = 2 << 3 | 2;
 const VARINT: usize = 0;
-/// The longest message `SnapshotMeta`, in bytes.
+/// The maximum size of an encoded `SnapshotMeta` message, in bytes.
 pub const MAX_META_BYTES: usize = 1 << 20;
-/// The most members that a snapshot names, those of both configurations together.
+/// The maximum number of members in a snapshot, counting both halves of a joint configuration.
 const MAX_MEMBERS: usize = 4096;
 
-/// Computes length and CRC-32 (IEEE) of a file while it is written or read.
+/// Incrementally computes the length and CRC-32 (IEEE) of a file.
 #[derive(Clone, Debug)]
 pub struct FileChecksum(crc_fast::Digest, u64);
 
@@ -196,18 +203,22 @@ impl Default for FileChecksum {
 }
 
 impl FileChecksum {
-    /// Takes in the next bytes.
+    /// Adds the next `bytes` of the file.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
         self.1 += bytes.len() as u64;
     }
 
-    /// The length in bytes, and the checksum.
+    /// Returns the length in bytes and the CRC-32 of the input so far.
     pub fn size_and_crc(&self) -> (u64, u32) {
         (self.1, self.0.finalize() as u32)
     }
 
-    /// Reads a file to its end.
+    /// Reads `file` to the end, and returns its length in bytes and its CRC-32.
+    ///
+    /// # Errors
+    ///
+    /// Returns any read error except [`io::ErrorKind::Interrupted`], which is retried.
     pub fn from_reader(mut file: impl io::Read) -> io::Result<(u64, u32)> {
         let mut sum = Self::default();
         let mut buffer = vec![0; 128 << 10];
@@ -222,10 +233,13 @@ impl FileChecksum {
     }
 }
 
-/// The SHA-256 of what `write` writes. Unlike the CRC-32, it tells apart files that end with a checksum of their own.
+/// Computes the SHA-256 of the bytes that `write` writes.
+///
+/// Unlike a CRC-32, it distinguishes files that end with their own CRC.
 ///
 /// # Errors
-/// Those of `write`.
+///
+/// Returns the error from `write`.
 pub fn sha256(write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> io::Result<Bytes> {
     let mut sum = Sha256::default();
     write(&mut sum)?;
@@ -269,7 +283,7 @@ mod tests {
         let refused = |change: &dyn Fn(&mut pb::LocalSnapshotPbMeta)| {
             let mut message = pb::LocalSnapshotPbMeta::decode(&*table().encode()).unwrap();
             change(&mut message);
-            SnapshotTable::decode(&message.encode_to_vec()).expect_err("it makes no sense")
+            SnapshotTable::decode(&message.encode_to_vec()).expect_err("the table is invalid")
         };
         refused(&|table| table.meta = None);
         refused(&|table| table.meta.as_mut().unwrap().last_included_index = Some(0));
@@ -291,14 +305,14 @@ mod tests {
     fn a_table_that_would_fill_the_memory_is_refused_before_it_is_decoded() {
         let refused = |bytes: &[u8]| SnapshotTable::decode(bytes).unwrap_err();
         let files = [0x12, 0].repeat(MAX_FILES + 1);
-        assert_eq!(refused(&files), "it has more than 65536 files");
-        assert_eq!(refused(&files[2..]), "it does not name its last entry");
+        assert_eq!(refused(&files), "more than 65536 files");
+        assert_eq!(refused(&files[2..]), "missing snapshot meta");
         let meta = [&[0x0a, 0xff, 0x7f][..], &[0x1a, 0].repeat(0x3fff / 2), &[0]].concat();
-        assert!(refused(&meta.repeat(65)).ends_with("bytes name its members"));
-        assert_eq!(refused(&[0x0a, 5, 0]), "a part of it is longer than all of it");
+        assert!(refused(&meta.repeat(65)).ends_with("exceeds the limit of 1048576"));
+        assert_eq!(refused(&[0x0a, 5, 0]), "a field is truncated");
         let mut longer = table().encode();
         longer.extend([0x18, 0x96, 0x01, 0x22, 1, 0]);
-        assert_eq!(SnapshotTable::decode(&longer), Ok(table()), "fields of a later version");
+        assert_eq!(SnapshotTable::decode(&longer), Ok(table()), "unknown fields are ignored");
     }
 
     #[test]

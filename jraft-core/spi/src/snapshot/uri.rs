@@ -1,16 +1,18 @@
-//! `SnapshotUri`: where a follower fetches the files of a snapshot.
+//! The URI from which a follower fetches a snapshot.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::entity::Endpoint;
 
-/// `remote://host:port/id`: an open snapshot of another node (the URI of Java's `LocalSnapshotReader`).
+/// The location of an open snapshot on another node: `remote://host:port/reader_id`.
+///
+/// The format is that of SOFAJRaft's `LocalSnapshotReader`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotUri {
-    /// Who has it.
+    /// The node that serves the snapshot.
     pub endpoint: Endpoint,
-    /// Its number there. Never negative.
+    /// The ID of the open snapshot on that node. Never negative.
     pub reader_id: i64,
 }
 

@@ -1,4 +1,4 @@
-//! The contract of the port `SnapshotStorage`. The tests of each implementation include this file.
+//! Contract tests for `SnapshotStorage`. The tests of each implementation include this file.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use jraft_spi::snapshot::{
 use jraft_spi::storage::StorageError;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, Term};
 
-/// The storage as the next process finds it.
+/// Creates the storage as a restarted process would, over the same data.
 pub(crate) type Start<'a> = &'a dyn Fn() -> Box<dyn SnapshotStorage>;
 
-/// What each implementation must keep, each in an empty place.
+/// The cases that every implementation must pass. Each starts with empty storage.
 pub(crate) const CASES: [fn(Start<'_>); 9] = [
     t_snp_9_a_published_snapshot_is_the_newest,
     a_draft_reads_what_it_wrote,
@@ -26,12 +26,12 @@ pub(crate) const CASES: [fn(Start<'_>); 9] = [
     reads_keep_to_the_files_of_the_table,
 ];
 
-/// The files of the snapshot of `index`, with their content.
+/// Returns the file names and contents of the test snapshot at `index`.
 pub(crate) fn files(index: u64) -> [(&'static str, Vec<u8>); 3] {
     [("data", vec![index as u8; 3000]), ("a/b/more", index.to_string().into()), ("empty", vec![])]
 }
 
-/// Its table.
+/// Returns the table of the test snapshot at `index`.
 pub(crate) fn table(index: u64) -> SnapshotTable {
     let id = LogId::new(LogIndex(index), Term(index / 10 + 1));
     let conf = "a:1,b:1,c:1".parse().unwrap();
@@ -68,7 +68,7 @@ pub(crate) fn save(
     storage.publish(draft, installed)
 }
 
-/// Checks that a snapshot is that of `index`, complete.
+/// Asserts that `snapshot` is the complete test snapshot at `index`.
 pub(crate) fn assert_is(snapshot: &dyn SnapshotFiles, index: u64) {
     assert_eq!(*snapshot.table(), table(index));
     for (name, bytes) in files(index) {
@@ -78,7 +78,8 @@ pub(crate) fn assert_is(snapshot: &dyn SnapshotFiles, index: u64) {
     }
 }
 
-/// Opens the storage: the index of the newest snapshot, which is whole, or 0; and whether it was installed.
+/// Opens the storage and verifies its newest snapshot. Returns the snapshot's index (0 if there is
+/// none) and the `installed` flag.
 pub(crate) fn found(storage: &mut dyn SnapshotStorage) -> (u64, bool) {
     let opened = storage.open().unwrap();
     let index = opened.newest.map_or(0, |newest| {
@@ -89,7 +90,7 @@ pub(crate) fn found(storage: &mut dyn SnapshotStorage) -> (u64, bool) {
     (index, opened.installed)
 }
 
-/// The storage, opened.
+/// Creates and opens the storage.
 fn opened(start: Start<'_>) -> Box<dyn SnapshotStorage> {
     let mut storage = start();
     storage.open().unwrap();
@@ -172,7 +173,7 @@ fn an_installed_snapshot_is_known_until_the_log_fits(start: Start<'_>) {
     let mut storage = opened(start);
     save(&mut *storage, 6, true).unwrap();
     save(&mut *storage, 7, false).unwrap();
-    assert_eq!(found(&mut *start()), (7, false), "the node itself made the newest one");
+    assert_eq!(found(&mut *start()), (7, false), "the newest snapshot was saved locally");
 }
 
 fn an_older_snapshot_is_not_published(start: Start<'_>) {

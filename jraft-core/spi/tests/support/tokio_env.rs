@@ -1,4 +1,4 @@
-//! An `Env` on the current tokio runtime, shared by the tests of several packages.
+//! An `Env` on the current tokio runtime, shared by the tests of several crates.
 //!
 //! If the runtime is paused, the clock is virtual: it jumps to the next timer whenever no task can
 //! run.
@@ -50,7 +50,7 @@ impl Spawner for TokioSpawner {
     }
 }
 
-/// Creates an environment that runs all tasks, including lanes, on the current tokio runtime.
+/// Creates an environment that runs all tasks, including workers, on the current tokio runtime.
 ///
 /// Its wall clock starts at `wall`, and its random numbers derive from `seed`.
 pub(crate) fn tokio_env(seed: u64, wall: SystemTime, log: slog::Logger) -> Env {

@@ -1,10 +1,10 @@
-//! Reads the recorded tables beside this file. Their first line names the columns; they are described in `README.md`.
+//! Reads the test vectors in this directory. `README.md` describes their format.
 
 use std::collections::BTreeMap;
 use std::ops::Index;
 use std::path::Path;
 
-/// One line of a table.
+/// One row of a table, indexed by column name.
 #[derive(Debug)]
 pub(crate) struct Row(BTreeMap<String, String>);
 
@@ -16,7 +16,7 @@ impl Index<&str> for Row {
     }
 }
 
-/// The lines of a table. Columns that a line leaves out are empty.
+/// Reads all rows of `file`. Missing trailing cells are empty.
 pub(crate) fn rows(file: &str) -> Vec<Row> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors").join(file);
     let table = std::fs::read_to_string(&path).expect("the table is in the repository");
@@ -34,13 +34,13 @@ pub(crate) fn rows(file: &str) -> Vec<Row> {
     rows
 }
 
-/// The text in double quotes, with its escapes resolved.
+/// Parses a double-quoted cell, resolving its escapes.
 #[allow(dead_code, reason = "not every test that reads tables needs it")]
 pub(crate) fn unquote(cell: &str) -> String {
     serde_json::from_str(cell).unwrap_or_else(|error| panic!("{cell}: {error}"))
 }
 
-/// Bytes of pairs of hexadecimal digits.
+/// Decodes a hexadecimal string.
 pub(crate) fn hex(digits: &str) -> Vec<u8> {
     assert!(digits.len().is_multiple_of(2), "{digits}");
     (0..digits.len() / 2)
