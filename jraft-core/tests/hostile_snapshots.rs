@@ -82,22 +82,22 @@ fn t_snp_35_names_that_leave_the_snapshot_are_refused() {
     within(async {
         let victim = Victim::new().await;
         let precious = victim.around.path().join("precious").display().to_string();
-        let elsewhere = "it leaves the directory of the snapshot";
+        let elsewhere = "has a . or .. component";
         for (name, why) in [
             ("../../../precious", elsewhere),
             ("a/../../../../precious", elsewhere),
             ("..", elsewhere),
             (".", elsewhere),
-            (&*precious, "a part of it is empty"),
-            ("", "a part of it is empty"),
-            ("a/", "a part of it is empty"),
+            (&*precious, "has an empty component"),
+            ("", "has an empty component"),
+            ("a/", "has an empty component"),
             ("..\\precious", "a backslash"),
             ("state\0", "a control character"),
             (&*"x".repeat(256), "too long"),
             (&*"x".repeat(65_536), "too long"),
-            (TABLE_NAME, "the table of the snapshot has this name"),
-            ("state", "is there twice"),
-            ("state/more", "is a file and a directory"),
+            (TABLE_NAME, "reserved for the snapshot table"),
+            ("state", "listed twice"),
+            ("state/more", "is both a file and a directory"),
         ] {
             let mut offer = Offer::of(20, "evil");
             offer.add(name, b"evil");
@@ -183,7 +183,7 @@ fn t_snp_16_senders_that_answer_nonsense_are_given_up() {
     within(async {
         let victim = Victim::new().await;
         let cases: [(Sender, &str); 7] = [
-            (|_| part(b"", true), "the table of the snapshot: it does not name its last entry"),
+            (|_| part(b"", true), "the table of the snapshot: missing snapshot meta"),
             (|_| part(b"\xff", true), "the table of the snapshot: "),
             (|_| part(b"", false), "no bytes of \"__raft_snapshot_meta\" at 0"),
             (|_| ready(Ok(RaftResponse::Ping)), "a strange answer"),
@@ -202,7 +202,7 @@ fn t_snp_16_senders_that_answer_nonsense_are_given_up() {
                         after: Duration::from_secs(10),
                     }))
                 },
-                "a:1 did not answer within 10s",
+                "a:1 did not respond within 10s",
             ),
         ];
         for (sender, why) in cases {

@@ -395,7 +395,7 @@ fn a_start_says_what_is_missing_or_there_twice() {
         assert!(matches!(error, Err(StartError::Parse(_))));
         for port in ["a:0", "a:65536"] {
             let error = builder(port).in_memory(&network).start(Sum::default()).await;
-            assert!(error.unwrap_err().to_string().ends_with("ports are 1 to 65535"));
+            assert!(error.unwrap_err().to_string().ends_with("port must be between 1 and 65535"));
         }
         let error = builder("0.0.0.0:1").in_memory(&network).start(Sum::default()).await;
         assert!(matches!(error, Err(StartError::Identity { .. })));

@@ -199,7 +199,7 @@ fn t_rpc_23_what_makes_no_sense_is_refused_with_the_reason() {
         for (command, text) in [
             (CliCommand::AddPeer(peer(follower)), &already[..]),
             (CliCommand::RemovePeer(peer("x:1")), "x:1 not found in current configuration"),
-            (CliCommand::ChangePeers(vec![]), "a group needs a peer that votes"),
+            (CliCommand::ChangePeers(vec![]), "a group needs at least one voter"),
             (CliCommand::AddLearners(vec![]), "no learners are named"),
             (CliCommand::RemoveLearners(vec![]), "no learners are named"),
             (CliCommand::ResetLearners(vec![]), "no learners are named"),

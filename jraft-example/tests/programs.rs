@@ -89,7 +89,7 @@ async fn nobody_there_is_refused_for_certain() {
     let mut output = run(CLIENT, &arguments).await;
     // A client that gets no CPU times out before it has tried to connect.
     for _ in 0..10 {
-        if stderr(&output).contains("did not answer within") {
+        if stderr(&output).contains("did not respond within") {
             output = run(CLIENT, &arguments).await;
         }
     }

@@ -72,7 +72,7 @@ fn requests_of_the_application_go_by_name() {
             let refused = Status::new(RaftError::EPERM, "refused");
             assert_eq!(invoke("test.Echo", b"refuse").await, Err(RpcError::Remote(refused)));
             let error = invoke("test.Echo", b"drop").await.unwrap_err();
-            assert!(error.to_string().contains("was dropped without an answer"), "{error}");
+            assert!(error.to_string().contains("was dropped without a response"), "{error}");
             let error = invoke("test.Echo", b"large").await.unwrap_err();
             assert!(error.to_string().contains("too long"), "{error}");
             let error = invoke("test.Unknown", b"").await.unwrap_err();

@@ -184,7 +184,7 @@ fn t_rpc_19_what_makes_no_request_of_a_tool_is_refused_with_the_reason() {
             .concat();
             assert_refused(
                 &ask(&bad).await,
-                &format!("{node}: peer id \"bad\": no port, host:port is expected"),
+                &format!("{node}: peer id \"bad\": no port, expected host:port"),
             );
             // Each empty name takes 24 bytes in memory.
             let many = [&b"\x0a\x01g"[..], &b"\x22\x00".repeat(1 << 20)].concat();

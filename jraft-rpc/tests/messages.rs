@@ -116,7 +116,7 @@ fn bad_entries_are_refused_with_a_reason() {
         (case(&[conf(1)], None), "peers in an entry that is no configuration"),
         (
             case(&[conf(3).bytes(7, "nobody")], None),
-            "a peer of an entry: peer id \"nobody\": no port, host:port is expected",
+            "a peer of an entry: peer id \"nobody\": no port, expected host:port",
         ),
         (
             case(&[Proto::default().number(1, MINUS_ONE).number(2, 2)], None),

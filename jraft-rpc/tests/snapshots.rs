@@ -137,13 +137,13 @@ fn an_install_that_makes_no_sense_is_refused_with_a_reason() {
         refused_install(|install| change(install.meta.as_mut().unwrap()))
     };
     let snapshot = |why: &str| invalid(&format!("the snapshot: {why}"));
-    let index = "the index of its last entry is -1";
+    let index = "negative last included index -1";
     assert_eq!(meta(|meta| meta.last_included_index = Some(-1)), snapshot(index));
-    let first = "its last entry cannot be 0 of term 6";
+    let first = "last included index 0 or term 6 is out of range";
     assert_eq!(meta(|meta| meta.last_included_index = Some(0)), snapshot(first));
-    let no_term = "it does not name the term of its last entry";
+    let no_term = "missing last included term";
     assert_eq!(meta(|meta| meta.last_included_term = None), snapshot(no_term));
-    assert_eq!(meta(|meta| meta.peers.clear()), snapshot("its members make no group"));
+    assert_eq!(meta(|meta| meta.peers.clear()), snapshot("invalid configuration"));
     assert!(meta(|meta| meta.peers[0] = "a".into()).contains("a member: peer id \"a\": no port"));
     let many = snapshot("it has more than 4096 members");
     assert_eq!(meta(|meta| meta.learners = vec!["a:1".into(); 5000]), many);
@@ -153,7 +153,7 @@ fn an_install_that_makes_no_sense_is_refused_with_a_reason() {
     assert!(bomb.contains("a request to install of 10"), "{bomb}");
     for uri in ["", "file:///etc/passwd", "remote://a:1", "remote://a:1/-5", "remote://:/5"] {
         let why = refused_install(|install| install.uri = Some(uri.to_owned()));
-        assert!(why.contains(&format!("{uri:?} is no address of a snapshot: ")), "{why}");
+        assert!(why.contains(&format!("snapshot uri {uri:?}: ")), "{why}");
     }
     let long = refused_install(|install| install.uri = Some("remote://".repeat(10_000)));
     assert!(long.len() < 300, "{long}");

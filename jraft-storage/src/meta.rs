@@ -126,7 +126,7 @@ fn encode(meta: &RaftMeta) -> Result<Vec<u8>, StorageError> {
     let mut bytes = message.encode_to_vec();
     let voted_for = meta.voted_for.clone();
     // What SOFAJRaft could have written looks as if it had.
-    if *meta != (RaftMeta { term: meta.term, voted_for, ..RaftMeta::default() }) {
+    if *meta != (RaftMeta::new(meta.term, voted_for)) {
         bytes.extend(checksum_field(crc32fast::hash(&bytes)));
     }
     Ok(proto_file::write(MESSAGE_NAME, &bytes))

@@ -153,10 +153,10 @@ impl Env {
     pub fn spawn_on_thread(
         &self,
         name: &'static str,
-        lane: impl Into<String>,
+        thread_name: impl Into<String>,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.spawn.spawn(name, &Place::Thread(lane.into()), Box::pin(task));
+        self.spawn.spawn(name, &Place::Thread(thread_name.into()), Box::pin(task));
     }
 
     /// Returns the wall-clock time in milliseconds since the Unix epoch, or 0 if it is earlier.

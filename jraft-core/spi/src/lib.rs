@@ -33,7 +33,7 @@ pub mod storage;
 
 pub use cause::Cause;
 pub use conf::{
-    ClusterId, Configuration, ConfigurationChange, ConfigurationEntry, ConfigurationManager,
+    ClusterId, Configuration, ConfigurationChange, ConfigurationEntry, ConfigurationError,
 };
 pub use entity::{
     Ballot, Endpoint, EntryPeers, EntryType, GroupId, LogEntry, LogId, LogIndex, NodeId,

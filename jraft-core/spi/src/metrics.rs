@@ -98,7 +98,7 @@ fn bucket(nanos: u64) -> usize {
 }
 
 /// Returns the upper bound of `bucket`, in nanoseconds.
-const fn edge(bucket: usize) -> u64 {
+const fn upper_bound(bucket: usize) -> u64 {
     if bucket < 4 {
         return UNIT * (bucket as u64 + 1);
     }
@@ -130,9 +130,9 @@ impl HistogramSnapshot {
     /// no samples.
     ///
     /// `q` is clamped to `0.0..=1.0`; 0.5 is the median and 0.99 is p99.
-    pub fn quantile(&self, part: f64) -> Option<Duration> {
+    pub fn quantile(&self, q: f64) -> Option<Duration> {
         let count = self.count();
-        let rank = (part.clamp(0.0, 1.0) * count as f64).ceil().max(1.0) as u64;
+        let rank = (q.clamp(0.0, 1.0) * count as f64).ceil().max(1.0) as u64;
         let mut below = 0_u64;
         let found = self.counts.iter().position(|count| {
             below = below.saturating_add(*count);
@@ -140,7 +140,7 @@ impl HistogramSnapshot {
         });
         found
             .filter(|_| count > 0)
-            .map(|bucket| Duration::from_nanos(edge(bucket.min(BUCKETS - 1))))
+            .map(|bucket| Duration::from_nanos(upper_bound(bucket.min(BUCKETS - 1))))
     }
 
     /// Returns the samples recorded since `earlier`, a snapshot of the same histogram.
@@ -157,7 +157,7 @@ impl HistogramSnapshot {
         (0..18).map(|step| {
             let end = (step + 1) * 4;
             let below = self.counts.iter().take(end).sum();
-            (Duration::from_nanos(edge(end - 1)), below)
+            (Duration::from_nanos(upper_bound(end - 1)), below)
         })
     }
 }
@@ -172,13 +172,13 @@ mod tests {
         while nanos < 30_000_000_000 {
             for nanos in [nanos - 1, nanos, nanos + 1] {
                 let at = bucket(nanos);
-                assert!(nanos <= edge(at) || at == BUCKETS - 1, "{nanos} ns in bucket {at}");
-                assert!(at == 0 || nanos > edge(at - 1), "{nanos} ns in bucket {at}");
+                assert!(nanos <= upper_bound(at) || at == BUCKETS - 1, "{nanos} ns in bucket {at}");
+                assert!(at == 0 || nanos > upper_bound(at - 1), "{nanos} ns in bucket {at}");
             }
             nanos += nanos / 7 + 1;
         }
         for at in 0..BUCKETS - 1 {
-            assert_eq!((bucket(edge(at)), bucket(edge(at) + 1)), (at, at + 1));
+            assert_eq!((bucket(upper_bound(at)), bucket(upper_bound(at) + 1)), (at, at + 1));
         }
         assert_eq!(bucket(u64::MAX), BUCKETS - 1);
     }

@@ -2,7 +2,7 @@
 
 use crate::vectors::{Row, hex, rows};
 use bytes::Bytes;
-use jraft_spi::entity::{DecodeEntryError, EncodeV1Error};
+use jraft_spi::entity::DecodeEntryError;
 use jraft_spi::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, PeerId, Term};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -59,14 +59,8 @@ fn t_sto_23_to_26_bytes_are_those_of_java() {
             assert_eq!(appended[1..], bytes);
             check_decoded(&bytes, entry);
         }
-        if let Some(why) = row["v1_hex"].strip_prefix("refused: ") {
-            let error = plain.encode_v1().unwrap_err();
-            assert_eq!(error, EncodeV1Error::Learners, "{row:?}");
-            assert_eq!(error.to_string(), why);
-        } else {
-            let bytes = hex(&row["v1_hex"]);
-            assert_eq!(summed.encode_v1().unwrap(), bytes, "{row:?}");
-            check_decoded(&bytes, &plain);
+        if !row["v1_hex"].starts_with("refused") {
+            check_decoded(&hex(&row["v1_hex"]), &plain);
         }
     }
 }
@@ -74,7 +68,9 @@ fn t_sto_23_to_26_bytes_are_those_of_java() {
 #[test]
 fn t_sto_28_data_is_not_copied_out_of_shared_bytes() {
     let entry = LogEntry::data(LogId::NONE, Bytes::from_static(b"hello"));
-    for encoded in [entry.encode(), entry.encode_v1().unwrap()] {
+    // The magic byte, the type, zeros for the index, term and peer counts, and the payload.
+    let v1 = [&[0xB8, 0, 0, 0, 2][..], &[0; 24], b"hello"].concat();
+    for encoded in [entry.encode(), Bytes::from(v1)] {
         let data = LogEntry::decode_bytes(&encoded).unwrap().data;
         assert!(encoded.as_ptr_range().contains(&data.as_ptr()));
     }
@@ -114,14 +110,6 @@ fn refusals_say_what_is_wrong() {
     }
     // Reserved bytes are ignored.
     assert!(LogEntry::decode(&hex("bbd201ffffff080210011801320568656c6c6f")).is_ok());
-}
-
-#[test]
-fn a_peer_too_long_for_version_1_is_refused() {
-    let peer = PeerId::from(jraft_spi::Endpoint::new("a".repeat(32768), 1));
-    let peers = EntryPeers { peers: vec![peer], ..EntryPeers::default() };
-    let entry = LogEntry::configuration(LogId::NONE, peers);
-    assert_eq!(entry.encode_v1(), Err(EncodeV1Error::PeerTooLong(32770)));
 }
 
 #[test]

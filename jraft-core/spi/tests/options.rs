@@ -20,7 +20,7 @@ const DIFFERENT: [(&str, &str); 4] = [
 ];
 
 /// Options that SOFAJRaft does not have.
-const OURS: [&str; 16] = [
+const EXTENSIONS: [&str; 16] = [
     "apply_mode",
     "hash_check_interval_secs",
     "log_retention_bytes",
@@ -29,13 +29,13 @@ const OURS: [&str; 16] = [
     "max_connections",
     "max_frame_bytes",
     "max_open_requests_per_connection",
+    "max_snapshots",
     "prefer_higher_priority",
     "readmit_after_data_loss",
     "shutdown_timeout_ms",
     "snapshot_at_shutdown",
     "snapshot_bytes_per_sec",
     "snapshot_log_bytes",
-    "max_snapshots",
     "wal_segment_bytes",
 ];
 
@@ -56,7 +56,7 @@ const WITHOUT_EFFECT: [&str; 14] = [
     "timerPoolSize",
 ];
 
-const REFUSED: [&str; 10] = [
+const UNSUPPORTED: [&str; 10] = [
     "appendEntriesExecutors",
     "fsm",
     "initialConf",
@@ -70,7 +70,7 @@ const REFUSED: [&str; 10] = [
 ];
 
 /// Options that have a field but no effect.
-const NOT_YET: [&str; 5] = [
+const NO_EFFECT: [&str; 5] = [
     "apply_batch",
     "decay_priority_gap",
     "enable_metrics",
@@ -140,45 +140,45 @@ fn all_changed() -> NodeOptions {
 #[test]
 fn each_default_is_the_references_or_differs_on_purpose() {
     let default = NodeOptions::default();
-    let (mut different, mut without_effect, mut refused) = (vec![], vec![], vec![]);
+    let (mut different, mut without_effect, mut unsupported) = (vec![], vec![], vec![]);
     let mut known = BTreeSet::new();
-    for (name, javas) in java_options() {
+    for (name, java_default) in java_options() {
         let snake = snake_case(name);
         if let Some(row) = row(&default, &snake) {
-            let (_, said) = row.doc.split_once("SOFAJRaft: ").expect(row.doc);
-            let said = said.split([',', ')']).next();
-            assert_eq!(said, Some(javas), "SOFAJRaft's default in the doc of {snake}");
+            let (_, documented) = row.doc.split_once("SOFAJRaft: ").expect(row.doc);
+            let documented = documented.split([',', ')']).next();
+            assert_eq!(documented, Some(java_default), "SOFAJRaft's default in the doc of {snake}");
             let mut options = NodeOptions::default();
-            let javas = match options.set(name, javas) {
+            let java_default = match options.set(name, java_default) {
                 Ok(_) => value(&options, &snake),
-                Err(_) => javas.to_owned(),
+                Err(_) => java_default.to_owned(),
             };
-            if row.default != javas {
+            if row.default != java_default {
                 different.push((name, row.default));
             }
             assert_eq!(row.value, value(&default, &snake));
             assert!(known.insert(snake));
             continue;
         }
-        match NodeOptions::default().set(name, javas) {
+        match NodeOptions::default().set(name, java_default) {
             Ok(warnings) => {
                 assert_eq!(names(&warnings), [snake]);
                 without_effect.push(name);
             }
-            Err(OptionError::Unsupported { .. }) => refused.push(name),
+            Err(OptionError::Unsupported { .. }) => unsupported.push(name),
             Err(other) => panic!("{other}"),
         }
     }
     let different: Vec<_> = different.iter().map(|(name, ours)| (*name, ours.as_str())).collect();
     assert_eq!(different, DIFFERENT);
     assert_eq!(without_effect, WITHOUT_EFFECT);
-    assert_eq!(refused, REFUSED);
+    assert_eq!(unsupported, UNSUPPORTED);
 
     let rows = default.rows();
     let mut rest: Vec<_> = rows.iter().filter(|row| !known.contains(row.name)).collect();
     rest.sort_unstable_by_key(|row| row.name);
-    assert_eq!(rest.iter().map(|row| row.name).collect::<Vec<_>>(), OURS);
-    assert!(rest.iter().all(|row| row.doc.ends_with("ours).")), "{rest:?}");
+    assert_eq!(rest.iter().map(|row| row.name).collect::<Vec<_>>(), EXTENSIONS);
+    assert!(rest.iter().all(|row| row.doc.ends_with("not in SOFAJRaft).")), "{rest:?}");
 }
 
 #[test]
@@ -313,7 +313,7 @@ fn what_is_written_is_read_back() {
     let mut back = NodeOptions::default();
     let warnings = back.merge(toml::Deserializer::parse(&text).unwrap()).unwrap();
     assert_eq!(back, options);
-    assert_eq!(names(&warnings), NOT_YET);
+    assert_eq!(names(&warnings), NO_EFFECT);
     let json = serde_json::to_string(&options).unwrap();
     assert_eq!(serde_json::from_str::<NodeOptions>(&json).unwrap(), options);
 
@@ -437,8 +437,8 @@ fn values_beyond_their_limits_cannot_be_set() {
 
 #[test]
 fn what_code_has_set_is_validated() {
-    type Spoil = fn(&mut NodeOptions);
-    let spoiled: [(Spoil, &str); 6] = [
+    type Change = fn(&mut NodeOptions);
+    let invalid: [(Change, &str); 6] = [
         (
             |o| o.election_timeout_ms = 9,
             "option `election_timeout_ms` cannot be `9`: expected an integer from 10 to 2147483647: \
@@ -469,9 +469,9 @@ fn what_code_has_set_is_validated() {
              `max_byte_count_per_rpc` (67108864), so that a full request fits in a frame",
         ),
     ];
-    for (spoil, expected) in spoiled {
+    for (change, expected) in invalid {
         let mut options = NodeOptions::default();
-        spoil(&mut options);
+        change(&mut options);
         assert_eq!(options.validate().unwrap_err().to_string(), expected);
     }
 }
@@ -531,5 +531,5 @@ fn s0_20_warnings_name_what_has_no_effect_or_is_risky() {
     options.apply_task_mode = ApplyTaskMode::Blocking;
     assert_eq!(names(&options.warnings()), ["apply_mode"]);
     let all = all_changed().warnings();
-    assert!(NOT_YET.iter().all(|name| names(&all).contains(name)), "{all:?}");
+    assert!(NO_EFFECT.iter().all(|name| names(&all).contains(name)), "{all:?}");
 }

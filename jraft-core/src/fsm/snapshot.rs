@@ -134,7 +134,7 @@ impl<'a> SnapshotWriter<'a> {
     }
 }
 
-fn invalid(why: String) -> io::Error {
+fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, why)
 }
 

@@ -44,7 +44,9 @@ pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, 
         last: read_snapshot_meta(&meta)
             .map_err(|why| Rejection::invalid(format!("the snapshot: {why}")))?
             .into(),
-        uri: uri.parse().map_err(|why: String| Rejection::invalid(why))?,
+        uri: uri
+            .parse()
+            .map_err(|error: jraft_spi::ParseError| Rejection::invalid(error.to_string()))?,
     })
 }
 

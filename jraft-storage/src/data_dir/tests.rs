@@ -17,7 +17,7 @@ fn a_directory_keeps_its_identity_log_metadata_and_snapshots() {
     let identity = {
         let mut opened = Opened::at(Arc::clone(&disk), &path).unwrap();
         assert_eq!(opened.meta.load().unwrap(), None);
-        let meta = RaftMeta { term: 3.into(), voted_for: None, ..RaftMeta::default() };
+        let meta = RaftMeta::new(3.into(), None);
         opened.meta.save(&meta, Durable::new(|end| end.unwrap()));
         opened.log.storage.append(&entries(1..=9, 3)).unwrap();
         sync(&mut opened.engine).unwrap();
@@ -122,7 +122,7 @@ fn an_engine_holds_the_directory_while_it_is_open() {
 fn save(opened: &mut Opened, term: u64) -> Result<(), StorageError> {
     let (tell, told) = std::sync::mpsc::channel();
     opened.meta.load()?;
-    let meta = RaftMeta { term: term.into(), voted_for: None, ..RaftMeta::default() };
+    let meta = RaftMeta::new(term.into(), None);
     opened.meta.save(&meta, Durable::new(move |end| tell.send(end).unwrap()));
     told.recv().unwrap()
 }

@@ -9,7 +9,7 @@ use crate::testing::{Crash, Op, SimDisk, new_disk};
 
 fn meta(term: u64, vote: &str) -> RaftMeta {
     let voted_for = (!vote.is_empty()).then(|| vote.parse().unwrap());
-    RaftMeta { term: Term(term), voted_for, ..RaftMeta::default() }
+    RaftMeta::new(Term(term), voted_for)
 }
 
 /// With priorities, which the equality of peers leaves out.
@@ -122,7 +122,7 @@ fn a_save_that_finds_no_room_is_tried_again() {
         let error = save(&mut storage, &meta(2, "a:1")).unwrap_err();
         assert_eq!(error.is_full(), at < 4, "call {at}: {error}");
         if error.is_full() {
-            assert!(error.to_string().contains("no room left for /data/raft_meta"), "{error}");
+            assert!(error.to_string().contains("no space left for /data/raft_meta"), "{error}");
             assert_eq!(self::storage(&disk.fork()).load().unwrap(), Some(meta(1, "a:1")));
             save(&mut storage, &meta(3, "b:1")).unwrap();
             let disk = disk.crash(Crash::Lose);

@@ -11,7 +11,7 @@ use crate::proto_file;
 /// Says why this table could not be read again.
 pub(super) fn encode(table: &SnapshotTable) -> Result<Vec<u8>, String> {
     let message = table.encode();
-    SnapshotTable::decode(&message)?;
+    SnapshotTable::decode(&message).map_err(|error| error.to_string())?;
     if message.len() > MAX_MESSAGE {
         return Err(format!("{} bytes are too many", message.len()));
     }
@@ -30,6 +30,7 @@ pub(super) fn read(file: &dyn DiskFile) -> Result<SnapshotTable, String> {
     let mut bytes = vec![0; size as usize];
     let read = file.read_at(0, &mut bytes).map_err(|error| error.to_string())?;
     SnapshotTable::decode(proto_file::read(MESSAGE_NAME, &bytes[..read])?)
+        .map_err(|error| error.to_string())
 }
 
 const MESSAGE_NAME: &str = "jraft.LocalSnapshotPbMeta";

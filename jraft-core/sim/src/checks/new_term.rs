@@ -51,7 +51,7 @@ mod tests {
         let mut world = World::new(NewTerm);
         world.meta(0, 3, Some(0));
         world.start(0).unwrap();
-        let meta = RaftMeta { term: Term(3), voted_for: Some(peer(0)), ..RaftMeta::default() };
+        let meta = RaftMeta::new(Term(3), Some(peer(0)));
         world.facts.nodes[0].record.lock().meta_loaded(Some(&meta), 2);
         world
     }

@@ -222,11 +222,7 @@ impl<C: Check> World<C> {
     /// Saves term and vote of a node, durably.
     pub(super) fn meta(&self, node: usize, term: u64, vote: Option<usize>) {
         let mut record = self.facts.nodes[node].record.lock();
-        record.meta_saving(&RaftMeta {
-            term: Term(term),
-            voted_for: vote.map(peer),
-            ..RaftMeta::default()
-        });
+        record.meta_saving(&RaftMeta::new(Term(term), vote.map(peer)));
         record.meta_saved(1, &Ok(()));
     }
 }

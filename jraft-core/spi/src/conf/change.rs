@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::Configuration;
+use super::{Configuration, ConfigurationError};
 use crate::entity::PeerId;
 
 /// A membership change, applied to the configuration that is current when the leader starts it.
@@ -108,35 +108,36 @@ impl ConfigurationChange {
     ///   is not in `current`.
     /// - [`ConfigurationError::InvalidPort`] if a new member's port is out of range.
     /// - Any error of [`Configuration::check`] for the result.
-    pub fn apply(&self, now: &Configuration) -> Result<Configuration, String> {
-        let new = self.edit(now)?;
+    pub fn apply(&self, current: &Configuration) -> Result<Configuration, ConfigurationError> {
+        let new = self.edit(current)?;
         // Existing members may have any port, so that a member with an invalid one can be removed.
-        let is_known = |peer: &&PeerId| now.contains(peer) || now.is_learner(peer);
+        let is_known = |peer: &&PeerId| current.contains(peer) || current.is_learner(peer);
         for peer in new.peers().iter().chain(new.learners()).filter(|peer| !is_known(peer)) {
-            peer.clone().validate_port().map_err(|reason| reason.to_string())?;
+            peer.clone().validate_port().map_err(ConfigurationError::InvalidPort)?;
         }
         Ok(new)
     }
 
-    fn edit(&self, now: &Configuration) -> Result<Configuration, String> {
-        if let Some(expected) = self.only_if.as_ref().filter(|expected| *expected != now) {
-            return Err(format!("the configuration is {now}, not {expected}"));
+    fn edit(&self, current: &Configuration) -> Result<Configuration, ConfigurationError> {
+        if let Some(expected) = self.only_if.as_ref().filter(|expected| *expected != current) {
+            let (expected, actual) = (expected.to_string(), current.to_string());
+            return Err(ConfigurationError::Mismatch { expected, actual });
         }
-        let mut peers = now.peers().to_vec();
-        let mut learners = now.learners().to_vec();
+        let mut peers = current.peers().to_vec();
+        let mut learners = current.learners().to_vec();
         match &self.edit {
             Edit::AddPeers(new) => {
-                absent(new, &peers, "already exists in current configuration")?;
+                check_absent(new, &peers)?;
                 peers.extend_from_slice(new);
             }
             Edit::RemovePeers(old) => {
-                present(old, &peers)?;
+                check_present(old, &peers)?;
                 peers.retain(|peer| !old.contains(peer));
             }
             Edit::SetPeers(new) => peers.clone_from(new),
             Edit::Replace(old, new) if peers.contains(new) && !peers.contains(old) => {}
             Edit::Replace(old, new) => {
-                present(std::slice::from_ref(old), &peers)?;
+                check_present(std::slice::from_ref(old), &peers)?;
                 peers.retain(|peer| peer != old && peer != new);
                 peers.push(new.clone());
             }
@@ -144,7 +145,7 @@ impl ConfigurationChange {
             Edit::RemoveLearners(old) => learners.retain(|learner| !old.contains(learner)),
             Edit::SetLearners(new) => learners.clone_from(new),
             Edit::Promote(learner) => {
-                present(std::slice::from_ref(learner), &learners)?;
+                check_present(std::slice::from_ref(learner), &learners)?;
                 learners.retain(|other| other != learner);
                 peers.push(learner.clone());
             }
@@ -154,19 +155,18 @@ impl ConfigurationChange {
     }
 }
 
-fn checked(conf: Configuration) -> Result<Configuration, String> {
+fn checked(conf: Configuration) -> Result<Configuration, ConfigurationError> {
     conf.check().map(|()| conf)
 }
 
-fn absent(new: &[PeerId], known: &[PeerId], reason: &str) -> Result<(), String> {
-    new.iter()
-        .find(|peer| known.contains(peer))
-        .map_or(Ok(()), |peer| Err(format!("{peer} {reason}")))
+fn check_absent(peers: &[PeerId], known: &[PeerId]) -> Result<(), ConfigurationError> {
+    let existing = peers.iter().find(|peer| known.contains(peer));
+    existing.map_or(Ok(()), |peer| Err(ConfigurationError::AlreadyExists(peer.clone())))
 }
 
-fn present(old: &[PeerId], known: &[PeerId]) -> Result<(), String> {
-    let missing = old.iter().find(|peer| !known.contains(peer));
-    missing.map_or(Ok(()), |peer| Err(format!("{peer} not found in current configuration")))
+fn check_present(peers: &[PeerId], known: &[PeerId]) -> Result<(), ConfigurationError> {
+    let missing = peers.iter().find(|peer| !known.contains(peer));
+    missing.map_or(Ok(()), |peer| Err(ConfigurationError::NotFound(peer.clone())))
 }
 
 impl fmt::Display for ConfigurationChange {
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn each_change_does_what_it_says() {
         type Change = ConfigurationChange;
-        let now = conf("a:1,b:1,l:1/learner");
+        let current = conf("a:1,b:1,l:1/learner");
         for (change, after) in [
             (Change::add_peers([peer("c:1")]), "a:1,b:1,c:1,l:1/learner"),
             (Change::remove_peers([peer("a:1")]), "b:1,l:1/learner"),
@@ -214,31 +214,34 @@ mod tests {
             (Change::promote(peer("l:1")), "a:1,b:1,l:1"),
             (Change::set_all(conf("x:1")), "x:1"),
         ] {
-            assert_eq!(change.apply(&now).unwrap(), conf(after), "{change}");
+            assert_eq!(change.apply(&current).unwrap(), conf(after), "{change}");
         }
     }
 
     #[test]
     fn what_makes_no_sense_is_refused_with_the_reason() {
         type Change = ConfigurationChange;
-        let now = conf("a:1,b:1,l:1/learner");
+        let current = conf("a:1,b:1,l:1/learner");
         for (change, reason) in [
             (Change::add_peers([peer("a:1")]), "a:1 already exists in current configuration"),
-            (Change::add_peers([peer("c:1"), peer("c:1")]), "c:1 is named twice"),
+            (Change::add_peers([peer("c:1"), peer("c:1")]), "c:1 is listed twice"),
             (Change::add_peers([peer("l:1")]), "l:1 cannot be a voter and a learner"),
             (Change::remove_peers([peer("c:1")]), "c:1 not found in current configuration"),
-            (Change::remove_peers([peer("a:1"), peer("b:1")]), "a group needs a peer that votes"),
+            (Change::remove_peers([peer("a:1"), peer("b:1")]), "a group needs at least one voter"),
             (Change::replace(peer("c:1"), peer("d:1")), "c:1 not found in current configuration"),
             (Change::add_learners([peer("a:1")]), "a:1 cannot be a voter and a learner"),
-            (Change::add_peers([peer("c:0")]), "address \"c:0\": ports are 1 to 65535"),
-            (Change::set_learners([peer("c:65536")]), "address \"c:65536\": ports are 1 to 65535"),
+            (Change::add_peers([peer("c:0")]), "address \"c:0\": port must be between 1 and 65535"),
+            (
+                Change::set_learners([peer("c:65536")]),
+                "address \"c:65536\": port must be between 1 and 65535",
+            ),
             (Change::promote(peer("m:1")), "m:1 not found in current configuration"),
             (
                 Change::remove_peers([peer("a:1")]).only_if(conf("a:1,b:1")),
                 "the configuration is a:1,b:1,l:1/learner, not a:1,b:1",
             ),
         ] {
-            assert_eq!(change.apply(&now).unwrap_err(), reason);
+            assert_eq!(change.apply(&current).unwrap_err().to_string(), reason);
         }
     }
 }

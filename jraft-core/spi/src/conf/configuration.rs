@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::ConfigurationError;
 use crate::entity::{ParseError, PeerId, advice, text_conversions};
 
 /// The voters and learners of a group.
@@ -91,16 +92,16 @@ impl Configuration {
     ///
     /// Returns [`ConfigurationError::NoVoters`], [`ConfigurationError::DuplicateVoter`] or
     /// [`ConfigurationError::VoterIsLearner`].
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), ConfigurationError> {
         if self.is_empty() {
-            return Err("a group needs a peer that votes".to_owned());
+            return Err(ConfigurationError::NoVoters);
         }
-        let is_twice = |(at, peer): &(usize, &PeerId)| self.peers[..*at].contains(peer);
-        if let Some((_, peer)) = self.peers.iter().enumerate().find(is_twice) {
-            return Err(format!("{peer} is named twice"));
+        let is_duplicate = |(at, peer): &(usize, &PeerId)| self.peers[..*at].contains(peer);
+        if let Some((_, peer)) = self.peers.iter().enumerate().find(is_duplicate) {
+            return Err(ConfigurationError::DuplicateVoter(peer.clone()));
         }
         match self.peers.iter().find(|peer| self.is_learner(peer)) {
-            Some(peer) => Err(format!("{peer} cannot be a voter and a learner")),
+            Some(peer) => Err(ConfigurationError::VoterIsLearner(peer.clone())),
             None => Ok(()),
         }
     }
@@ -155,7 +156,7 @@ impl FromStr for Configuration {
         if matches!(text.trim(), "" | "-") {
             return refuse("no members, expected host:port,host:port".into());
         }
-        if let Some(right) = with_commas(text) {
+        if let Some(corrected) = with_commas(text) {
             return refuse(format!("separate the members with commas: {corrected}"));
         }
         let mut peers = Vec::new();
@@ -182,9 +183,10 @@ impl FromStr for Configuration {
 fn with_commas(text: &str) -> Option<String> {
     let is_separator = |char: char| matches!(char, ',' | ';') || char.is_whitespace();
     let items: Vec<&str> = text.split(is_separator).filter(|item| !item.is_empty()).collect();
-    let is_odd = items.len() > text.split(',').filter(|item| !item.trim().is_empty()).count();
+    let has_other_separators =
+        items.len() > text.split(',').filter(|item| !item.trim().is_empty()).count();
     let are_peers = || items.iter().all(|item| item.parse::<PeerId>().is_ok());
-    (is_odd && are_peers()).then(|| items.join(","))
+    (has_other_separators && are_peers()).then(|| items.join(","))
 }
 
 text_conversions!(Configuration);

@@ -6,10 +6,10 @@ mod change;
 mod cluster_id;
 mod configuration;
 mod entry;
-mod manager;
+mod error;
 
 pub use change::ConfigurationChange;
 pub use cluster_id::ClusterId;
 pub use configuration::Configuration;
 pub use entry::ConfigurationEntry;
-pub use manager::ConfigurationManager;
+pub use error::ConfigurationError;

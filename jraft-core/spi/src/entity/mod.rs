@@ -19,7 +19,6 @@ mod peer_id;
 pub use ballot::Ballot;
 pub use checksum::ChecksumMismatch;
 pub use codec_common::DecodeEntryError;
-pub use codec_v1::EncodeV1Error;
 pub use crc64::crc64;
 pub use endpoint::Endpoint;
 pub use entry::{EntryPeers, EntryType, LogEntry};

@@ -34,7 +34,7 @@ options! {
         /// `host:port::100` (SOFAJRaft: -1).
         election_priority: i32 = -1, OrMinusOne(0..=MAX);
         /// The minimum decrease of the target priority after a failed election (SOFAJRaft: 10).
-        decay_priority_gap: u32 = 10, 0..=MAX, not_yet "the target decreases to the next lower priority of any member";
+        decay_priority_gap: u32 = 10, 0..=MAX, no_effect "the target decreases to the next lower priority of any member";
         /// The duration of the leader lease, relative to the election timeout (percent; SOFAJRaft:
         /// 90).
         leader_lease_time_ratio: u32 = 90, 1..=100,
@@ -62,7 +62,7 @@ options! {
         /// false).
         disable_cli: bool = false, Any;
         /// Enables metrics collection (SOFAJRaft: false).
-        enable_metrics: bool = false, Any, not_yet "metrics are always collected";
+        enable_metrics: bool = false, Any, no_effect "metrics are always collected";
         /// How backpressure works when the proposal queue is full: `non_blocking` rejects the task,
         /// and `blocking` waits for capacity (SOFAJRaft: NonBlocking).
         apply_task_mode: ApplyTaskMode = ApplyTaskMode::NonBlocking, Any;

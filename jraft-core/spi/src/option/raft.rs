@@ -27,7 +27,7 @@ options! {
         max_body_size: u32 = 524_288, 1..=MAX;
         /// The maximum size of a batched log write (bytes; SOFAJRaft: 262144).
         max_append_buffer_size: u32 = 262_144, 1..=MAX,
-            not_yet "each write takes all queued entries, up to 4 MiB";
+            no_effect "each write takes all queued entries, up to 4 MiB";
         /// The maximum random delay added to each election timeout, to avoid split votes. It can be
         /// short, because members support only one candidate at a time (milliseconds; SOFAJRaft:
         /// 1000).
@@ -35,11 +35,11 @@ options! {
         /// The maximum size of the entries held in memory until they are persisted and applied. At
         /// the limit, the node applies backpressure and accepts no new entries. -1 means unlimited,
         /// which lets a slow disk exhaust memory (bytes; SOFAJRaft: -1).
-        max_logs_in_memory_bytes: i64 = 256 << 20, OrMinusOne(1..=i64::MAX);
+        max_logs_in_memory_bytes: i64 = 256 * 1024 * 1024, OrMinusOne(1..=i64::MAX);
         /// The number of heartbeats per election timeout (SOFAJRaft: 10).
         election_heartbeat_factor: u32 = 10, 1..=MAX;
         /// The maximum number of tasks or reads dequeued at a time (tasks; SOFAJRaft: 32).
-        apply_batch: u32 = 32, 1..=MAX, not_yet "all queued tasks are processed in one batch";
+        apply_batch: u32 = 32, 1..=MAX, no_effect "all queued tasks are processed in one batch";
         /// Fsyncs the log before an entry counts as persisted. If disabled, a power failure can
         /// lose acknowledged entries (SOFAJRaft: true).
         sync: bool = true, Any;
@@ -70,10 +70,10 @@ options! {
         /// every new leader (SOFAJRaft: true).
         step_down_when_vote_timedout: bool = true, Any;
         /// The size of a write-ahead log segment file (bytes; not in SOFAJRaft).
-        wal_segment_bytes: u64 = 64 << 20, 8192..=LARGEST_SEGMENT;
+        wal_segment_bytes: u64 = 64 * 1024 * 1024, 8192..=LARGEST_SEGMENT;
         /// Triggers a snapshot when the log has grown by this much since the last one, or by the
         /// size of that snapshot if it is larger; 0 disables the trigger (bytes; not in SOFAJRaft).
-        snapshot_log_bytes: u64 = 256 << 20, 0..=i64::MAX;
+        snapshot_log_bytes: u64 = 256 * 1024 * 1024, 0..=i64::MAX;
         /// Takes a snapshot during graceful shutdown, so that the next start replays fewer entries
         /// (not in SOFAJRaft).
         snapshot_at_shutdown: bool = false, Any;
@@ -91,14 +91,14 @@ options! {
         max_snapshots: u32 = 1, 1..=1000;
         /// How much log compaction retains before the snapshot index, so that a lagging follower
         /// can catch up without a snapshot (bytes; not in SOFAJRaft).
-        log_retention_bytes: u64 = 64 << 20, 0..=i64::MAX;
+        log_retention_bytes: u64 = 64 * 1024 * 1024, 0..=i64::MAX;
         /// The maximum time for which the log before the snapshot index is retained (seconds; not
         /// in SOFAJRaft).
         log_retention_secs: u64 = 3600, 0..=MAX;
         /// The maximum amount of log retained for a follower that is fetching a snapshot or
         /// catching up. A follower that needs more receives another snapshot (bytes; not in
         /// SOFAJRaft).
-        log_retention_for_peer_bytes: u64 = 1 << 30, 0..=i64::MAX;
+        log_retention_for_peer_bytes: u64 = 1024 * 1024 * 1024, 0..=i64::MAX;
     }
 }
 

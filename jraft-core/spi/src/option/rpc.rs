@@ -19,10 +19,10 @@ options! {
         /// Adds a checksum to each outgoing frame. Checksums of incoming frames are always verified
         /// (SOFAJRaft: false).
         enable_rpc_checksum: bool = false, Any,
-            not_yet "outgoing frames use bolt version 1, which has no checksum field";
+            no_effect "outgoing frames use bolt version 1, which has no checksum field";
         /// The maximum size of a frame, sent or received. Receiving a larger one closes the
         /// connection (bytes; not in SOFAJRaft).
-        max_frame_bytes: u32 = 64 << 20, 1024..=MAX;
+        max_frame_bytes: u32 = 64 * 1024 * 1024, 1024..=MAX;
         /// The maximum number of client connections. A further one replaces the one that has been
         /// idle longest. Members and unauthenticated connections do not count (not in SOFAJRaft).
         max_connections: u32 = 1024, 1..=MAX;

@@ -36,7 +36,7 @@ pub(super) struct Rule<L> {
     pub(super) name: &'static str,
     pub(super) limit: L,
     pub(super) because: &'static str,
-    pub(super) not_yet: &'static str,
+    pub(super) no_effect: &'static str,
 }
 
 impl<L> Rule<L> {
@@ -59,8 +59,8 @@ impl<L> Rule<L> {
     }
 
     pub(super) fn without_effect(&self) -> Option<OptionWarning> {
-        let reason = || format!("has no effect: {}", self.not_yet);
-        (!self.not_yet.is_empty()).then(|| OptionWarning::new(self.name, reason()))
+        let reason = || format!("has no effect: {}", self.no_effect);
+        (!self.no_effect.is_empty()).then(|| OptionWarning::new(self.name, reason()))
     }
 
     fn bad<T: OptionValue>(&self, value: &str) -> OptionError
@@ -93,7 +93,7 @@ macro_rules! options {
             $(
                 $(#[doc = $doc:literal])+
                 $name:ident: $type:ty = $default:expr, $limit:expr
-                $(, because $because:literal)? $(, not_yet $not_yet:literal)?;
+                $(, because $because:literal)? $(, no_effect $no_effect:literal)?;
             )+
             $(parts { $($(#[doc = $part_doc:literal])+ $part:ident: $part_type:ty,)+ })?
         }
@@ -102,7 +102,16 @@ macro_rules! options {
         #[non_exhaustive]
         #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
         pub struct $table {
-            $($(#[doc = $doc])+ pub $name: $type,)+
+            $(
+                $(#[doc = $doc])+
+                $(
+                    #[doc = ""]
+                    #[doc = concat!("**Has no effect:** ", $no_effect, ".")]
+                )?
+                #[doc = ""]
+                #[doc = concat!("Default: `", stringify!($default), "`.")]
+                pub $name: $type,
+            )+
             $($($(#[doc = $part_doc])+ pub $part: $part_type,)+)?
         }
 
@@ -125,7 +134,7 @@ macro_rules! options {
             ) -> Option<Result<Option<$crate::option::OptionWarning>, $crate::option::OptionError>> {
                 match name {
                     $(stringify!($name) => {
-                        let rule = options!(@rule $name, $limit, [$($because)?], [$($not_yet)?]);
+                        let rule = options!(@rule $name, $limit, [$($because)?], [$($no_effect)?]);
                         Some(rule.parse::<$type>(text).map(|value| {
                             self.$name = value;
                             rule.without_effect()
@@ -136,7 +145,7 @@ macro_rules! options {
             }
 
             fn check(&self) -> Result<(), $crate::option::OptionError> {
-                $(options!(@rule $name, $limit, [$($because)?], [$($not_yet)?]).check(&self.$name)?;)+
+                $(options!(@rule $name, $limit, [$($because)?], [$($no_effect)?]).check(&self.$name)?;)+
                 Ok(())
             }
 
@@ -153,18 +162,18 @@ macro_rules! options {
             fn list_without_effect(&self, warnings: &mut Vec<$crate::option::OptionWarning>) {
                 let default = Self::default();
                 $(if self.$name != default.$name {
-                    let rule = options!(@rule $name, $limit, [$($because)?], [$($not_yet)?]);
+                    let rule = options!(@rule $name, $limit, [$($because)?], [$($no_effect)?]);
                     warnings.extend(rule.without_effect());
                 })+
             }
         }
     };
-    (@rule $name:ident, $limit:expr, [$($because:literal)?], [$($not_yet:literal)?]) => {
+    (@rule $name:ident, $limit:expr, [$($because:literal)?], [$($no_effect:literal)?]) => {
         $crate::option::table::Rule {
             name: stringify!($name),
             limit: $limit,
             because: concat!($($because)?),
-            not_yet: concat!($($not_yet)?),
+            no_effect: concat!($($no_effect)?),
         }
     };
 }

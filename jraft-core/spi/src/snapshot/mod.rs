@@ -4,6 +4,7 @@
 //! published atomically as [`SnapshotFiles`]. These correspond to SOFAJRaft's `SnapshotStorage`,
 //! `SnapshotWriter` and `SnapshotReader`.
 
+mod error;
 mod names;
 mod table;
 mod uri;
@@ -12,6 +13,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+pub use error::InvalidSnapshot;
 pub use names::{MAX_FILES, MAX_NAME_BYTES, TABLE_NAME, check_names};
 pub use table::{
     FileChecksum, MAX_META_BYTES, SnapshotFile, SnapshotTable, read_snapshot_meta, sha256,
@@ -173,7 +175,7 @@ pub trait SnapshotFiles: Send + Sync + 'static {
     fn read_chunks(
         &self,
         name: &str,
-        take: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+        consume: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut at = 0;
         let mut buffer = vec![0; 128 << 10];
@@ -182,7 +184,7 @@ pub trait SnapshotFiles: Send + Sync + 'static {
             if read == 0 {
                 return Ok(());
             }
-            take(&buffer[..read])?;
+            consume(&buffer[..read])?;
             at += read as u64;
         }
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use super::InvalidSnapshot;
+
 /// The file name of the snapshot table, on disk and in GetFile requests.
 pub const TABLE_NAME: &str = "__raft_snapshot_meta";
 
@@ -9,7 +11,7 @@ pub const TABLE_NAME: &str = "__raft_snapshot_meta";
 pub const MAX_FILES: usize = 65_536;
 
 /// The maximum length of a path component on common file systems, in bytes.
-const MAX_PART: usize = 255;
+const MAX_COMPONENT_BYTES: usize = 255;
 /// The maximum length of a file name including its directories, in bytes.
 pub const MAX_NAME_BYTES: usize = 1024;
 
@@ -20,21 +22,21 @@ pub const MAX_NAME_BYTES: usize = 1024;
 /// - [`InvalidSnapshot::FileName`] if a name is too long, reserved or repeated, could escape the
 ///   snapshot directory, or is also a directory of another file.
 /// - [`InvalidSnapshot::TooManyFiles`] if there are more than [`MAX_FILES`].
-pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), String> {
+pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), InvalidSnapshot> {
     let mut known = BTreeSet::new();
     for name in names {
-        check_name(name).map_err(|reason| format!("the file name {}: {reason}", shown(name)))?;
+        check_name(name).map_err(|reason| invalid_name(name, reason))?;
         if !known.insert(name) {
-            return Err(format!("the file name {} is there twice", shown(name)));
+            return Err(invalid_name(name, "listed twice"));
         }
         if known.len() > MAX_FILES {
-            return Err(format!("it has more than {MAX_FILES} files"));
+            return Err(InvalidSnapshot::TooManyFiles(MAX_FILES));
         }
     }
     for name in &known {
-        let above = name.match_indices('/').map(|(at, _)| &name[..at]);
-        if let Some(file) = above.into_iter().find(|dir| known.contains(dir)) {
-            return Err(format!("{} is a file and a directory", shown(file)));
+        let parents = name.match_indices('/').map(|(at, _)| &name[..at]);
+        if let Some(file) = parents.into_iter().find(|dir| known.contains(dir)) {
+            return Err(invalid_name(file, "is both a file and a directory"));
         }
     }
     Ok(())
@@ -52,18 +54,19 @@ fn check_name(name: &str) -> Result<(), &'static str> {
     }
     for part in name.split('/') {
         match part {
-            "" => return Err("a part of it is empty, or it begins with a slash"),
-            "." | ".." => return Err("it leaves the directory of the snapshot"),
-            _ if part.len() > MAX_PART => return Err("has a component that is too long"),
+            "" => return Err("is absolute or has an empty component"),
+            "." | ".." => return Err("has a . or .. component"),
+            _ if part.len() > MAX_COMPONENT_BYTES => {
+                return Err("has a component that is too long");
+            }
             _ => {}
         }
     }
     Ok(())
 }
 
-fn shown(name: &str) -> String {
-    let short: String = name.chars().take(80).collect();
-    format!("{short:?}")
+fn invalid_name(name: &str, reason: &'static str) -> InvalidSnapshot {
+    InvalidSnapshot::FileName { name: name.chars().take(80).collect(), reason }
 }
 
 #[cfg(test)]
@@ -71,7 +74,7 @@ mod tests {
     use super::*;
 
     fn check(names: &[&str]) -> Result<(), String> {
-        check_names(names.iter().copied())
+        check_names(names.iter().copied()).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
+use super::InvalidSnapshot;
 use super::names::{MAX_FILES, check_names};
 use crate::conf::{Configuration, ConfigurationEntry};
 use crate::entity::{LogId, LogIndex, PeerId, Term};
@@ -52,10 +53,10 @@ impl SnapshotTable {
     /// - [`InvalidSnapshot::Meta`] if the last entry or the configuration is invalid.
     /// - [`InvalidSnapshot::FileName`] or [`InvalidSnapshot::TooManyFiles`] if [`check_names`]
     ///   rejects the files.
-    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
         check_size(bytes)?;
-        let table = pb::LocalSnapshotPbMeta::decode(bytes).map_err(|error| error.to_string())?;
-        let last = table.meta.ok_or("it does not name its last entry")?;
+        let table = pb::LocalSnapshotPbMeta::decode(bytes).map_err(malformed)?;
+        let last = table.meta.ok_or_else(|| malformed("missing snapshot meta"))?;
         let last = read_snapshot_meta(&last)?;
         let files: Vec<_> =
             table.files.into_iter().map(SnapshotFile::read).collect::<Result<_, _>>()?;
@@ -90,13 +91,13 @@ impl SnapshotFile {
         pb::local_snapshot_pb_meta::File { name: Some(self.name.clone()), meta: Some(meta) }
     }
 
-    fn read(file: pb::local_snapshot_pb_meta::File) -> Result<Self, String> {
-        let name = file.name.ok_or("a file has no name")?;
+    fn read(file: pb::local_snapshot_pb_meta::File) -> Result<Self, InvalidSnapshot> {
+        let name = file.name.ok_or_else(|| malformed("a file has no name"))?;
         let meta = file.meta.unwrap_or_default();
         let content = match meta.size.zip(meta.crc32) {
             Some((size, crc)) => {
                 let size = u64::try_from(size)
-                    .map_err(|_| format!("the file {name:?} has {size} bytes"))?;
+                    .map_err(|_| malformed(format!("file {name:?} has negative size {size}")))?;
                 Some((size, crc))
             }
             None => None,
@@ -107,11 +108,14 @@ impl SnapshotFile {
     }
 }
 
+fn malformed(reason: impl std::fmt::Display) -> InvalidSnapshot {
+    InvalidSnapshot::Malformed(reason.to_string())
+}
+
 /// Bounds memory use before decoding: an empty file takes two bytes in the message, but about a
 /// hundred in memory.
-fn check_size(mut rest: &[u8]) -> Result<(), String> {
-    let varint =
-        |rest: &mut &[u8]| prost::decode_length_delimiter(rest).map_err(|error| error.to_string());
+fn check_size(mut rest: &[u8]) -> Result<(), InvalidSnapshot> {
+    let varint = |rest: &mut &[u8]| prost::decode_length_delimiter(rest).map_err(malformed);
     let mut files = 0;
     let mut meta = 0;
     while !rest.is_empty() {
@@ -123,12 +127,18 @@ fn check_size(mut rest: &[u8]) -> Result<(), String> {
             _ if key % 8 == VARINT => continue,
             _ => {}
         }
-        rest = rest.get(len..).ok_or("a part of it is longer than all of it")?;
+        rest = rest.get(len..).ok_or_else(|| malformed("a field is truncated"))?;
     }
     if files > MAX_FILES {
-        return Err(format!("it has more than {MAX_FILES} files"));
+        return Err(InvalidSnapshot::TooManyFiles(MAX_FILES));
     }
-    if meta > MAX_META_BYTES { Err(format!("{meta} bytes name its members")) } else { Ok(()) }
+    if meta > MAX_META_BYTES {
+        Err(InvalidSnapshot::Meta(format!(
+            "meta of {meta} bytes exceeds the limit of {MAX_META_BYTES}"
+        )))
+    } else {
+        Ok(())
+    }
 }
 
 /// Converts to a `SnapshotMeta` message, as used in tables and InstallSnapshot requests.
@@ -152,27 +162,31 @@ pub fn snapshot_meta(last: &ConfigurationEntry) -> pb::SnapshotMeta {
 ///
 /// Returns [`InvalidSnapshot::Meta`] if the last entry or the configuration is invalid.
 #[doc(hidden)]
-pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry, String> {
-    let number = |value: Option<i64>, what: &str| {
+pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry, InvalidSnapshot> {
+    let number = |value: Option<i64>, field: &str| {
         let value =
-            value.ok_or_else(|| format!("it does not name the {what} of its last entry"))?;
-        u64::try_from(value).map_err(|_| format!("the {what} of its last entry is {value}"))
+            value.ok_or_else(|| InvalidSnapshot::Meta(format!("missing last included {field}")))?;
+        u64::try_from(value)
+            .map_err(|_| InvalidSnapshot::Meta(format!("negative last included {field} {value}")))
     };
     let index = LogIndex(number(meta.last_included_index, "index")?);
     let term = Term(number(meta.last_included_term, "term")?);
     if index == LogIndex::ZERO || index.0 >= i64::MAX as u64 || term > Term::MAX {
-        return Err(format!("its last entry cannot be {index} of term {term}"));
+        let reason = format!("last included index {index} or term {term} is out of range");
+        return Err(InvalidSnapshot::Meta(reason));
     }
     let lists = [&meta.peers, &meta.old_peers, &meta.learners, &meta.old_learners];
     if lists.into_iter().map(Vec::len).sum::<usize>() > MAX_MEMBERS {
-        return Err(format!("it has more than {MAX_MEMBERS} members"));
+        return Err(InvalidSnapshot::Meta(format!("more than {MAX_MEMBERS} members")));
     }
     let conf = |voters: &[String], learners: &[String]| {
         let peers = |texts: &[String]| {
             let peers = texts.iter().map(|text| text.parse::<PeerId>());
-            peers.collect::<Result<Vec<_>, _>>().map_err(|error| format!("a member: {error}"))
+            peers
+                .collect::<Result<Vec<_>, _>>()
+                .map_err(|error| InvalidSnapshot::Meta(format!("invalid member: {error}")))
         };
-        Ok::<_, String>(Configuration::new(peers(voters)?, peers(learners)?))
+        Ok::<_, InvalidSnapshot>(Configuration::new(peers(voters)?, peers(learners)?))
     };
     let mut last = ConfigurationEntry::new(
         LogId::new(index, term),
@@ -180,7 +194,11 @@ pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry,
         conf(&meta.old_peers, &meta.old_learners)?,
     );
     last.set_incarnations(&meta.incarnations);
-    if last.is_valid() { Ok(last) } else { Err("its members make no group".to_owned()) }
+    if last.is_valid() {
+        Ok(last)
+    } else {
+        Err(InvalidSnapshot::Meta("invalid configuration".to_owned()))
+    }
 }
 
 /// The protobuf keys of `LocalSnapshotPbMeta.meta` and `.files`, and the varint wire type.
@@ -280,21 +298,21 @@ mod tests {
 
     #[test]
     fn a_table_that_makes_no_sense_is_refused() {
-        let refused = |change: &dyn Fn(&mut pb::LocalSnapshotPbMeta)| {
+        let rejected = |change: &dyn Fn(&mut pb::LocalSnapshotPbMeta)| {
             let mut message = pb::LocalSnapshotPbMeta::decode(&*table().encode()).unwrap();
             change(&mut message);
             SnapshotTable::decode(&message.encode_to_vec()).expect_err("the table is invalid")
         };
-        refused(&|table| table.meta = None);
-        refused(&|table| table.meta.as_mut().unwrap().last_included_index = Some(0));
-        refused(&|table| table.meta.as_mut().unwrap().last_included_index = Some(i64::MAX));
-        refused(&|table| table.meta.as_mut().unwrap().last_included_term = Some(-1));
-        refused(&|table| table.meta.as_mut().unwrap().peers.clear());
-        refused(&|table| table.meta.as_mut().unwrap().peers[0] = "no peer".into());
-        refused(&|table| table.meta.as_mut().unwrap().learners = vec!["a:1".into(); 5000]);
-        refused(&|table| table.files[0].name = Some("../data".into()));
-        refused(&|table| table.files.push(table.files[0].clone()));
-        refused(&|table| {
+        rejected(&|table| table.meta = None);
+        rejected(&|table| table.meta.as_mut().unwrap().last_included_index = Some(0));
+        rejected(&|table| table.meta.as_mut().unwrap().last_included_index = Some(i64::MAX));
+        rejected(&|table| table.meta.as_mut().unwrap().last_included_term = Some(-1));
+        rejected(&|table| table.meta.as_mut().unwrap().peers.clear());
+        rejected(&|table| table.meta.as_mut().unwrap().peers[0] = "no peer".into());
+        rejected(&|table| table.meta.as_mut().unwrap().learners = vec!["a:1".into(); 5000]);
+        rejected(&|table| table.files[0].name = Some("../data".into()));
+        rejected(&|table| table.files.push(table.files[0].clone()));
+        rejected(&|table| {
             let meta = table.files[0].meta.as_mut().unwrap();
             (meta.size, meta.crc32) = (Some(-1), Some(0));
         });
@@ -303,13 +321,13 @@ mod tests {
 
     #[test]
     fn a_table_that_would_fill_the_memory_is_refused_before_it_is_decoded() {
-        let refused = |bytes: &[u8]| SnapshotTable::decode(bytes).unwrap_err();
+        let rejected = |bytes: &[u8]| SnapshotTable::decode(bytes).unwrap_err().to_string();
         let files = [0x12, 0].repeat(MAX_FILES + 1);
-        assert_eq!(refused(&files), "more than 65536 files");
-        assert_eq!(refused(&files[2..]), "missing snapshot meta");
+        assert_eq!(rejected(&files), "more than 65536 files");
+        assert_eq!(rejected(&files[2..]), "missing snapshot meta");
         let meta = [&[0x0a, 0xff, 0x7f][..], &[0x1a, 0].repeat(0x3fff / 2), &[0]].concat();
-        assert!(refused(&meta.repeat(65)).ends_with("exceeds the limit of 1048576"));
-        assert_eq!(refused(&[0x0a, 5, 0]), "a field is truncated");
+        assert!(rejected(&meta.repeat(65)).ends_with("exceeds the limit of 1048576"));
+        assert_eq!(rejected(&[0x0a, 5, 0]), "a field is truncated");
         let mut longer = table().encode();
         longer.extend([0x18, 0x96, 0x01, 0x22, 1, 0]);
         assert_eq!(SnapshotTable::decode(&longer), Ok(table()), "unknown fields are ignored");

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::entity::Endpoint;
+use crate::entity::{Endpoint, ParseError};
 
 /// The location of an open snapshot on another node: `remote://host:port/reader_id`.
 ///
@@ -25,23 +25,17 @@ impl fmt::Display for SnapshotUri {
 }
 
 impl FromStr for SnapshotUri {
-    type Err = String;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let refuse = |reason: &str| {
-            let shown: String = text.chars().take(80).collect();
-            format!("{shown:?} is no address of a snapshot: {reason}")
-        };
-        let rest =
-            text.strip_prefix(SCHEME).ok_or_else(|| refuse("it does not begin with remote://"))?;
-        let (at, id) = rest.split_once('/').ok_or_else(|| refuse("it has no reader id"))?;
-        let at =
-            at.parse().map_err(|error: crate::entity::ParseError| refuse(&error.to_string()))?;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let invalid = |reason: &str| ParseError::new("snapshot uri", text, reason.to_owned());
+        let rest = text.strip_prefix(SCHEME).ok_or_else(|| invalid("must start with remote://"))?;
+        let (endpoint, id) = rest.split_once('/').ok_or_else(|| invalid("no reader id"))?;
+        let endpoint = endpoint.parse().map_err(|error: ParseError| invalid(&error.to_string()))?;
         let id = id.parse().ok().filter(|id| *id >= 0);
-        Ok(Self {
-            endpoint: at,
-            reader_id: id.ok_or_else(|| refuse("its reader id is no number"))?,
-        })
+        let reader_id =
+            id.ok_or_else(|| invalid("the reader id must be a non-negative integer"))?;
+        Ok(Self { endpoint, reader_id })
     }
 }
 

@@ -146,5 +146,5 @@ impl Disk {
 
 /// A vote that is on a disk.
 pub(super) fn voted(term: u64, whom: Option<&PeerId>) -> RaftMeta {
-    RaftMeta { term: Term(term), voted_for: whom.cloned(), ..RaftMeta::default() }
+    RaftMeta::new(Term(term), whom.cloned())
 }

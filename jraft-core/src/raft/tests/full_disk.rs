@@ -9,7 +9,7 @@ use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::ids::WriteId;
 
-const WHY: &str = "there is no room left for /data/log: free some space there";
+const WHY: &str = "no space left for /data/log: free some disk space";
 
 /// The newest change of the log found no room.
 fn fill(group: &mut Group, i: usize) -> WriteId {

@@ -60,7 +60,7 @@ impl Lone {
         let mut options = NodeOptions::default();
         options.raft.log_retention_bytes = 0;
         change(&mut options);
-        let meta = RaftMeta { term: Term(3), voted_for: None, ..RaftMeta::default() };
+        let meta = RaftMeta::new(Term(3), None);
         let snapshot = OpenedSnapshot { possible: true, last, installed, ..Default::default() };
         Self::open(meta, recovered, snapshot, options)
     }

@@ -68,7 +68,7 @@ impl Session<'_> {
         let asked = self.ask(TABLE_NAME, 0, count);
         let bytes = self.answer(asked, TABLE_NAME, 0, count).await?.data;
         let wrong = |why: String| self.failed(&format!("the table of the snapshot: {why}"));
-        let table = SnapshotTable::decode(&bytes).map_err(wrong)?;
+        let table = SnapshotTable::decode(&bytes).map_err(|error| wrong(error.to_string()))?;
         if table.last.id != last.id {
             return Err(wrong(format!("it ends at {}, not at {}", table.last.id, last.id)));
         }

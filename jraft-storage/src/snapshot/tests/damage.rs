@@ -35,7 +35,7 @@ const ALL: &[(&str, Damage)] = &[
         disk.open(&dir.join("__raft_snapshot_meta")).unwrap().set_len(1 << 31).unwrap();
     }),
     ("meta: it is the table of a snapshot of entry 7", |disk, dir| put_table(disk, dir, &table(7))),
-    ("\"../x\": it leaves the directory", |disk, dir| {
+    ("\"../x\": has a . or .. component", |disk, dir| {
         let mut bad = table(20);
         bad.files[0].name = "../x".into();
         put_table(disk, dir, &bad);

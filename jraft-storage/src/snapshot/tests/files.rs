@@ -109,7 +109,7 @@ fn a_draft_is_not_sealed_with_less_than_its_table_says() {
     let mut nameless = table(20);
     nameless.files[0].name = "../data".into();
     let error = storage.create().unwrap().seal(&nameless).unwrap_err().to_string();
-    assert!(error.contains("\"../data\": it leaves the directory"), "{error}");
+    assert!(error.contains("\"../data\": has a . or .. component"), "{error}");
 }
 
 /// After a failed sync another one can succeed, although bytes were lost.

@@ -297,7 +297,7 @@ fn damage_names_file_offset_group_index_and_what_to_do() {
     };
     assert_eq!((file, *offset), (&segment(1), 4096));
     assert_eq!((group.as_str(), index.0), ("", 0), "nothing is known before the first group");
-    assert!(error.to_string().contains(" is damaged at byte 4096: "), "{error}");
+    assert!(error.to_string().contains(" is corrupt at byte 4096: "), "{error}");
     let (disk, _, _) = crashed_log();
     let second = {
         let bytes = disk.bytes(&segment(1));
@@ -310,7 +310,7 @@ fn damage_names_file_offset_group_index_and_what_to_do() {
     let StorageError::Corrupt { offset, group, index, .. } = error else { panic!("{text}") };
     assert_eq!((offset, group.as_str(), index.0), (second as u64, "g", 4));
     assert!(
-        text.contains(&format!(" is damaged at byte {second} in group g at entry 4: ")),
+        text.contains(&format!(" is corrupt at byte {second} in group g at entry 4: ")),
         "{text}"
     );
     assert!(text.contains("move its data directory away"), "{text}");

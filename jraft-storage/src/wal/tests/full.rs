@@ -29,7 +29,7 @@ fn a_full_disk_stops_nothing_before_the_segment_is_full_and_the_log_goes_on_when
     let error = fill_up(&mut log, &mut written);
     assert!(error.is_full(), "{error}");
     let text = error.to_string();
-    assert!(text.contains("no room left for /data/log") && text.contains("free some"), "{text}");
+    assert!(text.contains("no space left for /data/log") && text.contains("free some"), "{text}");
     assert!(text.contains(&format!("the next file of the log takes {SMALL} bytes")), "{text}");
     assert_eq!(written.len(), 12, "as many as a segment takes");
     let left: u64 = disk.files().iter().map(|(_, length)| length).sum();

@@ -115,11 +115,7 @@ fn a_snapshot_holds_what_comes_before_its_end() {
 #[test]
 fn votes_stay_known_when_a_newer_term_takes_their_place() {
     let (mut record, disk) = record();
-    let meta = |term, vote: Option<usize>| RaftMeta {
-        term: Term(term),
-        voted_for: vote.map(peer),
-        ..RaftMeta::default()
-    };
+    let meta = |term, vote: Option<usize>| RaftMeta::new(Term(term), vote.map(peer));
     record.meta_saving(&meta(3, Some(1)));
     assert!(!record.was_durable(Term(3), &peer(1)));
     record.meta_saved(1, &Ok(()));

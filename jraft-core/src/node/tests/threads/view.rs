@@ -17,7 +17,7 @@ use crate::sync::tests::support::{Call, at_once, explore};
 
 fn state(term: u64) -> NodeState {
     let opened = Opened {
-        meta: RaftMeta { term: Term(term), voted_for: None, ..RaftMeta::default() },
+        meta: RaftMeta::new(Term(term), None),
         recovered: Recovered::empty(),
         initial_conf: Default::default(),
         snapshot: Default::default(),

@@ -93,7 +93,8 @@ impl NodeState {
         if !self.is_conf_settled() {
             return Err(Reason::ChangesMembers(None));
         }
-        let new = change.apply(&self.conf.conf).map_err(Reason::BadChange)?;
+        let new =
+            change.apply(&self.conf.conf).map_err(|error| Reason::BadChange(error.to_string()))?;
         match self.conf.conf.peers().iter().find(|peer| new.is_learner(peer)) {
             Some(peer) => Err(Reason::BadChange(format!("{peer} votes: remove it, then add it"))),
             None => Ok(new),

@@ -46,15 +46,12 @@ impl NodeState {
         }
         let is_directory = self.incarnation == self.directory;
         let incarnation = if is_directory { 0 } else { self.incarnation };
-        let meta = RaftMeta {
-            term: self.term,
-            voted_for: self.voted_for.clone(),
-            longest_lease_ms: self.longest_lease_ms,
-            cluster_id: self.cluster_id,
-            forced_conf: self.reset.clone(),
-            incarnation,
-            divergence: self.divergence.clone(),
-        };
+        let mut meta = RaftMeta::new(self.term, self.voted_for.clone());
+        meta.longest_lease_ms = self.longest_lease_ms;
+        meta.cluster_id = self.cluster_id;
+        meta.forced_conf = self.reset.clone();
+        meta.incarnation = incarnation;
+        meta.divergence = self.divergence.clone();
         self.disk.writes(ticket, step.now);
         step.push(Effect::Write { write: Write::Meta(meta), ticket });
     }

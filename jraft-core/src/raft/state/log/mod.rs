@@ -3,6 +3,7 @@
 //! The in-memory part of the reference's `LogManagerImpl`: terms (`TermIndex`), entries (`LogBuffer`), configurations.
 
 mod buffer;
+mod configurations;
 mod retention;
 mod terms;
 
@@ -10,11 +11,12 @@ use std::collections::VecDeque;
 
 use jraft_spi::message::EntryBatch;
 use jraft_spi::storage::Recovered;
-use jraft_spi::{ConfigurationEntry, ConfigurationManager, LogId, LogIndex, Term};
+use jraft_spi::{ConfigurationEntry, LogId, LogIndex, Term};
 
 use super::ids::WriteId;
 use buffer::LogBuffer;
 pub(crate) use buffer::{BatchLimit, EntrySlice, Filling};
+use configurations::ConfigurationManager;
 pub(crate) use retention::{Retention, Tail};
 use terms::TermIndex;
 

@@ -396,7 +396,7 @@ fn a_full_disk_does_not_hold_up_a_shutdown() {
 
 /// Term and vote of the term `ticket`.
 pub(super) fn save_of(slot: u64, ticket: u64) -> Command {
-    let meta = RaftMeta { term: Term(ticket), voted_for: None, ..RaftMeta::default() };
+    let meta = RaftMeta::new(Term(ticket), None);
     Command::Write { slot, writes: vec![(Write::Meta(meta), WriteId(ticket))] }
 }
 

@@ -2,27 +2,21 @@
 
 use std::collections::VecDeque;
 
-use super::ConfigurationEntry;
-use crate::entity::LogIndex;
+use jraft_spi::{ConfigurationEntry, LogIndex};
 
 /// Finds the configuration in effect at any index since the last snapshot.
 #[derive(Debug, Clone, Default)]
-pub struct ConfigurationManager {
+pub(crate) struct ConfigurationManager {
     /// The configuration entries of the log, in strictly ascending index order.
     entries: VecDeque<ConfigurationEntry>,
     snapshot: ConfigurationEntry,
 }
 
 impl ConfigurationManager {
-    /// Creates a manager with an empty configuration at index 0.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// Adds the configuration of a newly appended entry. Returns `false`, and adds nothing, unless
     /// its index is above that of every known entry.
     #[must_use = "a rejected configuration means that the log is inconsistent"]
-    pub fn add(&mut self, mut entry: ConfigurationEntry) -> bool {
+    pub(crate) fn add(&mut self, mut entry: ConfigurationEntry) -> bool {
         entry.inherit_missing(self.last());
         let newest = self.entries.back().is_none_or(|last| last.id.index < entry.id.index);
         if newest {
@@ -32,35 +26,30 @@ impl ConfigurationManager {
     }
 
     /// Removes the configurations before `first_kept`.
-    pub fn truncate_prefix(&mut self, first_kept: LogIndex) {
-        let gone = self.entries.partition_point(|entry| entry.id.index < first_kept);
-        self.entries.drain(..gone);
+    pub(crate) fn truncate_prefix(&mut self, first_kept: LogIndex) {
+        let removed = self.entries.partition_point(|entry| entry.id.index < first_kept);
+        self.entries.drain(..removed);
     }
 
     /// Removes the configurations after `last_kept`.
-    pub fn truncate_suffix(&mut self, last_kept: LogIndex) {
+    pub(crate) fn truncate_suffix(&mut self, last_kept: LogIndex) {
         let kept = self.entries.partition_point(|entry| entry.id.index <= last_kept);
         self.entries.truncate(kept);
     }
 
     /// Sets the configuration of the latest snapshot. `entry.id` is the snapshot's last entry.
-    pub fn set_snapshot(&mut self, entry: ConfigurationEntry) {
+    pub(crate) fn set_snapshot(&mut self, entry: ConfigurationEntry) {
         self.snapshot = entry;
     }
 
-    /// Returns the configuration of the latest snapshot.
-    pub fn snapshot(&self) -> &ConfigurationEntry {
-        &self.snapshot
-    }
-
     /// Returns the latest configuration in the log, or the snapshot's if the log has none.
-    pub fn last(&self) -> &ConfigurationEntry {
+    pub(crate) fn last(&self) -> &ConfigurationEntry {
         self.entries.back().unwrap_or(&self.snapshot)
     }
 
     /// Returns the latest configuration at or before `index`, or the snapshot's if the log has
     /// none.
-    pub fn get(&self, index: LogIndex) -> &ConfigurationEntry {
+    pub(crate) fn get(&self, index: LogIndex) -> &ConfigurationEntry {
         match self.newest(index) {
             Some(newest) => &self.entries[newest],
             None => &self.snapshot,
@@ -68,9 +57,9 @@ impl ConfigurationManager {
     }
 
     /// Returns the configuration in effect at `index`, followed by all later ones.
-    pub fn since(&self, index: LogIndex) -> impl Iterator<Item = &ConfigurationEntry> {
-        let behind = self.newest(index).map_or(0, |newest| newest + 1);
-        std::iter::once(self.get(index)).chain(self.entries.range(behind..))
+    pub(crate) fn since(&self, index: LogIndex) -> impl Iterator<Item = &ConfigurationEntry> {
+        let next = self.newest(index).map_or(0, |newest| newest + 1);
+        std::iter::once(self.get(index)).chain(self.entries.range(next..))
     }
 
     /// Returns the position in `entries` of the latest configuration at or before `index`.
@@ -82,8 +71,7 @@ impl ConfigurationManager {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conf::Configuration;
-    use crate::entity::{LogId, Term};
+    use jraft_spi::{Configuration, LogId, Term};
 
     fn at(index: u64) -> ConfigurationEntry {
         let conf = format!("a:{index}").parse().unwrap();
@@ -92,7 +80,7 @@ mod tests {
     }
 
     fn with(indices: &[u64]) -> ConfigurationManager {
-        let mut manager = ConfigurationManager::new();
+        let mut manager = ConfigurationManager::default();
         for index in indices {
             assert!(manager.add(at(*index)));
         }
@@ -113,7 +101,7 @@ mod tests {
         let since = |index| manager.since(LogIndex(index)).map(|conf| conf.id.index.0);
         assert_eq!(since(9).collect::<Vec<_>>(), [5, 10, 20, 30]);
         assert_eq!(since(25).collect::<Vec<_>>(), [20, 30]);
-        assert_eq!(manager.snapshot(), &at(5));
+        assert_eq!(manager.snapshot, at(5));
         assert_eq!(manager.last(), &at(30));
     }
 
@@ -133,7 +121,7 @@ mod tests {
             ConfigurationEntry::new(id, conf.parse().unwrap(), Configuration::default())
         };
         let (a, b) = ("a:1".parse().unwrap(), "b:1".parse().unwrap());
-        let (mut manager, mut first) = (ConfigurationManager::new(), entry(1, "a:1,b:1"));
+        let (mut manager, mut first) = (ConfigurationManager::default(), entry(1, "a:1,b:1"));
         first.record_incarnation(&a, 1);
         first.record_incarnation(&b, 2);
         assert!(manager.add(first) && manager.add(entry(2, "a:1")));

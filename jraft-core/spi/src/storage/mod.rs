@@ -5,15 +5,17 @@
 //! The methods may block. Durability is reported separately, through a [`Durable`] callback, so
 //! that one fsync can cover many writes.
 
+mod meta;
+
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::conf::{ClusterId, Configuration, ConfigurationEntry};
-use crate::entity::{
-    DecodeEntryError, EntryType, GroupId, LogEntry, LogId, LogIndex, PeerId, Term,
-};
+use crate::conf::ConfigurationEntry;
+use crate::entity::{DecodeEntryError, EntryType, GroupId, LogEntry, LogId, LogIndex, Term};
+
+pub use meta::{DecodeMetaError, ForcedConfiguration, LogDivergence, RaftMeta};
 
 /// Recovery instructions for a member that lost entries or votes. Appended to error messages.
 pub const DATA_LOSS_REMEDY: &str = "move its data directory away, and start it with an empty one: the leader \
@@ -55,7 +57,7 @@ pub enum StorageError {
         appended: usize,
     },
     /// The data on disk differs from what was written.
-    #[error("{} is corrupt{}: {reason}; {DATA_LOSS_REMEDY}", file.display(), place(*offset, group, *index))]
+    #[error("{} is corrupt{}: {reason}; {DATA_LOSS_REMEDY}", file.display(), location(*offset, group, *index))]
     Corrupt {
         /// The corrupt file.
         file: PathBuf,
@@ -82,7 +84,7 @@ pub enum StorageError {
 }
 
 /// Formats the known parts of a corruption's location.
-fn place(offset: u64, group: &str, index: LogIndex) -> String {
+fn location(offset: u64, group: &str, index: LogIndex) -> String {
     let byte = (offset > 0).then(|| format!("at byte {offset}"));
     let group = (!group.is_empty()).then(|| format!("in group {group}"));
     let entry = (index > LogIndex::ZERO).then(|| format!("at entry {index}"));
@@ -104,6 +106,12 @@ impl StorageError {
 impl From<io::Error> for StorageError {
     fn from(source: io::Error) -> Self {
         Self::io("access the storage", source)
+    }
+}
+
+impl From<DecodeMetaError> for StorageError {
+    fn from(error: DecodeMetaError) -> Self {
+        Self::Other(format!("cannot decode the Raft metadata: {error}"))
     }
 }
 
@@ -427,44 +435,6 @@ impl Recovered {
         }
         Ok(found)
     }
-}
-
-/// What a node must never forget: its term, and its vote in that term.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RaftMeta {
-    /// The current term.
-    pub term: Term,
-    /// The vote in this term.
-    pub voted_for: Option<PeerId>,
-    /// The longest lease that this node has ever granted to a leader, in milliseconds. After a start it may still be bound by one.
-    pub longest_lease_ms: u64,
-    /// Which group this node belongs to, as far as that is committed.
-    pub cluster_id: ClusterId,
-    /// Members that an operator has named by hand, and that are not in the log yet.
-    pub forced_conf: Option<ForcedConfiguration>,
-    /// The incarnation of this node, if it is not the number of its data directory, which was an old copy; otherwise 0.
-    pub incarnation: u64,
-    /// This group has two histories. Then the node takes no part, so that the log of the other side does not replace its own.
-    pub divergence: Option<LogDivergence>,
-}
-
-/// A leader had another entry where this node had a committed one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogDivergence {
-    /// The leader.
-    pub leader: PeerId,
-    /// The index of the entry.
-    pub index: LogIndex,
-}
-
-/// An operator has said who the members are, since most of the old ones are lost.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ForcedConfiguration {
-    /// The new members.
-    pub members: Configuration,
-    /// They take the place of all configurations up to this term. A leader of a later one writes its own. An index would not do: what a
-    /// snapshot holds stands at the index of its end.
-    pub up_to_term: Term,
 }
 
 /// Stores a node's [`RaftMeta`]. The log worker calls it, and its methods may block.

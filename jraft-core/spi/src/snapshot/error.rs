@@ -1,0 +1,24 @@
+//! The error for invalid snapshot tables and file names.
+
+/// The reason why a snapshot's table, metadata or file names are invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidSnapshot {
+    /// The table is not a valid protobuf message, or one of its fields is missing or invalid.
+    #[error("{0}")]
+    Malformed(String),
+    /// The last entry or the configuration is invalid.
+    #[error("{0}")]
+    Meta(String),
+    /// A file name is not allowed.
+    #[error("file name {name:?}: {reason}")]
+    FileName {
+        /// The name, truncated to 80 characters.
+        name: String,
+        /// The rule that it violates.
+        reason: &'static str,
+    },
+    /// The snapshot has too many files. Holds the limit.
+    #[error("more than {0} files")]
+    TooManyFiles(usize),
+}

@@ -1,0 +1,221 @@
+//! A node's persistent metadata, and its encoding as SOFAJRaft's `StablePBMeta` message.
+
+use prost::Message;
+
+use crate::conf::{ClusterId, Configuration};
+use crate::entity::{LogIndex, ParseError, PeerId, Term};
+use crate::pb;
+
+/// The state that a node persists outside its log: its term and vote, and the other values that
+/// Raft's safety depends on after a restart.
+///
+/// A [`RaftMetaStorage`](super::RaftMetaStorage) must preserve every field, including those that
+/// later versions add. Store the bytes of [`encode`](Self::encode) instead of individual fields.
+///
+/// # Examples
+///
+/// ```
+/// use jraft_spi::{Term, storage::RaftMeta};
+///
+/// let meta = RaftMeta::new(Term(3), Some("10.0.0.1:8081".parse()?));
+/// assert_eq!(RaftMeta::decode(&meta.encode())?, meta);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RaftMeta {
+    /// The current term.
+    pub term: Term,
+    /// The candidate that this node voted for in the current term.
+    pub voted_for: Option<PeerId>,
+    /// The longest leader lease that this node may still have to honour, in milliseconds. After a
+    /// restart it neither votes nor campaigns until such a lease would have expired.
+    pub longest_lease_ms: u64,
+    /// The committed cluster ID.
+    pub cluster_id: ClusterId,
+    /// A configuration that an operator has forced, and that is not in the log yet.
+    pub forced_conf: Option<ForcedConfiguration>,
+    /// The node's incarnation, if it was renewed because the data directory was a stale copy.
+    /// Otherwise 0, and the log's incarnation applies.
+    pub incarnation: u64,
+    /// A detected log divergence. While it is set, the node does not participate in the group, so
+    /// that the other history cannot overwrite its log.
+    pub divergence: Option<LogDivergence>,
+}
+
+/// Records that a leader sent an entry that conflicts with one this node has committed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogDivergence {
+    /// The leader that sent the conflicting entry.
+    pub leader: PeerId,
+    /// The index of the conflict.
+    pub index: LogIndex,
+}
+
+/// A configuration that an operator has forced after permanent quorum loss.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForcedConfiguration {
+    /// The new members.
+    pub members: Configuration,
+    /// It overrides all configurations up to and including this term; a later leader writes its
+    /// own. An index would not work, because a snapshot moves its configuration to its last index.
+    pub up_to_term: Term,
+}
+
+/// The error for bytes that are not a usable [`RaftMeta`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DecodeMetaError {
+    /// The protobuf message is malformed, or one of its fields is missing or invalid.
+    #[error("{0}")]
+    Malformed(String),
+    /// The stored checksum does not match the content.
+    #[error("checksum mismatch")]
+    ChecksumMismatch,
+    /// The term exceeds [`Term::MAX`], so peers would reject this node's requests.
+    #[error("term {0} exceeds the maximum term {max}", max = Term::MAX)]
+    TermTooLarge(Term),
+    /// An earlier version skipped this entry, or had started to, with `jraft-admin skip`. This
+    /// version would apply it, and diverge from the members that skipped it.
+    #[error("entry {0} is marked as skipped, which this version does not support")]
+    SkippedEntry(LogIndex),
+}
+
+impl RaftMeta {
+    /// Creates metadata with a term and a vote. All other fields have their default values.
+    pub fn new(term: Term, voted_for: Option<PeerId>) -> Self {
+        Self { term, voted_for, ..Self::default() }
+    }
+
+    /// Encodes all fields as a `StablePBMeta` message.
+    ///
+    /// If only the term and the vote are set, the bytes are identical to SOFAJRaft's. Otherwise a
+    /// CRC-32 is appended. A term above [`Term::MAX`] cannot be decoded again.
+    pub fn encode(&self) -> Vec<u8> {
+        let vote = self.voted_for.clone().unwrap_or_else(PeerId::empty);
+        let message = pb::StablePbMeta {
+            term: Some(self.term.0.cast_signed()),
+            votedfor: Some(vote.to_string()),
+            longest_lease_ms: Some(self.longest_lease_ms).filter(|ms| *ms != 0),
+            cluster_id: self.cluster_id.to_wire().collect(),
+            incarnation: Some(self.incarnation).filter(|incarnation| *incarnation != 0),
+            forced_conf: self.forced_conf.as_ref().map(|forced| forced.members.to_string()),
+            forced_conf_term: self.forced_conf.as_ref().map(|forced| forced.up_to_term.0),
+            diverged_leader: self.divergence.as_ref().map(|found| found.leader.to_string()),
+            diverged_index: self.divergence.as_ref().map(|found| found.index.0),
+            ..Default::default()
+        };
+        let mut bytes = message.encode_to_vec();
+        if *self != Self::new(self.term, self.voted_for.clone()) {
+            bytes.extend(checksum_field(crc32(&bytes)));
+        }
+        bytes
+    }
+
+    /// Decodes the output of [`encode`](Self::encode), or a message written by SOFAJRaft.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`DecodeMetaError::Malformed`], [`DecodeMetaError::ChecksumMismatch`] or
+    /// [`DecodeMetaError::TermTooLarge`] for corrupt input, and [`DecodeMetaError::SkippedEntry`]
+    /// for metadata that uses a removed feature.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeMetaError> {
+        use DecodeMetaError::Malformed;
+        let message =
+            pb::StablePbMeta::decode(bytes).map_err(|error| Malformed(error.to_string()))?;
+        if let Some(checksum) = message.checksum
+            && bytes.strip_suffix(&checksum_field(checksum)[..]).map(crc32) != Some(checksum)
+        {
+            return Err(DecodeMetaError::ChecksumMismatch);
+        }
+        let (Some(term), Some(vote)) = (message.term, message.votedfor) else {
+            return Err(Malformed("missing term or vote".to_owned()));
+        };
+        let term = u64::try_from(term).map_err(|_| Malformed(format!("negative term {term}")))?;
+        let vote: PeerId = parse_field("vote", &vote)?;
+        let mut meta = Self::new(Term(term), Some(vote).filter(|vote| !vote.is_empty()));
+        meta.longest_lease_ms = message.longest_lease_ms.unwrap_or_default();
+        meta.cluster_id = ClusterId::from_wire(&message.cluster_id);
+        meta.incarnation = message.incarnation.unwrap_or_default();
+        if let Some((members, term)) = message.forced_conf.zip(message.forced_conf_term) {
+            let members = parse_field("forced configuration", &members)?;
+            meta.forced_conf = Some(ForcedConfiguration { members, up_to_term: Term(term) });
+        }
+        if let Some((leader, index)) = message.diverged_leader.zip(message.diverged_index) {
+            let leader = parse_field("diverged leader", &leader)?;
+            meta.divergence = Some(LogDivergence { leader, index: LogIndex(index) });
+        }
+        if meta.term > Term::MAX {
+            return Err(DecodeMetaError::TermTooLarge(meta.term));
+        }
+        match message.skipped.first().or_else(|| message.skip_pending.first()) {
+            Some(index) => Err(DecodeMetaError::SkippedEntry(LogIndex(*index))),
+            None => Ok(meta),
+        }
+    }
+}
+
+fn parse_field<T>(field: &str, text: &str) -> Result<T, DecodeMetaError>
+where
+    T: std::str::FromStr<Err = ParseError>,
+{
+    text.parse().map_err(|error| DecodeMetaError::Malformed(format!("invalid {field}: {error}")))
+}
+
+/// Encodes the checksum field, which is appended after all other fields.
+fn checksum_field(checksum: u32) -> Vec<u8> {
+    pb::StablePbMeta { checksum: Some(checksum), ..Default::default() }.encode_to_vec()
+}
+
+fn crc32(bytes: &[u8]) -> u32 {
+    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, bytes) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Uses a struct literal, so that a new field does not compile until it is covered here.
+    fn all_fields() -> RaftMeta {
+        RaftMeta {
+            term: Term(3),
+            voted_for: Some("a:1".parse().unwrap()),
+            longest_lease_ms: 9,
+            cluster_id: ClusterId { current: 5, parent: 4 },
+            forced_conf: Some(ForcedConfiguration {
+                members: "b:1".parse().unwrap(),
+                up_to_term: Term(2),
+            }),
+            incarnation: 7,
+            divergence: Some(LogDivergence { leader: "c:1".parse().unwrap(), index: LogIndex(8) }),
+        }
+    }
+
+    #[test]
+    fn round_trips_every_field() {
+        assert_eq!(RaftMeta::decode(&all_fields().encode()), Ok(all_fields()));
+    }
+
+    #[test]
+    fn encoding_is_stable() {
+        let plain = RaftMeta::new(Term(3), Some("a:1".parse().unwrap()));
+        assert_eq!(plain.encode(), b"\x08\x03\x12\x03a:1");
+        let expected = b"\x08\x03\x12\x03\x61\x3a\x31\xa0\x06\x07\xa8\x06\x09\xb2\x06\x03\
+            \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
+            \x3a\x31\xd8\x06\x02\xe5\x06\x1d\x43\x47\xfc";
+        assert_eq!(all_fields().encode(), expected);
+    }
+
+    #[test]
+    fn rejects_corrupt_or_unusable_metadata() {
+        let mut bytes = all_fields().encode();
+        bytes[1] ^= 1;
+        assert_eq!(RaftMeta::decode(&bytes), Err(DecodeMetaError::ChecksumMismatch));
+        let term = Term::MAX.next();
+        let bytes = RaftMeta::new(term, None).encode();
+        assert_eq!(RaftMeta::decode(&bytes), Err(DecodeMetaError::TermTooLarge(term)));
+        let skipped = RaftMeta::decode(b"\x08\x03\x12\x03a:1\xe8\x06\x0c");
+        assert_eq!(skipped, Err(DecodeMetaError::SkippedEntry(LogIndex(12))));
+        assert!(matches!(RaftMeta::decode(b"\x08\x03"), Err(DecodeMetaError::Malformed(_))));
+    }
+}
