@@ -144,8 +144,10 @@ fn an_install_that_makes_no_sense_is_refused_with_a_reason() {
     let no_term = "missing last included term";
     assert_eq!(meta(|meta| meta.last_included_term = None), snapshot(no_term));
     assert_eq!(meta(|meta| meta.peers.clear()), snapshot("invalid configuration"));
-    assert!(meta(|meta| meta.peers[0] = "a".into()).contains("a member: peer id \"a\": no port"));
-    let many = snapshot("it has more than 4096 members");
+    assert!(
+        meta(|meta| meta.peers[0] = "a".into()).contains("invalid member: peer id \"a\": no port")
+    );
+    let many = snapshot("more than 4096 members");
     assert_eq!(meta(|meta| meta.learners = vec!["a:1".into(); 5000]), many);
     let bomb = refused_install(|install| {
         install.meta.as_mut().unwrap().peers = vec![String::new(); 1 << 19];

@@ -3,12 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_spi::entity::{PeerId, Term};
-use jraft_spi::storage::{
-    Durable, ForcedConfiguration, LogDivergence, RaftMeta, RaftMetaStorage, StorageError,
-};
-use jraft_spi::{ClusterId, pb};
-use prost::Message;
+use jraft_spi::entity::Term;
+use jraft_spi::storage::{DecodeMetaError, Durable, RaftMeta, RaftMetaStorage, StorageError};
 
 use crate::disk::{Context, Disk, make_dir, read_small, replace_small};
 use crate::proto_file;
@@ -45,12 +41,8 @@ impl FileMetaStorage {
             return Ok(None);
         }
         let bytes = read_small(&*self.disk, &self.path, MAX_BYTES)?;
-        let meta = decode(&bytes).map_err(|what| self.damaged(what))?;
-        if meta.term > Term::MAX {
-            // Peers refuse such a term, so this node could not take part: it must not start.
-            return Err(self.damaged(beyond_last(meta.term)));
-        }
-        if let Some(index) = skipped_entry(&bytes) {
+        let decoded = decode(&bytes);
+        if let Err(DecodeMetaError::SkippedEntry(index)) = decoded {
             return Err(StorageError::Other(format!(
                 "{} lists entry {index} for `jraft-admin skip`, which this version does not \
                  support: applying the entry would make this member diverge. Start the previous \
@@ -61,6 +53,7 @@ impl FileMetaStorage {
                 self.path.display()
             )));
         }
+        let meta = decoded.map_err(|error| self.damaged(error.to_string()))?;
         // A vote that a killed process wrote but did not sync would be believed here and lost at a later power
         // cut; and a page that failed to reach the disk once counts as clean. So it is written and synced anew.
         replace_small(&*self.disk, &self.path, &bytes)?;
@@ -69,9 +62,9 @@ impl FileMetaStorage {
 
     fn try_save(&self, meta: &RaftMeta) -> Result<(), StorageError> {
         if meta.term > Term::MAX {
-            return Err(StorageError::Other(beyond_last(meta.term)));
+            return Err(StorageError::Other(DecodeMetaError::TermTooLarge(meta.term).to_string()));
         }
-        replace_small(&*self.disk, &self.path, &encode(meta)?)
+        replace_small(&*self.disk, &self.path, &encode(meta))
     }
 
     fn damaged(&self, what: String) -> StorageError {
@@ -106,92 +99,12 @@ impl RaftMetaStorage for FileMetaStorage {
     }
 }
 
-fn encode(meta: &RaftMeta) -> Result<Vec<u8>, StorageError> {
-    let term = i64::try_from(meta.term.0).map_err(|_| {
-        StorageError::Other(format!("term {} is too large for raft_meta", meta.term))
-    })?;
-    let vote = meta.voted_for.clone().unwrap_or_else(PeerId::empty);
-    let message = pb::StablePbMeta {
-        term: Some(term),
-        votedfor: Some(vote.to_string()),
-        longest_lease_ms: Some(meta.longest_lease_ms).filter(|longest| *longest != 0),
-        cluster_id: meta.cluster_id.to_wire().collect(),
-        incarnation: Some(meta.incarnation).filter(|number| *number != 0),
-        forced_conf: meta.forced_conf.as_ref().map(|reset| reset.members.to_string()),
-        forced_conf_term: meta.forced_conf.as_ref().map(|reset| reset.up_to_term.0),
-        diverged_leader: meta.divergence.as_ref().map(|other| other.leader.to_string()),
-        diverged_index: meta.divergence.as_ref().map(|other| other.index.0),
-        ..Default::default()
-    };
-    let mut bytes = message.encode_to_vec();
-    let voted_for = meta.voted_for.clone();
-    // What SOFAJRaft could have written looks as if it had.
-    if *meta != (RaftMeta::new(meta.term, voted_for)) {
-        bytes.extend(checksum_field(crc32fast::hash(&bytes)));
-    }
-    Ok(proto_file::write(MESSAGE_NAME, &bytes))
+fn encode(meta: &RaftMeta) -> Vec<u8> {
+    proto_file::write(MESSAGE_NAME, &meta.encode())
 }
 
-/// The checksum as it stands at the end of the message.
-fn checksum_field(checksum: u32) -> Vec<u8> {
-    pb::StablePbMeta { checksum: Some(checksum), ..Default::default() }.encode_to_vec()
-}
-
-fn beyond_last(term: Term) -> String {
-    format!("term {term} is beyond the last term, {}", Term::MAX)
-}
-
-fn decode(bytes: &[u8]) -> Result<RaftMeta, String> {
-    let message = proto_file::read(MESSAGE_NAME, bytes)?;
-    let meta = pb::StablePbMeta::decode(message).map_err(|error| error.to_string())?;
-    if let Some(checksum) = meta.checksum {
-        let rest = message.strip_suffix(&checksum_field(checksum)[..]);
-        if rest.map(crc32fast::hash) != Some(checksum) {
-            return Err("its checksum is wrong".to_owned());
-        }
-    }
-    let (Some(term), Some(vote)) = (meta.term, meta.votedfor) else {
-        return Err("it lacks the term or the vote".to_owned());
-    };
-    let term = u64::try_from(term).map_err(|_| format!("term {term} is negative"))?;
-    let vote: PeerId = vote.parse().map_err(|error| format!("its vote: {error}"))?;
-    let voted_for = Some(vote).filter(|vote| !vote.is_empty());
-    let longest_lease_ms = meta.longest_lease_ms.unwrap_or_default();
-    let cluster_id = ClusterId::from_wire(&meta.cluster_id);
-    let reset = match meta.forced_conf.as_deref().zip(meta.forced_conf_term) {
-        Some((members, at)) => {
-            let members = members.parse().map_err(|error| format!("its members: {error}"))?;
-            Some(ForcedConfiguration { members, up_to_term: Term(at) })
-        }
-        None => None,
-    };
-    let divergence = match meta.diverged_leader.as_deref().zip(meta.diverged_index) {
-        Some((leader, index)) => {
-            let leader = leader.parse().map_err(|error| format!("another leader: {error}"))?;
-            Some(LogDivergence { leader, index: index.into() })
-        }
-        None => None,
-    };
-    let term = Term(term);
-    let incarnation = meta.incarnation.unwrap_or_default();
-    Ok(RaftMeta {
-        term,
-        voted_for,
-        longest_lease_ms,
-        cluster_id,
-        forced_conf: reset,
-        incarnation,
-        divergence,
-    })
-}
-
-/// The first entry that an earlier version has skipped, or was about to skip.
-///
-/// This version would apply the entry, and diverge from the members that skipped it. That includes
-/// an unfinished `skip`, which may have reached other members.
-fn skipped_entry(bytes: &[u8]) -> Option<u64> {
-    let meta = pb::StablePbMeta::decode(proto_file::read(MESSAGE_NAME, bytes).ok()?).ok()?;
-    meta.skipped.first().or_else(|| meta.skip_pending.first()).copied()
+fn decode(bytes: &[u8]) -> Result<RaftMeta, DecodeMetaError> {
+    RaftMeta::decode(proto_file::read(MESSAGE_NAME, bytes).map_err(DecodeMetaError::Malformed)?)
 }
 
 const FILE_NAME: &str = "raft_meta";

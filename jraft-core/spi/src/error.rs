@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn t_rpc_41_prints_the_text_first() {
+    fn status_displays_message_then_code() {
         let busy = Status::new(RaftError::EBUSY, "apply queue is full");
         assert_eq!(busy.to_string(), "apply queue is full (EBUSY)");
         assert_eq!(format!("{busy:?}"), busy.to_string(), "Debug must match Display");

@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_duration_lies_below_the_edge_of_its_bucket_and_above_the_one_before() {
+    fn durations_fall_within_bucket_bounds() {
         let mut nanos = 1;
         while nanos < 30_000_000_000 {
             for nanos in [nanos - 1, nanos, nanos + 1] {
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_and_buckets_tell_what_was_recorded() {
+    fn quantiles_and_buckets_match_samples() {
         let histogram = Histogram::default();
         assert_eq!(histogram.snapshot().quantile(0.5), None);
         histogram.record(Duration::from_micros(100), 98);

@@ -215,9 +215,9 @@ pub trait RaftServerService: Send + Sync + 'static {
         &self,
         request: RaftRequest,
     ) -> BoxFuture<'static, Result<RaftResponse, Status>> {
-        let (reply, answer) = Replier::channel();
+        let (reply, response) = Replier::channel();
         self.handle(request, reply);
-        answer
+        response
     }
 
     /// Reports that a connection that carried heartbeats from `leader` has closed, so the leader's
@@ -285,7 +285,7 @@ impl UserRequest {
     }
 }
 
-type SendAnswer<T> = Box<dyn FnOnce(Result<T, Status>) + Send + Sync>;
+type SendResponse<T> = Box<dyn FnOnce(Result<T, Status>) + Send + Sync>;
 
 /// Sends the response to one request. If dropped unused, it responds with `EINTERNAL`.
 ///
@@ -298,7 +298,7 @@ type SendAnswer<T> = Box<dyn FnOnce(Result<T, Status>) + Send + Sync>;
 ///     reply.send(Ok(UserMessage::new("demo.Echo", request.body)));
 /// }
 /// ```
-pub struct Replier<T = UserMessage>(Option<SendAnswer<T>>);
+pub struct Replier<T = UserMessage>(Option<SendResponse<T>>);
 
 impl<T> Replier<T> {
     /// Creates a replier that passes the response to `send`, on the responding thread.
@@ -321,13 +321,13 @@ impl<T: Send + 'static> Replier<T> {
     ///
     /// If the future is dropped, the response is discarded.
     pub fn channel() -> (Self, BoxFuture<'static, Result<T, Status>>) {
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         // The receiver may have been dropped.
         let reply = Self::new(move |result| drop(sender.send(result)));
         (
             reply,
             Box::pin(
-                async move { answer.await.expect("a replier responds even when it is dropped") },
+                async move { response.await.expect("a replier responds even when it is dropped") },
             ),
         )
     }
@@ -353,8 +353,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_is_told_in_round_numbers() {
-        for (nanos, told) in [
+    fn timeout_message_is_rounded() {
+        for (nanos, expected) in [
             (517_464_352, "517ms"),
             (0, "0ns"),
             (999_900_000, "1s"),

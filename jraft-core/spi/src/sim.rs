@@ -71,10 +71,10 @@ mod tests {
     use std::rc::Rc;
 
     #[test]
-    fn points_are_heard_on_this_thread_only() {
-        let heard = Rc::new(RefCell::new(Vec::new()));
-        let mine = Rc::clone(&heard);
-        super::set_point_hook(Some(Rc::new(move |name| mine.borrow_mut().push(name))));
+    fn hook_is_thread_local() {
+        let reached = Rc::new(RefCell::new(Vec::new()));
+        let recorder = Rc::clone(&reached);
+        super::set_point_hook(Some(Rc::new(move |name| recorder.borrow_mut().push(name))));
         crate::sim_point!("here");
         super::set_strict(true);
         assert!(super::is_strict());
@@ -87,6 +87,6 @@ mod tests {
         super::set_strict(false);
         super::set_point_hook(None);
         crate::sim_point!("there");
-        assert_eq!(*heard.borrow(), ["here"]);
+        assert_eq!(*reached.borrow(), ["here"]);
     }
 }

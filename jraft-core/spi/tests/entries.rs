@@ -30,7 +30,7 @@ fn checksum_of_a_slice() {
 }
 
 #[test]
-fn t_sto_27_corruption_is_seen() {
+fn checksum_detects_corruption() {
     let id = LogId::new(LogIndex(5), Term(1));
     let mut entry = LogEntry::data(id, Bytes::from_static(b"hello")).with_checksum();
     let expected = entry.checksum.unwrap();
@@ -47,7 +47,7 @@ fn t_sto_27_corruption_is_seen() {
 }
 
 #[test]
-fn t_sto_23_to_26_bytes_are_those_of_java() {
+fn entry_encodings_match_sofajraft() {
     for row in rows("entries.tsv") {
         let plain = entry(&row);
         let summed = plain.clone().with_checksum();
@@ -66,7 +66,7 @@ fn t_sto_23_to_26_bytes_are_those_of_java() {
 }
 
 #[test]
-fn t_sto_28_data_is_not_copied_out_of_shared_bytes() {
+fn decode_bytes_does_not_copy_payload() {
     let entry = LogEntry::data(LogId::NONE, Bytes::from_static(b"hello"));
     // The magic byte, the type, zeros for the index, term and peer counts, and the payload.
     let v1 = [&[0xB8, 0, 0, 0, 2][..], &[0; 24], b"hello"].concat();
@@ -77,7 +77,7 @@ fn t_sto_28_data_is_not_copied_out_of_shared_bytes() {
 }
 
 #[test]
-fn refusals_say_what_is_wrong() {
+fn decode_errors_name_the_problem() {
     let error = |digits: &str| LogEntry::decode(&hex(digits)).unwrap_err().to_string();
     for (digits, text) in [
         ("", "log entry: truncated at 0 bytes"),
@@ -113,7 +113,7 @@ fn refusals_say_what_is_wrong() {
 }
 
 #[test]
-fn truncated_entries_are_refused_or_shorter() {
+fn truncation_never_changes_the_payload() {
     for row in rows("entries.tsv") {
         for column in ["v2_hex", "v2_with_checksum_hex"] {
             let bytes = hex(&row[column]);
@@ -135,7 +135,7 @@ fn truncated_entries_are_refused_or_shorter() {
 }
 
 #[test]
-fn no_bytes_do_harm() {
+fn decoder_survives_random_input() {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(1);
     let seeds: Vec<Vec<u8>> = rows("entries.tsv")
         .iter()

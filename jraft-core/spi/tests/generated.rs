@@ -6,7 +6,7 @@ const FILES: [&str; 4] = ["raft.proto", "storage.proto", "rpc.proto", "cli.proto
 const COMMAND: &str = "UPDATE_PB=1 cargo test -p jraft-spi generated";
 
 #[test]
-fn committed_messages_are_what_the_protos_say() {
+fn generated_code_is_up_to_date() {
     let fresh = generate();
     let path = manifest().join("src/pb/jraft.rs");
     if update_asked() {

@@ -138,7 +138,7 @@ fn all_changed() -> NodeOptions {
 }
 
 #[test]
-fn each_default_is_the_references_or_differs_on_purpose() {
+fn defaults_match_sofajraft_except_where_listed() {
     let default = NodeOptions::default();
     let (mut different, mut without_effect, mut unsupported) = (vec![], vec![], vec![]);
     let mut known = BTreeSet::new();
@@ -205,7 +205,7 @@ fn rows_are_lines_with_distinct_names() {
 }
 
 #[test]
-fn set_takes_each_way_to_write_a_name() {
+fn set_accepts_every_name_style() {
     for name in [
         "max_entries_size",
         "maxEntriesSize",
@@ -283,7 +283,7 @@ fn files_in_toml_and_json_nested_and_flat_in_both_styles() {
 }
 
 #[test]
-fn a_later_layer_keeps_what_it_does_not_name() {
+fn merge_keeps_options_that_it_does_not_set() {
     let mut options = NodeOptions::default();
     options.raft.apply_batch = 5;
     options.merge(toml::Deserializer::parse("raft.max_body_size = 6").unwrap()).unwrap();
@@ -293,7 +293,7 @@ fn a_later_layer_keeps_what_it_does_not_name() {
 }
 
 #[test]
-fn the_parts_read_themselves_and_nothing_else() {
+fn sections_deserialize_only_their_own_options() {
     let raft: RaftOptions = toml::from_str("applyBatch = 3\nmax_body_size = 4").unwrap();
     assert_eq!((raft.apply_batch, raft.max_body_size, raft.max_entries_size), (3, 4, 1024));
     let rpc: RpcOptions = serde_json::from_str(r#"{"rpcDefaultTimeout": 8}"#).unwrap();
@@ -304,7 +304,7 @@ fn the_parts_read_themselves_and_nothing_else() {
 }
 
 #[test]
-fn what_is_written_is_read_back() {
+fn options_round_trip() {
     let options = all_changed();
     for row in options.rows() {
         assert_eq!(row.value == row.default, row.name == "sync_meta", "{}", row.name);
@@ -436,7 +436,7 @@ fn values_beyond_their_limits_cannot_be_set() {
 }
 
 #[test]
-fn what_code_has_set_is_validated() {
+fn validate_checks_assigned_fields() {
     type Change = fn(&mut NodeOptions);
     let invalid: [(Change, &str); 6] = [
         (
@@ -487,7 +487,7 @@ fn a_pair_has_an_equals_sign() {
 }
 
 #[test]
-fn s0_20_warnings_name_what_has_no_effect_or_is_risky() {
+fn warns_about_ineffective_or_risky_options() {
     let mut options = NodeOptions::default();
     let warnings = options.set("timerPoolSize", "6").unwrap();
     assert_eq!(

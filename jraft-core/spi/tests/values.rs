@@ -9,7 +9,7 @@ use jraft_spi::entity::crc64;
 use jraft_spi::{Ballot, Configuration, GroupId, LogId, LogIndex, PeerId, RaftError, Term};
 
 #[test]
-fn t_sto_31_crc64_of_bytes() {
+fn crc64_matches_sofajraft() {
     for row in rows("crc64.tsv") {
         let bytes = if &row["input_hex"] == "-" { Vec::new() } else { hex(&row["input_hex"]) };
         let start: usize = row["offset"].parse().unwrap();
@@ -21,7 +21,7 @@ fn t_sto_31_crc64_of_bytes() {
 }
 
 #[test]
-fn t_sto_29_checksum_of_log_ids() {
+fn log_id_checksums_match_sofajraft() {
     for row in rows("log_id_checksum.tsv") {
         let index = LogIndex(row["index"].parse().unwrap());
         let id = LogId::new(index, Term(row["term"].parse().unwrap()));
@@ -30,7 +30,7 @@ fn t_sto_29_checksum_of_log_ids() {
 }
 
 #[test]
-fn numbers_of_errors() {
+fn error_codes_match_sofajraft() {
     let rows = rows("raft_error.tsv");
     for row in &rows {
         let number: i32 = row["number"].parse().unwrap();
@@ -41,7 +41,7 @@ fn numbers_of_errors() {
 }
 
 #[test]
-fn t_tim_25_group_ids() {
+fn group_ids_match_sofajraft() {
     for row in rows("group_id.tsv") {
         let group = GroupId::try_from(unquote(&row["text"]));
         assert_eq!(group.is_ok(), &row["result"] == "ok", "{row:?}");
@@ -52,7 +52,7 @@ fn t_tim_25_group_ids() {
 }
 
 #[test]
-fn t_sto_30_t_tim_25_peer_ids() {
+fn peer_ids_match_sofajraft() {
     for row in rows("peer_id.tsv") {
         let peer = PeerId::try_from(unquote(&row["text"]));
         if &row["result"] != "ok" {
@@ -90,7 +90,7 @@ fn equality_of_peer_ids() {
 }
 
 #[test]
-fn t_cnf_5_and_6_texts_of_configurations() {
+fn configuration_parsing_matches_sofajraft() {
     let list = |peers: &[PeerId]| {
         let texts: Vec<String> = peers.iter().map(ToString::to_string).collect();
         format!("[{}]", texts.join(", "))
@@ -112,7 +112,7 @@ fn t_cnf_5_and_6_texts_of_configurations() {
 }
 
 #[test]
-fn t_cnf_7_differences_of_configurations() {
+fn configuration_diff_matches_sofajraft() {
     let list = |peers: Vec<PeerId>| {
         let texts: BTreeSet<String> = peers.iter().map(ToString::to_string).collect();
         texts.into_iter().collect::<Vec<_>>().join(",")
@@ -129,7 +129,7 @@ fn t_cnf_7_differences_of_configurations() {
 }
 
 #[test]
-fn t_bal_1_ballots() {
+fn ballots_match_sofajraft() {
     for row in rows("ballot.tsv") {
         let read = |text: &str| Configuration::parse_lenient(&unquote(text)).unwrap_or_default();
         let old_conf = (&row["old_conf"] != "-").then(|| read(&row["old_conf"]));

@@ -53,11 +53,11 @@ impl DataDir {
         draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
         // All of them must vote for the first leader. So old copies found no group beside a member that has newer data.
         let reset = Some(ForcedConfiguration { members: members.clone(), up_to_term: term });
+        let mut meta = RaftMeta::new(term, None);
+        meta.cluster_id = cluster_id;
+        meta.forced_conf = reset;
         // Before the snapshot: a node with a snapshot and without a term refuses to start.
-        save_term(
-            Self::meta(Arc::clone(disk), path, group),
-            RaftMeta { term, cluster_id, forced_conf: reset, ..RaftMeta::default() },
-        )?;
+        save_term(Self::meta(Arc::clone(disk), path, group), meta)?;
         snapshots.publish(draft, true).map(drop)
     }
 

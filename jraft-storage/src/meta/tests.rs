@@ -3,6 +3,10 @@
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 
+use jraft_spi::storage::{ForcedConfiguration, LogDivergence};
+use jraft_spi::{ClusterId, pb};
+use prost::Message;
+
 use super::*;
 use crate::sim_disk::{Verdict, When};
 use crate::testing::{Crash, Op, SimDisk, new_disk};
@@ -48,7 +52,7 @@ fn vectors() -> [(&'static [u8], RaftMeta); 7] {
 fn t_sto_22_files_of_java_are_read_and_written_byte_for_byte() {
     for (bytes, expected) in vectors() {
         assert_eq!(text(&decode(bytes).unwrap()), text(&expected));
-        assert_eq!(encode(&expected).unwrap(), bytes);
+        assert_eq!(encode(&expected), bytes);
         if expected.term > Term::MAX {
             continue;
         }
@@ -184,7 +188,7 @@ fn a_flipped_bit_gives_an_error_or_a_term_and_a_vote_of_the_same_form() {
             flipped[bit / 8] ^= 1 << (bit % 8);
             if let Ok(found) = decode(&flipped) {
                 assert!(bit / 8 > 26, "the framing was flipped at {bit}");
-                encode(&found).unwrap();
+                assert_eq!(decode(&encode(&found)), Ok(found));
             }
         }
     }
@@ -198,12 +202,12 @@ fn what_is_not_a_term_and_a_vote_is_refused() {
         parts.concat()
     };
     let refused = |bytes: &[u8], part: &str| {
-        let text = decode(bytes).unwrap_err();
+        let text = decode(bytes).unwrap_err().to_string();
         assert!(text.contains(part), "{text}");
     };
     refused(&framed("jraft.Other", &[8, 1]), "jraft.Other");
-    refused(&framed(MESSAGE_NAME, &[8, 1]), "lacks the term or the vote");
-    refused(&framed(MESSAGE_NAME, &[8, 1, 18, 1, b'x']), "its vote");
+    refused(&framed(MESSAGE_NAME, &[8, 1]), "missing term or vote");
+    refused(&framed(MESSAGE_NAME, &[8, 1, 18, 1, b'x']), "invalid vote");
     refused(&framed(MESSAGE_NAME, &[8, 1, 18, 200]), "");
     refused(&[&[0x7f, 0xff, 0xff, 0xff], MESSAGE_NAME.as_bytes()].concat(), "ends within the name");
     refused(&[0xff; 40], "length -1");
@@ -212,7 +216,6 @@ fn what_is_not_a_term_and_a_vote_is_refused() {
         pb::StablePbMeta { term: Some(-1), votedfor: Some("a:1".into()), ..Default::default() };
     let minus = minus.encode_to_vec();
     refused(&framed(MESSAGE_NAME, &minus), "negative");
-    encode(&meta(u64::MAX, "")).unwrap_err();
 }
 
 #[test]
@@ -225,9 +228,9 @@ fn a_term_that_no_peer_believes_is_neither_saved_nor_loaded() {
     assert_eq!(storage(&disk).load().unwrap(), Some(meta(last, "a:1")));
     for term in [beyond, i64::MAX as u64] {
         let file = disk.create(storage(&disk).path()).unwrap();
-        file.write_at(0, &encode(&meta(term, "a:1")).unwrap()).unwrap();
+        file.write_at(0, &encode(&meta(term, "a:1"))).unwrap();
         let error = storage(&disk).load().unwrap_err().to_string();
-        assert!(error.contains("is beyond the last term, 4611686018427387904"), "{error}");
+        assert!(error.contains("exceeds the maximum term 4611686018427387904"), "{error}");
     }
 }
 
@@ -253,17 +256,21 @@ fn what_is_known_of_the_group_is_remembered() {
     let leader = "b:1".parse().unwrap();
     let divergence = Some(LogDivergence { leader, index: 9.into() });
     for (reset, divergence) in [(None, divergence), (Some(reset), None)] {
-        let known = RaftMeta { cluster_id, forced_conf: reset, incarnation: 7, ..meta(3, "a:1") };
-        let known = RaftMeta { divergence, ..known };
-        assert_eq!(decode(&encode(&known).unwrap()), Ok(known));
+        let mut known = meta(3, "a:1");
+        known.cluster_id = cluster_id;
+        known.forced_conf = reset;
+        known.incarnation = 7;
+        known.divergence = divergence;
+        assert_eq!(decode(&encode(&known)), Ok(known));
     }
 }
 
 #[test]
 fn a_flipped_bit_changes_nothing_once_the_group_is_known() {
     let cluster_id = ClusterId { current: 300, parent: 0 };
-    let known = RaftMeta { cluster_id, ..meta(300, "a:1") };
-    let bytes = encode(&known).unwrap();
+    let mut known = meta(300, "a:1");
+    known.cluster_id = cluster_id;
+    let bytes = encode(&known);
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
@@ -283,7 +290,8 @@ fn metadata_that_lists_a_skipped_entry_is_rejected_with_the_cure() {
             ..Default::default()
         };
         let mut message = old.encode_to_vec();
-        message.extend(checksum_field(crc32fast::hash(&message)));
+        let checksum = Some(crc32fast::hash(&message));
+        message.extend(pb::StablePbMeta { checksum, ..Default::default() }.encode_to_vec());
         let bytes = proto_file::write(MESSAGE_NAME, &message);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("raft_meta");

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_does_what_it_says() {
+    fn applies_each_kind_of_change() {
         type Change = ConfigurationChange;
         let current = conf("a:1,b:1,l:1/learner");
         for (change, after) in [
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_the_reason() {
+    fn rejects_invalid_changes() {
         type Change = ConfigurationChange;
         let current = conf("a:1,b:1,l:1/learner");
         for (change, reason) in [

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_known_is_not_apart() {
+    fn unknown_id_never_conflicts() {
         let of = |own, parent| ClusterId { current: own, parent };
         assert!(of(1, 0).conflicts_with(of(2, 1)) && of(2, 1).conflicts_with(of(1, 0)));
         for other in [of(1, 0), of(0, 1), ClusterId::UNKNOWN] {
@@ -75,11 +75,11 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_history_and_its_child_are_heard() {
+    fn accepts_only_same_id_or_child() {
         let of = |own, parent| ClusterId { current: own, parent };
         let (old, reset, new) = (of(1, 0), of(1, 0).child(), of(2, 1));
         assert_eq!((reset, reset.child()), (of(0, 1), of(0, 1)));
-        for (ours, theirs, heard) in [
+        for (ours, theirs, accepted) in [
             (old, old, true),
             (old, ClusterId::UNKNOWN, true),
             (ClusterId::UNKNOWN, old, true),
@@ -92,7 +92,7 @@ mod tests {
             (new, of(3, 2), true),
             (old, of(3, 2), false),
         ] {
-            assert_eq!(ours.accepts(theirs), heard, "{ours:?} accepts {theirs:?}");
+            assert_eq!(ours.accepts(theirs), accepted, "{ours:?} accepts {theirs:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::ConfigurationError;
-use crate::entity::{ParseError, PeerId, advice, text_conversions};
+use crate::entity::{ParseError, PeerId, address_hint, text_conversions};
 
 /// The voters and learners of a group.
 ///
@@ -152,24 +152,24 @@ impl FromStr for Configuration {
 
     /// Parses `text` strictly, so that a misspelled member is an error and is not silently dropped.
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let refuse = |reason: String| Err(ParseError::new("configuration", text, reason));
+        let invalid = |reason: String| Err(ParseError::new("configuration", text, reason));
         if matches!(text.trim(), "" | "-") {
-            return refuse("no members, expected host:port,host:port".into());
+            return invalid("no members, expected host:port,host:port".into());
         }
         if let Some(corrected) = with_commas(text) {
-            return refuse(format!("separate the members with commas: {corrected}"));
+            return invalid(format!("separate the members with commas: {corrected}"));
         }
         let mut peers = Vec::new();
         let mut learners = Vec::new();
         for item in text.split(',').map(str::trim) {
             if item.is_empty() {
-                return refuse("empty member between two commas or at either end".into());
+                return invalid("empty member between two commas or at either end".into());
             }
             match item.strip_suffix(LEARNER) {
                 Some(learner) => learners.push(learner.trim_end().parse()?),
                 None if item.contains('/') => {
-                    let reason =
-                        advice(item).unwrap_or_else(|| "the only valid suffix is /learner".into());
+                    let reason = address_hint(item)
+                        .unwrap_or_else(|| "the only valid suffix is /learner".into());
                     return Err(ParseError::new("peer id", item, reason));
                 }
                 None => peers.push(item.parse()?),
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strict_text_and_back() {
+    fn string_form_round_trips() {
         for text in ["a:1", "a:1,b:2:1,c:3::5/learner", "[::1]:1,d:4/learner,e:5/learner"] {
             assert_eq!(text.parse::<Configuration>().unwrap().to_string(), text);
         }
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn strict_text_names_the_bad_item() {
+    fn parse_error_names_the_invalid_item() {
         for (text, reason) in [
             ("", "configuration \"\": no members, expected host:port,host:port"),
             (" ", "configuration \" \": no members, expected host:port,host:port"),
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn t_cnf_6_learners_are_a_set() {
+    fn learners_are_a_set() {
         let read = |text: &str| text.parse::<Configuration>().unwrap();
         let one = read("a:1,b:1/learner");
         assert_eq!(read("a:1,b:1/learner,b:1::5/learner"), one);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn majority() {
+    fn quorum_is_a_majority() {
         for (text, quorum) in
             [("a:1", 1), ("a:1,b:1", 2), ("a:1,b:1,c:1", 2), ("a:1,b:1,c:1,d:1", 3)]
         {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn serde_is_the_strict_text() {
+    fn serializes_as_string() {
         let conf: Configuration = serde_json::from_str("\"a:1,b:1/learner\"").unwrap();
         assert_eq!(serde_json::to_string(&conf).unwrap(), "\"a:1,b:1/learner\"");
         assert!(serde_json::from_str::<Configuration>("\"a:1,bad\"").is_err());

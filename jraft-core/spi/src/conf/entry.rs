@@ -173,13 +173,13 @@ mod tests {
     }
 
     #[test]
-    fn t_cnf_3_and_4_stable_until_there_is_an_old_configuration() {
+    fn is_stable_unless_joint() {
         assert!(entry("a:1", "").is_stable());
         assert!(!entry("a:1", "b:1").is_stable());
     }
 
     #[test]
-    fn t_cnf_3_both_configurations_count() {
+    fn joint_configuration_includes_both_member_lists() {
         let entry = entry("a:1,b:1::5,l:1/learner", "b:1,c:1,m:1/learner");
         assert_eq!(texts(&entry.list_peers()), ["a:1", "b:1::5", "c:1"]);
         assert_eq!(texts(&entry.list_learners()), ["l:1", "m:1"]);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn t_cnf_4_nobody_is_voter_and_learner() {
+    fn peer_cannot_be_voter_and_learner() {
         for (conf, old_conf, valid) in [
             ("a:1", "", true),
             ("", "", false),
@@ -212,14 +212,14 @@ mod tests {
     }
 
     #[test]
-    fn a_known_incarnation_is_the_only_one_that_is_admitted() {
+    fn matches_only_the_recorded_incarnation() {
         let mut joint = entry("a:1,b:1,l:1/learner", "a:1,c:1");
         let (known, other): (PeerId, PeerId) = ("c:1".parse().unwrap(), "b:1".parse().unwrap());
         joint.record_incarnation(&known, 7);
         joint.record_incarnation(&known, 8);
         joint.record_incarnation(&"l:1".parse().unwrap(), 9);
         assert_eq!(
-            [7, 0, 8].map(|said| joint.matches_incarnation(&known, said)),
+            [7, 0, 8].map(|reported| joint.matches_incarnation(&known, reported)),
             [true, true, false]
         );
         assert!(joint.matches_incarnation(&other, 8));
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn log_entry_and_back() {
+    fn round_trips_through_log_entry() {
         let joint = entry("a:1,b:1,l:1/learner", "a:1,c:1");
         let logged = LogEntry::configuration(joint.id, joint.to_peers());
         assert_eq!(ConfigurationEntry::from_entry(&logged), Some(joint));

@@ -6,7 +6,7 @@ use super::ParseError;
 
 /// Returns a hint with the corrected address, if `text` has a URL scheme or an unbracketed IPv6
 /// host.
-pub(crate) fn advice(text: &str) -> Option<String> {
+pub(crate) fn address_hint(text: &str) -> Option<String> {
     // The hint echoes the input, so skip input that is too long or unsafe to print.
     if text.len() > ParseError::MAX_TEXT_CHARS || text.contains(char::is_control) {
         return None;
@@ -32,17 +32,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn usual_mistakes_are_answered_with_the_right_form() {
-        for (text, right) in [
+    fn suggests_corrections_for_common_mistakes() {
+        for (text, hint) in [
             ("::1:8081", "an IPv6 address needs brackets: [::1]:8081"),
             ("2001:db8::1:8081", "an IPv6 address needs brackets: [2001:db8::1]:8081"),
             ("fe80::1", "an IPv6 address needs brackets and a port, as in [fe80::1]:8081"),
             ("http://a:8081/", "omit http:// and write a:8081"),
         ] {
-            assert_eq!(advice(text).as_deref(), Some(right));
+            assert_eq!(address_hint(text).as_deref(), Some(hint));
         }
         for text in ["a", "a:x", "http://a\n:1", &"x://".repeat(99)] {
-            assert_eq!(advice(text), None);
+            assert_eq!(address_hint(text), None);
         }
     }
 }

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mismatch_reads_as_java_says_it() {
+    fn mismatch_message_matches_sofajraft() {
         let text =
             ChecksumMismatch { index: LogIndex(5), term: Term(1), expected: u64::MAX, actual: 7 };
         assert_eq!(

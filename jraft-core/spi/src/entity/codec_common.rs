@@ -42,7 +42,7 @@ pub(super) fn head(
     index: i64,
     term: i64,
 ) -> Result<(EntryType, LogId), DecodeEntryError> {
-    let id = LogId::new(LogIndex(natural("index", index)?), Term(natural("term", term)?));
+    let id = LogId::new(LogIndex(non_negative("index", index)?), Term(non_negative("term", term)?));
     Ok((EntryType::try_from(kind)?, id))
 }
 
@@ -54,7 +54,7 @@ pub(super) fn conf(kind: EntryType, peers: EntryPeers) -> Option<Arc<EntryPeers>
 }
 
 /// Converts `value` to an unsigned type.
-pub(super) fn natural<T: TryFrom<i64>>(
+pub(super) fn non_negative<T: TryFrom<i64>>(
     field: &'static str,
     value: i64,
 ) -> Result<T, DecodeEntryError> {

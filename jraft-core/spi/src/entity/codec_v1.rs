@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::codec_common::{DecodeEntryError, conf, head, natural};
+use super::codec_common::{DecodeEntryError, conf, head, non_negative};
 use super::{EntryPeers, LogEntry, PeerId};
 
 /// The first byte of a V1 entry.
@@ -33,12 +33,12 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn peers(&mut self) -> Result<Vec<PeerId>, DecodeEntryError> {
         let count = i32::from_be_bytes(self.array()?);
-        let count: usize = natural("peer count", count.into())?;
+        let count: usize = non_negative("peer count", count.into())?;
         // Do not preallocate: `count` is untrusted.
         let mut peers = Vec::new();
         for _ in 0..count {
             let len = i16::from_be_bytes(self.array()?);
-            let len = natural("peer length", len.into())?;
+            let len = non_negative("peer length", len.into())?;
             peers.push(PeerId::from_bytes(self.take(len)?)?);
         }
         Ok(peers)

@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use super::{ParseError, advice, text_conversions};
+use super::{ParseError, address_hint, text_conversions};
 
 /// A host and port, written `host:port`. Cheap to clone.
 ///
@@ -63,7 +63,7 @@ impl FromStr for Endpoint {
         let parts = Parts::split("endpoint", text)?;
         match *parts.rest {
             [port] => Ok(Self::new(parts.host, parts.number(port)?)),
-            _ => Err(parts.refuse("expected host:port")),
+            _ => Err(parts.invalid("expected host:port")),
         }
     }
 }
@@ -95,33 +95,33 @@ pub(super) struct Parts<'a> {
 
 impl<'a> Parts<'a> {
     pub(super) fn split(kind: &'static str, text: &'a str) -> Result<Self, ParseError> {
-        let refuse = |reason| Err(refusal(kind, text, reason));
+        let invalid = |reason| Err(parse_error(kind, text, reason));
         if text.len() > Endpoint::MAX_TEXT_LEN {
-            return refuse(TOO_LONG);
+            return invalid(TOO_LONG);
         }
         if text.trim().is_empty() {
-            return refuse("must not be empty");
+            return invalid("must not be empty");
         }
         let (host, rest) = match text.find(']') {
             Some(end) if text.starts_with('[') => {
                 if !is_ipv6(&text[1..end]) {
-                    return refuse("no IPv6 address in the brackets");
+                    return invalid("no IPv6 address in the brackets");
                 }
                 let (host, rest) = text.split_at(end + 1);
                 match rest.strip_prefix(':') {
                     Some(rest) => (host, rest),
                     // SOFAJRaft accepts a missing colon after the bracket. Formatting adds it, and
                     // the result must still fit the length limit.
-                    None if text.len() == Endpoint::MAX_TEXT_LEN => return refuse(TOO_LONG),
+                    None if text.len() == Endpoint::MAX_TEXT_LEN => return invalid(TOO_LONG),
                     None => (host, rest),
                 }
             }
             _ => match text.split_once(':') {
                 Some(parts) => parts,
                 None if text.parse::<u16>().is_ok() => {
-                    return refuse("no host, expected host:port");
+                    return invalid("no host, expected host:port");
                 }
-                None => return refuse("no port, expected host:port"),
+                None => return invalid("no port, expected host:port"),
             },
         };
         Ok(Self { host, rest: rest.split(':').take(MAX_PARTS).collect(), kind, text })
@@ -129,18 +129,18 @@ impl<'a> Parts<'a> {
 
     /// Parses an optionally signed 32-bit decimal integer, as SOFAJRaft does.
     pub(super) fn number(&self, part: &str) -> Result<i32, ParseError> {
-        part.parse().map_err(|_| self.refuse("port, idx and priority must be numbers"))
+        part.parse().map_err(|_| self.invalid("port, idx and priority must be numbers"))
     }
 
-    pub(super) fn refuse(&self, reason: &'static str) -> ParseError {
-        refusal(self.kind, self.text, reason)
+    pub(super) fn invalid(&self, reason: &'static str) -> ParseError {
+        parse_error(self.kind, self.text, reason)
     }
 }
 
 /// Creates an error with a hint if one applies, and with `reason` otherwise.
-fn refusal(kind: &'static str, text: &str, reason: &'static str) -> ParseError {
-    match advice(text) {
-        Some(right) => ParseError::new(kind, text, right),
+fn parse_error(kind: &'static str, text: &str, reason: &'static str) -> ParseError {
+    match address_hint(text) {
+        Some(hint) => ParseError::new(kind, text, hint),
         None => ParseError::new(kind, text, reason),
     }
 }
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_with_a_reason() {
+    fn rejects_invalid_strings() {
         for (text, reason) in [
             ("", "endpoint \"\": must not be empty"),
             ("a", "endpoint \"a\": no port, expected host:port"),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn only_some_ports_can_be_reached() {
+    fn validates_port_range() {
         let reachable = |text: &str| text.parse::<Endpoint>().unwrap().validate_port();
         assert!(reachable("a:1").is_ok() && reachable("a:65535").is_ok());
         for text in ["a:0", "a:65536", "a:-1"] {
@@ -194,14 +194,14 @@ mod tests {
     }
 
     #[test]
-    fn any_is_nobody() {
+    fn recognizes_placeholder_endpoint() {
         assert!("0.0.0.0:0".parse::<Endpoint>().unwrap().is_any());
         assert!(!"0.0.0.0:1".parse::<Endpoint>().unwrap().is_any());
         assert!(!"0:0".parse::<Endpoint>().unwrap().is_any());
     }
 
     #[test]
-    fn serde_is_the_text() {
+    fn serializes_as_string() {
         let endpoint: Endpoint = serde_json::from_str("\"a:1\"").unwrap();
         assert_eq!(endpoint, Endpoint::new("a", 1));
         assert_eq!(serde_json::to_string(&endpoint).unwrap(), "\"a:1\"");

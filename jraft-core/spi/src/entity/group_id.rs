@@ -42,15 +42,15 @@ impl FromStr for GroupId {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let refuse = |reason| Err(ParseError::new("group id", text, reason));
+        let invalid = |reason| Err(ParseError::new("group id", text, reason));
         if text.len() > Self::MAX_LEN {
-            return refuse("longer than 30000 bytes");
+            return invalid("longer than 30000 bytes");
         }
         if !text.starts_with(|first: char| first.is_ascii_alphabetic()) {
-            return refuse("must start with a letter a-z or A-Z");
+            return invalid("must start with a letter a-z or A-Z");
         }
         if !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_') {
-            return refuse("only letters a-z and A-Z, digits, - and _ are allowed");
+            return invalid("only letters a-z and A-Z, digits, - and _ are allowed");
         }
         Ok(Self(text.into()))
     }
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn serde_is_the_text() {
+    fn serializes_as_string() {
         let group: GroupId = serde_json::from_str("\"counter\"").unwrap();
         assert_eq!(serde_json::to_string(&group).unwrap(), "\"counter\"");
         assert!(serde_json::from_str::<GroupId>("\"1\"").is_err());

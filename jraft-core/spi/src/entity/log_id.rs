@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn t_sto_29_term_counts_before_index() {
+    fn orders_by_term_then_index() {
         assert!(id(1, 2) > id(9, 1));
         assert!(id(2, 1) > id(1, 1));
         assert_eq!(id(0, 0), LogId::NONE);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_stop_at_the_ends() {
+    fn next_and_prev_saturate() {
         assert_eq!(LogIndex(1).prev(), LogIndex::ZERO);
         assert_eq!(LogIndex::ZERO.prev(), LogIndex::ZERO);
         assert_eq!(LogIndex(1).next(), LogIndex(2));

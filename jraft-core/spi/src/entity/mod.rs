@@ -27,5 +27,5 @@ pub use log_id::{LogId, LogIndex, Term};
 pub use parse::ParseError;
 pub use peer_id::PeerId;
 
-pub(crate) use advice::advice;
+pub(crate) use advice::address_hint;
 pub(crate) use parse::text_conversions;

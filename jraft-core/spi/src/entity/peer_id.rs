@@ -118,7 +118,9 @@ impl FromStr for PeerId {
             [port, "", priority] => (port, "0", priority),
             [port, idx, priority] => (port, idx, priority),
             _ => {
-                return Err(parts.refuse("too many parts, expected at most host:port:idx:priority"));
+                return Err(
+                    parts.invalid("too many parts, expected at most host:port:idx:priority")
+                );
             }
         };
         let endpoint = Endpoint::new(parts.host, parts.number(port)?);
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_parsed_is_printed_within_the_limit() {
+    fn formatted_id_fits_the_length_limit() {
         // An IPv6 scope may have leading zeros, which allows a valid string of any length.
         let text = |len: usize, rest: &str| {
             let zeros = "0".repeat(len - "[::1%1]".len() - rest.len());
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_with_a_reason() {
+    fn rejects_invalid_strings() {
         let error = |text: &str| text.parse::<PeerId>().unwrap_err().to_string();
         assert_eq!(
             error("a:1:2:3:4"),
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_and_back() {
+    fn byte_form_round_trips() {
         for text in ["127.0.0.1:8081::5", "höst:1"] {
             let peer: PeerId = text.parse().unwrap();
             assert_eq!(PeerId::from_bytes(&peer.to_bytes()).unwrap().to_string(), text);
@@ -219,13 +221,13 @@ mod tests {
     }
 
     #[test]
-    fn empty_is_nobody() {
+    fn recognizes_empty_peer_id() {
         assert!(PeerId::empty().is_empty());
         assert_eq!(PeerId::empty().to_string(), "0.0.0.0:0");
     }
 
     #[test]
-    fn serde_is_the_text() {
+    fn serializes_as_string() {
         let peer: PeerId = serde_json::from_str("\"a:1::5\"").unwrap();
         assert_eq!((peer.idx(), peer.priority()), (0, 5));
         assert_eq!(serde_json::to_string(&peer).unwrap(), "\"a:1::5\"");

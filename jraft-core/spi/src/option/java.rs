@@ -23,7 +23,7 @@ pub(super) const WITHOUT_EFFECT: &[(&str, &str)] = &[
 ];
 
 /// SOFAJRaft options that hold objects or paths, with what to use instead.
-pub(super) const REFUSED: &[(&str, &str)] = &[
+pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("fsm", "pass the state machine to the builder: `.start(fsm)`"),
     ("initial_conf", "pass the initial members to the builder: `.initial_conf(..)`"),
     ("log_uri", DATA_DIR),
@@ -49,7 +49,7 @@ const DATA_DIR: &str =
     "pass the directory for the log, metadata and snapshots to the builder: `.data_dir(path)`";
 
 /// Longer names get no suggestion, which bounds the cost of computing edit distances.
-const LONGEST_NAME: usize = 64;
+const MAX_NAME_LEN: usize = 64;
 
 /// Returns the `(name, message)` pair for `name`.
 pub(super) fn look_up(
@@ -73,7 +73,7 @@ pub(super) fn nearest(
     written: &str,
     names: impl IntoIterator<Item = &'static str>,
 ) -> Option<&'static str> {
-    if written.len() > LONGEST_NAME {
+    if written.len() > MAX_NAME_LEN {
         return None;
     }
     let meant = split_words(written);

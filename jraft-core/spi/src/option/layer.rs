@@ -26,7 +26,7 @@ enum Layer {
 
 /// The section in which a name is looked up.
 #[derive(Clone, Copy, PartialEq)]
-enum Place {
+enum Section {
     /// `NodeOptions` and both of its sections. Names are unique across them.
     Anywhere,
     Raft,
@@ -64,7 +64,7 @@ impl NodeOptions {
         let layer = Layer::deserialize(deserializer)
             .map_err(|error| OptionError::Format { message: error.to_string() })?;
         let mut merged = self.clone();
-        let warnings = merged.apply(Place::Anywhere, layer)?;
+        let warnings = merged.apply(Section::Anywhere, layer)?;
         *self = merged;
         Ok(warnings)
     }
@@ -80,7 +80,7 @@ impl NodeOptions {
     /// invalid value, and [`OptionError::Unsupported`] for a SOFAJRaft option that holds an object
     /// or a path. On error, `self` is unchanged.
     pub fn set(&mut self, name: &str, value: &str) -> Result<Vec<OptionWarning>, OptionError> {
-        self.assign_named(Place::Anywhere, name, value).map(Vec::from_iter)
+        self.assign_named(Section::Anywhere, name, value).map(Vec::from_iter)
     }
 
     /// Sets one option from a `name=value` string, ignoring whitespace around both parts.
@@ -98,30 +98,30 @@ impl NodeOptions {
     }
 
     /// Applies all options of `layer`. On error, some may already have been applied.
-    fn apply(&mut self, place: Place, layer: Layer) -> Result<Vec<OptionWarning>, OptionError> {
+    fn apply(&mut self, section: Section, layer: Layer) -> Result<Vec<OptionWarning>, OptionError> {
         let Layer::Table(table) = layer else {
             return Err(OptionError::Syntax { text: layer.into_text(), expected: A_TABLE.into() });
         };
         let mut warnings = Vec::new();
-        self.apply_table(place, table, &mut BTreeSet::new(), &mut warnings)?;
+        self.apply_table(section, table, &mut BTreeSet::new(), &mut warnings)?;
         Ok(warnings)
     }
 
     fn apply_table(
         &mut self,
-        place: Place,
+        section: Section,
         table: Vec<(String, Layer)>,
         seen: &mut BTreeSet<String>,
         warnings: &mut Vec<OptionWarning>,
     ) -> Result<(), OptionError> {
         for (written, layer) in table {
-            match (layer, Place::named(&written)) {
-                (Layer::Table(table), Some(part)) if place == Place::Anywhere => {
+            match (layer, Section::named(&written)) {
+                (Layer::Table(table), Some(part)) if section == Section::Anywhere => {
                     self.apply_table(part, table, seen, warnings)?;
                 }
                 (layer, _) => {
-                    warnings.extend(self.assign_named(place, &written, &layer.into_text())?);
-                    let (_, bare) = split(place, &written);
+                    warnings.extend(self.assign_named(section, &written, &layer.into_text())?);
+                    let (_, bare) = split(section, &written);
                     if !seen.insert(java::snake_case(bare).unwrap_or_default()) {
                         return Err(OptionError::Duplicate { name: written });
                     }
@@ -134,18 +134,18 @@ impl NodeOptions {
     /// Sets one option. `written` may have a section prefix.
     fn assign_named(
         &mut self,
-        place: Place,
+        section: Section,
         written: &str,
         text: &str,
     ) -> Result<Option<OptionWarning>, OptionError> {
-        let (place, bare) = split(place, written);
+        let (section, bare) = split(section, written);
         let name = java::snake_case(bare).unwrap_or_default();
-        let assigned = match place {
-            Place::Anywhere => (self.assign(&name, text))
+        let assigned = match section {
+            Section::Anywhere => (self.assign(&name, text))
                 .or_else(|| self.raft.assign(&name, text))
                 .or_else(|| self.rpc.assign(&name, text)),
-            Place::Raft => self.raft.assign(&name, text),
-            Place::Rpc => self.rpc.assign(&name, text),
+            Section::Raft => self.raft.assign(&name, text),
+            Section::Rpc => self.rpc.assign(&name, text),
         };
         if let Some(assigned) = assigned {
             return assigned;
@@ -153,19 +153,19 @@ impl NodeOptions {
         if let Some((name, reason)) = java::look_up(java::WITHOUT_EFFECT, &name) {
             return Ok(Some(OptionWarning::new(name, reason)));
         }
-        if let Some((name, reason)) = java::look_up(java::REFUSED, &name) {
+        if let Some((name, reason)) = java::look_up(java::UNSUPPORTED, &name) {
             return Err(OptionError::Unsupported { name: name.into(), reason: reason.into() });
         }
-        if place == Place::Anywhere && Place::named(bare).is_some() {
+        if section == Section::Anywhere && Section::named(bare).is_some() {
             let name = written.to_owned();
             let value = text.to_owned();
             return Err(OptionError::BadValue { name, value, expected: A_TABLE.into() });
         }
-        Err(unknown(place, bare))
+        Err(unknown(section, bare))
     }
 }
 
-impl Place {
+impl Section {
     fn named(written: &str) -> Option<Self> {
         match written {
             "raft" | "raft_options" | "raftOptions" => Some(Self::Raft),
@@ -184,28 +184,28 @@ impl Place {
 }
 
 /// Splits an optional `section.` prefix from a name.
-fn split(place: Place, written: &str) -> (Place, &str) {
-    let dotted = written.split_once('.').filter(|_| place == Place::Anywhere);
-    match dotted.and_then(|(part, bare)| Some((Place::named(part)?, bare))) {
+fn split(section: Section, written: &str) -> (Section, &str) {
+    let dotted = written.split_once('.').filter(|_| section == Section::Anywhere);
+    match dotted.and_then(|(part, bare)| Some((Section::named(part)?, bare))) {
         Some(found) => found,
-        None => (place, written),
+        None => (section, written),
     }
 }
 
 /// Creates the error for an unknown name. Within a section, the name and the suggestion include
 /// their section prefix.
-fn unknown(place: Place, bare: &str) -> OptionError {
+fn unknown(section: Section, bare: &str) -> OptionError {
     let of_java =
-        [java::WITHOUT_EFFECT, java::REFUSED].into_iter().flatten().map(|(name, _)| *name);
+        [java::WITHOUT_EFFECT, java::UNSUPPORTED].into_iter().flatten().map(|(name, _)| *name);
     let names = [&["raft", "rpc"], NodeOptions::NAMES, RaftOptions::NAMES, RpcOptions::NAMES];
     let nearest = java::nearest(bare, names.into_iter().flatten().copied().chain(of_java));
-    let home = |name| match place {
-        Place::Raft | Place::Rpc if RaftOptions::NAMES.contains(&name) => Place::Raft,
-        Place::Raft | Place::Rpc if RpcOptions::NAMES.contains(&name) => Place::Rpc,
-        _ => Place::Anywhere,
+    let home = |name| match section {
+        Section::Raft | Section::Rpc if RaftOptions::NAMES.contains(&name) => Section::Raft,
+        Section::Raft | Section::Rpc if RpcOptions::NAMES.contains(&name) => Section::Rpc,
+        _ => Section::Anywhere,
     };
     OptionError::Unknown {
-        name: format!("{}{bare}", place.prefix()),
+        name: format!("{}{bare}", section.prefix()),
         nearest: nearest
             .map(|name| home(name).prefix().to_owned() + &java::in_style_of(bare, name)),
     }
@@ -293,12 +293,12 @@ impl<'de> Visitor<'de> for LayerVisitor {
 
 /// Implements `Deserialize`. Missing options keep their defaults, and warnings are discarded.
 macro_rules! deserialize {
-    ($($options:ident from $place:ident: $part:expr;)+) => {
+    ($($options:ident from $section:ident: $part:expr;)+) => {
         $(impl<'de> Deserialize<'de> for $options {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let mut node = NodeOptions::default();
                 let layer = Layer::deserialize(deserializer)?;
-                node.apply(Place::$place, layer).map_err(D::Error::custom)?;
+                node.apply(Section::$section, layer).map_err(D::Error::custom)?;
                 let part: fn(NodeOptions) -> Self = $part;
                 Ok(part(node))
             }

@@ -176,8 +176,8 @@ impl NodeOptions {
     /// Returns the heartbeat interval, which has the same lower bound as in SOFAJRaft.
     fn heartbeat_ms(&self) -> u64 {
         let heartbeats = u64::from(self.raft.election_heartbeat_factor.max(1));
-        (self.election_timeout_ms / heartbeats).max(SHORTEST_HEARTBEAT_MS)
+        (self.election_timeout_ms / heartbeats).max(MIN_HEARTBEAT_MS)
     }
 }
 
-const SHORTEST_HEARTBEAT_MS: u64 = 10;
+const MIN_HEARTBEAT_MS: u64 = 10;

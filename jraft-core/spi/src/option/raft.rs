@@ -70,7 +70,7 @@ options! {
         /// every new leader (SOFAJRaft: true).
         step_down_when_vote_timedout: bool = true, Any;
         /// The size of a write-ahead log segment file (bytes; not in SOFAJRaft).
-        wal_segment_bytes: u64 = 64 * 1024 * 1024, 8192..=LARGEST_SEGMENT;
+        wal_segment_bytes: u64 = 64 * 1024 * 1024, 8192..=MAX_SEGMENT_BYTES;
         /// Triggers a snapshot when the log has grown by this much since the last one, or by the
         /// size of that snapshot if it is larger; 0 disables the trigger (bytes; not in SOFAJRaft).
         snapshot_log_bytes: u64 = 256 * 1024 * 1024, 0..=i64::MAX;
@@ -103,4 +103,4 @@ options! {
 }
 
 /// The write-ahead log stores offsets within a segment in four bytes.
-const LARGEST_SEGMENT: i64 = 1 << 31;
+const MAX_SEGMENT_BYTES: i64 = 1 << 31;

@@ -87,7 +87,7 @@ impl OptionValue for bool {
     }
 }
 
-macro_rules! whole_numbers {
+macro_rules! integers {
     ($($number:ty),+) => {
         $(impl OptionValue for $number {
             fn parse(text: &str) -> Option<Self> {
@@ -101,4 +101,4 @@ macro_rules! whole_numbers {
     };
 }
 
-whole_numbers!(i32, i64, u32, u64);
+integers!(i32, i64, u32, u64);

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_lead_elsewhere_are_refused() {
+    fn rejects_unsafe_file_names() {
         for name in [
             "",
             ".",
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn each_name_is_one_file() {
+    fn rejects_conflicting_or_too_many_names() {
         assert!(check(&["a", "b", "a"]).unwrap_err().contains("\"a\": listed twice"));
         assert!(
             check(&["a/b", "a"]).unwrap_err().contains("\"a\": is both a file and a directory")

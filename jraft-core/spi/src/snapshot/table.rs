@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn t_snp_15_a_table_survives_its_bytes() {
+    fn snapshot_table_round_trips() {
         let mut table = table();
         table.files[0].size_and_crc = Some(FileChecksum::from_reader(&b"123456789"[..]).unwrap());
         assert_eq!(table.files[0].size_and_crc, Some((9, 0xcbf4_3926)));
@@ -290,14 +290,14 @@ mod tests {
     }
 
     #[test]
-    fn a_table_of_java_is_read() {
+    fn decodes_sofajraft_table() {
         // Index 11 of term 1, one peer, the file "data" with the checksum "1f", as SOFAJRaft writes it.
         let java = b"\x0a\x14\x08\x0b\x10\x01\x1a\x0e127.0.0.1:8081\x12\x0e\x0a\x04data\x12\x06\x10\x00\x1a\x021f";
         assert_eq!(SnapshotTable::decode(java), Ok(table()));
     }
 
     #[test]
-    fn a_table_that_makes_no_sense_is_refused() {
+    fn rejects_invalid_table() {
         let rejected = |change: &dyn Fn(&mut pb::LocalSnapshotPbMeta)| {
             let mut message = pb::LocalSnapshotPbMeta::decode(&*table().encode()).unwrap();
             change(&mut message);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_would_fill_the_memory_is_refused_before_it_is_decoded() {
+    fn rejects_oversized_table_before_decoding() {
         let rejected = |bytes: &[u8]| SnapshotTable::decode(bytes).unwrap_err().to_string();
         let files = [0x12, 0].repeat(MAX_FILES + 1);
         assert_eq!(rejected(&files), "more than 65536 files");

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn t_snp_14_an_address_of_java_is_read_and_written() {
+    fn sofajraft_uri_round_trips() {
         let text = "remote://127.0.0.1:18081/293157512576299543";
         let uri: SnapshotUri = text.parse().unwrap();
         assert_eq!((uri.endpoint.port(), uri.reader_id), (18081, 293_157_512_576_299_543));
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn t_snp_31_other_texts_are_refused() {
+    fn rejects_invalid_snapshot_uris() {
         for text in [
             "",
             "remote://",

@@ -15,15 +15,15 @@ pub(crate) type Start<'a> = &'a dyn Fn() -> Box<dyn SnapshotStorage>;
 
 /// The cases that every implementation must pass. Each starts with empty storage.
 pub(crate) const CASES: [fn(Start<'_>); 9] = [
-    t_snp_9_a_published_snapshot_is_the_newest,
+    published_snapshot_becomes_newest,
     a_draft_reads_what_it_wrote,
-    a_draft_refuses_bad_names,
-    t_snp_13_a_draft_is_published_when_it_is_sealed,
+    draft_rejects_invalid_names,
+    only_sealed_drafts_are_published,
     a_new_draft_replaces_an_older_one,
-    an_installed_snapshot_is_known_until_the_log_fits,
+    installed_flag_persists_until_finish_install,
     an_older_snapshot_is_not_published,
-    t_snp_10_a_snapshot_can_be_read_as_long_as_it_is_held,
-    reads_keep_to_the_files_of_the_table,
+    held_snapshot_is_not_pruned,
+    reads_only_files_in_the_table,
 ];
 
 /// Returns the file names and contents of the test snapshot at `index`.
@@ -97,7 +97,7 @@ fn opened(start: Start<'_>) -> Box<dyn SnapshotStorage> {
     storage
 }
 
-fn t_snp_9_a_published_snapshot_is_the_newest(start: Start<'_>) {
+fn published_snapshot_becomes_newest(start: Start<'_>) {
     assert_eq!(found(&mut *start()), (0, false));
     for index in [5, 20, 100] {
         let mut storage = opened(start);
@@ -127,7 +127,7 @@ fn a_draft_reads_what_it_wrote(start: Start<'_>) {
     assert_eq!(kind(draft.read("a/c")), ErrorKind::NotFound);
 }
 
-fn a_draft_refuses_bad_names(start: Start<'_>) {
+fn draft_rejects_invalid_names(start: Start<'_>) {
     let mut draft = opened(start).create().unwrap();
     draft.create("a/b").unwrap();
     assert_eq!(kind(draft.create("a/b")), ErrorKind::AlreadyExists);
@@ -138,7 +138,7 @@ fn a_draft_refuses_bad_names(start: Start<'_>) {
     assert!(draft.create("a").is_err(), "a is a directory");
 }
 
-fn t_snp_13_a_draft_is_published_when_it_is_sealed(start: Start<'_>) {
+fn only_sealed_drafts_are_published(start: Start<'_>) {
     let mut storage = opened(start);
     save(&mut *storage, 5, false).unwrap();
     let draft = storage.create().unwrap();
@@ -162,7 +162,7 @@ fn a_new_draft_replaces_an_older_one(start: Start<'_>) {
     assert_eq!(found(&mut *start()), (0, false));
 }
 
-fn an_installed_snapshot_is_known_until_the_log_fits(start: Start<'_>) {
+fn installed_flag_persists_until_finish_install(start: Start<'_>) {
     let mut storage = opened(start);
     save(&mut *storage, 5, true).unwrap();
     assert_eq!(found(&mut *start()), (5, true));
@@ -186,7 +186,7 @@ fn an_older_snapshot_is_not_published(start: Start<'_>) {
     assert_eq!(found(&mut *start()), (5, false));
 }
 
-fn t_snp_10_a_snapshot_can_be_read_as_long_as_it_is_held(start: Start<'_>) {
+fn held_snapshot_is_not_pruned(start: Start<'_>) {
     let mut storage = opened(start);
     let held = [5, 6, 7].map(|index| save(&mut *storage, index, false).unwrap());
     storage.prune(&|_| Ok(())).unwrap();
@@ -197,7 +197,7 @@ fn t_snp_10_a_snapshot_can_be_read_as_long_as_it_is_held(start: Start<'_>) {
     assert_eq!(found(&mut *start()), (7, false));
 }
 
-fn reads_keep_to_the_files_of_the_table(start: Start<'_>) {
+fn reads_only_files_in_the_table(start: Start<'_>) {
     let snapshot = save(&mut *opened(start), 42, false).unwrap();
     let mut into = [0; 10];
     assert_eq!(snapshot.read_at("a/b/more", 1, &mut into).unwrap(), 1);

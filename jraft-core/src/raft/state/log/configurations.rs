@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn t_cnf_1_newest_that_is_not_behind() {
+    fn finds_latest_configuration_at_or_before_index() {
         let mut manager = with(&[10, 20, 30]);
         assert_eq!(found(&manager, [9, 10, 19, 20, 29, 30, 99]), [0, 10, 10, 20, 20, 30, 30]);
         manager.set_snapshot(at(5));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn only_newer_ones_are_added() {
+    fn rejects_out_of_order_configurations() {
         let mut manager = with(&[10]);
         assert!(!manager.add(at(10)));
         assert!(!manager.add(at(9)));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_another_program_inherit_what_was_known_of_voters_that_stay() {
+    fn sofajraft_entries_inherit_incarnations_of_remaining_voters() {
         let entry = |index, conf: &str| {
             let id = LogId::new(LogIndex(index), Term(1));
             ConfigurationEntry::new(id, conf.parse().unwrap(), Configuration::default())
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn t_cnf_2_truncated_at_both_ends() {
+    fn truncates_configurations_at_both_ends() {
         let mut manager = with(&[10, 20, 30, 40]);
         manager.truncate_prefix(LogIndex(20));
         assert_eq!(found(&manager, [19, 20]), [0, 20]);
