@@ -27,9 +27,9 @@ struct Wal {
     /// Whether a round ends with a sync, and not only with a flush.
     syncs: bool,
     /// Whether old entries are truncated now and then.
-    forgets: bool,
+    compacts: bool,
     next: u64,
-    kept: u64,
+    first_index: u64,
 }
 
 struct Plain {
@@ -52,7 +52,7 @@ fn main() {
 }
 
 fn synced(dir: &Path, window: Duration) {
-    head("used segments");
+    print_header("used segments");
     for bytes in [16, 256, 4096] {
         for batch in [1, 32, 256] {
             let mut wal = Wal::open(&dir.join(format!("wal-{bytes}-{batch}")), true);
@@ -65,7 +65,7 @@ fn synced(dir: &Path, window: Duration) {
                 measure(window / 6, &mut ours, || wal.round(batch as u64, &payload));
                 measure(window / 6, &mut theirs, || plain.round());
             }
-            line(bytes, batch, ours, theirs);
+            print_row(bytes, batch, ours, theirs);
             wal.engine.close().unwrap();
         }
     }
@@ -73,7 +73,7 @@ fn synced(dir: &Path, window: Duration) {
 
 /// A log that begins, and forgets nothing. It runs without a break: in a break it could make segments ready.
 fn synced_in_new_segments(dir: &Path, window: Duration) {
-    head("new segments");
+    print_header("new segments");
     for bytes in [16, 256, 4096] {
         for batch in [1, 32, 256] {
             let payload = payload(bytes);
@@ -81,7 +81,7 @@ fn synced_in_new_segments(dir: &Path, window: Duration) {
             for _ in 0..3 {
                 let path = dir.join("new");
                 let mut wal = Wal::open(&path, true);
-                wal.forgets = false;
+                wal.compacts = false;
                 measure(window, &mut ours, || wal.round(batch as u64, &payload));
                 // Nothing is made ready any more.
                 drop(wal);
@@ -89,19 +89,19 @@ fn synced_in_new_segments(dir: &Path, window: Duration) {
                 let mut plain = Plain::open(&dir.join("plain"), batch * (bytes + 36) + 48);
                 measure(window, &mut theirs, || plain.round());
             }
-            line(bytes, batch, ours, theirs);
+            print_row(bytes, batch, ours, theirs);
         }
     }
 }
 
-fn head(what: &str) {
+fn print_header(label: &str) {
     println!(
-        "{what}\n{:>6} {:>5} {:>12} {:>9} {:>9} {:>12} {:>9} {:>9} {:>7}",
+        "{label}\n{:>6} {:>5} {:>12} {:>9} {:>9} {:>12} {:>9} {:>9} {:>7}",
         "bytes", "batch", "wal op/s", "p50 us", "p99 us", "plain op/s", "p50 us", "p99 us", "ratio"
     );
 }
 
-fn line(bytes: usize, batch: usize, ours: Vec<f64>, theirs: Vec<f64>) {
+fn print_row(bytes: usize, batch: usize, ours: Vec<f64>, theirs: Vec<f64>) {
     let (ours, theirs) = (Stats::of(ours, batch), Stats::of(theirs, batch));
     println!(
         "{bytes:>6} {batch:>5} {:>12.0} {:>9.1} {:>9.1} {:>12.0} {:>9.1} {:>9.1} {:>7.2}",
@@ -167,9 +167,9 @@ impl Wal {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let mut engine = WalEngine::open(disk(), dir, options(), log.clone()).unwrap();
         let (clock, rng) = (Arc::new(Threads(Instant::now())), Arc::new(SeededRng::new(1)));
-        engine.prepare_on(Env::new(clock.clone(), rng, clock, log));
+        engine.preallocate_on(Env::new(clock.clone(), rng, clock, log));
         let opened = engine.open(&"g".parse().unwrap()).unwrap();
-        Self { engine, storage: opened.storage, syncs: sync, forgets: true, next: 1, kept: 1 }
+        Self { engine, storage: opened.storage, syncs: sync, compacts: true, next: 1, first_index: 1 }
     }
 
     fn batch(&mut self, count: u64, payload: &Bytes) -> Vec<LogEntry> {
@@ -195,8 +195,8 @@ impl Wal {
             self.storage.append(&batch).unwrap();
             self.sync();
         }
-        self.kept = self.next;
-        self.storage.truncate_prefix(LogIndex(self.kept)).unwrap();
+        self.first_index = self.next;
+        self.storage.truncate_prefix(LogIndex(self.first_index)).unwrap();
         self.sync();
     }
 
@@ -205,9 +205,9 @@ impl Wal {
         let batch = self.batch(count, payload);
         self.storage.append(&batch).unwrap();
         let many = (48 << 20) / (payload.len() as u64 + 36);
-        if self.forgets && self.next - self.kept > 2 * many {
-            self.kept = self.next - many;
-            self.storage.truncate_prefix(LogIndex(self.kept)).unwrap();
+        if self.compacts && self.next - self.first_index > 2 * many {
+            self.first_index = self.next - many;
+            self.storage.truncate_prefix(LogIndex(self.first_index)).unwrap();
         }
         self.sync();
     }
@@ -269,20 +269,20 @@ struct Stats {
 }
 
 impl Stats {
-    fn of(mut took: Vec<f64>, batch: usize) -> Self {
-        let rate = (took.len() * batch) as f64 / took.iter().sum::<f64>();
-        took.sort_by(f64::total_cmp);
-        let at = |part: f64| took[((took.len() - 1) as f64 * part) as usize] * 1e6;
+    fn of(mut samples: Vec<f64>, batch: usize) -> Self {
+        let rate = (samples.len() * batch) as f64 / samples.iter().sum::<f64>();
+        samples.sort_by(f64::total_cmp);
+        let at = |part: f64| samples[((samples.len() - 1) as f64 * part) as usize] * 1e6;
         Self { rate, p50: at(0.5), p99: at(0.99) }
     }
 }
 
-fn measure(window: Duration, took: &mut Vec<f64>, mut round: impl FnMut()) {
+fn measure(window: Duration, samples: &mut Vec<f64>, mut round: impl FnMut()) {
     let end = Instant::now() + window;
     while Instant::now() < end {
         let start = Instant::now();
         round();
-        took.push(start.elapsed().as_secs_f64());
+        samples.push(start.elapsed().as_secs_f64());
     }
 }
 

@@ -8,7 +8,7 @@ use jraft_spi::env::Env;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, Durable, LogEngine, OpenedLog, StorageError};
 use slog::Logger;
 
-use crate::disk::{Context, Disk, DiskLock, make_dir, read_small, replace_small};
+use crate::disk::{Context, Disk, DiskLock, create_dir_durable, read_small_file, replace_atomically};
 use crate::meta::FileMetaStorage;
 use crate::snapshot::FileSnapshotStorage;
 use crate::wal::{WalEngine, WalOptions};
@@ -25,7 +25,7 @@ use crate::wal::{WalEngine, WalOptions};
 pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    identity: u64,
+    id: u64,
     lock: Box<dyn DiskLock>,
     /// Whether there was a `raft_meta` when the files were checked last.
     has_meta: bool,
@@ -35,10 +35,10 @@ impl DataDir {
     /// Opens and locks a directory, or makes one.
     pub fn open(disk: Arc<dyn Disk>, path: impl Into<PathBuf>) -> Result<Self, StorageError> {
         let path = path.into();
-        make_dir(&*disk, &path)?;
+        create_dir_durable(&*disk, &path)?;
         let lock = disk.lock(&path.join(LOCK))?;
-        let identity = identify(&*disk, &path)?;
-        Ok(Self { disk, path, identity, lock, has_meta: false })
+        let id = load_or_create_id(&*disk, &path)?;
+        Ok(Self { disk, path, id, lock, has_meta: false })
     }
 
     /// Where it is.
@@ -47,8 +47,8 @@ impl DataDir {
     }
 
     /// The number that tells it from all others.
-    pub fn identity(&self) -> u64 {
-        self.identity
+    pub fn id(&self) -> u64 {
+        self.id
     }
 
     /// Opens the log, which takes one group, or makes one if the directory is new.
@@ -57,7 +57,7 @@ impl DataDir {
     /// which it has acknowledged.
     pub fn wal(&self, options: WalOptions, log: Logger) -> Result<WalEngine, StorageError> {
         self.check_log()?;
-        let options = WalOptions { directory: self.identity, ..options };
+        let options = WalOptions { directory_id: self.id, ..options };
         WalEngine::open(Arc::clone(&self.disk), self.path.join(LOG), options, log)
     }
 
@@ -88,10 +88,10 @@ impl DataDir {
         disk: Arc<dyn Disk>,
         path: &Path,
         _group: &GroupId,
-        keep: usize,
+        max_snapshots: usize,
         log: Logger,
     ) -> FileSnapshotStorage {
-        FileSnapshotStorage::new(disk, path.join(SNAPSHOT), keep, log)
+        FileSnapshotStorage::new(disk, path.join(SNAPSHOT), max_snapshots, log)
     }
 }
 
@@ -101,7 +101,7 @@ pub struct DataDirEngine {
     path: PathBuf,
     options: WalOptions,
     log: Logger,
-    lanes: Option<Env>,
+    worker_env: Option<Env>,
     /// Rust drops the log before the lock on the directory, so that no other process opens files still in use.
     opened: Option<(WalEngine, DataDir)>,
 }
@@ -109,12 +109,12 @@ pub struct DataDirEngine {
 impl DataDirEngine {
     /// The log of the directory `path`. Nothing happens before a group is opened.
     pub fn new(disk: Arc<dyn Disk>, path: &Path, options: WalOptions, log: Logger) -> Self {
-        Self { disk, path: path.to_owned(), options, log, lanes: None, opened: None }
+        Self { disk, path: path.to_owned(), options, log, worker_env: None, opened: None }
     }
 
-    /// Makes segment files and takes them back on a lane of `env`, beside the writes: see [`WalEngine::prepare_on`].
-    pub fn prepare_on(self, env: Env) -> Self {
-        Self { lanes: Some(env), ..self }
+    /// Makes segment files and takes them back on a lane of `env`, beside the writes: see [`WalEngine::preallocate_on`].
+    pub fn preallocate_on(self, env: Env) -> Self {
+        Self { worker_env: Some(env), ..self }
     }
 }
 
@@ -125,14 +125,14 @@ impl LogEngine for DataDirEngine {
             none => {
                 let dir = DataDir::open(Arc::clone(&self.disk), &self.path)?;
                 let mut wal = dir.wal(self.options.clone(), self.log.clone())?;
-                if let Some(env) = &self.lanes {
-                    wal.prepare_on(env.clone());
+                if let Some(env) = &self.worker_env {
+                    wal.preallocate_on(env.clone());
                 }
                 none.insert((wal, dir))
             }
         };
         let mut opened = wal.open(group)?;
-        opened.recovered.incarnation = dir.identity();
+        opened.recovered.incarnation = dir.id();
         Ok(opened)
     }
 
@@ -165,31 +165,31 @@ impl LogEngine for DataDirEngine {
 
 /// Reads the identity of a directory, or gives it one. A directory that lost all else has forgotten what its member has promised: it gets a
 /// new one.
-fn identify(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
+fn load_or_create_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
     let file = path.join(FORMAT);
-    let is_known = disk.exists(&file).context("look for", &file)?;
+    let has_format = disk.exists(&file).context("look for", &file)?;
     let has_meta = disk.exists(&path.join(META)).context("look for", path)?;
     let is_empty = !has_meta && !WalEngine::exists(disk, &path.join(LOG))?;
-    if !is_known || is_empty {
-        if !is_known && disk.exists(&path.join(LOG)).context("look for", path)? {
+    if !has_format || is_empty {
+        if !has_format && disk.exists(&path.join(LOG)).context("look for", path)? {
             return Err(StorageError::Other(format!(
                 "{} is missing, but a log is there: this is not a data directory of jraft, or it lost files. If it is one, {DATA_LOSS_REMEDY}",
                 file.display()
             )));
         }
-        let identity = disk.unique();
-        replace_small(disk, &file, format!("{FORMAT_1}{identity:016x}\n").as_bytes())?;
-        return Ok(identity);
+        let id = disk.unique_id();
+        replace_atomically(disk, &file, format!("{FORMAT_PREFIX}{id:016x}\n").as_bytes())?;
+        return Ok(id);
     }
-    let bytes = read_small(disk, &file, 4096)?;
+    let bytes = read_small_file(disk, &file, 4096)?;
     // A process that was killed may have renamed the file without making the name durable.
     disk.sync_dir(path).context("sync", path)?;
     let text = String::from_utf8_lossy(&bytes);
-    let identity = text.strip_prefix(FORMAT_1).and_then(|rest| rest.strip_suffix('\n'));
-    let identity = identity.filter(|hex| hex.len() == 16);
-    identity.and_then(|hex| u64::from_str_radix(hex, 16).ok()).ok_or_else(|| {
+    let id = text.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.strip_suffix('\n'));
+    let id = id.filter(|hex| hex.len() == 16);
+    id.and_then(|hex| u64::from_str_radix(hex, 16).ok()).ok_or_else(|| {
         StorageError::Other(format!(
-            "{} holds {:?}; this program knows {FORMAT_1:?} and a number",
+            "{} holds {:?}; this program knows {FORMAT_PREFIX:?} and a number",
             file.display(),
             text.chars().take(80).collect::<String>()
         ))
@@ -201,7 +201,7 @@ const FORMAT: &str = "FORMAT";
 const LOG: &str = "log";
 const META: &str = "raft_meta";
 const SNAPSHOT: &str = "snapshot";
-const FORMAT_1: &str = "jraft data directory, format 1, number ";
+const FORMAT_PREFIX: &str = "jraft data directory, format 1, number ";
 
 mod check;
 mod recover;

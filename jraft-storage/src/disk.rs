@@ -26,7 +26,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Removes a file, and returns it if no other name leads to it. Then it may be cut, piece by piece.
-    fn take(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>>;
+    fn unlink_and_open(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>>;
     /// The names in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>>;
     /// Whether there is a file or a directory of this name.
@@ -44,7 +44,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Whether the operating system knows the paths, so that code without this seam can use them.
     fn is_real(&self) -> bool;
     /// A number that was never returned before, here or anywhere. A simulator takes it from its seed.
-    fn unique(&self) -> u64;
+    fn unique_id(&self) -> u64;
 }
 
 /// An open file. Calls name their place in it; there is no cursor.
@@ -87,14 +87,14 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let mut how = OpenOptions::new();
-        how.read(true).write(true).create_new(true);
-        let file = match how.open(path) {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create_new(true);
+        let file = match options.open(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 std::fs::remove_file(path)?;
-                how.open(path)?
+                options.open(path)?
             }
-            made => made?,
+            created => created?,
         };
         Ok(Arc::new(file))
     }
@@ -107,7 +107,7 @@ impl Disk for RealDisk {
         std::fs::remove_file(path)
     }
 
-    fn take(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
+    fn unlink_and_open(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let is_file = std::fs::symlink_metadata(path)?.is_file();
         // A file that cannot be opened can still be removed.
         let file = is_file.then(|| OpenOptions::new().write(true).open(path).ok()).flatten();
@@ -158,7 +158,7 @@ impl Disk for RealDisk {
         true
     }
 
-    fn unique(&self) -> u64 {
+    fn unique_id(&self) -> u64 {
         self.random.hash_one(self.count.fetch_add(1, Ordering::Relaxed))
     }
 }
@@ -245,7 +245,7 @@ fn lock_file(path: &Path) -> Result<RealLock, StorageError> {
         Err(TryLockError::Error(error)) => return Err(failed(error)),
     }
     // This text only informs people, so a node can start on a full disk.
-    let _ = file.set_len(0).and_then(|()| (&file).write_all(process().as_bytes()));
+    let _ = file.set_len(0).and_then(|()| (&file).write_all(process_label().as_bytes()));
     Ok(RealLock { file, path: path.to_owned() })
 }
 
@@ -254,8 +254,8 @@ fn holder(file: &File) -> String {
     let mut text = [0; 64];
     let read = DiskFile::read_at(file, 0, &mut text).unwrap_or(0);
     match str::from_utf8(&text[..read]).map(str::trim) {
-        Ok(text) if text == process() => {
-            format!("{text}, and this one has that number. {OWN_DIRECTORY}")
+        Ok(text) if text == process_label() => {
+            format!("{text}, and this one has that number. {SAME_PROCESS_HINT}")
         }
         Ok(text) if !text.is_empty() => text.to_owned(),
         _ => "another process".to_owned(),
@@ -263,34 +263,34 @@ fn holder(file: &File) -> String {
 }
 
 /// What may have happened if the holder is this process. A process of another container may have the same number.
-const OWN_DIRECTORY: &str = "Each node needs a directory of its own. One that was dropped keeps it until it has shut down, so wait for `shutdown`";
+const SAME_PROCESS_HINT: &str = "Each node needs a directory of its own. One that was dropped keeps it until it has shut down, so wait for `shutdown`";
 
 #[expect(clippy::disallowed_methods, reason = "text for a human; decides nothing")]
-fn process() -> String {
+fn process_label() -> String {
     format!("process {}", std::process::id())
 }
 
 /// Adds to the error of a call what was tried, and on which path.
 pub(crate) trait Context<T> {
-    fn context(self, what: &str, path: &Path) -> Result<T, StorageError>;
+    fn context(self, operation: &str, path: &Path) -> Result<T, StorageError>;
 
     /// The same for a call that does no harm if the disk is full: on a file that is still being made, or a rename.
-    fn or_full(self, what: &str, path: &Path) -> Result<T, StorageError>;
+    fn context_or_full(self, operation: &str, path: &Path) -> Result<T, StorageError>;
 }
 
 impl<T> Context<T> for io::Result<T> {
-    fn context(self, what: &str, path: &Path) -> Result<T, StorageError> {
-        self.map_err(|error| StorageError::io(format!("{what} {}", path.display()), error))
+    fn context(self, operation: &str, path: &Path) -> Result<T, StorageError> {
+        self.map_err(|error| StorageError::io(format!("{operation} {}", path.display()), error))
     }
 
-    fn or_full(self, what: &str, path: &Path) -> Result<T, StorageError> {
+    fn context_or_full(self, operation: &str, path: &Path) -> Result<T, StorageError> {
         match self {
             Err(error) if is_full(&error) => {
                 let dir = above(path).to_path_buf();
                 let source = Arc::new(error);
                 Err(StorageError::Full { dir, source, appended: 0 })
             }
-            other => other.context(what, path),
+            other => other.context(operation, path),
         }
     }
 }
@@ -304,14 +304,14 @@ fn is_full(error: &io::Error) -> bool {
 ///
 /// Level by level, each name durable before the next one is made: a process that is killed here leaves at most the
 /// lowest directory without a durable name. The next process that finds this directory makes its name durable.
-pub(crate) fn make_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let mut missing = Vec::new();
     for level in dir.ancestors().filter(|level| !level.as_os_str().is_empty()) {
         if disk.exists(level).context("look for", level)? {
-            match disk.sync_dir(above(level)) {
+            match disk.sync_dir(parent_dir(level)) {
                 // We may not open this directory, so another user made it.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-                synced => synced.context("sync", above(level))?,
+                synced => synced.context("sync", parent_dir(level))?,
             }
             break;
         }
@@ -319,27 +319,27 @@ pub(crate) fn make_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> 
     }
     for level in missing.into_iter().rev() {
         disk.create_dir_all(level).context("make", level)?;
-        disk.sync_dir(above(level)).context("sync", above(level))?;
+        disk.sync_dir(parent_dir(level)).context("sync", parent_dir(level))?;
     }
     Ok(())
 }
 
 /// The directory that holds the name of this file or directory.
-pub(crate) fn above(dir: &Path) -> &Path {
+pub(crate) fn parent_dir(dir: &Path) -> &Path {
     match dir.parent() {
-        Some(above) if above.as_os_str().is_empty() => Path::new("."),
-        Some(above) => above,
+        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
+        Some(parent) => parent,
         None => dir,
     }
 }
 
 /// Fails if a file that is in use has no name any more. An error of another kind says nothing: the next write will tell.
-pub(crate) fn check_name(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
-    if disk.exists(path).unwrap_or(true) { Ok(()) } else { Err(removed(path)) }
+pub(crate) fn check_exists(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
+    if disk.exists(path).unwrap_or(true) { Ok(()) } else { Err(removed_error(path)) }
 }
 
 /// What somebody reads who removed files of a running node, or whose cleaner of temporary files did.
-pub(crate) fn removed(path: &Path) -> StorageError {
+pub(crate) fn removed_error(path: &Path) -> StorageError {
     StorageError::Other(format!(
         "{} was removed or moved while this node used it, so what it writes would be lost. If the files are elsewhere, move them \
          back, and start the node again. If they are lost, {DATA_LOSS_REMEDY}",
@@ -348,7 +348,7 @@ pub(crate) fn removed(path: &Path) -> StorageError {
 }
 
 /// Reads a whole small file. A file of more than `limit` bytes is refused.
-pub(crate) fn read_small(
+pub(crate) fn read_small_file(
     disk: &dyn Disk,
     path: &Path,
     limit: u64,
@@ -367,7 +367,7 @@ pub(crate) fn read_small(
 /// Replaces a small file, all or nothing: a temporary file, synced, renamed, the directory synced.
 ///
 /// If there is no room ([`StorageError::Full`]) the old file is what it was.
-pub(crate) fn replace_small(
+pub(crate) fn replace_atomically(
     disk: &dyn Disk,
     path: &Path,
     bytes: &[u8],
@@ -375,10 +375,10 @@ pub(crate) fn replace_small(
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = Path::new(&temporary);
-    let file = disk.create(temporary).or_full("make", temporary)?;
-    file.write_at(0, bytes).or_full("write", temporary)?;
-    file.sync_data().or_full("sync", temporary)?;
-    disk.rename(temporary, path).or_full("rename", temporary)?;
+    let file = disk.create(temporary).context_or_full("make", temporary)?;
+    file.write_at(0, bytes).context_or_full("write", temporary)?;
+    file.sync_data().context_or_full("sync", temporary)?;
+    disk.rename(temporary, path).context_or_full("rename", temporary)?;
     let dir = path.parent().expect("a file of ours lies in a directory");
     disk.sync_dir(dir).context("sync", dir)
 }
@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_goes_when_it_is_dropped_even_if_a_child_still_has_the_file() {
+    fn drop_releases_lock_despite_inherited_descriptor() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("LOCK");
         let lock = lock_file(&path).unwrap();

@@ -5,23 +5,23 @@ use std::path::Path;
 
 use jraft_spi::storage::StorageError;
 
-use crate::disk::{Context, Disk, make_dir};
+use crate::disk::{Context, Disk, create_dir_durable};
 
 /// So many files are kept.
-const MOST: usize = 8;
+const MAX_FILES: usize = 8;
 
 /// Writes a file of this name. The oldest ones, by their names, make room.
-pub(crate) fn keep(
+pub(crate) fn write(
     disk: &dyn Disk,
     dir: &Path,
     name: &str,
     lines: &str,
 ) -> Result<(), StorageError> {
-    make_dir(disk, dir)?;
+    create_dir_durable(disk, dir)?;
     let mut old = disk.list(dir).context("read", dir)?;
     old.retain(|name| Path::new(name).extension().is_some_and(|end| end == "jsonl"));
     old.sort();
-    for name in &old[..(old.len() + 1).saturating_sub(MOST)] {
+    for name in &old[..(old.len() + 1).saturating_sub(MAX_FILES)] {
         let path = dir.join(name);
         disk.remove(&path).context("remove", &path)?;
     }
@@ -38,18 +38,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_files_are_kept_and_those_of_others() {
+    fn retains_newest_dumps_and_unrelated_files() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("recorder");
         let disk = RealDisk::new();
-        keep(&disk, &dir, "10.jsonl", "first").unwrap();
+        write(&disk, &dir, "10.jsonl", "first").unwrap();
         std::fs::write(dir.join("0.txt"), "mine").unwrap();
         for number in 11..30 {
-            keep(&disk, &dir, &format!("{number}.jsonl"), "later\n").unwrap();
+            write(&disk, &dir, &format!("{number}.jsonl"), "later\n").unwrap();
         }
         let mut names = disk.list(&dir).unwrap();
         names.sort();
-        assert_eq!(names.len(), MOST + 1);
+        assert_eq!(names.len(), MAX_FILES + 1);
         assert_eq!((names[0].to_str(), names[1].to_str()), (Some("0.txt"), Some("22.jsonl")));
         assert_eq!(std::fs::read_to_string(dir.join("29.jsonl")).unwrap(), "later\n");
     }

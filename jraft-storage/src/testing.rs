@@ -17,24 +17,24 @@ pub(crate) use crate::sim_disk::{Crash, Op, SimDisk};
 use crate::{DataDir, Disk, FileMetaStorage, WalEngine, WalOptions};
 
 thread_local! {
-    static THOROUGH: Cell<bool> = const { Cell::new(false) };
+    static EXHAUSTIVE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// From one call to the disk at which a test crashes to the next: within [`thoroughly`] it misses none.
 pub(crate) fn stride() -> usize {
-    if THOROUGH.get() { 1 } else { 3 }
+    if EXHAUSTIVE.get() { 1 } else { 3 }
 }
 
 /// How many of so many cases a test tries: a sixth, and within [`thoroughly`] all of them.
-pub(crate) fn share_of(cases: usize) -> usize {
-    if THOROUGH.get() { cases } else { cases.div_ceil(6) }
+pub(crate) fn sample_size(cases: usize) -> usize {
+    if EXHAUSTIVE.get() { cases } else { cases.div_ceil(6) }
 }
 
 /// Runs tests with all of their cases.
-pub(crate) fn thoroughly(tests: &[fn()]) {
-    THOROUGH.set(true);
+pub(crate) fn run_exhaustively(tests: &[fn()]) {
+    EXHAUSTIVE.set(true);
     tests.iter().for_each(|test| test());
-    THOROUGH.set(false);
+    EXHAUSTIVE.set(false);
 }
 
 /// A disk that remembers its calls.
@@ -62,16 +62,16 @@ impl SimDisk {
     }
 }
 
-pub(crate) fn silent() -> slog::Logger {
+pub(crate) fn null_logger() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }
 
 /// The entry `index` of `term`, whose payload follows from both.
 pub(crate) fn entry(index: u64, term: u64) -> LogEntry {
-    sized(index, term, 4 + (index % 5) as usize * 3)
+    sized_entry(index, term, 4 + (index % 5) as usize * 3)
 }
 
-pub(crate) fn sized(index: u64, term: u64, length: usize) -> LogEntry {
+pub(crate) fn sized_entry(index: u64, term: u64, length: usize) -> LogEntry {
     let pattern = (index * 31 + term * 7) as u8;
     let cycle: Vec<u8> = (0..=255).map(|at| pattern.wrapping_add(at) | 1).collect();
     let mut data = cycle.repeat(length.div_ceil(cycle.len()));
@@ -98,7 +98,7 @@ pub(crate) fn read(reader: &dyn LogReader, from: u64, count: usize) -> Vec<LogEn
 }
 
 /// The storage of a node, opened in parts.
-pub(crate) struct Opened {
+pub(crate) struct NodeStorage {
     pub(crate) engine: WalEngine,
     pub(crate) log: OpenedLog,
     pub(crate) meta: FileMetaStorage,
@@ -106,7 +106,7 @@ pub(crate) struct Opened {
     pub(crate) dir: DataDir,
 }
 
-impl Opened {
+impl NodeStorage {
     /// Opens the directory `/data` for the group `g`, with small segments.
     pub(crate) fn on(disk: &SimDisk) -> Result<Self, StorageError> {
         Self::at(shared(disk.clone()), Path::new("/data"))
@@ -116,7 +116,7 @@ impl Opened {
         let group: GroupId = "g".parse().unwrap();
         let options = WalOptions { segment_bytes: 16 * 1024, ..WalOptions::default() };
         let dir = DataDir::open(Arc::clone(&disk), path)?;
-        let mut engine = dir.wal(options, silent())?;
+        let mut engine = dir.wal(options, null_logger())?;
         let log = engine.open(&group)?;
         Ok(Self { engine, log, meta: DataDir::meta(disk, path, &group), dir })
     }
@@ -128,34 +128,34 @@ pub(crate) fn shared<D: Disk>(disk: D) -> Arc<dyn Disk> {
 
 /// Lanes that work only when they are told to. Their clock moves on by a millisecond whenever somebody looks at it.
 #[derive(Clone, Default)]
-pub(crate) struct Lanes(Arc<Mutex<LanesState>>);
+pub(crate) struct ManualExecutor(Arc<Mutex<ExecutorState>>);
 
 #[derive(Default)]
-struct LanesState {
+struct ExecutorState {
     tasks: Vec<BoxFuture<'static, ()>>,
     millis: u64,
     paused: Duration,
 }
 
-impl Lanes {
+impl ManualExecutor {
     pub(crate) fn env(&self) -> Env {
-        let lanes = Arc::new(self.clone());
-        Env::new(lanes.clone(), Arc::new(SeededRng::new(1)), lanes, silent())
+        let executor = Arc::new(self.clone());
+        Env::new(executor.clone(), Arc::new(SeededRng::new(1)), executor, null_logger())
     }
 
     /// Lets each lane do a piece of its work. False if there is none.
-    pub(crate) fn go_on(&self) -> bool {
+    pub(crate) fn poll_once(&self) -> bool {
         let mut tasks = std::mem::take(&mut self.0.lock().tasks);
-        let were_any = !tasks.is_empty();
+        let had_tasks = !tasks.is_empty();
         let mut context = Context::from_waker(Waker::noop());
         tasks.retain_mut(|task| task.as_mut().poll(&mut context).is_pending());
         self.0.lock().tasks.append(&mut tasks);
-        were_any
+        had_tasks
     }
 
     /// Lets the lanes do all of their work.
     pub(crate) fn finish(&self) {
-        while self.go_on() {}
+        while self.poll_once() {}
     }
 
     /// Ends them with their process.
@@ -169,7 +169,7 @@ impl Lanes {
     }
 }
 
-impl Clock for Lanes {
+impl Clock for ManualExecutor {
     fn now(&self) -> MonoTime {
         let mut state = self.0.lock();
         state.millis += 1;
@@ -189,7 +189,7 @@ impl Clock for Lanes {
     }
 }
 
-impl Spawner for Lanes {
+impl Spawner for ManualExecutor {
     fn spawn(&self, _: &'static str, _: &Place, task: BoxFuture<'static, ()>) {
         self.0.lock().tasks.push(task);
     }

@@ -4,19 +4,19 @@
 use jraft_spi::storage::StorageError;
 
 use super::{DataDir, FORMAT, LOCK, META};
-use crate::disk::{check_name, removed};
+use crate::disk::{check_exists, removed_error};
 use crate::meta::FileMetaStorage;
 
 impl DataDir {
     /// All but the log, which checks itself.
     pub(super) fn check_files(&mut self) -> Result<(), StorageError> {
         if self.lock.is_removed() {
-            return Err(removed(&self.path.join(LOCK)));
+            return Err(removed_error(&self.path.join(LOCK)));
         }
-        check_name(&*self.disk, &self.path.join(FORMAT))?;
+        check_exists(&*self.disk, &self.path.join(FORMAT))?;
         let meta = FileMetaStorage::new(self.disk.clone(), self.path.join(META));
         if self.has_meta {
-            return check_name(&*self.disk, meta.path());
+            return check_exists(&*self.disk, meta.path());
         }
         self.has_meta = meta.exists()?;
         Ok(())

@@ -41,7 +41,7 @@ impl DataDir {
             );
             return Ok(());
         }
-        dir.refuse_a_log(group, log)?;
+        dir.ensure_empty_log(group, log)?;
         let source = FileSnapshot::open(disk, from)?;
         let last = source.table().last.id;
         let mut draft = snapshots.create()?;
@@ -62,7 +62,7 @@ impl DataDir {
     }
 
     /// Makes the empty log that each data directory has.
-    fn refuse_a_log(&self, group: &GroupId, log: &Logger) -> Result<(), StorageError> {
+    fn ensure_empty_log(&self, group: &GroupId, log: &Logger) -> Result<(), StorageError> {
         let mut wal = self.wal(WalOptions::default(), log.clone())?;
         let last = wal.open(group)?.recovered.last;
         wal.close()?;
@@ -80,8 +80,8 @@ fn save_term(mut storage: impl RaftMetaStorage, meta: RaftMeta) -> Result<(), St
     // Makes its directory.
     storage.load()?;
     let result = Arc::new(parking_lot::Mutex::new(Ok(())));
-    let told = Arc::clone(&result);
-    storage.save(&meta, Durable::new(move |saved| *told.lock() = saved));
+    let slot = Arc::clone(&result);
+    storage.save(&meta, Durable::new(move |saved| *slot.lock() = saved));
     result.lock().clone()
 }
 

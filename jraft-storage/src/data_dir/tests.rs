@@ -7,29 +7,29 @@ use jraft_spi::storage::{Durable, RaftMeta, RaftMetaStorage};
 
 use super::*;
 use crate::RealDisk;
-use crate::testing::{Crash, Op, Opened, SimDisk, entries, new_disk, read, shared, silent, sync};
+use crate::testing::{Crash, Op, NodeStorage, SimDisk, entries, new_disk, read, shared, null_logger, sync};
 
 #[test]
-fn a_directory_keeps_its_identity_log_metadata_and_snapshots() {
+fn reopen_preserves_id_log_and_metadata() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("deep/data");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
-    let identity = {
-        let mut opened = Opened::at(Arc::clone(&disk), &path).unwrap();
+    let id = {
+        let mut opened = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
         assert_eq!(opened.meta.load().unwrap(), None);
         let meta = RaftMeta::new(3.into(), None);
         opened.meta.save(&meta, Durable::new(|end| end.unwrap()));
         opened.log.storage.append(&entries(1..=9, 3)).unwrap();
         sync(&mut opened.engine).unwrap();
         opened.engine.close().unwrap();
-        opened.dir.identity()
+        opened.dir.id()
     };
-    let mut opened = Opened::at(Arc::clone(&disk), &path).unwrap();
-    assert_eq!(opened.dir.identity(), identity);
+    let mut opened = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
+    assert_eq!(opened.dir.id(), id);
     assert_eq!(opened.meta.load().unwrap().unwrap().term.0, 3);
     assert_eq!(read(&*opened.log.reader, 1, 99), entries(1..=9, 3));
     let group = "g".parse().unwrap();
-    let mut snapshots = DataDir::snapshots(disk, &path, &group, 1, silent());
+    let mut snapshots = DataDir::snapshots(disk, &path, &group, 1, null_logger());
     assert!(snapshots.open().unwrap().newest.is_none());
     for name in ["LOCK", "FORMAT", "log", "raft_meta/raft_meta", "snapshot"] {
         assert!(path.join(name).exists(), "{name}");
@@ -38,20 +38,20 @@ fn a_directory_keeps_its_identity_log_metadata_and_snapshots() {
 
 /// A lost volume, or somebody who deletes what a start complains about.
 #[test]
-fn a_directory_that_lost_its_log_and_its_metadata_is_another_one() {
+fn generates_new_id_after_losing_log_and_metadata() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
-    let identity = || Opened::at(Arc::clone(&disk), dir.path()).unwrap().dir.identity();
-    let before = identity();
-    assert_eq!(identity(), before);
+    let id = || NodeStorage::at(Arc::clone(&disk), dir.path()).unwrap().dir.id();
+    let before = id();
+    assert_eq!(id(), before);
     for name in ["log", "raft_meta", "snapshot"] {
         drop(std::fs::remove_dir_all(dir.path().join(name)));
     }
-    assert_ne!(identity(), before, "it has forgotten what it promised");
+    assert_ne!(id(), before, "it has forgotten what it promised");
 }
 
 #[test]
-fn a_second_engine_of_this_process_is_kept_out() {
+fn lock_excludes_same_process() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let first = DataDir::open(Arc::clone(&disk), dir.path()).unwrap();
@@ -75,7 +75,7 @@ fn child_that_holds_the_lock() {
 }
 
 #[test]
-fn a_second_process_is_kept_out_until_the_first_one_dies() {
+fn lock_excludes_other_process_until_holder_exits() {
     use std::io::BufRead;
     let dir = tempfile::tempdir().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
@@ -97,14 +97,14 @@ fn a_second_process_is_kept_out_until_the_first_one_dies() {
 
 /// The directory is locked from the first group on to the end, and free afterwards.
 #[test]
-fn an_engine_holds_the_directory_while_it_is_open() {
+fn engine_holds_lock_while_open() {
     let disk = new_disk();
     let new = || {
         DataDirEngine::new(
             shared(disk.clone()),
             Path::new("/data"),
             WalOptions::default(),
-            silent(),
+            null_logger(),
         )
     };
     let group = "g".parse().unwrap();
@@ -119,36 +119,36 @@ fn an_engine_holds_the_directory_while_it_is_open() {
     assert_eq!(second.open(&group).unwrap().recovered.last.0, 3);
 }
 
-fn save(opened: &mut Opened, term: u64) -> Result<(), StorageError> {
-    let (tell, told) = std::sync::mpsc::channel();
+fn save(opened: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
+    let (sender, receiver) = std::sync::mpsc::channel();
     opened.meta.load()?;
     let meta = RaftMeta::new(term.into(), None);
-    opened.meta.save(&meta, Durable::new(move |end| tell.send(end).unwrap()));
-    told.recv().unwrap()
+    opened.meta.save(&meta, Durable::new(move |end| sender.send(end).unwrap()));
+    receiver.recv().unwrap()
 }
 
 /// A voter that lost its log would vote for candidates that lack entries which it has acknowledged.
 #[test]
-fn metadata_without_a_log_is_refused_again_and_again() {
+fn rejects_metadata_without_log_on_every_start() {
     let disk = new_disk();
-    let mut opened = Opened::on(&disk).unwrap();
+    let mut opened = NodeStorage::on(&disk).unwrap();
     save(&mut opened, 3).unwrap();
     drop(opened);
     // It has voted, and never got an entry.
-    drop(Opened::on(&disk).unwrap());
+    drop(NodeStorage::on(&disk).unwrap());
     disk.remove_file(Path::new("/data/log/00000000000000000001.wal"));
     disk.create_dir_all(Path::new("/data/log/lost+found")).unwrap();
     for _ in 0..3 {
-        let error = Opened::on(&disk).err().expect("refused").to_string();
+        let error = NodeStorage::on(&disk).err().expect("refused").to_string();
         assert!(error.contains("/data/log holds no log, but /data/raft_meta/"), "{error}");
         assert!(error.contains("not mounted") && error.contains(DATA_LOSS_REMEDY), "{error}");
     }
 }
 
 #[test]
-fn a_crash_at_any_point_of_a_first_start_and_a_first_vote_is_no_obstacle() {
+fn recovers_from_crash_during_first_start_and_vote() {
     let first = |disk: &SimDisk| -> Result<(), StorageError> {
-        let mut opened = Opened::on(disk)?;
+        let mut opened = NodeStorage::on(disk)?;
         save(&mut opened, 1)?;
         opened.log.storage.append(&entries(1..=3, 1))?;
         sync(&mut opened.engine)
@@ -157,12 +157,12 @@ fn a_crash_at_any_point_of_a_first_start_and_a_first_vote_is_no_obstacle() {
     loop {
         let crashes = (0..8).map(Crash::Tear).chain([Crash::Kill, Crash::Lose]);
         let mut done = true;
-        for how in crashes {
+        for crash in crashes {
             let disk = new_disk();
             disk.fail(at, |_| true);
             done &= first(&disk).is_ok();
-            let disk = disk.crash(how);
-            Opened::on(&disk).map(drop).unwrap_or_else(|error| panic!("{at} {how:?}: {error}"));
+            let disk = disk.crash(crash);
+            NodeStorage::on(&disk).map(drop).unwrap_or_else(|error| panic!("{at} {crash:?}: {error}"));
         }
         if done {
             break;
@@ -173,19 +173,19 @@ fn a_crash_at_any_point_of_a_first_start_and_a_first_vote_is_no_obstacle() {
 }
 
 #[test]
-fn a_crash_while_the_directory_is_made_is_no_obstacle() {
+fn recovers_from_crash_during_directory_creation() {
     for (at, seed) in (0..40).flat_map(|at| (0..6).map(move |seed| (at, seed))) {
         let disk = new_disk();
         disk.fail(at, |_| true);
-        let _ = Opened::on(&disk);
+        let _ = NodeStorage::on(&disk);
         let disk = disk.crash(Crash::Tear(seed));
-        let opened = Opened::on(&disk).unwrap_or_else(|error| panic!("{at} {seed}: {error}"));
+        let opened = NodeStorage::on(&disk).unwrap_or_else(|error| panic!("{at} {seed}: {error}"));
         assert!(opened.engine.is_new());
     }
 }
 
 #[test]
-fn the_names_of_all_new_directories_are_durable() {
+fn fsyncs_parent_of_each_new_directory() {
     let disk = new_disk();
     drop(DataDir::open(shared(disk.clone()), "/a/b/data").unwrap());
     let sync = |dir: &str| Op::SyncDir(dir.into());
@@ -205,49 +205,49 @@ fn the_names_of_all_new_directories_are_durable() {
 
 /// Killed while the directories are made; the next process finds them, and keeps something in them.
 #[test]
-fn directories_that_a_killed_process_made_become_durable() {
+fn persists_directories_created_by_killed_process() {
     let path = "/a/b/data";
     for at in 0..40 {
         let disk = new_disk();
         disk.fail(at, |_| true);
         let _ = DataDir::open(shared(disk.clone()), path);
         let disk = disk.crash(Crash::Kill);
-        let identity = Opened::at(shared(disk.clone()), Path::new(path)).unwrap().dir.identity();
+        let id = NodeStorage::at(shared(disk.clone()), Path::new(path)).unwrap().dir.id();
         let disk = disk.crash(Crash::Lose);
-        assert_eq!(DataDir::open(shared(disk), path).unwrap().identity(), identity, "{at}");
+        assert_eq!(DataDir::open(shared(disk), path).unwrap().id(), id, "{at}");
     }
 }
 
 #[test]
-fn a_directory_of_another_format_is_refused() {
-    let refuse = |text: &str, part: &str| {
+fn rejects_invalid_format_file() {
+    let assert_rejected = |text: &str, part: &str| {
         let disk = new_disk();
-        drop(Opened::on(&disk).unwrap());
+        drop(NodeStorage::on(&disk).unwrap());
         disk.edit(Path::new("/data/FORMAT"), |bytes| *bytes = text.as_bytes().to_vec());
-        let error = Opened::on(&disk).err().unwrap().to_string();
+        let error = NodeStorage::on(&disk).err().unwrap().to_string();
         assert!(error.contains(part), "{error}");
     };
-    refuse("", "this program knows");
-    refuse("jraft data directory, format 2, number 0000000000000001\n", "format 2");
-    refuse("jraft data directory, format 1, number 000000000000001\n", "this program knows");
-    refuse("jraft data directory, format 1, number 00000000000000001\n", "this program knows");
-    refuse("jraft data directory, format 1, number 0000000000000001\n", "another data directory");
+    assert_rejected("", "this program knows");
+    assert_rejected("jraft data directory, format 2, number 0000000000000001\n", "format 2");
+    assert_rejected("jraft data directory, format 1, number 000000000000001\n", "this program knows");
+    assert_rejected("jraft data directory, format 1, number 00000000000000001\n", "this program knows");
+    assert_rejected("jraft data directory, format 1, number 0000000000000001\n", "another data directory");
     let disk = new_disk();
-    drop(Opened::on(&disk).unwrap());
+    drop(NodeStorage::on(&disk).unwrap());
     Disk::remove(&disk, Path::new("/data/FORMAT")).unwrap();
-    let error = Opened::on(&disk).err().unwrap().to_string();
+    let error = NodeStorage::on(&disk).err().unwrap().to_string();
     assert!(error.contains("FORMAT is missing") && error.contains(DATA_LOSS_REMEDY), "{error}");
 }
 
 /// A cleaner of temporary files takes all of them, or the old ones.
 #[test]
-fn files_that_are_removed_while_they_are_in_use_are_missed() {
+fn detects_files_removed_while_in_use() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     for name in ["", "LOCK", "FORMAT", "log", "raft_meta"] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data");
         let mut engine =
-            DataDirEngine::new(Arc::clone(&disk), &path, WalOptions::default(), silent());
+            DataDirEngine::new(Arc::clone(&disk), &path, WalOptions::default(), null_logger());
         engine.check_files().unwrap();
         let group = "g".parse().unwrap();
         let _log = engine.open(&group).unwrap();
@@ -256,21 +256,21 @@ fn files_that_are_removed_while_they_are_in_use_are_missed() {
         engine.check_files().unwrap();
         meta.save(&RaftMeta::default(), Durable::new(|end| end.unwrap()));
         engine.check_files().unwrap();
-        let gone = path.join(name);
-        drop(std::fs::remove_file(&gone).or_else(|_| std::fs::remove_dir_all(&gone)));
+        let removed = path.join(name);
+        drop(std::fs::remove_file(&removed).or_else(|_| std::fs::remove_dir_all(&removed)));
         let error = engine.check_files().unwrap_err().to_string();
         assert!(error.contains(name) && error.contains("was removed or moved"), "{error}");
     }
 }
 
 #[test]
-fn a_new_directory_of_the_same_name_is_not_the_old_one() {
+fn detects_directory_recreated_at_same_path() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
-    let mut old = Opened::at(Arc::clone(&disk), &path).unwrap();
+    let mut old = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
     std::fs::remove_dir_all(&path).unwrap();
-    let mut new = Opened::at(disk, &path).unwrap();
+    let mut new = NodeStorage::at(disk, &path).unwrap();
     new.dir.check_files().unwrap();
     old.dir.check_files().unwrap_err();
 }

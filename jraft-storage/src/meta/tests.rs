@@ -8,7 +8,7 @@ use jraft_spi::{ClusterId, pb};
 use prost::Message;
 
 use super::*;
-use crate::sim_disk::{Verdict, When};
+use crate::sim_disk::{HookAction, When};
 use crate::testing::{Crash, Op, SimDisk, new_disk};
 
 fn meta(term: u64, vote: &str) -> RaftMeta {
@@ -49,7 +49,7 @@ fn vectors() -> [(&'static [u8], RaftMeta); 7] {
 }
 
 #[test]
-fn t_sto_22_files_of_java_are_read_and_written_byte_for_byte() {
+fn matches_sofajraft_bytes() {
     for (bytes, expected) in vectors() {
         assert_eq!(text(&decode(bytes).unwrap()), text(&expected));
         assert_eq!(encode(&expected), bytes);
@@ -65,7 +65,7 @@ fn t_sto_22_files_of_java_are_read_and_written_byte_for_byte() {
 }
 
 #[test]
-fn t_sto_20_saves_are_seen_again_after_a_crash() {
+fn saved_metadata_survives_crash() {
     let mut disk = new_disk();
     for (term, vote) in [(99, ""), (99, "a:1"), (100, "b:2:0:7"), (101, "")] {
         save(&mut storage(&disk), &meta(term, vote)).unwrap();
@@ -76,7 +76,7 @@ fn t_sto_20_saves_are_seen_again_after_a_crash() {
 }
 
 #[test]
-fn a_crash_between_any_two_calls_leaves_the_old_or_the_new() {
+fn save_is_atomic_under_crashes() {
     for (at, seed) in (0..12).flat_map(|at| (0..16).map(move |seed| (at, seed))) {
         let disk = new_disk();
         save(&mut storage(&disk), &meta(4, "a:1")).unwrap();
@@ -91,7 +91,7 @@ fn a_crash_between_any_two_calls_leaves_the_old_or_the_new() {
 }
 
 #[test]
-fn t_sto_21_a_failed_save_is_reported_and_nothing_is_tried_after_it() {
+fn failed_save_is_permanent() {
     for kind in [
         (|op| matches!(op, Op::Create(_))) as fn(&Op) -> bool,
         |op| matches!(op, Op::Write(..)),
@@ -113,7 +113,7 @@ fn t_sto_21_a_failed_save_is_reported_and_nothing_is_tried_after_it() {
 
 /// Until the directory is synced nothing has changed, and the save may be made again.
 #[test]
-fn a_save_that_finds_no_room_is_tried_again() {
+fn save_can_be_retried_after_full_disk() {
     for at in 0..5 {
         let disk = new_disk();
         let mut storage = storage(&disk);
@@ -121,7 +121,7 @@ fn a_save_that_finds_no_room_is_tried_again() {
         let count = std::sync::atomic::AtomicUsize::new(0);
         disk.set_hook(Some(Arc::new(move |_: &Op, when| {
             let hit = when == When::Before && count.fetch_add(1, Ordering::Relaxed) == at;
-            if hit { Verdict::Fail(std::io::ErrorKind::StorageFull) } else { Verdict::Go }
+            if hit { HookAction::Fail(std::io::ErrorKind::StorageFull) } else { HookAction::Proceed }
         })));
         let error = save(&mut storage, &meta(2, "a:1")).unwrap_err();
         assert_eq!(error.is_full(), at < 4, "call {at}: {error}");
@@ -138,7 +138,7 @@ fn a_save_that_finds_no_room_is_tried_again() {
 }
 
 #[test]
-fn the_order_is_write_sync_rename_sync_of_the_directory() {
+fn save_writes_fsyncs_renames_and_fsyncs_directory() {
     let disk = new_disk();
     let mut storage = storage(&disk);
     save(&mut storage, &meta(1, "a:1")).unwrap();
@@ -159,7 +159,7 @@ fn the_order_is_write_sync_rename_sync_of_the_directory() {
 }
 
 #[test]
-fn a_leftover_temporary_file_is_ignored() {
+fn ignores_leftover_temporary_file() {
     let disk = new_disk();
     let leftover = disk.create(Path::new("/data/raft_meta/raft_meta.tmp")).unwrap();
     leftover.write_at(0, b"half a file").unwrap();
@@ -169,7 +169,7 @@ fn a_leftover_temporary_file_is_ignored() {
 }
 
 #[test]
-fn a_file_that_is_cut_anywhere_or_too_long_is_refused() {
+fn rejects_truncated_file_and_trailing_bytes() {
     for (bytes, _) in vectors() {
         for end in 0..bytes.len() {
             decode(&bytes[..end]).unwrap_err();
@@ -181,7 +181,7 @@ fn a_file_that_is_cut_anywhere_or_too_long_is_refused() {
 /// SOFAJRaft's file has no checksum, so that a flipped bit can change the term or the vote. It causes no panic, and a change
 /// of the message's name or of a length is refused.
 #[test]
-fn a_flipped_bit_gives_an_error_or_a_term_and_a_vote_of_the_same_form() {
+fn bit_flip_without_checksum_is_rejected_or_well_formed() {
     for (bytes, _) in vectors() {
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.to_vec();
@@ -195,31 +195,31 @@ fn a_flipped_bit_gives_an_error_or_a_term_and_a_vote_of_the_same_form() {
 }
 
 #[test]
-fn what_is_not_a_term_and_a_vote_is_refused() {
+fn rejects_malformed_metadata() {
     let framed = |name: &str, message: &[u8]| {
         let length = |n: usize| (n as u32).to_be_bytes();
         let parts = [&length(name.len()), name.as_bytes(), &length(message.len()), message];
         parts.concat()
     };
-    let refused = |bytes: &[u8], part: &str| {
+    let assert_rejected = |bytes: &[u8], part: &str| {
         let text = decode(bytes).unwrap_err().to_string();
         assert!(text.contains(part), "{text}");
     };
-    refused(&framed("jraft.Other", &[8, 1]), "jraft.Other");
-    refused(&framed(MESSAGE_NAME, &[8, 1]), "missing term or vote");
-    refused(&framed(MESSAGE_NAME, &[8, 1, 18, 1, b'x']), "invalid vote");
-    refused(&framed(MESSAGE_NAME, &[8, 1, 18, 200]), "");
-    refused(&[&[0x7f, 0xff, 0xff, 0xff], MESSAGE_NAME.as_bytes()].concat(), "ends within the name");
-    refused(&[0xff; 40], "length -1");
-    refused(&[], "ends within");
+    assert_rejected(&framed("jraft.Other", &[8, 1]), "jraft.Other");
+    assert_rejected(&framed(MESSAGE_NAME, &[8, 1]), "missing term or vote");
+    assert_rejected(&framed(MESSAGE_NAME, &[8, 1, 18, 1, b'x']), "invalid vote");
+    assert_rejected(&framed(MESSAGE_NAME, &[8, 1, 18, 200]), "");
+    assert_rejected(&[&[0x7f, 0xff, 0xff, 0xff], MESSAGE_NAME.as_bytes()].concat(), "ends within the name");
+    assert_rejected(&[0xff; 40], "length -1");
+    assert_rejected(&[], "ends within");
     let minus =
         pb::StablePbMeta { term: Some(-1), votedfor: Some("a:1".into()), ..Default::default() };
     let minus = minus.encode_to_vec();
-    refused(&framed(MESSAGE_NAME, &minus), "negative");
+    assert_rejected(&framed(MESSAGE_NAME, &minus), "negative");
 }
 
 #[test]
-fn a_term_that_no_peer_believes_is_neither_saved_nor_loaded() {
+fn rejects_term_above_maximum_on_save_and_load() {
     let (last, beyond) = (Term::MAX.0, Term::MAX.0 + 1);
     let disk = new_disk();
     save(&mut storage(&disk), &meta(last, "a:1")).unwrap();
@@ -235,7 +235,7 @@ fn a_term_that_no_peer_believes_is_neither_saved_nor_loaded() {
 }
 
 #[test]
-fn a_huge_file_or_a_directory_in_its_place_is_refused() {
+fn rejects_oversized_file_and_directory() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(crate::RealDisk::new());
     let path = dir.path().join("raft_meta");
@@ -247,7 +247,7 @@ fn a_huge_file_or_a_directory_in_its_place_is_refused() {
 }
 
 #[test]
-fn what_is_known_of_the_group_is_remembered() {
+fn extension_fields_round_trip() {
     let reset = ForcedConfiguration {
         members: "a:1::50,b:1/learner".parse().unwrap(),
         up_to_term: Term(7),
@@ -266,7 +266,7 @@ fn what_is_known_of_the_group_is_remembered() {
 }
 
 #[test]
-fn a_flipped_bit_changes_nothing_once_the_group_is_known() {
+fn bit_flip_never_changes_checksummed_metadata() {
     let cluster_id = ClusterId { current: 300, parent: 0 };
     let mut known = meta(300, "a:1");
     known.cluster_id = cluster_id;
@@ -279,7 +279,7 @@ fn a_flipped_bit_changes_nothing_once_the_group_is_known() {
 }
 
 #[test]
-fn metadata_that_lists_a_skipped_entry_is_rejected_with_the_cure() {
+fn rejects_skipped_entries_and_explains_remedy() {
     for (skipped, skip_pending) in [(vec![12, 3, 15, 3], vec![]), (vec![], vec![12, 3])] {
         let votedfor = Some("a:1".to_owned());
         let old = pb::StablePbMeta {

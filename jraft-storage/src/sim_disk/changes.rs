@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::disk::above;
+use crate::disk::parent_dir;
 
 /// A change of names, all of them in one directory.
 #[derive(Clone)]
-pub(super) enum Change {
+pub(super) enum NameChange {
     Link(PathBuf, u64),
     Rename(PathBuf, PathBuf, u64),
     Unlink(PathBuf, u64),
 }
 
-impl Change {
+impl NameChange {
     pub(super) fn path(&self) -> &Path {
         match self {
             Self::Link(path, _) | Self::Rename(_, path, _) | Self::Unlink(path, _) => path,
@@ -21,7 +21,7 @@ impl Change {
     }
 
     pub(super) fn dir(&self) -> &Path {
-        above(self.path())
+        parent_dir(self.path())
     }
 
     /// The directory that it is in has another name.
@@ -64,7 +64,7 @@ pub(super) struct DirChange {
     /// It was removed, and its name now is one that no call can use. The removals of its files may not be durable either.
     pub(super) removed: bool,
     /// Whether the power loss that happens now keeps it.
-    pub(super) kept: bool,
+    pub(super) survives: bool,
 }
 
 impl DirChange {

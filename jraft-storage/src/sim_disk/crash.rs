@@ -19,10 +19,10 @@ pub enum Crash {
 
 impl Image {
     /// Closes all files; `how` says what is lost.
-    pub(super) fn crash(&mut self, how: Crash) {
+    pub(super) fn crash(&mut self, crash: Crash) {
         self.files.values_mut().for_each(|file| file.handles = 0);
-        self.collect();
-        match how {
+        self.collect_garbage();
+        match crash {
             Crash::Kill => {}
             Crash::Lose => self.power_loss(&mut || false),
             Crash::Tear(seed) => {
@@ -33,21 +33,21 @@ impl Image {
         }
     }
 
-    fn power_loss(&mut self, keep: &mut dyn FnMut() -> bool) {
+    fn power_loss(&mut self, survives: &mut dyn FnMut() -> bool) {
         for (_, change) in std::mem::take(&mut self.changes) {
-            if keep() {
+            if survives() {
                 change.apply(&mut self.durable_names);
             }
         }
-        self.undo_dirs(keep);
+        self.undo_dirs(survives);
         self.names.clone_from(&self.durable_names);
         for (name, id) in &self.names {
             if let Some(file) = self.files.get_mut(id) {
                 file.name.clone_from(name);
             }
         }
-        self.files.values_mut().for_each(|file| file.power_loss(keep));
+        self.files.values_mut().for_each(|file| file.power_loss(survives));
         self.pending.clear();
-        self.collect();
+        self.collect_garbage();
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::changes::DirChange;
 use super::image::Image;
-use crate::disk::above;
+use crate::disk::parent_dir;
 
 impl Image {
     /// Whether there is such a directory; the root always is.
@@ -14,7 +14,7 @@ impl Image {
     }
 
     /// Makes a directory and those above it.
-    pub(super) fn make_dirs(&mut self, dir: &Path) -> io::Result<()> {
+    pub(super) fn create_dirs(&mut self, dir: &Path) -> io::Result<()> {
         if dir.ancestors().any(|level| self.names.contains_key(level)) {
             return Err(io::ErrorKind::NotADirectory.into());
         }
@@ -29,7 +29,7 @@ impl Image {
 
     /// Gives a directory another name in the same directory. Stricter than a real disk, which would replace an empty one.
     pub(super) fn rename_dir(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        if above(from) != above(to) {
+        if parent_dir(from) != parent_dir(to) {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
         if self.names.contains_key(to) || self.has_dir(to) {
@@ -50,13 +50,13 @@ impl Image {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         // Files that were in it may come back, and must not get into a new directory of the same name.
-        let grave = above(dir).join(format!("\0removed {}", self.last_op));
+        let tombstone = parent_dir(dir).join(format!("\0removed {}", self.last_op));
         // The oldest call that the loss of this one would undo, too: it may have removed a file.
         let number = self.pending.floor(dir).unwrap_or(self.last_op);
-        self.move_dir(dir, &grave);
-        self.dirs.remove(&grave);
+        self.move_dir(dir, &tombstone);
+        self.dirs.remove(&tombstone);
         let before = Some(dir.to_path_buf());
-        self.dir_changes.push(DirChange { number, before, now: grave, removed: true, kept: false });
+        self.dir_changes.push(DirChange { number, before, now: tombstone, removed: true, survives: false });
         Ok(())
     }
 
@@ -64,31 +64,31 @@ impl Image {
         let before = before.map(Path::to_path_buf);
         let now = now.to_path_buf();
         let number = self.last_op;
-        self.dir_changes.push(DirChange { number, before, now, removed: false, kept: false });
+        self.dir_changes.push(DirChange { number, before, now, removed: false, survives: false });
     }
 
     /// Makes the names of the directories in `dir` durable.
     pub(super) fn sync_dirs_in(&mut self, dir: &Path) {
         let changes = std::mem::take(&mut self.dir_changes);
-        let (durable, rest) = changes.into_iter().partition(|change| above(&change.now) == dir);
+        let (durable, rest) = changes.into_iter().partition(|change| parent_dir(&change.now) == dir);
         self.dir_changes = rest;
         let removed = Vec::into_iter(durable).filter(|change: &DirChange| change.removed);
         removed.for_each(|change| self.lose_dir(&change.now));
     }
 
     /// A power loss: `keep` decides which changes of directories stay.
-    pub(super) fn undo_dirs(&mut self, keep: &mut dyn FnMut() -> bool) {
-        self.dir_changes.iter_mut().for_each(|change| change.kept = keep());
+    pub(super) fn undo_dirs(&mut self, survives: &mut dyn FnMut() -> bool) {
+        self.dir_changes.iter_mut().for_each(|change| change.survives = survives());
         // The newest first: each is undone in the state that it left.
         while let Some(change) = self.dir_changes.pop() {
             match change.before {
                 // If its old name is in use again, a later change was kept that builds on this one.
-                Some(before) if !change.kept && !self.dirs.contains(&before) => {
+                Some(before) if !change.survives && !self.dirs.contains(&before) => {
                     self.move_dir(&change.now, &before);
                     self.dirs.insert(before);
                 }
                 Some(_) if change.removed => self.lose_dir(&change.now),
-                None if !change.kept => self.lose_dir(&change.now),
+                None if !change.survives => self.lose_dir(&change.now),
                 _ => {}
             }
         }
@@ -100,10 +100,10 @@ impl Image {
         self.dir_changes.retain(|change| !change.now.starts_with(lost));
         self.durable_names.retain(|name, _| !name.starts_with(lost));
         let changes = std::mem::take(&mut self.changes);
-        let (gone, rest) =
+        let (lost_changes, rest) =
             changes.into_iter().partition(|(_, change)| change.dir().starts_with(lost));
         self.changes = rest;
-        Vec::into_iter(gone).for_each(|(number, change)| self.pending.remove(change.dir(), number));
+        Vec::into_iter(lost_changes).for_each(|(number, change)| self.pending.remove(change.dir(), number));
     }
 
     /// Moves all that is known of a directory, and of what is in it, to another name.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::pages::{Pages, zeros_at_end};
-use crate::disk::above;
+use crate::disk::parent_dir;
 
 /// Bytes that reach the platter as a whole, or not at all.
 pub const SECTOR: u64 = 512;
@@ -26,13 +26,13 @@ pub(super) struct File {
 
 #[derive(Clone)]
 enum Unsynced {
-    Write(Piece),
+    Write(WriteOp),
     SetLen(u64),
 }
 
 /// A write: `bytes` at `at`, then zeros up to `end`. So a file filled with zeros costs nothing.
 #[derive(Clone)]
-struct Piece {
+struct WriteOp {
     at: u64,
     bytes: Vec<u8>,
     end: u64,
@@ -44,7 +44,7 @@ impl File {
     }
 
     pub(super) fn dir(&self) -> &Path {
-        above(&self.name)
+        parent_dir(&self.name)
     }
 
     /// The smallest number of a call that a power loss could undo.
@@ -55,7 +55,7 @@ impl File {
 
     pub(super) fn write(&mut self, number: u64, at: u64, bytes: &[u8]) {
         if !bytes.is_empty() {
-            self.record(number, Unsynced::Write(Piece::new(at, bytes)));
+            self.record(number, Unsynced::Write(WriteOp::new(at, bytes)));
         }
     }
 
@@ -77,23 +77,23 @@ impl File {
         }
         let written = &self.written;
         let durable = &self.durable;
-        self.lost.retain(|&(_, at, end)| !written.agree(durable, at, end));
+        self.lost.retain(|&(_, at, end)| !written.equal_in(durable, at, end));
     }
 
     /// A sync that fails and marks as clean what it did not write.
     pub(super) fn lose(&mut self) {
         self.lost.extend(self.unsynced.drain(..).map(|(number, change)| match change {
-            Unsynced::Write(piece) => (number, piece.at, piece.end),
+            Unsynced::Write(write) => (number, write.at, write.end),
             Unsynced::SetLen(_) => (number, 0, u64::MAX),
         }));
     }
 
     /// A power loss: `keep` decides which unsynced changes stay.
-    pub(super) fn power_loss(&mut self, keep: &mut dyn FnMut() -> bool) {
+    pub(super) fn power_loss(&mut self, survives: &mut dyn FnMut() -> bool) {
         for (_, change) in std::mem::take(&mut self.unsynced) {
             match change {
-                Unsynced::Write(piece) => piece.tear(&mut self.durable, keep),
-                Unsynced::SetLen(len) if keep() => self.durable.set_len(len),
+                Unsynced::Write(write) => write.tear(&mut self.durable, survives),
+                Unsynced::SetLen(len) if survives() => self.durable.set_len(len),
                 Unsynced::SetLen(_) => {}
             }
         }
@@ -120,13 +120,13 @@ impl File {
 impl Unsynced {
     fn apply(&self, pages: &mut Pages) {
         match self {
-            Self::Write(piece) => piece.put(pages, piece.at, piece.end),
+            Self::Write(write) => write.put(pages, write.at, write.end),
             Self::SetLen(len) => pages.set_len(*len),
         }
     }
 }
 
-impl Piece {
+impl WriteOp {
     fn new(at: u64, bytes: &[u8]) -> Self {
         let end = at + bytes.len() as u64;
         let bytes = bytes[..bytes.len() - zeros_at_end(bytes, SECTOR as usize)].to_vec();
@@ -145,11 +145,11 @@ impl Piece {
     }
 
     /// Writes some of its sectors.
-    fn tear(&self, pages: &mut Pages, keep: &mut dyn FnMut() -> bool) {
+    fn tear(&self, pages: &mut Pages, survives: &mut dyn FnMut() -> bool) {
         let mut from = self.at;
         while from < self.end {
             let to = (from / SECTOR * SECTOR + SECTOR).min(self.end);
-            if keep() {
+            if survives() {
                 self.put(pages, from, to);
             }
             from = to;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use jraft_spi::storage::StorageError;
 
-use super::faults::{Verdict, told_to_fail};
+use super::faults::{HookAction, injected_error};
 use super::{Op, SimDisk};
-use crate::disk::{Disk, DiskFile, DiskLock, above};
+use crate::disk::{Disk, DiskFile, DiskLock, parent_dir};
 
 struct SimFile {
     disk: SimDisk,
@@ -23,7 +23,7 @@ struct SimLock {
 
 impl Disk for SimDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let id = self.look()?.image.open(path)?;
+        let id = self.lock_if_alive()?.image.open(path)?;
         Ok(Arc::new(SimFile { disk: self.clone(), id }))
     }
 
@@ -44,7 +44,7 @@ impl Disk for SimDisk {
         self.change(Op::Remove(path.to_path_buf()), |image, _| image.remove(path))
     }
 
-    fn take(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
+    fn unlink_and_open(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let file = self.change(Op::Remove(path.to_path_buf()), |image, _| {
             let id = image.open(path)?;
             image.remove(path)?;
@@ -54,23 +54,23 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
-        self.look()?.image.list(dir)
+        self.lock_if_alive()?.image.list(dir)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let state = self.look()?;
+        let state = self.lock_if_alive()?;
         Ok(state.image.names.contains_key(path) || state.image.has_dir(path))
     }
 
     fn is_dir(&self, path: &Path) -> io::Result<bool> {
-        Ok(self.look()?.image.has_dir(path))
+        Ok(self.lock_if_alive()?.image.has_dir(path))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         if self.state.lock().image.has_dir(dir) {
-            return self.look().map(drop);
+            return self.lock_if_alive().map(drop);
         }
-        self.change(Op::MakeDir(dir.to_path_buf()), |image, _| image.make_dirs(dir))
+        self.change(Op::MakeDir(dir.to_path_buf()), |image, _| image.create_dirs(dir))
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
@@ -86,9 +86,9 @@ impl Disk for SimDisk {
 
     fn lock(&self, file: &Path) -> Result<Box<dyn DiskLock>, StorageError> {
         let failed = |error| StorageError::io(format!("lock {}", file.display()), error);
-        let mut state = self.look().map_err(failed)?;
+        let mut state = self.lock_if_alive().map_err(failed)?;
         if let Some(holder) = state.locked.get(file) {
-            let path = above(file).to_path_buf();
+            let path = parent_dir(file).to_path_buf();
             let holder = format!("process {holder}");
             return Err(StorageError::Locked { path, holder });
         }
@@ -100,12 +100,12 @@ impl Disk for SimDisk {
         false
     }
 
-    fn unique(&self) -> u64 {
+    fn unique_id(&self) -> u64 {
         let mut state = self.state.lock();
         if state.epoch == self.epoch {
-            state.unique = state.unique.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
+            state.last_unique_id = state.last_unique_id.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
         }
-        state.unique
+        state.last_unique_id
     }
 }
 
@@ -119,23 +119,23 @@ impl SimFile {
 
 impl DiskFile for SimFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.disk.look()?.image.file(self.id).written.len())
+        Ok(self.disk.lock_if_alive()?.image.file(self.id).written.len())
     }
 
     fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<usize> {
-        let fault = self.disk.look()?.faults.read.clone();
+        let fault = self.disk.lock_if_alive()?.faults.read.clone();
         if let Some(kind) = fault.and_then(|fault| fault(&self.path(), at, into.len())) {
-            return Err(told_to_fail(kind));
+            return Err(injected_error(kind));
         }
-        Ok(self.disk.look()?.image.file(self.id).written.read(at, into))
+        Ok(self.disk.lock_if_alive()?.image.file(self.id).written.read(at, into))
     }
 
     fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        self.disk.change(Op::Write(self.path(), at, bytes.len()), |image, verdict| {
-            let limit = if let Verdict::Short(limit) = verdict { Some(limit) } else { None };
+        self.disk.change(Op::Write(self.path(), at, bytes.len()), |image, action| {
+            let limit = if let HookAction::ShortWrite(limit) = action { Some(limit) } else { None };
             let done = image.write(self.id, at, bytes, limit.unwrap_or(bytes.len()));
             if done < bytes.len() || limit.is_some() {
-                return Err(told_to_fail(io::ErrorKind::StorageFull));
+                return Err(injected_error(io::ErrorKind::StorageFull));
             }
             Ok(())
         })
@@ -146,8 +146,8 @@ impl DiskFile for SimFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.change(Op::Sync(self.path()), |image, verdict| {
-            if let Verdict::FailLosing(kind) = verdict {
+        self.disk.change(Op::Sync(self.path()), |image, action| {
+            if let HookAction::FailAndDropPages(kind) = action {
                 image.change(self.id, |file| file.lose());
                 return Err(io::Error::new(kind, "told to lose pages"));
             }
@@ -170,7 +170,7 @@ impl Drop for SimFile {
 impl DiskLock for SimLock {
     /// There is no file, so the directory counts.
     fn is_removed(&self) -> bool {
-        self.disk.exists(above(&self.path)).is_ok_and(|exists| !exists)
+        self.disk.exists(parent_dir(&self.path)).is_ok_and(|exists| !exists)
     }
 }
 

@@ -5,11 +5,11 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::changes::{Change, DirChange};
+use super::changes::{NameChange, DirChange};
 use super::file::File;
 use super::pages::Pages;
 use super::pending::Pending;
-use crate::disk::above;
+use crate::disk::parent_dir;
 
 /// Files and names.
 #[derive(Clone, Default)]
@@ -20,7 +20,7 @@ pub(super) struct Image {
     pub(super) names: BTreeMap<PathBuf, u64>,
     pub(super) durable_names: BTreeMap<PathBuf, u64>,
     /// The changes that turn `durable_names` into `names`, oldest first, each with the number of its call.
-    pub(super) changes: Vec<(u64, Change)>,
+    pub(super) changes: Vec<(u64, NameChange)>,
     pub(super) dirs: BTreeSet<PathBuf>,
     /// Changes of `dirs` that are not durable, oldest first.
     pub(super) dir_changes: Vec<DirChange>,
@@ -64,7 +64,7 @@ impl Image {
             self.remove(path)?;
         }
         let id = self.add(File::new(path));
-        self.change_names(Change::Link(path.to_path_buf(), id));
+        self.change_names(NameChange::Link(path.to_path_buf(), id));
         self.open(path)
     }
 
@@ -80,12 +80,12 @@ impl Image {
             return self.rename_dir(from, to);
         }
         let id = self.id(from)?;
-        if above(from) != above(to) {
+        if parent_dir(from) != parent_dir(to) {
             // After a sync of only one of the two directories, it would be unclear what is durable.
             return Err(io::ErrorKind::CrossesDevices.into());
         }
         if from != to {
-            self.change_names(Change::Rename(from.to_path_buf(), to.to_path_buf(), id));
+            self.change_names(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), id));
             self.change(id, |file| file.name = to.to_path_buf());
         }
         Ok(())
@@ -93,11 +93,11 @@ impl Image {
 
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
         let id = self.id(path)?;
-        self.change_names(Change::Unlink(path.to_path_buf(), id));
+        self.change_names(NameChange::Unlink(path.to_path_buf(), id));
         Ok(())
     }
 
-    fn change_names(&mut self, change: Change) {
+    fn change_names(&mut self, change: NameChange) {
         change.apply(&mut self.names);
         self.pending.insert(change.dir(), self.last_op);
         self.changes.push((self.last_op, change));
@@ -113,20 +113,20 @@ impl Image {
             }
         }
         self.sync_dirs_in(dir);
-        self.collect();
+        self.collect_garbage();
     }
 
     /// Writes as much of `bytes` as fits onto the disk, and at most `limit`; says how much.
     pub(super) fn write(&mut self, id: u64, at: u64, bytes: &[u8], limit: usize) -> usize {
-        let room = self.room(id).saturating_sub(at).min(bytes.len() as u64) as usize;
+        let free_bytes = self.free_bytes(id).saturating_sub(at).min(bytes.len() as u64) as usize;
         let number = self.last_op;
-        let fits = room.min(limit);
+        let fits = free_bytes.min(limit);
         self.change(id, |file| file.write(number, at, &bytes[..fits]));
         fits
     }
 
     pub(super) fn set_len(&mut self, id: u64, len: u64) -> io::Result<()> {
-        if len > self.room(id) {
+        if len > self.max_len(id) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let number = self.last_op;
@@ -135,7 +135,7 @@ impl Image {
     }
 
     /// How long a file can become.
-    fn room(&self, id: u64) -> u64 {
+    fn max_len(&self, id: u64) -> u64 {
         let Some(capacity) = self.capacity else { return u64::MAX };
         let used: u64 = self.files.values().map(|file| file.written.len()).sum();
         self.file(id).written.len() + capacity.saturating_sub(used)
@@ -162,8 +162,8 @@ impl Image {
     }
 
     /// The same, of the files and names for which `counts` is true.
-    pub(super) fn floor_of(&self, dir: &Path, counts: &dyn Fn(&Path) -> bool) -> Option<u64> {
-        let inside = |path: &Path| path.starts_with(dir) && counts(path);
+    pub(super) fn floor_of(&self, dir: &Path, filter: &dyn Fn(&Path) -> bool) -> Option<u64> {
+        let inside = |path: &Path| path.starts_with(dir) && filter(path);
         let files = self.files.values().filter(|file| inside(&file.name)).filter_map(File::floor);
         let names = self.changes.iter().filter(|(_, change)| inside(change.path()));
         let numbers = files.chain(names.map(|(number, _)| *number));

@@ -29,11 +29,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub use crash::Crash;
-pub use faults::{Hook, ReadFault, Verdict, When};
+pub use faults::{Hook, ReadFault, HookAction, When};
 pub use file::SECTOR;
 pub use op::Op;
 
-use faults::{Faults, dead, told_to_fail};
+use faults::{Faults, dead_process_error, injected_error};
 use image::Image;
 
 /// A simulated disk: see the module.
@@ -50,9 +50,9 @@ struct State {
     locked: BTreeMap<PathBuf, u64>,
     /// How many processes died.
     epoch: u64,
-    ghosts: u64,
+    dead_process_ops: u64,
     recorded: Option<Vec<Op>>,
-    unique: u64,
+    last_unique_id: u64,
 }
 
 impl SimDisk {
@@ -61,10 +61,10 @@ impl SimDisk {
         Self::from_parts(Image::default(), seed, None, 0)
     }
 
-    fn from_parts(image: Image, unique: u64, recorded: Option<Vec<Op>>, epoch: u64) -> Self {
+    fn from_parts(image: Image, last_unique_id: u64, recorded: Option<Vec<Op>>, epoch: u64) -> Self {
         let faults = Faults::default();
         let locked = BTreeMap::new();
-        let state = State { image, faults, locked, epoch, ghosts: 0, recorded, unique };
+        let state = State { image, faults, locked, epoch, dead_process_ops: 0, recorded, last_unique_id };
         Self { state: Arc::new(Mutex::new(state)), epoch }
     }
 
@@ -72,8 +72,8 @@ impl SimDisk {
     ///
     /// May be called at any instant, also by a hook inside a call. Hook, read fault and capacity stay; what was told by
     /// [`fail`](Self::fail) and [`lose_next_sync`](Self::lose_next_sync) is forgotten.
-    pub fn crash(&self, how: Crash) -> Self {
-        self.state.lock().crash(how);
+    pub fn crash(&self, crash: Crash) -> Self {
+        self.state.lock().crash(crash);
         self.boot()
     }
 
@@ -89,7 +89,7 @@ impl SimDisk {
         let mut image = state.image.clone();
         image.crash(Crash::Kill); // no file of the copy is open
         let recorded = state.recorded.as_ref().map(|_| Vec::new());
-        Self::from_parts(image, state.unique, recorded, state.epoch)
+        Self::from_parts(image, state.last_unique_id, recorded, state.epoch)
     }
 
     /// The number of the last call that changed something, 0 if there was none. Numbers rise by one, through crashes
@@ -106,13 +106,13 @@ impl SimDisk {
     }
 
     /// The same, of those files and names in `dir` and below that count. Looks at each file.
-    pub fn unsynced_floor_of(&self, dir: &Path, counts: impl Fn(&Path) -> bool) -> u64 {
-        self.state.lock().image.floor_of(dir, &counts).unwrap_or(u64::MAX)
+    pub fn unsynced_floor_of(&self, dir: &Path, filter: impl Fn(&Path) -> bool) -> u64 {
+        self.state.lock().image.floor_of(dir, &filter).unwrap_or(u64::MAX)
     }
 
     /// How many calls that would have changed something came from dead processes. They were refused.
-    pub fn ghost_ops(&self) -> u64 {
-        self.state.lock().ghosts
+    pub fn dead_process_ops(&self) -> u64 {
+        self.state.lock().dead_process_ops
     }
 
     /// From now on remembers all changing calls that were not refused.
@@ -149,7 +149,7 @@ impl SimDisk {
         self.state.lock().faults.fail(n, kind);
     }
 
-    /// The next sync of a file fails as with [`Verdict::FailLosing`].
+    /// The next sync of a file fails as with [`HookAction::FailAndDropPages`].
     pub fn lose_next_sync(&self) {
         self.state.lock().faults.lose_sync = true;
     }
@@ -158,64 +158,64 @@ impl SimDisk {
     fn change<T>(
         &self,
         op: Op,
-        run: impl FnOnce(&mut Image, Verdict) -> io::Result<T>,
+        run: impl FnOnce(&mut Image, HookAction) -> io::Result<T>,
     ) -> io::Result<T> {
-        let (told, hook) = self.state.lock().admit(self.epoch, &op)?;
-        let ask = |when| hook.as_ref().map_or(Verdict::Go, |hook| hook(&op, when)).about(&op, when);
-        let verdict = told.unwrap_or_else(|| ask(When::Before));
-        let result = self.living(verdict)?.run(&op, verdict, run);
+        let (scheduled, hook) = self.state.lock().admit(self.epoch, &op)?;
+        let run_hook = |when| hook.as_ref().map_or(HookAction::Proceed, |hook| hook(&op, when)).for_op(&op, when);
+        let action = scheduled.unwrap_or_else(|| run_hook(When::Before));
+        let result = self.lock_for(action)?.run(&op, action, run);
         // If several faults apply, the caller gets the error of the last one.
-        drop(self.living(ask(When::After))?);
+        drop(self.lock_for(run_hook(When::After))?);
         result
     }
 
     /// The state, if the process is still alive after a hook, and the call goes on.
-    fn living(&self, verdict: Verdict) -> io::Result<parking_lot::MutexGuard<'_, State>> {
+    fn lock_for(&self, action: HookAction) -> io::Result<parking_lot::MutexGuard<'_, State>> {
         let mut state = self.state.lock();
-        if state.epoch == self.epoch && verdict == Verdict::Dead {
+        if state.epoch == self.epoch && action == HookAction::Kill {
             state.crash(Crash::Kill);
         }
-        match verdict {
-            _ if state.epoch != self.epoch => Err(dead()),
-            Verdict::Fail(kind) => Err(told_to_fail(kind)),
+        match action {
+            _ if state.epoch != self.epoch => Err(dead_process_error()),
+            HookAction::Fail(kind) => Err(injected_error(kind)),
             _ => Ok(state),
         }
     }
 
     /// The state, for a call that changes nothing.
-    fn look(&self) -> io::Result<parking_lot::MutexGuard<'_, State>> {
-        self.living(Verdict::Go)
+    fn lock_if_alive(&self) -> io::Result<parking_lot::MutexGuard<'_, State>> {
+        self.lock_for(HookAction::Proceed)
     }
 }
 
 impl State {
-    fn crash(&mut self, how: Crash) {
+    fn crash(&mut self, crash: Crash) {
         self.epoch += 1;
         self.locked.clear();
         self.faults.crash();
-        self.image.crash(how);
+        self.image.crash(crash);
     }
 
     /// Admits a changing call of a living process. Returns the fault that was ordered for it, and the hook to ask.
-    fn admit(&mut self, epoch: u64, op: &Op) -> io::Result<(Option<Verdict>, Option<Hook>)> {
+    fn admit(&mut self, epoch: u64, op: &Op) -> io::Result<(Option<HookAction>, Option<Hook>)> {
         if epoch != self.epoch {
-            self.ghosts += 1;
-            return Err(dead());
+            self.dead_process_ops += 1;
+            return Err(dead_process_error());
         }
-        Ok((self.faults.told(op), self.faults.hook.clone()))
+        Ok((self.faults.next_action(op), self.faults.hook.clone()))
     }
 
     fn run<T>(
         &mut self,
         op: &Op,
-        verdict: Verdict,
-        run: impl FnOnce(&mut Image, Verdict) -> io::Result<T>,
+        action: HookAction,
+        run: impl FnOnce(&mut Image, HookAction) -> io::Result<T>,
     ) -> io::Result<T> {
         self.image.last_op += 1;
         if let Some(recorded) = &mut self.recorded {
             recorded.push(op.clone());
         }
-        run(&mut self.image, verdict)
+        run(&mut self.image, action)
     }
 }
 

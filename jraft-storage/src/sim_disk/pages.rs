@@ -78,7 +78,7 @@ impl Pages {
     }
 
     /// Whether both files have the same bytes from `at` to `end`, or end there at the same place.
-    pub(super) fn agree(&self, other: &Self, at: u64, end: u64) -> bool {
+    pub(super) fn equal_in(&self, other: &Self, at: u64, end: u64) -> bool {
         let mine = self.len.clamp(at, end.max(at));
         let theirs = other.len.clamp(at, end.max(at));
         mine == theirs

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::file::File;
 use super::{SECTOR, SimDisk};
-use crate::disk::above;
+use crate::disk::parent_dir;
 
 impl SimDisk {
     /// All files, sorted, with their lengths in bytes.
@@ -66,11 +66,11 @@ impl SimDisk {
     /// Removes a file. Panics if there is no such file.
     pub fn remove_file(&self, path: &Path) {
         let image = &mut self.state.lock().image;
-        image.sync_dir(above(path));
+        image.sync_dir(parent_dir(path));
         let removed = image.names.remove(path);
         assert!(removed.is_some(), "there is no {}", path.display());
         image.durable_names.remove(path);
-        image.collect();
+        image.collect_garbage();
     }
 
     /// Loses all files and directories.
@@ -81,7 +81,7 @@ impl SimDisk {
     }
 
     /// Has the files and directories of another disk from now on: an old backup.
-    pub fn put_back(&self, backup: &Self) {
+    pub fn restore(&self, backup: &Self) {
         let old = backup.state.lock().image.clone();
         let image = &mut self.state.lock().image;
         let capacity = image.capacity;

@@ -27,20 +27,20 @@ use jraft_spi::snapshot::{
 use jraft_spi::storage::StorageError;
 use slog::{Logger, warn};
 
-use crate::disk::{Context, Disk, above};
+use crate::disk::{Context, Disk, parent_dir};
 use crate::records;
 use draft::FileDraft;
 pub(crate) use published::FileSnapshot;
-use recover::newest_whole;
-use root::{PUBLISHED, Root};
+use recover::newest_intact;
+use root::{PUBLISHED_PREFIX, SnapshotRoot};
 
 /// The folder beside the snapshots for what the node remembers.
 const RECORDER: &str = "recorder";
 
 /// Keeps snapshots in a directory, as the reference does, and always synced.
 pub struct FileSnapshotStorage {
-    root: Root,
-    keep: usize,
+    root: SnapshotRoot,
+    max_snapshots: usize,
     log: Logger,
     /// The last entry of the newest published snapshot; 0 if there is none.
     newest: LogIndex,
@@ -54,17 +54,17 @@ pub struct FileSnapshotStorage {
 
 impl FileSnapshotStorage {
     /// The snapshots in `root`, which is made when it is needed. The newest `keep` of them are kept, and always one.
-    pub fn new(disk: Arc<dyn Disk>, root: impl Into<PathBuf>, keep: usize, log: Logger) -> Self {
-        let root = Root::new(disk, root.into());
-        let keep = keep.max(1);
+    pub fn new(disk: Arc<dyn Disk>, root: impl Into<PathBuf>, max_snapshots: usize, log: Logger) -> Self {
+        let root = SnapshotRoot::new(disk, root.into());
+        let max_snapshots = max_snapshots.max(1);
         let readers = BTreeMap::new();
         let draft = root.draft();
         let sealed = Arc::default();
-        Self { root, keep, log, newest: LogIndex::ZERO, readers, draft, sealed }
+        Self { root, max_snapshots, log, newest: LogIndex::ZERO, readers, draft, sealed }
     }
 
     /// The snapshot is the newest one now.
-    fn opened(&mut self, snapshot: FileSnapshot) -> Arc<dyn SnapshotFiles> {
+    fn set_newest(&mut self, snapshot: FileSnapshot) -> Arc<dyn SnapshotFiles> {
         let snapshot = Arc::new(snapshot);
         self.newest = snapshot.index();
         self.readers.insert(self.newest, Arc::downgrade(&snapshot));
@@ -75,11 +75,11 @@ impl FileSnapshotStorage {
     }
 
     /// Sees to it that a restart will find out whether the snapshot was `installed`.
-    fn mark(&self, index: LogIndex, installed: bool) -> Result<(), StorageError> {
+    fn update_install_marker(&self, index: LogIndex, installed: bool) -> Result<(), StorageError> {
         match self.root.installing()? {
-            _ if installed => self.root.mark(index),
+            _ if installed => self.root.set_installing(index),
             // Left from an installation of the same snapshot that failed.
-            Some(marked) if marked == index => self.root.unmark(),
+            Some(marked) if marked == index => self.root.clear_installing(),
             _ => Ok(()),
         }
     }
@@ -87,20 +87,20 @@ impl FileSnapshotStorage {
 
 impl SnapshotStorage for FileSnapshotStorage {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
-        self.root.make()?;
+        self.root.create_dir()?;
         // A process that was killed may have published a snapshot without making its name durable.
         self.root.sync()?;
-        let newest = newest_whole(&self.root, &self.log)?;
+        let newest = newest_intact(&self.root, &self.log)?;
         self.root.remove(&self.root.draft())?;
         let installed = match (&newest, self.root.installing()?) {
             (Some(newest), Some(marked)) => newest.index() == marked,
             _ => false,
         };
         if !installed {
-            self.root.unmark()?;
+            self.root.clear_installing()?;
         }
-        let mut opened = OpenedSnapshot::new(newest.map(|newest| self.opened(newest)), installed);
-        opened.older = self.root.indexes(PUBLISHED)?;
+        let mut opened = OpenedSnapshot::new(newest.map(|newest| self.set_newest(newest)), installed);
+        opened.older = self.root.indexes(PUBLISHED_PREFIX)?;
         opened.older.retain(|index| *index < self.newest);
         Ok(opened)
     }
@@ -130,32 +130,32 @@ impl SnapshotStorage for FileSnapshotStorage {
                 "the new snapshot ends at entry {index}, but there is one that ends at entry {newest}"
             )));
         }
-        self.mark(index, installed)?;
+        self.update_install_marker(index, installed)?;
         let from = &self.draft;
-        let to = self.root.dir(PUBLISHED, index);
+        let to = self.root.dir(PUBLISHED_PREFIX, index);
         // Left by a call that failed after it had renamed its draft.
         self.root.remove(&to)?;
-        self.root.disk.rename(from, &to).or_full("rename", from)?;
+        self.root.disk.rename(from, &to).context_or_full("rename", from)?;
         self.root.sync()?;
         drop(draft);
-        Ok(self.opened(FileSnapshot::new(Arc::clone(&self.root.disk), to, table)))
+        Ok(self.set_newest(FileSnapshot::new(Arc::clone(&self.root.disk), to, table)))
     }
 
     fn save_records(&mut self, name: &str, lines: &str) -> Result<(), StorageError> {
-        let dir = above(self.root.path()).join(RECORDER);
-        records::keep(&*self.root.disk, &dir, name, lines)
+        let dir = parent_dir(self.root.path()).join(RECORDER);
+        records::write(&*self.root.disk, &dir, name, lines)
     }
 
     fn finish_install(&mut self) -> Result<(), StorageError> {
-        self.root.unmark()
+        self.root.clear_installing()
     }
 
-    fn prune(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
+    fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         self.readers.retain(|_, snapshot| snapshot.strong_count() > 0);
-        let published = self.root.indexes(PUBLISHED)?.into_iter();
-        for index in published.filter(|index| *index <= self.newest).skip(self.keep) {
+        let published = self.root.indexes(PUBLISHED_PREFIX)?.into_iter();
+        for index in published.filter(|index| *index <= self.newest).skip(self.max_snapshots) {
             if !self.readers.contains_key(&index) {
-                self.root.remove_slowly(&self.root.dir(PUBLISHED, index), removed)?;
+                self.root.remove_throttled(&self.root.dir(PUBLISHED_PREFIX, index), on_freed)?;
             }
         }
         Ok(())

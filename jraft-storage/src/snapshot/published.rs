@@ -9,7 +9,7 @@ use jraft_spi::entity::LogIndex;
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotFiles, SnapshotTable, TABLE_NAME};
 use jraft_spi::storage::StorageError;
 
-use super::stream::Stream;
+use super::stream::FileStream;
 use super::table;
 use crate::disk::{Disk, DiskFile};
 
@@ -21,11 +21,11 @@ pub(crate) struct FileSnapshot {
 }
 
 /// Why a snapshot cannot be used.
-pub(super) enum Unusable {
+pub(super) enum LoadError {
     /// It is not what was written: the file, and what is wrong with it.
-    Damaged(String),
+    Corrupt(String),
     /// Its files cannot be opened, which says nothing about their content.
-    Unknown(StorageError),
+    Inaccessible(StorageError),
 }
 
 impl FileSnapshot {
@@ -38,34 +38,34 @@ impl FileSnapshot {
         disk: &Arc<dyn Disk>,
         dir: PathBuf,
         index: LogIndex,
-    ) -> Result<Self, Unusable> {
-        let table = table_of(disk, &dir)?;
+    ) -> Result<Self, LoadError> {
+        let table = read_table(disk, &dir)?;
         let found = table.last.id.index;
         if found != index {
-            let why = format!("it is the table of a snapshot of entry {found}");
-            return Err(damaged(&dir.join(TABLE_NAME), &why));
+            let reason = format!("it is the table of a snapshot of entry {found}");
+            return Err(corrupt(&dir.join(TABLE_NAME), &reason));
         }
         Self::check(disk, dir, table)
     }
 
     /// Opens a copy of a snapshot, wherever it is.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, StorageError> {
-        refuse_several(&**disk, dir)?;
-        let table = table_of(disk, dir);
-        let whole = table.and_then(|table| Self::check(disk, dir.to_path_buf(), table));
-        whole.map_err(|unusable| match unusable {
-            Unusable::Damaged(what) => {
-                StorageError::Other(format!("{} holds no whole snapshot: {what}", dir.display()))
+        reject_nested_snapshots(&**disk, dir)?;
+        let table = read_table(disk, dir);
+        let verified = table.and_then(|table| Self::check(disk, dir.to_path_buf(), table));
+        verified.map_err(|error| match error {
+            LoadError::Corrupt(reason) => {
+                StorageError::Other(format!("{} holds no whole snapshot: {reason}", dir.display()))
             }
-            Unusable::Unknown(error) => error,
+            LoadError::Inaccessible(error) => error,
         })
     }
 
     /// Reads all files.
-    fn check(disk: &Arc<dyn Disk>, dir: PathBuf, table: SnapshotTable) -> Result<Self, Unusable> {
+    fn check(disk: &Arc<dyn Disk>, dir: PathBuf, table: SnapshotTable) -> Result<Self, LoadError> {
         for file in &table.files {
             let path = dir.join(&file.name);
-            check(open(&**disk, &path)?, file).map_err(|why| damaged(&path, &why))?;
+            check(open(&**disk, &path)?, file).map_err(|reason| corrupt(&path, &reason))?;
         }
         Ok(Self::new(Arc::clone(disk), dir, table))
     }
@@ -77,7 +77,7 @@ impl FileSnapshot {
 }
 
 /// `cp -r` puts a snapshot into a folder that is there already. That may hold an older one, so a person must name the one to use.
-fn refuse_several(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+fn reject_nested_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     // If there is no such folder, its table is missing, too.
     let names = disk.list(dir).unwrap_or_default();
     let has_table = |path: &PathBuf| disk.exists(&path.join(TABLE_NAME)).is_ok_and(|found| found);
@@ -113,21 +113,21 @@ impl SnapshotFiles for FileSnapshot {
     }
 }
 
-fn table_of(disk: &Arc<dyn Disk>, dir: &Path) -> Result<SnapshotTable, Unusable> {
+fn read_table(disk: &Arc<dyn Disk>, dir: &Path) -> Result<SnapshotTable, LoadError> {
     let path = dir.join(TABLE_NAME);
-    table::read(&*open(&**disk, &path)?).map_err(|why| damaged(&path, &why))
+    table::read(&*open(&**disk, &path)?).map_err(|reason| corrupt(&path, &reason))
 }
 
-fn damaged(path: &Path, why: &str) -> Unusable {
-    Unusable::Damaged(format!("{}: {why}", path.display()))
+fn corrupt(path: &Path, reason: &str) -> LoadError {
+    LoadError::Corrupt(format!("{}: {reason}", path.display()))
 }
 
 /// Too many open files, or a missing permission, are no damage: the snapshot must stay where it is.
-fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, Unusable> {
+fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, LoadError> {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
     disk.open(path).map_err(|error| match error.kind() {
-        NotFound | IsADirectory | NotADirectory => damaged(path, "the file is missing"),
-        _ => Unusable::Unknown(StorageError::io(format!("open {}", path.display()), error)),
+        NotFound | IsADirectory | NotADirectory => corrupt(path, "the file is missing"),
+        _ => LoadError::Inaccessible(StorageError::io(format!("open {}", path.display()), error)),
     })
 }
 
@@ -138,7 +138,7 @@ pub(super) fn check(file: Arc<dyn DiskFile>, expected: &SnapshotFile) -> Result<
     if found != size {
         return Err(format!("it has {found} bytes, not {size}"));
     }
-    let found = FileChecksum::from_reader(Stream::new(file)).map_err(|error| error.to_string())?;
+    let found = FileChecksum::from_reader(FileStream::new(file)).map_err(|error| error.to_string())?;
     if found != (size, crc) {
         return Err(format!("its checksum is {:08x}, not {crc:08x}", found.1));
     }

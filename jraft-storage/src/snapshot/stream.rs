@@ -9,7 +9,7 @@ use crate::disk::DiskFile;
 ///
 /// It syncs what it writes from time to time. A large snapshot that is synced at once keeps the disk busy for seconds, and the
 /// log of the same disk waits.
-pub(super) struct Stream {
+pub(super) struct FileStream {
     file: Arc<dyn DiskFile>,
     at: u64,
     /// Up to here it is synced.
@@ -17,15 +17,15 @@ pub(super) struct Stream {
 }
 
 /// The most bytes of a file that wait to be synced.
-const UNSYNCED: u64 = 1 << 20;
+const MAX_UNSYNCED_BYTES: u64 = 1 << 20;
 
-impl Stream {
+impl FileStream {
     pub(super) fn new(file: Arc<dyn DiskFile>) -> Self {
         Self { file, at: 0, synced: 0 }
     }
 }
 
-impl io::Read for Stream {
+impl io::Read for FileStream {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(self.at, into)?;
         self.at += read as u64;
@@ -33,11 +33,11 @@ impl io::Read for Stream {
     }
 }
 
-impl io::Write for Stream {
+impl io::Write for FileStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write_at(self.at, bytes)?;
         self.at += bytes.len() as u64;
-        if self.at - self.synced >= UNSYNCED {
+        if self.at - self.synced >= MAX_UNSYNCED_BYTES {
             self.file.sync_data()?;
             self.synced = self.at;
         }

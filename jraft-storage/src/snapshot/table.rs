@@ -12,7 +12,7 @@ use crate::proto_file;
 pub(super) fn encode(table: &SnapshotTable) -> Result<Vec<u8>, String> {
     let message = table.encode();
     SnapshotTable::decode(&message).map_err(|error| error.to_string())?;
-    if message.len() > MAX_MESSAGE {
+    if message.len() > MAX_MESSAGE_BYTES {
         return Err(format!("{} bytes are too many", message.len()));
     }
     Ok(proto_file::write(MESSAGE_NAME, &message))
@@ -24,7 +24,7 @@ pub(super) fn encode(table: &SnapshotTable) -> Result<Vec<u8>, String> {
 /// Says what is wrong with it.
 pub(super) fn read(file: &dyn DiskFile) -> Result<SnapshotTable, String> {
     let size = file.size().map_err(|error| error.to_string())?;
-    if size > (MAX_MESSAGE + 64) as u64 {
+    if size > (MAX_MESSAGE_BYTES + 64) as u64 {
         return Err(format!("{size} bytes are too many"));
     }
     let mut bytes = vec![0; size as usize];
@@ -35,4 +35,4 @@ pub(super) fn read(file: &dyn DiskFile) -> Result<SnapshotTable, String> {
 
 const MESSAGE_NAME: &str = "jraft.LocalSnapshotPbMeta";
 /// Room for the most files with the longest names, and as much again for what Java's state machines add.
-const MAX_MESSAGE: usize = 128 << 20;
+const MAX_MESSAGE_BYTES: usize = 128 << 20;

@@ -12,15 +12,15 @@ use slog::{Logger, error};
 
 use super::WalOptions;
 use super::files::OpenFiles;
-use super::format::{DATA_START, Place};
+use super::format::{DATA_START, Position};
 use super::pool::Pool;
 use super::reader::GroupReader;
 use super::recover::{Recovery, recover};
 use super::segment::Segment;
 use super::shared::{Shared, Tail};
-use super::worker::FileLane;
+use super::worker::FileWorker;
 use super::writer::{Change, Writer};
-use crate::disk::{Context, Disk, make_dir};
+use crate::disk::{Context, Disk, create_dir_durable};
 
 /// A write-ahead log in one directory.
 ///
@@ -31,16 +31,16 @@ pub struct WalEngine {
     shared: Arc<Shared>,
     pool: Arc<Pool>,
     /// Where segment files are made and taken back. Without it that is done after a sync was reported.
-    lane: Option<FileLane>,
+    worker: Option<FileWorker>,
     dir: PathBuf,
     /// The groups that were found, by name, until they are opened.
     found: BTreeMap<String, (u32, Recovered)>,
-    opened: Option<Opened>,
+    opened: Option<OpenGroup>,
     log: Logger,
 }
 
 /// The group that was opened.
-struct Opened {
+struct OpenGroup {
     name: GroupId,
     number: u32,
     /// Dropped with the writer of the group: then the group may be opened again.
@@ -64,15 +64,15 @@ impl WalEngine {
         log: Logger,
     ) -> Result<Self, StorageError> {
         let dir = dir.into();
-        let options = checked(options)?;
-        make_dir(&*disk, &dir)?;
+        let options = validate_options(options)?;
+        create_dir_durable(&*disk, &dir)?;
         let files = Arc::new(OpenFiles::new(disk));
         let Recovery { replay, mut segments, spares, mut end, mut chain } =
             recover(&files, &dir, &options, &log)?;
         let pool = Arc::new(Pool::new(files, dir.clone(), options, &segments, spares));
         if segments.is_empty() {
             let first = pool.take(0)?;
-            (end, chain) = (Place::new(1, DATA_START), first.seed);
+            (end, chain) = (Position::new(1, DATA_START), first.seed);
             segments.push_back(first);
         }
         let last = Arc::clone(segments.back().expect("one was just made"));
@@ -86,17 +86,17 @@ impl WalEngine {
             groups.insert(number, group.index);
         }
         let shared = Arc::new(Shared::new(groups, tail));
-        pool.note(end.offset, 0);
-        let writers = Arc::clone(&pool);
-        let theirs = Arc::clone(&shared);
-        let writer = Writer::new(writers, theirs, segments, names, end, log.clone());
+        pool.record_progress(end.offset, 0);
+        let writer_pool = Arc::clone(&pool);
+        let writer_shared = Arc::clone(&shared);
+        let writer = Writer::new(writer_pool, writer_shared, segments, names, end, log.clone());
         let writer = Arc::new(Mutex::new(writer));
-        Ok(Self { writer, shared, pool, lane: None, dir, found, opened: None, log })
+        Ok(Self { writer, shared, pool, worker: None, dir, found, opened: None, log })
     }
 
     /// From now on segment files are made and taken back on a lane of `env`, beside the writes.
-    pub fn prepare_on(&mut self, env: Env) {
-        self.lane = Some(FileLane::new(env));
+    pub fn preallocate_on(&mut self, env: Env) {
+        self.worker = Some(FileWorker::new(env));
         self.work();
     }
 
@@ -120,11 +120,11 @@ impl WalEngine {
         &self.dir
     }
 
-    fn keep_house(&self) {
-        let kept = self.writer.lock().keep_house();
-        match kept {
+    fn run_maintenance(&self) {
+        let result = self.writer.lock().run_maintenance();
+        match result {
             Ok(()) => self.work(),
-            Err(error) => self.failure()(error),
+            Err(error) => self.failure_handler()(error),
         }
     }
 
@@ -133,20 +133,20 @@ impl WalEngine {
         if !self.pool.has_work() {
             return;
         }
-        if let Some(lane) = &self.lane {
-            return lane.start(&self.pool, self.failure());
+        if let Some(worker) = &self.worker {
+            return worker.start(&self.pool, self.failure_handler());
         }
-        for _ in 0..PIECES_AT_ONCE {
+        for _ in 0..MAX_INLINE_STEPS {
             match self.pool.work() {
                 Ok(true) => {}
                 Ok(false) => return,
-                Err(error) => return self.failure()(error),
+                Err(error) => return self.failure_handler()(error),
             }
         }
     }
 
     /// What to do with an error that no caller waits for: the next call reports it.
-    fn failure(&self) -> impl FnOnce(StorageError) + Send + use<> {
+    fn failure_handler(&self) -> impl FnOnce(StorageError) + Send + use<> {
         let shared = Arc::clone(&self.shared);
         let log = self.log.clone();
         let dir = self.dir.clone();
@@ -157,24 +157,24 @@ impl WalEngine {
     }
 
     /// One group a directory: see [`WalEngine`].
-    fn admit(&self, group: &GroupId) -> Result<(), StorageError> {
+    fn check_can_open(&self, group: &GroupId) -> Result<(), StorageError> {
         let dir = self.dir.display();
         let other = self.found.keys().find(|name| *name != group.as_str());
         match (&self.opened, other) {
             (Some(opened), _) if opened.name != *group => {
-                Err(taken(&self.dir, opened.name.as_str(), group))
+                Err(wrong_group_error(&self.dir, opened.name.as_str(), group))
             }
             (Some(opened), _) if opened.in_use.strong_count() > 0 => Err(StorageError::Other(
                 format!("the log of group {group} in {dir} is open already"),
             )),
-            (None, Some(other)) => Err(taken(&self.dir, other, group)),
+            (None, Some(other)) => Err(wrong_group_error(&self.dir, other, group)),
             _ => Ok(()),
         }
     }
 
     /// The number of a group, and what its log holds.
     fn contents(&mut self, group: &GroupId) -> Result<(u32, Recovered), StorageError> {
-        if let Some(Opened { number, .. }) = self.opened {
+        if let Some(OpenGroup { number, .. }) = self.opened {
             // The group was opened before, and has changed since: its log is synced and read again.
             self.writer.lock().sync()?;
             let (first, last) = {
@@ -187,7 +187,7 @@ impl WalEngine {
         if let Some(found) = self.found.remove(group.as_str()) {
             return Ok(found);
         }
-        self.writer.lock().declare(FIRST_GROUP, group.as_str())?;
+        self.writer.lock().register_group(FIRST_GROUP, group.as_str())?;
         Ok((FIRST_GROUP, Recovered::empty()))
     }
 
@@ -198,10 +198,10 @@ impl WalEngine {
 
 impl LogEngine for WalEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
-        self.admit(group)?;
+        self.check_can_open(group)?;
         let (number, recovered) = self.contents(group)?;
         let in_use = Arc::new(());
-        self.opened = Some(Opened { name: group.clone(), number, in_use: Arc::downgrade(&in_use) });
+        self.opened = Some(OpenGroup { name: group.clone(), number, in_use: Arc::downgrade(&in_use) });
         let writer = Arc::clone(&self.writer);
         let storage = GroupWriter { writer, group: number, _in_use: in_use };
         let reader = Arc::new(self.reader(group, number));
@@ -210,16 +210,16 @@ impl LogEngine for WalEngine {
 
     fn sync(&mut self, done: Durable) {
         let result = self.writer.lock().sync();
-        let went_well = result.is_ok();
+        let succeeded = result.is_ok();
         done.finish(result);
-        if went_well {
-            self.keep_house();
+        if succeeded {
+            self.run_maintenance();
         }
     }
 
     fn flush(&mut self) -> Result<(), StorageError> {
         self.writer.lock().flush()?;
-        self.keep_house();
+        self.run_maintenance();
         Ok(())
     }
 
@@ -261,18 +261,18 @@ impl LogStorage for GroupWriter {
     }
 }
 
-fn taken(dir: &Path, holds: &str, wanted: &GroupId) -> StorageError {
+fn wrong_group_error(dir: &Path, owner: &str, wanted: &GroupId) -> StorageError {
     StorageError::Other(format!(
-        "{} holds the log of group {holds}; group {wanted} needs a data directory of its own",
+        "{} holds the log of group {owner}; group {wanted} needs a data directory of its own",
         dir.display()
     ))
 }
 
-pub(super) fn checked(mut options: WalOptions) -> Result<WalOptions, StorageError> {
+pub(super) fn validate_options(mut options: WalOptions) -> Result<WalOptions, StorageError> {
     let bytes = options.segment_bytes;
-    if !(Segment::MIN_BYTES..=MAX_SEGMENT).contains(&bytes) {
+    if !(Segment::MIN_BYTES..=MAX_SEGMENT_BYTES).contains(&bytes) {
         return Err(StorageError::Other(format!(
-            "segments of {bytes} bytes: from {} to {MAX_SEGMENT} are possible",
+            "segments of {bytes} bytes: from {} to {MAX_SEGMENT_BYTES} are possible",
             Segment::MIN_BYTES
         )));
     }
@@ -281,8 +281,8 @@ pub(super) fn checked(mut options: WalOptions) -> Result<WalOptions, StorageErro
 }
 
 /// Without a lane so much is done after a sync: the next one waits for it.
-const PIECES_AT_ONCE: usize = 4;
+const MAX_INLINE_STEPS: usize = 4;
 /// The number of the first group of a log.
 const FIRST_GROUP: u32 = 1;
 /// Places in a segment are kept in four bytes: this size and the largest record behind it must fit.
-const MAX_SEGMENT: u64 = 1 << 31;
+const MAX_SEGMENT_BYTES: u64 = 1 << 31;

@@ -29,7 +29,7 @@ impl OpenFiles {
     }
 
     /// Keeps the file of the newest segment open, in place of that of the oldest one here.
-    pub(super) fn keep(&self, sequence: u64, file: Arc<dyn DiskFile>) {
+    pub(super) fn insert_newest(&self, sequence: u64, file: Arc<dyn DiskFile>) {
         put(&self.newest, MAX_NEWEST, sequence, file);
     }
 
@@ -38,16 +38,16 @@ impl OpenFiles {
         &self,
         sequence: u64,
         path: &Path,
-        is_gone: &AtomicBool,
+        is_retired: &AtomicBool,
     ) -> Result<Arc<dyn DiskFile>, StorageError> {
-        let known = take(&self.older, sequence);
-        let file = match known {
+        let cached = take(&self.older, sequence);
+        let file = match cached {
             Some(file) => file,
             // Without the lock, so that other readers do not wait.
             None => self.disk.open(path).context("open", path)?,
         };
         put(&self.older, MAX_OLDER, sequence, Arc::clone(&file));
-        if is_gone.load(Ordering::SeqCst) {
+        if is_retired.load(Ordering::SeqCst) {
             // The segment was retired meanwhile, and `forget` may have run before the file was put there.
             drop(take(&self.older, sequence));
         }
@@ -55,7 +55,7 @@ impl OpenFiles {
     }
 
     /// Drops the file of a segment that was retired.
-    pub(super) fn forget(&self, sequence: u64) {
+    pub(super) fn evict(&self, sequence: u64) {
         drop((take(&self.newest, sequence), take(&self.older, sequence)));
     }
 }
@@ -63,15 +63,15 @@ impl OpenFiles {
 /// Adds a file. The file that it replaces is closed without the lock.
 fn put(files: &Mutex<Files>, limit: usize, sequence: u64, file: Arc<dyn DiskFile>) {
     let mut files = files.lock();
-    let gone = if files.len() == limit { files.pop_front() } else { None };
+    let evicted = if files.len() == limit { files.pop_front() } else { None };
     files.push_back((sequence, file));
     drop(files);
-    drop(gone);
+    drop(evicted);
 }
 
 fn take(files: &Mutex<Files>, sequence: u64) -> Option<Arc<dyn DiskFile>> {
     let mut files = files.lock();
-    let at = files.iter().position(|(known, _)| *known == sequence)?;
+    let at = files.iter().position(|(cached, _)| *cached == sequence)?;
     files.remove(at).map(|(_, file)| file)
 }
 

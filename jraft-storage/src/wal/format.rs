@@ -7,11 +7,11 @@ pub(super) const DATA_START: u64 = 4096;
 /// Bytes of a segment's header.
 pub(super) const SEGMENT_HEADER: usize = 64;
 /// Bytes of a group's header.
-pub(super) const GROUP_HEADER: usize = 48;
+pub(super) const BATCH_HEADER: usize = 48;
 /// Groups begin at multiples of this.
 pub(super) const ALIGN: u64 = 8;
 /// What every group begins with.
-pub(super) const GROUP_MAGIC: [u8; 8] = *b"JRAFTGRP";
+pub(super) const BATCH_MAGIC: [u8; 8] = *b"JRAFTGRP";
 /// The version of the format this code writes, and the only one it reads.
 pub(super) const VERSION: u32 = 1;
 
@@ -19,18 +19,18 @@ const SEGMENT_MAGIC: [u8; 8] = *b"JRAFTWAL";
 
 /// A place in the log: a segment, an offset in it. Ordered as the log is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct Position {
     pub(super) segment: u64,
     pub(super) offset: u64,
 }
 
-impl Place {
+impl Position {
     pub(super) const fn new(segment: u64, offset: u64) -> Self {
         Self { segment, offset }
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.segment, self.offset)
     }
@@ -46,7 +46,7 @@ pub(super) struct SegmentHeader {
     /// A number no other segment has.
     pub(super) salt: u64,
     /// The data directory.
-    pub(super) directory: u64,
+    pub(super) directory_id: u64,
     /// Whether the file was zeros behind the header, and not a used one.
     pub(super) zeroed: bool,
 }
@@ -68,7 +68,7 @@ impl SegmentHeader {
         put_u64(&mut out, 16, self.sequence);
         put_u64(&mut out, 24, self.bytes);
         put_u64(&mut out, 32, self.salt);
-        put_u64(&mut out, 40, self.directory);
+        put_u64(&mut out, 40, self.directory_id);
         let crc = crc32fast::hash(&out[..60]);
         put_u32(&mut out, 60, crc);
         out
@@ -89,7 +89,7 @@ impl SegmentHeader {
             sequence: get_u64(bytes, 16),
             bytes: get_u64(bytes, 24),
             salt: get_u64(bytes, 32),
-            directory: get_u64(bytes, 40),
+            directory_id: get_u64(bytes, 40),
             zeroed: get_u32(bytes, 12) != 0,
         })
     }
@@ -102,7 +102,7 @@ impl SegmentHeader {
 
 /// The header of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct GroupHeader {
+pub(super) struct BatchHeader {
     /// Where it stands in its file.
     pub(super) offset: u64,
     /// Bytes of its records, without the padding behind them.
@@ -110,15 +110,15 @@ pub(super) struct GroupHeader {
     /// How many records.
     pub(super) records: u32,
     /// Everything before this place was durable when the group was written.
-    pub(super) durable: Place,
+    pub(super) durable: Position,
     /// The checksum of the record before. It is the last field, so that the four bytes before any record are its start value.
     pub(super) chain: u32,
 }
 
-impl GroupHeader {
-    pub(super) fn encode(&self, seed: u32) -> [u8; GROUP_HEADER] {
-        let mut out = [0; GROUP_HEADER];
-        out[..8].copy_from_slice(&GROUP_MAGIC);
+impl BatchHeader {
+    pub(super) fn encode(&self, seed: u32) -> [u8; BATCH_HEADER] {
+        let mut out = [0; BATCH_HEADER];
+        out[..8].copy_from_slice(&BATCH_MAGIC);
         put_u32(&mut out, 12, self.length);
         put_u64(&mut out, 16, self.offset);
         put_u64(&mut out, 24, self.durable.segment);
@@ -132,22 +132,22 @@ impl GroupHeader {
 
     /// The header in the first bytes of `bytes`, if it was written by this use of the file, at `offset`.
     pub(super) fn decode(bytes: &[u8], offset: u64, seed: u32) -> Option<Self> {
-        let bytes = bytes.first_chunk::<GROUP_HEADER>()?;
-        let genuine = bytes[..8] == GROUP_MAGIC
+        let bytes = bytes.first_chunk::<BATCH_HEADER>()?;
+        let is_valid = bytes[..8] == BATCH_MAGIC
             && crc32(seed, &bytes[12..]) == get_u32(bytes, 8)
             && get_u64(bytes, 16) == offset;
-        genuine.then(|| Self {
+        is_valid.then(|| Self {
             offset,
             length: get_u32(bytes, 12),
             records: get_u32(bytes, 40),
-            durable: Place::new(get_u64(bytes, 24), get_u64(bytes, 32)),
+            durable: Position::new(get_u64(bytes, 24), get_u64(bytes, 32)),
             chain: get_u32(bytes, 44),
         })
     }
 
     /// Where the records end.
     pub(super) fn records_end(&self) -> u64 {
-        self.offset + GROUP_HEADER as u64 + u64::from(self.length)
+        self.offset + BATCH_HEADER as u64 + u64::from(self.length)
     }
 
     /// Where the next group begins.
@@ -184,12 +184,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_header_of_a_segment_survives_and_its_errors_are_told_apart() {
+    fn segment_header_round_trips_and_classifies_errors() {
         let header = SegmentHeader {
             sequence: 7,
             bytes: 1 << 26,
             salt: u64::MAX,
-            directory: 9,
+            directory_id: 9,
             zeroed: true,
         };
         let bytes = header.encode();
@@ -207,18 +207,18 @@ mod tests {
     }
 
     #[test]
-    fn the_header_of_a_group_belongs_to_one_place_of_one_use_of_a_file() {
-        let durable = Place::new(6, 4096);
-        let header = GroupHeader { offset: 4104, length: 99, records: 2, durable, chain: 5 };
+    fn batch_header_is_bound_to_offset_and_seed() {
+        let durable = Position::new(6, 4096);
+        let header = BatchHeader { offset: 4104, length: 99, records: 2, durable, chain: 5 };
         let bytes = header.encode(3);
-        assert_eq!(GroupHeader::decode(&bytes, 4104, 3), Some(header));
-        assert_eq!(GroupHeader::decode(&bytes, 4112, 3), None);
-        assert_eq!(GroupHeader::decode(&bytes, 4104, 4), None);
-        assert_eq!(GroupHeader::decode(&bytes[..47], 4104, 3), None);
+        assert_eq!(BatchHeader::decode(&bytes, 4104, 3), Some(header));
+        assert_eq!(BatchHeader::decode(&bytes, 4112, 3), None);
+        assert_eq!(BatchHeader::decode(&bytes, 4104, 4), None);
+        assert_eq!(BatchHeader::decode(&bytes[..47], 4104, 3), None);
         for at in 0..bytes.len() {
             let mut flipped = bytes;
             flipped[at] ^= 1;
-            assert_eq!(GroupHeader::decode(&flipped, 4104, 3), None, "{at}");
+            assert_eq!(BatchHeader::decode(&flipped, 4104, 3), None, "{at}");
         }
         assert_eq!((header.records_end(), header.end()), (4251, 4256));
     }

@@ -48,7 +48,7 @@ impl GroupIndex {
     }
 
     /// The first index whose place is known. At the end of a recovery it must not lie behind `first`.
-    pub(super) fn held(&self) -> u64 {
+    pub(super) fn first_located(&self) -> u64 {
         self.runs.front().map_or(self.next, |run| run.first)
     }
 
@@ -100,7 +100,7 @@ impl GroupIndex {
         self.next = next;
         while let Some(run) = self.runs.back_mut() {
             if run.first < next {
-                run.cut(next);
+                run.truncate(next);
                 break;
             }
             self.runs.pop_back();
@@ -143,7 +143,7 @@ impl Run {
         self.first + self.offsets.len() as u64 - 1
     }
 
-    fn cut(&mut self, next: u64) {
+    fn truncate(&mut self, next: u64) {
         let keep = usize::try_from(next - self.first).expect("fewer than it has");
         if let Some(&end) = self.offsets.get(keep) {
             self.end = u64::from(end);

@@ -36,18 +36,18 @@ pub struct WalOptions {
     /// files are kept to be used again, and made before they are needed. 576 MiB.
     pub target_bytes: u64,
     /// The number of the data directory, written into each segment so that files of two directories are told apart.
-    pub directory: u64,
+    pub directory_id: u64,
 }
 
 impl Default for WalOptions {
     fn default() -> Self {
-        Self { segment_bytes: 64 << 20, target_bytes: 576 << 20, directory: 0 }
+        Self { segment_bytes: 64 << 20, target_bytes: 576 << 20, directory_id: 0 }
     }
 }
 
 impl WalOptions {
     /// So much room the files of the log take at most, unless its entries need more.
-    const fn most_bytes(&self) -> u64 {
+    const fn max_total_bytes(&self) -> u64 {
         self.target_bytes.saturating_add(3 * self.segment_bytes)
     }
 }

@@ -23,13 +23,13 @@ pub(super) struct Pool {
     dir: PathBuf,
     options: WalOptions,
     /// Locked for moments only.
-    shelf: Mutex<Shelf>,
+    ready: Mutex<ReadySegments>,
     /// Held while files are made, named or removed: by the writer only if no segment is ready.
-    stock: Mutex<Stock>,
+    spare_files: Mutex<SpareFiles>,
 }
 
 /// What the writer gives and takes.
-struct Shelf {
+struct ReadySegments {
     /// The next segment, empty.
     next: Option<Arc<Segment>>,
     /// Segments that the log does not need any more, oldest first.
@@ -40,16 +40,16 @@ struct Shelf {
     /// Bytes that were written since the log was opened.
     written: u64,
     /// The size of all files that have the name of a segment.
-    held: u64,
+    segment_file_bytes: u64,
     /// There was no room on the disk: nothing is filled before the writer has needed a segment.
-    lacks_room: bool,
+    disk_full: bool,
 }
 
 /// Files without a place in the log.
-struct Stock {
+struct SpareFiles {
     spares: Vec<Spare>,
     /// A new file, zeros up to `filled`.
-    filling: Option<Filling>,
+    partial: Option<PartialFile>,
     /// The number of the next new spare.
     number: u64,
     /// The log is closed: its directory may belong to another one.
@@ -63,7 +63,7 @@ pub(super) struct Spare {
     zeroed: bool,
 }
 
-struct Filling {
+struct PartialFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     filled: u64,
@@ -78,20 +78,20 @@ impl Pool {
         segments: &VecDeque<Arc<Segment>>,
         spares: Vec<PathBuf>,
     ) -> Self {
-        let shelf = Shelf {
+        let ready = ReadySegments {
             next: None,
             free: VecDeque::new(),
             newest: segments.back().map_or(0, |newest| newest.sequence()),
             offset: 0,
             written: 0,
-            held: segments.iter().map(|segment| segment.header.bytes).sum(),
-            lacks_room: false,
+            segment_file_bytes: segments.iter().map(|segment| segment.header.bytes).sum(),
+            disk_full: false,
         };
         let number = next_number(&spares);
         let spares = spares.into_iter().map(|path| Spare { path, zeroed: false }).collect();
-        let stock = Stock { spares, filling: None, number, closed: false };
+        let spare_files = SpareFiles { spares, partial: None, number, closed: false };
         let disk = Arc::clone(&files.disk);
-        Self { disk, files, dir, options, shelf: Mutex::new(shelf), stock: Mutex::new(stock) }
+        Self { disk, files, dir, options, ready: Mutex::new(ready), spare_files: Mutex::new(spare_files) }
     }
 
     /// The next segment. If it is smaller than `bytes`, the next call returns one that is not.
@@ -102,40 +102,40 @@ impl Pool {
             return Ok(next);
         }
         // Whoever works on a file has finished its piece when this is locked.
-        let stock = &mut *self.stock.lock();
+        let spare_files = &mut *self.spare_files.lock();
         if let Some(next) = self.take_ready() {
             return Ok(next);
         }
-        self.make_next(stock, bytes)?;
+        self.prepare_next(spare_files, bytes)?;
         Ok(self.take_ready().expect("it was just made"))
     }
 
     fn take_ready(&self) -> Option<Arc<Segment>> {
-        self.shelf.lock().take()
+        self.ready.lock().take()
     }
 
     /// The newest segment is written up to `offset`, `fresh` more bytes than before.
-    pub(super) fn note(&self, offset: u64, fresh: u64) {
-        let mut shelf = self.shelf.lock();
-        shelf.offset = offset;
-        shelf.written += fresh;
+    pub(super) fn record_progress(&self, offset: u64, new_bytes: u64) {
+        let mut ready = self.ready.lock();
+        ready.offset = offset;
+        ready.written += new_bytes;
     }
 
     /// Takes back a segment that is not needed any more. The record that says so is durable.
-    pub(super) fn give_back(&self, segment: Arc<Segment>) {
-        self.shelf.lock().free.push_back(segment);
+    pub(super) fn release(&self, segment: Arc<Segment>) {
+        self.ready.lock().free.push_back(segment);
     }
 
     /// Does a piece of what can wait. False if there is nothing to do, or no room to do it.
     pub(super) fn work(&self) -> Result<bool, StorageError> {
-        let stock = &mut *self.stock.lock();
-        if stock.closed {
+        let spare_files = &mut *self.spare_files.lock();
+        if spare_files.closed {
             return Ok(false);
         }
-        let result = self.piece(stock);
+        let result = self.step(spare_files);
         if result.as_ref().is_err_and(StorageError::is_full) {
             // What is named or given back is tried again later.
-            self.shelf.lock().lacks_room = true;
+            self.ready.lock().disk_full = true;
             return Ok(false);
         }
         result
@@ -144,50 +144,50 @@ impl Pool {
     /// Whether [`Self::work`] has something to do.
     pub(super) fn has_work(&self) -> bool {
         // Whoever holds the lock works.
-        self.stock.try_lock().is_some_and(|stock| !stock.closed && self.plan(&stock).is_some())
+        self.spare_files.try_lock().is_some_and(|spare_files| !spare_files.closed && self.plan(&spare_files).is_some())
     }
 
     /// When this returns, no more files are changed but by the writer.
     pub(super) fn close(&self) {
-        self.stock.lock().closed = true;
+        self.spare_files.lock().closed = true;
     }
 
     /// What tells how fast to work.
-    pub(super) fn pace(&self) -> Pace {
-        let stock = self.stock.lock();
-        let is_filling = matches!(self.plan(&stock), Some(Job::Fill));
-        self.pace_of(&stock, is_filling)
+    pub(super) fn progress(&self) -> Progress {
+        let spare_files = self.spare_files.lock();
+        let is_filling = matches!(self.plan(&spare_files), Some(Job::Fill));
+        self.progress_of(&spare_files, is_filling)
     }
 
-    fn pace_of(&self, stock: &Stock, is_filling: bool) -> Pace {
-        let filled = stock.filling.as_ref().map_or(0, |filling| filling.filled);
-        let shelf = self.shelf.lock();
+    fn progress_of(&self, spare_files: &SpareFiles, is_filling: bool) -> Progress {
+        let filled = spare_files.partial.as_ref().map_or(0, |partial| partial.filled);
+        let ready = self.ready.lock();
         let size = self.options.segment_bytes;
-        let left = size.saturating_sub(shelf.offset);
-        let lies_ready = shelf.next.is_some() || !stock.spares.is_empty();
-        let next = if is_filling && lies_ready {
-            Next::CanWait
-        } else if is_filling && size - filled > FILLED_PER_WRITTEN * left {
-            Next::Late
+        let left = size.saturating_sub(ready.offset);
+        let has_next = ready.next.is_some() || !spare_files.spares.is_empty();
+        let urgency = if is_filling && has_next {
+            Urgency::Relaxed
+        } else if is_filling && size - filled > FILL_RATIO * left {
+            Urgency::Late
         } else {
-            Next::InTime
+            Urgency::OnSchedule
         };
-        Pace { written: shelf.written, next }
+        Progress { written: ready.written, urgency }
     }
 
-    fn piece(&self, stock: &mut Stock) -> Result<bool, StorageError> {
-        match self.plan(stock) {
+    fn step(&self, spare_files: &mut SpareFiles) -> Result<bool, StorageError> {
+        match self.plan(spare_files) {
             None => return Ok(false),
-            Some(Job::Name) => self.make_next(stock, 0)?,
-            Some(Job::Retire(segment)) => self.retire(stock, &segment)?,
+            Some(Job::Activate) => self.prepare_next(spare_files, 0)?,
+            Some(Job::Retire(segment)) => self.retire(spare_files, &segment)?,
             Some(Job::Fill) => {
-                let filled = stock.filling.as_ref().map_or(0, |filling| filling.filled);
-                let is_late = self.pace_of(stock, true).next == Next::Late;
-                let piece = if is_late { LATE_PIECE_BYTES } else { PIECE_BYTES };
-                self.fill(stock, (filled + piece).min(self.options.segment_bytes))?;
-                let is_whole = |filling: &mut Filling| filling.filled == self.options.segment_bytes;
-                if let Some(Filling { path, .. }) = stock.filling.take_if(is_whole) {
-                    stock.spares.push(Spare { path, zeroed: true });
+                let filled = spare_files.partial.as_ref().map_or(0, |partial| partial.filled);
+                let is_late = self.progress_of(spare_files, true).next == Urgency::Late;
+                let chunk = if is_late { LATE_FILL_CHUNK_BYTES } else { FILL_CHUNK_BYTES };
+                self.fill(spare_files, (filled + chunk).min(self.options.segment_bytes))?;
+                let is_complete = |partial: &mut PartialFile| partial.filled == self.options.segment_bytes;
+                if let Some(PartialFile { path, .. }) = spare_files.partial.take_if(is_complete) {
+                    spare_files.spares.push(Spare { path, zeroed: true });
                 }
             }
         }
@@ -195,61 +195,61 @@ impl Pool {
     }
 
     /// The most urgent work.
-    fn plan(&self, stock: &Stock) -> Option<Job> {
-        let shelf = self.shelf.lock();
-        let ready = stock.spares.len() + usize::from(shelf.next.is_some());
+    fn plan(&self, spare_files: &SpareFiles) -> Option<Job> {
+        let ready = self.ready.lock();
+        let available = spare_files.spares.len() + usize::from(ready.next.is_some());
         let size = self.options.segment_bytes;
-        let ahead = (shelf.written / (size / EAGER)).min(MOST_AHEAD) as usize;
-        let is_soon = shelf.offset > size / 2 || ahead > 0;
-        if is_soon && shelf.next.is_none() && !stock.spares.is_empty() {
-            return Some(Job::Name);
+        let ahead = (ready.written / (size / PREALLOCATION_FACTOR)).min(MAX_PREALLOCATED) as usize;
+        let needed_soon = ready.offset > size / 2 || ahead > 0;
+        if needed_soon && ready.next.is_none() && !spare_files.spares.is_empty() {
+            return Some(Job::Activate);
         }
-        if let Some(segment) = shelf.free.front() {
+        if let Some(segment) = ready.free.front() {
             return Some(Job::Retire(Arc::clone(segment)));
         }
-        let taken = shelf.held + stock.spares.len() as u64 * size;
-        let has_room = taken + size <= self.options.most_bytes();
-        let is_wanted = ready < ahead && has_room || ready == 0 && is_soon;
-        (is_wanted && !shelf.lacks_room).then_some(Job::Fill)
+        let total_bytes = ready.segment_file_bytes + spare_files.spares.len() as u64 * size;
+        let within_limit = total_bytes + size <= self.options.max_total_bytes();
+        let is_wanted = available < ahead && within_limit || available == 0 && needed_soon;
+        (is_wanted && !ready.disk_full).then_some(Job::Fill)
     }
 
     /// Makes the next segment of a spare, or of a new file if there is none or it must have more than the usual size.
-    fn make_next(&self, stock: &mut Stock, bytes: u64) -> Result<(), StorageError> {
-        let usual = self.options.segment_bytes;
-        if bytes <= usual
-            && let Some(spare) = stock.spares.last()
+    fn prepare_next(&self, spare_files: &mut SpareFiles, bytes: u64) -> Result<(), StorageError> {
+        let segment_bytes = self.options.segment_bytes;
+        if bytes <= segment_bytes
+            && let Some(spare) = spare_files.spares.last()
         {
             let file = self.disk.open(&spare.path).context("open", &spare.path)?;
-            self.name(&file, &spare.path, usual, spare.zeroed)?;
-            stock.spares.pop();
+            self.activate(&file, &spare.path, segment_bytes, spare.zeroed)?;
+            spare_files.spares.pop();
             return Ok(());
         }
-        self.fill(stock, bytes.max(usual))?;
-        let filling = stock.filling.as_mut().expect("it was just filled");
-        let named = self.name(&filling.file, &filling.path, filling.filled, true);
-        filling.or_emptied(named)?;
-        stock.filling = None;
+        self.fill(spare_files, bytes.max(segment_bytes))?;
+        let partial = spare_files.partial.as_mut().expect("it was just filled");
+        let named = self.activate(&partial.file, &partial.path, partial.filled, true);
+        partial.truncate_if_full(named)?;
+        spare_files.partial = None;
         Ok(())
     }
 
     /// Goes on filling the new file, or begins one.
-    fn fill(&self, stock: &mut Stock, to: u64) -> Result<(), StorageError> {
-        if stock.filling.is_none() {
-            let path = self.new_spare(stock);
-            let file = self.disk.create(&path).or_full("make", &path)?;
-            stock.filling = Some(Filling { path, file, filled: 0 });
+    fn fill(&self, spare_files: &mut SpareFiles, to: u64) -> Result<(), StorageError> {
+        if spare_files.partial.is_none() {
+            let path = self.new_spare(spare_files);
+            let file = self.disk.create(&path).context_or_full("make", &path)?;
+            spare_files.partial = Some(PartialFile { path, file, filled: 0 });
         }
-        let filling = stock.filling.as_mut().expect("there is one now");
+        let partial = spare_files.partial.as_mut().expect("there is one now");
         let filled =
-            fill(&*filling.file, filling.filled, to).map_err(|error| names_size(error, to));
-        let filled = filled.or_full("fill", &filling.path);
-        filling.or_emptied(filled)?;
-        filling.filled = to;
+            fill(&*partial.file, partial.filled, to).map_err(|error| with_segment_size(error, to));
+        let filled = filled.context_or_full("fill", &partial.path);
+        partial.truncate_if_full(filled)?;
+        partial.filled = to;
         Ok(())
     }
 
     /// Writes the header, and only then gives the file the name of the next segment.
-    fn name(
+    fn activate(
         &self,
         file: &Arc<dyn DiskFile>,
         from: &Path,
@@ -257,106 +257,106 @@ impl Pool {
         zeroed: bool,
     ) -> Result<(), StorageError> {
         // Nobody else begins a segment meanwhile: that takes the lock of the stock.
-        let sequence = self.shelf.lock().newest + 1;
-        let salt = self.disk.unique();
-        let directory = self.options.directory;
-        let header = SegmentHeader { sequence, bytes, salt, directory, zeroed };
-        file.write_at(0, &header.encode()).or_full("write", from)?;
-        file.sync_data().or_full("sync", from)?;
+        let sequence = self.ready.lock().newest + 1;
+        let salt = self.disk.unique_id();
+        let directory_id = self.options.directory_id;
+        let header = SegmentHeader { sequence, bytes, salt, directory_id, zeroed };
+        file.write_at(0, &header.encode()).context_or_full("write", from)?;
+        file.sync_data().context_or_full("sync", from)?;
         let path = self.dir.join(Segment::name(sequence));
-        self.disk.rename(from, &path).or_full("rename", from)?;
+        self.disk.rename(from, &path).context_or_full("rename", from)?;
         self.disk.sync_dir(&self.dir).context("sync", &self.dir)?;
         let segment = Arc::new(Segment::new(header, path, Arc::clone(file), &self.files));
-        let mut shelf = self.shelf.lock();
-        shelf.held += bytes;
-        shelf.next = Some(segment);
+        let mut ready = self.ready.lock();
+        ready.segment_file_bytes += bytes;
+        ready.next = Some(segment);
         Ok(())
     }
 
     /// Makes a spare of the oldest segment that is not needed, or removes it if there is enough.
-    fn retire(&self, stock: &mut Stock, segment: &Segment) -> Result<(), StorageError> {
+    fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
         let size = segment.header.bytes;
-        let usual = self.options.segment_bytes;
-        let files = stock.spares.len() + usize::from(stock.filling.is_some());
-        let held = self.shelf.lock().held + files as u64 * usual;
-        if size == usual && held <= self.options.most_bytes() {
-            let path = self.new_spare(stock);
+        let segment_bytes = self.options.segment_bytes;
+        let files = spare_files.spares.len() + usize::from(spare_files.partial.is_some());
+        let total_bytes = self.ready.lock().segment_file_bytes + files as u64 * segment_bytes;
+        if size == segment_bytes && total_bytes <= self.options.max_total_bytes() {
+            let path = self.new_spare(spare_files);
             retire(&self.files, &self.dir, segment, Some(&path))?;
-            stock.spares.push(Spare { path, zeroed: false });
+            spare_files.spares.push(Spare { path, zeroed: false });
         } else {
             retire(&self.files, &self.dir, segment, None)?;
         }
-        let mut shelf = self.shelf.lock();
-        shelf.free.pop_front();
-        shelf.held -= size;
+        let mut ready = self.ready.lock();
+        ready.free.pop_front();
+        ready.segment_file_bytes -= size;
         Ok(())
     }
 
-    fn new_spare(&self, stock: &mut Stock) -> PathBuf {
-        stock.number += 1;
-        self.dir.join(spare_name(stock.number - 1))
+    fn new_spare(&self, spare_files: &mut SpareFiles) -> PathBuf {
+        spare_files.number += 1;
+        self.dir.join(spare_name(spare_files.number - 1))
     }
 }
 
 /// See [`Pool::pace`].
-pub(super) struct Pace {
+pub(super) struct Progress {
     /// Bytes that the log has written since it was opened.
     pub(super) written: u64,
-    pub(super) next: Next,
+    pub(super) next: Urgency,
 }
 
 /// Whether the next segment will be ready when the newest one is full.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum Urgency {
     /// It is already.
-    CanWait,
-    /// It will, if for each byte of the log [`FILLED_PER_WRITTEN`] bytes are filled.
-    InTime,
+    Relaxed,
+    /// It will, if for each byte of the log [`FILL_RATIO`] bytes are filled.
+    OnSchedule,
     Late,
 }
 
 /// A piece of work.
 enum Job {
     /// Make the next segment of a spare.
-    Name,
+    Activate,
     Retire(Arc<Segment>),
     Fill,
 }
 
-impl Shelf {
+impl ReadySegments {
     /// The next segment, if it lies ready: from now on the newest one.
     fn take(&mut self) -> Option<Arc<Segment>> {
         let next = self.next.take()?;
         self.newest = next.sequence();
         self.offset = 0;
-        self.lacks_room = false;
+        self.disk_full = false;
         Some(next)
     }
 }
 
-impl Filling {
+impl PartialFile {
     /// If the disk is full, empties the file: term and vote may need the room.
-    fn or_emptied<T>(&mut self, made: Result<T, StorageError>) -> Result<T, StorageError> {
-        if made.as_ref().is_err_and(StorageError::is_full) {
+    fn truncate_if_full<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
+        if result.as_ref().is_err_and(StorageError::is_full) {
             self.file.set_len(0).context("empty", &self.path)?;
             self.filled = 0;
         }
-        made
+        result
     }
 }
 
 /// Real zeros, synced: a sync of a log in a file with holes would have to write metadata, too.
 fn fill(file: &dyn DiskFile, mut from: u64, to: u64) -> std::io::Result<()> {
     while from < to {
-        let piece = (to - from).min(ZEROS.len() as u64) as usize;
-        file.write_at(from, &ZEROS[..piece])?;
-        from += piece as u64;
+        let chunk = (to - from).min(ZEROS.len() as u64) as usize;
+        file.write_at(from, &ZEROS[..chunk])?;
+        from += chunk as u64;
     }
     file.sync_data()
 }
 
 /// A disk can be full for a segment, though it has room for other files.
-fn names_size(error: std::io::Error, bytes: u64) -> std::io::Error {
+fn with_segment_size(error: std::io::Error, bytes: u64) -> std::io::Error {
     let size = match bytes >> 20 {
         0 => format!("{bytes} bytes"),
         size => format!("{size} MiB"),
@@ -374,7 +374,7 @@ pub(super) fn retire(
     spare: Option<&Path>,
 ) -> Result<(), StorageError> {
     match spare {
-        Some(spare) => files.disk.rename(&segment.path, spare).or_full("rename", &segment.path)?,
+        Some(spare) => files.disk.rename(&segment.path, spare).context_or_full("rename", &segment.path)?,
         None => files.disk.remove(&segment.path).context("remove", &segment.path)?,
     }
     segment.retire();
@@ -399,15 +399,15 @@ fn next_number(spares: &[PathBuf]) -> u64 {
 /// What a spare file's name ends with.
 pub(super) const SPARE_SUFFIX: &str = ".spare";
 /// Zeros written at a time to a file that can wait.
-pub(super) const PIECE_BYTES: u64 = 1 << 18;
+pub(super) const FILL_CHUNK_BYTES: u64 = 1 << 18;
 /// The same if the next segment would come too late. The log would have to wait until all of it is filled, much longer than for one such piece.
-pub(super) const LATE_PIECE_BYTES: u64 = 1 << 22;
+pub(super) const LATE_FILL_CHUNK_BYTES: u64 = 1 << 22;
 /// So a segment of which half is written has the next one ready in time.
-pub(super) const FILLED_PER_WRITTEN: u64 = 2;
+pub(super) const FILL_RATIO: u64 = 2;
 /// A segment more should be ready whenever an eighth of one was written since the log was opened. So one that takes little gets no
 /// room that it does not need, and one that takes much is soon ahead.
-const EAGER: u64 = 8;
+const PREALLOCATION_FACTOR: u64 = 8;
 /// So many are made ready ahead at most.
-const MOST_AHEAD: u64 = 4;
+const MAX_PREALLOCATED: u64 = 4;
 /// Zeros to write.
 pub(super) static ZEROS: [u8; 1 << 20] = [0; 1 << 20];

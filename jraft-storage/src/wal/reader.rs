@@ -7,9 +7,9 @@ use jraft_spi::entity::{GroupId, LogEntry, LogIndex};
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 
 use super::format::get_u32;
-use super::record::{HEAD, NoRecord, Record, TRAILER};
-use super::segment::{Segment, damage};
-use super::shared::{Shared, Unwritten};
+use super::record::{RECORD_HEADER, RecordError, Record, RECORD_TRAILER};
+use super::segment::{Segment, corruption_error};
+use super::shared::{Shared, Location};
 
 /// The reader of one group.
 pub(super) struct GroupReader {
@@ -19,7 +19,7 @@ pub(super) struct GroupReader {
 }
 
 /// Entries that stand in one stretch of a segment.
-struct Stretch {
+struct ReadSpan {
     segment: Arc<Segment>,
     /// Where the stretch begins: four bytes before the first entry, which is what its checksum goes on from.
     start: u64,
@@ -40,18 +40,18 @@ impl LogReader for GroupReader {
         let begin = out.len();
         let mut generation = None;
         loop {
-            let (have, bytes) = self.so_far(&out[begin..]);
-            if have > 0 && (have >= limit.entries || bytes >= limit.bytes) {
+            let (count, bytes) = self.totals(&out[begin..]);
+            if count > 0 && (count >= limit.entries || bytes >= limit.bytes) {
                 return Ok(());
             }
             let rest = ReadLimit {
-                entries: limit.entries.saturating_sub(have),
+                entries: limit.entries.saturating_sub(count),
                 bytes: limit.bytes.saturating_sub(bytes),
             };
-            let next = from.0.saturating_add(have as u64);
-            let Some(stretch) = self.plan(next, rest)? else { return Ok(()) };
-            let expected = *generation.get_or_insert(stretch.generation);
-            let read = self.decode(stretch, next, rest, out);
+            let next = from.0.saturating_add(count as u64);
+            let Some(span) = self.plan(next, rest)? else { return Ok(()) };
+            let expected = *generation.get_or_insert(span.generation);
+            let read = self.decode(span, next, rest, out);
             // Entries removed meanwhile may be overwritten, and parts from before and after the removal do not fit together.
             if self.generation() != expected {
                 out.truncate(begin);
@@ -64,7 +64,7 @@ impl LogReader for GroupReader {
 }
 
 impl GroupReader {
-    fn so_far(&self, read: &[LogEntry]) -> (usize, usize) {
+    fn totals(&self, read: &[LogEntry]) -> (usize, usize) {
         (read.len(), read.iter().map(|entry| entry.data.len()).sum())
     }
 
@@ -74,7 +74,7 @@ impl GroupReader {
     }
 
     /// Looks up what to read next, and copies the bytes if they are not in a file yet.
-    fn plan(&self, from: u64, limit: ReadLimit) -> Result<Option<Stretch>, StorageError> {
+    fn plan(&self, from: u64, limit: ReadLimit) -> Result<Option<ReadSpan>, StorageError> {
         let state = self.shared.lock();
         if let Some(error) = &state.failed {
             return Err(error.clone());
@@ -83,37 +83,37 @@ impl GroupReader {
         let Some((run, at)) = index.find(from) else { return Ok(None) };
         let offsets = run.offsets(at);
         let first = u64::from(offsets[0]);
-        let reach = first + (limit.bytes.min(CHUNK_BYTES) + HEAD + TRAILER) as u64;
+        let reach = first + (limit.bytes.min(CHUNK_BYTES) + RECORD_HEADER + RECORD_TRAILER) as u64;
         let wanted = limit.entries.clamp(1, CHUNK_ENTRIES);
         let count = offsets[..wanted.min(offsets.len())]
             .partition_point(|&offset| u64::from(offset) <= reach)
             .max(1);
-        let start = first - TRAILER as u64;
+        let start = first - RECORD_TRAILER as u64;
         let end = run.end_of(at + count - 1);
-        let (bytes, end) = match state.tail.unwritten(&run.segment, start, end) {
-            Unwritten::Here(bytes) => (Some(bytes), end),
-            Unwritten::InFile(end) => (None, end),
+        let (bytes, end) = match state.tail.locate(&run.segment, start, end) {
+            Location::InMemory(bytes) => (Some(bytes), end),
+            Location::InFile(end) => (None, end),
         };
         let held = bytes.as_ref().map_or(end, |bytes| start + bytes.len() as u64);
         let offsets = offsets[..count].iter().copied().filter(|&at| u64::from(at) < held).collect();
         let segment = Arc::clone(&run.segment);
         let generation = index.generation();
-        Ok(Some(Stretch { segment, start, end, offsets, bytes, generation }))
+        Ok(Some(ReadSpan { segment, start, end, offsets, bytes, generation }))
     }
 
     fn decode(
         &self,
-        mut stretch: Stretch,
+        mut span: ReadSpan,
         first: u64,
         limit: ReadLimit,
         out: &mut Vec<LogEntry>,
     ) -> Result<(), StorageError> {
-        let bytes = Bytes::from(stretch.bytes()?);
+        let bytes = Bytes::from(span.bytes()?);
         let mut payload = 0;
-        for (index, &offset) in (first..).zip(&stretch.offsets) {
-            let at = (u64::from(offset) - stretch.start) as usize;
-            let entry = self.entry(&bytes, at, index).map_err(|what| {
-                damage(&stretch.segment.path, u64::from(offset), self.name.as_str(), index, what)
+        for (index, &offset) in (first..).zip(&span.offsets) {
+            let at = (u64::from(offset) - span.start) as usize;
+            let entry = self.entry(&bytes, at, index).map_err(|reason| {
+                corruption_error(&span.segment.path, u64::from(offset), self.name.as_str(), index, reason)
             })?;
             payload += entry.data.len();
             out.push(entry);
@@ -126,7 +126,7 @@ impl GroupReader {
 
     fn entry(&self, bytes: &Bytes, at: usize, index: u64) -> Result<LogEntry, &'static str> {
         let record = bytes.get(at..).ok_or("an entry that is cut off")?;
-        let record = Record::parse(record, get_u32(bytes, at - TRAILER)).map_err(NoRecord::what)?;
+        let record = Record::parse(record, get_u32(bytes, at - RECORD_TRAILER)).map_err(RecordError::reason)?;
         if (record.group, record.index) != (self.group, index) {
             return Err("the entry of another place");
         }
@@ -134,7 +134,7 @@ impl GroupReader {
     }
 }
 
-impl Stretch {
+impl ReadSpan {
     fn bytes(&mut self) -> Result<Vec<u8>, StorageError> {
         if let Some(bytes) = self.bytes.take() {
             return Ok(bytes);

@@ -9,11 +9,11 @@ use jraft_spi::storage::StorageError;
 use super::format::{crc32, get_u32, get_u64, put_u32, put_u64};
 
 /// Bytes before the extra fields.
-pub(super) const HEAD: usize = 32;
+pub(super) const RECORD_HEADER: usize = 32;
 /// Bytes of the checksum behind the payload.
-pub(super) const TRAILER: usize = 4;
+pub(super) const RECORD_TRAILER: usize = 4;
 /// The largest record that is written or accepted.
-pub(super) const MAX_RECORD: usize = 1 << 30;
+pub(super) const MAX_RECORD_BYTES: usize = 1 << 30;
 
 const VERSION: u8 = 1;
 const HAS_CHECKSUM: u8 = 1;
@@ -79,66 +79,66 @@ pub(super) struct Record {
 
 /// Why bytes are no record that this version can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NoRecord {
+pub(super) enum RecordError {
     /// They are not what was written.
-    Broken(&'static str),
+    Corrupt(&'static str),
     /// They verify: a later version wrote them.
-    Later(&'static str),
+    Unsupported(&'static str),
 }
 
-impl NoRecord {
+impl RecordError {
     /// What is wrong.
-    pub(super) fn what(self) -> &'static str {
+    pub(super) fn reason(self) -> &'static str {
         match self {
-            Self::Broken(what) | Self::Later(what) => what,
+            Self::Corrupt(reason) | Self::Unsupported(reason) => reason,
         }
     }
 }
 
-impl From<&'static str> for NoRecord {
-    fn from(what: &'static str) -> Self {
-        Self::Broken(what)
+impl From<&'static str> for RecordError {
+    fn from(reason: &'static str) -> Self {
+        Self::Corrupt(reason)
     }
 }
 
 impl Record {
     /// Reads the record at the start of `bytes`, which may go on behind it, and verifies that it follows `chain`.
-    pub(super) fn parse(bytes: &[u8], chain: u32) -> Result<Self, NoRecord> {
-        let head = bytes.first_chunk::<HEAD>().ok_or("a record that is cut off")?;
-        let length = get_u32(head, 0) as usize;
-        let extra = get_u32(head, 12) as usize;
-        if !(HEAD + TRAILER..=MAX_RECORD).contains(&length) || extra > length - HEAD - TRAILER {
-            return Err(NoRecord::Broken("a record of impossible length"));
+    pub(super) fn parse(bytes: &[u8], chain: u32) -> Result<Self, RecordError> {
+        let header = bytes.first_chunk::<RECORD_HEADER>().ok_or("a record that is cut off")?;
+        let length = get_u32(header, 0) as usize;
+        let extra = get_u32(header, 12) as usize;
+        if !(RECORD_HEADER + RECORD_TRAILER..=MAX_RECORD_BYTES).contains(&length) || extra > length - RECORD_HEADER - RECORD_TRAILER {
+            return Err(RecordError::Corrupt("a record of impossible length"));
         }
         let record = bytes.get(..length).ok_or("a record that is cut off")?;
-        let crc = get_u32(record, length - TRAILER);
-        if crc32(chain, &record[..length - TRAILER]) != crc {
-            return Err(NoRecord::Broken("a record whose checksum is wrong"));
+        let crc = get_u32(record, length - RECORD_TRAILER);
+        if crc32(chain, &record[..length - RECORD_TRAILER]) != crc {
+            return Err(RecordError::Corrupt("a record whose checksum is wrong"));
         }
-        if head[4] != VERSION {
-            return Err(NoRecord::Later("a record of unknown version"));
+        if header[4] != VERSION {
+            return Err(RecordError::Unsupported("a record of unknown version"));
         }
-        let kind = Kind::from_code(head[5]).ok_or(NoRecord::Later("a record of unknown kind"))?;
-        let group = get_u32(head, 8);
-        let index = get_u64(head, 16);
-        let term = get_u64(head, 24);
-        Ok(Self { kind, group, index, term, length, crc, extra, flags: head[6] })
+        let kind = Kind::from_code(header[5]).ok_or(RecordError::Unsupported("a record of unknown kind"))?;
+        let group = get_u32(header, 8);
+        let index = get_u64(header, 16);
+        let term = get_u64(header, 24);
+        Ok(Self { kind, group, index, term, length, crc, extra, flags: header[6] })
     }
 
     /// The bytes between head and payload; `record` begins with the record.
     pub(super) fn extra<'a>(&self, record: &'a [u8]) -> &'a [u8] {
-        &record[HEAD..HEAD + self.extra]
+        &record[RECORD_HEADER..RECORD_HEADER + self.extra]
     }
 
     /// The payload; `record` begins with the record.
     pub(super) fn payload<'a>(&self, record: &'a [u8]) -> &'a [u8] {
-        &record[HEAD + self.extra..self.length - TRAILER]
+        &record[RECORD_HEADER + self.extra..self.length - RECORD_TRAILER]
     }
 
     /// The entry, sharing `bytes`, in which the record stands at `at`.
     pub(super) fn entry(&self, bytes: &Bytes, at: usize) -> Result<LogEntry, &'static str> {
         let Kind::Entry(kind) = self.kind else { return Err("a record that is no entry") };
-        let payload = at + HEAD + self.extra..at + self.length - TRAILER;
+        let payload = at + RECORD_HEADER + self.extra..at + self.length - RECORD_TRAILER;
         let id = LogId::new(LogIndex(self.index), Term(self.term));
         let mut entry = LogEntry::data(id, bytes.slice(payload));
         entry.kind = kind;
@@ -161,8 +161,8 @@ impl Record {
 pub(super) fn entry_length(entry: &LogEntry) -> Result<usize, StorageError> {
     let checksum = if entry.checksum.is_some() { 8 } else { 0 };
     let peers = entry.conf.as_deref().map_or(0, peers_length);
-    let length = HEAD + checksum + peers + entry.data.len() + TRAILER;
-    if length > MAX_RECORD || peers > MAX_PEERS {
+    let length = RECORD_HEADER + checksum + peers + entry.data.len() + RECORD_TRAILER;
+    if length > MAX_RECORD_BYTES || peers > MAX_PEERS_BYTES {
         let index = entry.id.index;
         let bytes = entry.data.len();
         return Err(StorageError::Other(format!(
@@ -182,7 +182,7 @@ pub(super) fn encode_entry(
     entry: &LogEntry,
 ) -> u32 {
     let start = out.len();
-    let extra = length - HEAD - TRAILER - entry.data.len();
+    let extra = length - RECORD_HEADER - RECORD_TRAILER - entry.data.len();
     let mut flags = 0;
     if entry.checksum.is_some() {
         flags |= HAS_CHECKSUM;
@@ -192,7 +192,7 @@ pub(super) fn encode_entry(
     }
     let id = (entry.id.index.0, entry.id.term.0);
     out.reserve(length);
-    out.extend_from_slice(&head(Kind::Entry(entry.kind), flags, group, id, length, extra));
+    out.extend_from_slice(&header(Kind::Entry(entry.kind), flags, group, id, length, extra));
     if let Some(checksum) = entry.checksum {
         out.extend_from_slice(&checksum.to_le_bytes());
     }
@@ -204,7 +204,7 @@ pub(super) fn encode_entry(
 }
 
 /// Appends a record that is no entry; returns its checksum.
-pub(super) fn encode_event(
+pub(super) fn encode_control(
     out: &mut Vec<u8>,
     chain: u32,
     (kind, group): (Kind, u32),
@@ -212,36 +212,36 @@ pub(super) fn encode_event(
     (extra, payload): (&[u8], &[u8]),
 ) -> u32 {
     let start = out.len();
-    let length = event_length(extra.len(), payload.len());
-    out.extend_from_slice(&head(kind, 0, group, (index, term), length, extra.len()));
+    let length = control_length(extra.len(), payload.len());
+    out.extend_from_slice(&header(kind, 0, group, (index, term), length, extra.len()));
     out.extend_from_slice(extra);
     out.extend_from_slice(payload);
     seal(out, start, chain)
 }
 
 /// Bytes such a record takes.
-pub(super) const fn event_length(extra: usize, payload: usize) -> usize {
-    HEAD + extra + payload + TRAILER
+pub(super) const fn control_length(extra: usize, payload: usize) -> usize {
+    RECORD_HEADER + extra + payload + RECORD_TRAILER
 }
 
-fn head(
+fn header(
     kind: Kind,
     flags: u8,
     group: u32,
     (index, term): (u64, u64),
     length: usize,
     extra: usize,
-) -> [u8; HEAD] {
-    let mut head = [0; HEAD];
-    put_u32(&mut head, 0, u32::try_from(length).expect("limited by MAX_RECORD"));
-    head[4] = VERSION;
-    head[5] = kind.code();
-    head[6] = flags;
-    put_u32(&mut head, 8, group);
-    put_u32(&mut head, 12, u32::try_from(extra).expect("less than the length"));
-    put_u64(&mut head, 16, index);
-    put_u64(&mut head, 24, term);
-    head
+) -> [u8; RECORD_HEADER] {
+    let mut header = [0; RECORD_HEADER];
+    put_u32(&mut header, 0, u32::try_from(length).expect("limited by MAX_RECORD"));
+    header[4] = VERSION;
+    header[5] = kind.code();
+    header[6] = flags;
+    put_u32(&mut header, 8, group);
+    put_u32(&mut header, 12, u32::try_from(extra).expect("less than the length"));
+    put_u64(&mut header, 16, index);
+    put_u64(&mut header, 24, term);
+    header
 }
 
 fn seal(out: &mut Vec<u8>, start: usize, chain: u32) -> u32 {
@@ -302,4 +302,4 @@ fn decode_peers(mut bytes: &[u8]) -> Result<EntryPeers, &'static str> {
 
 const BAD_EXTRA: &str = "an entry whose checksum or members are malformed";
 /// Bytes of all members of an entry.
-const MAX_PEERS: usize = 16 << 20;
+const MAX_PEERS_BYTES: usize = 16 << 20;

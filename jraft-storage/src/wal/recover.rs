@@ -9,11 +9,11 @@ use slog::{Logger, info, warn};
 
 use super::WalOptions;
 use super::files::OpenFiles;
-use super::format::{DATA_START, Place};
+use super::format::{DATA_START, Position};
 use super::pool::{SPARE_SUFFIX, ZEROS, new_spare, retire};
-use super::replay::{Found, Replay, link};
-use super::scan::{Behind, Group, Window};
-use super::segment::{Segment, damage};
+use super::replay::{ScannedRecord, Replay, link};
+use super::scan::{TailScan, Batch, Window};
+use super::segment::{Segment, corruption_error};
 use crate::disk::{Context, Disk};
 
 /// What was found. All of it is durable.
@@ -23,7 +23,7 @@ pub(super) struct Recovery {
     pub(super) segments: VecDeque<Arc<Segment>>,
     pub(super) spares: Vec<PathBuf>,
     /// Where the log ends.
-    pub(super) end: Place,
+    pub(super) end: Position,
     /// The checksum it goes on from.
     pub(super) chain: u32,
 }
@@ -39,7 +39,7 @@ struct Scan<'a> {
     offset: u64,
     chain: u32,
     /// The latest place a group so far says was durable.
-    durable: Place,
+    durable: Position,
     log: &'a Logger,
 }
 
@@ -50,34 +50,34 @@ pub(super) fn recover(
     options: &WalOptions,
     log: &Logger,
 ) -> Result<Recovery, StorageError> {
-    let (segments, mut spares) = survey(files, dir, options)?;
+    let (segments, mut spares) = list_files(files, dir, options)?;
     let Some(first) = segments.first() else {
         let replay = Replay::default();
         let segments = VecDeque::new();
-        let end = Place::default();
+        let end = Position::default();
         return Ok(Recovery { replay, segments, spares, end, chain: 0 });
     };
     let chain = first.seed;
-    let durable = Place::default();
+    let durable = Position::default();
     let replay = Replay::default();
     let current = 0;
     let offset = DATA_START;
     let disk = &*files.disk;
     let mut scan =
         Scan { disk, files, dir, segments, replay, current, offset, chain, durable, log };
-    let why = scan.read_all()?;
-    scan.judge(why)?;
-    scan.discard_later(&mut spares, options.segment_bytes)?;
-    scan.discard_surplus(&mut spares, options)?;
-    scan.complete()?;
-    let end = scan.place();
+    let reason = scan.read_all()?;
+    scan.check_end(reason)?;
+    scan.retire_unused_segments(&mut spares, options.segment_bytes)?;
+    scan.remove_excess_spares(&mut spares, options)?;
+    scan.persist_tail()?;
+    let end = scan.position();
     info!(log, "log recovered"; "segments" => scan.segments.len(), "end" => %end);
     let Scan { replay, segments, chain, .. } = scan;
     Ok(Recovery { replay, segments: segments.into(), spares, end, chain })
 }
 
 /// Finds all segments, in order and without a gap, and sorts out the other files.
-fn survey(
+fn list_files(
     files: &Arc<OpenFiles>,
     dir: &Path,
     options: &WalOptions,
@@ -92,7 +92,7 @@ fn survey(
                 && last.sequence() + 1 != sequence
             {
                 let missing = dir.join(Segment::name(last.sequence() + 1));
-                return Err(damage(
+                return Err(corruption_error(
                     &missing,
                     0,
                     "",
@@ -100,8 +100,8 @@ fn survey(
                     "the segment is missing, later ones are there",
                 ));
             }
-            segments.push(Arc::new(Segment::open(files, dir, sequence, options.directory)?));
-        } else if name == OLD_NEW {
+            segments.push(Arc::new(Segment::open(files, dir, sequence, options.directory_id)?));
+        } else if name == LEGACY_SPARE_NAME {
             disk.remove(&path).context("remove", &path)?;
         } else if name.ends_with(SPARE_SUFFIX) {
             let size = disk.open(&path).and_then(|file| file.size()).context("open", &path)?;
@@ -123,104 +123,104 @@ impl Scan<'_> {
         &self.segments[self.current]
     }
 
-    fn place(&self) -> Place {
-        Place::new(self.segment().sequence(), self.offset)
+    fn position(&self) -> Position {
+        Position::new(self.segment().sequence(), self.offset)
     }
 
     /// Replays groups as long as they verify; says why it stopped.
     fn read_all(&mut self) -> Result<&'static str, StorageError> {
         let mut window = Window::new(Arc::clone(self.segment()));
         loop {
-            let why = match window.group(self.offset, self.chain)? {
-                Ok(group) => {
-                    self.take(&group, &mut window)?;
+            let reason = match window.batch(self.offset, self.chain)? {
+                Ok(batch) => {
+                    self.replay_batch(&batch, &mut window)?;
                     continue;
                 }
-                Err(why) => why,
+                Err(reason) => reason,
             };
-            let Some(next) = self.segments.get(self.current + 1).cloned() else { return Ok(why) };
+            let Some(next) = self.segments.get(self.current + 1).cloned() else { return Ok(reason) };
             let mut following = Window::new(Arc::clone(&next));
-            let Ok(group) = following.group(DATA_START, next.seed)? else { return Ok(why) };
-            self.join(&group, &mut following, why)?;
+            let Ok(batch) = following.batch(DATA_START, next.seed)? else { return Ok(reason) };
+            self.check_link(&batch, &mut following, reason)?;
             (self.current, self.offset, self.chain) = (self.current + 1, DATA_START, next.seed);
             window = following;
         }
     }
 
-    fn take(&mut self, group: &Group, window: &mut Window) -> Result<(), StorageError> {
+    fn replay_batch(&mut self, batch: &Batch, window: &mut Window) -> Result<(), StorageError> {
         let segment = Arc::clone(self.segment());
-        for (offset, record) in &group.records {
+        for (offset, record) in &batch.records {
             let bytes = window.record(*offset, record)?;
-            let found = Found { segment: &segment, offset: *offset, record, bytes };
-            if let Err(what) = self.replay.apply(&found) {
-                return Err(self.damaged(*offset, what));
+            let found = ScannedRecord { segment: &segment, offset: *offset, record, bytes };
+            if let Err(reason) = self.replay.apply(&found) {
+                return Err(self.corruption_error(*offset, reason));
             }
         }
-        self.offset = group.header.end();
-        self.chain = group.chain;
-        self.durable = self.durable.max(group.header.durable);
+        self.offset = batch.header.end();
+        self.chain = batch.chain;
+        self.durable = self.durable.max(batch.header.durable);
         Ok(())
     }
 
     /// A segment is begun only when the one before is durable: that one must end where the link of the next one says.
-    fn join(&self, first: &Group, window: &mut Window, why: &str) -> Result<(), StorageError> {
+    fn check_link(&self, first: &Batch, window: &mut Window, reason: &str) -> Result<(), StorageError> {
         let found = match first.records.first() {
             Some((offset, record)) => link(record, window.record(*offset, record)?),
             None => None,
         };
-        if found == Some((self.place(), self.chain)) {
+        if found == Some((self.position(), self.chain)) {
             return Ok(());
         }
-        let says = found.map_or_else(|| "nothing".to_owned(), |(place, _)| place.to_string());
-        Err(self.damaged(self.offset, format!("{why}; the next segment names {says} as the end")))
+        let linked = found.map_or_else(|| "nothing".to_owned(), |(position, _)| position.to_string());
+        Err(self.corruption_error(self.offset, format!("{reason}; the next segment names {linked} as the end")))
     }
 
     /// The log stops here. Damage, if anything behind says that this was durable; else the end, or a torn tail.
-    fn judge(&mut self, why: &'static str) -> Result<(), StorageError> {
-        let here = self.place();
-        let mut behind = self.durable;
+    fn check_end(&mut self, reason: &'static str) -> Result<(), StorageError> {
+        let here = self.position();
+        let mut watermark = self.durable;
         for later in &self.segments[self.current + 1..] {
-            let found = Window::new(Arc::clone(later)).behind(DATA_START)?;
-            behind = behind.max(found.durable.unwrap_or_default());
+            let found = Window::new(Arc::clone(later)).scan_tail(DATA_START)?;
+            watermark = watermark.max(found.durable.unwrap_or_default());
         }
-        let found = Window::new(Arc::clone(self.segment())).behind(self.offset)?;
-        behind = behind.max(found.durable.unwrap_or_default());
-        if here < behind {
+        let found = Window::new(Arc::clone(self.segment())).scan_tail(self.offset)?;
+        watermark = watermark.max(found.durable.unwrap_or_default());
+        if here < watermark {
             return Err(
-                self.damaged(self.offset, format!("{why}, and it was durable up to {behind}"))
+                self.corruption_error(self.offset, format!("{reason}, and it was durable up to {watermark}"))
             );
         }
         if here.offset == DATA_START && here.segment != 1 {
             // A segment becomes the oldest only when a durable record says that those before it are not needed.
-            return Err(self.damaged(self.offset, format!("{why} in the oldest segment")));
+            return Err(self.corruption_error(self.offset, format!("{reason} in the oldest segment")));
         }
         for group in self.replay.groups.values() {
             let first = group.index.first();
-            let held = group.index.held();
+            let held = group.index.first_located();
             if first < held {
-                let what =
+                let reason =
                     format!("entries {first} to {} are missing: older segments are gone", held - 1);
-                return Err(self.damaged(0, what));
+                return Err(self.corruption_error(0, reason));
             }
         }
-        self.cut(&found)
+        self.zero_torn_tail(&found)
     }
 
     /// Removes what a crash left behind the end.
-    fn cut(&self, behind: &Behind) -> Result<(), StorageError> {
+    fn zero_torn_tail(&self, tail: &TailScan) -> Result<(), StorageError> {
         let segment = self.segment();
         // In a reused file only the groups of this use are removed: the older bytes do not verify.
         let zeroed = segment.header.zeroed;
-        let end = if zeroed { behind.bytes_end } else { behind.groups_end };
+        let end = if zeroed { tail.bytes_end } else { tail.batches_end };
         if end <= self.offset {
             return Ok(());
         }
         let file = segment.file()?;
         let mut at = self.offset;
         while at < end {
-            let piece = (end - at).min(ZEROS.len() as u64);
-            file.write_at(at, &ZEROS[..piece as usize]).context("write", &segment.path)?;
-            at += piece;
+            let chunk = (end - at).min(ZEROS.len() as u64);
+            file.write_at(at, &ZEROS[..chunk as usize]).context("write", &segment.path)?;
+            at += chunk;
         }
         warn!(self.log, "a torn tail of the log was cut: it was never durable";
             "file" => %segment.path.display(), "offset" => self.offset, "bytes" => end - self.offset);
@@ -228,10 +228,10 @@ impl Scan<'_> {
     }
 
     /// Segments behind the end hold nothing: they were prepared, or begun and torn. Those of the usual size become spares.
-    fn discard_later(&mut self, spares: &mut Vec<PathBuf>, usual: u64) -> Result<(), StorageError> {
+    fn retire_unused_segments(&mut self, spares: &mut Vec<PathBuf>, segment_bytes: u64) -> Result<(), StorageError> {
         while self.segments.len() > self.current + 1 {
             let segment = self.segments.pop().expect("there are some behind the current one");
-            let spare = (segment.header.bytes == usual).then(|| new_spare(self.dir, spares));
+            let spare = (segment.header.bytes == segment_bytes).then(|| new_spare(self.dir, spares));
             retire(self.files, self.dir, &segment, spare.as_deref())?;
             spares.extend(spare);
         }
@@ -239,14 +239,14 @@ impl Scan<'_> {
     }
 
     /// Removes the spares that take more room than the log may have.
-    fn discard_surplus(
+    fn remove_excess_spares(
         &self,
         spares: &mut Vec<PathBuf>,
         options: &WalOptions,
     ) -> Result<(), StorageError> {
         let held: u64 = self.segments.iter().map(|segment| segment.header.bytes).sum();
-        let room = options.most_bytes().saturating_sub(held) / options.segment_bytes;
-        for spare in spares.drain(spares.len().min(room as usize)..) {
+        let max_spares = options.max_total_bytes().saturating_sub(held) / options.segment_bytes;
+        for spare in spares.drain(spares.len().min(max_spares as usize)..) {
             self.disk.remove(&spare).context("remove", &spare)?;
         }
         Ok(())
@@ -254,7 +254,7 @@ impl Scan<'_> {
 
     /// Makes what was read durable. A page that once failed to reach the disk counts as clean, so that the tail is
     /// written anew before it is synced.
-    fn complete(&self) -> Result<(), StorageError> {
+    fn persist_tail(&self) -> Result<(), StorageError> {
         let segment = self.segment();
         let file = segment.file()?;
         let known =
@@ -270,13 +270,13 @@ impl Scan<'_> {
         self.disk.sync_dir(self.dir).context("sync", self.dir)
     }
 
-    fn damaged(&self, offset: u64, what: impl Into<String>) -> StorageError {
+    fn corruption_error(&self, offset: u64, reason: impl Into<String>) -> StorageError {
         let (group, index) = self.replay.describe();
-        damage(&self.segment().path, offset, group, index, what)
+        corruption_error(&self.segment().path, offset, group, index, reason)
     }
 }
 
 /// A log may have a file system of its own, whose root has this directory.
 const LOST_AND_FOUND: &str = "lost+found";
 /// Earlier versions filled a new segment under this name.
-const OLD_NEW: &str = "next.new";
+const LEGACY_SPARE_NAME: &str = "next.new";

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use jraft_spi::storage::StorageError;
 
-use super::format::{ALIGN, GROUP_HEADER, GROUP_MAGIC, GroupHeader, Place};
+use super::format::{ALIGN, BATCH_HEADER, BATCH_MAGIC, BatchHeader, Position};
 use super::pool::ZEROS;
-use super::record::{NoRecord, Record};
+use super::record::{RecordError, Record};
 use super::segment::Segment;
 use crate::disk::Context;
 
@@ -18,8 +18,8 @@ pub(super) struct Window {
 }
 
 /// A group that verified.
-pub(super) struct Group {
-    pub(super) header: GroupHeader,
+pub(super) struct Batch {
+    pub(super) header: BatchHeader,
     /// Its records, each with its offset in the segment.
     pub(super) records: Vec<(u64, Record)>,
     /// The checksum of the last one.
@@ -28,11 +28,11 @@ pub(super) struct Group {
 
 /// What was found behind the place where the log stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Behind {
+pub(super) struct TailScan {
     /// The latest place any group there says was durable.
-    pub(super) durable: Option<Place>,
+    pub(super) durable: Option<Position>,
     /// Where the last of these groups ends, or the place itself.
-    pub(super) groups_end: u64,
+    pub(super) batches_end: u64,
     /// Where the last byte that is not zero ends, or the place itself.
     pub(super) bytes_end: u64,
 }
@@ -59,19 +59,19 @@ impl Window {
             self.bytes.truncate(read);
             self.start = at;
         }
-        let inside = |place: u64| ((place - self.start) as usize).min(self.bytes.len());
+        let inside = |position: u64| ((position - self.start) as usize).min(self.bytes.len());
         Ok(&self.bytes[inside(at)..inside(end.max(at))])
     }
 
     /// The group at `at`, all of it verified, if it goes on from `chain`; else what is wrong.
-    pub(super) fn group(
+    pub(super) fn batch(
         &mut self,
         at: u64,
         chain: u32,
-    ) -> Result<Result<Group, &'static str>, StorageError> {
+    ) -> Result<Result<Batch, &'static str>, StorageError> {
         let seed = self.segment.seed;
-        let head = self.slice(at, GROUP_HEADER as u64)?;
-        let Some(header) = GroupHeader::decode(head, at, seed) else {
+        let head = self.slice(at, BATCH_HEADER as u64)?;
+        let Some(header) = BatchHeader::decode(head, at, seed) else {
             return Ok(Err("there is no valid group"));
         };
         if header.end() > self.segment.header.bytes {
@@ -80,13 +80,13 @@ impl Window {
         if header.chain != chain {
             return Ok(Err("a group that does not follow the one before"));
         }
-        let body = self.slice(at + GROUP_HEADER as u64, header.end() - at - GROUP_HEADER as u64)?;
+        let body = self.slice(at + BATCH_HEADER as u64, header.end() - at - BATCH_HEADER as u64)?;
         match verify(&header, body) {
-            Ok(group) => Ok(Ok(group)),
-            Err(NoRecord::Broken(what)) => Ok(Err(what)),
+            Ok(batch) => Ok(Ok(batch)),
+            Err(RecordError::Corrupt(reason)) => Ok(Err(reason)),
             // This is not the end of the log, where it would be cut: the record may have been acknowledged.
-            Err(NoRecord::Later(what)) => Err(StorageError::Other(format!(
-                "{} holds {what} in the group at byte {at}: a later version of this program wrote it; use that version",
+            Err(RecordError::Unsupported(reason)) => Err(StorageError::Other(format!(
+                "{} holds {reason} in the group at byte {at}: a later version of this program wrote it; use that version",
                 self.segment.path.display()
             ))),
         }
@@ -98,49 +98,49 @@ impl Window {
     }
 
     /// Looks at all places from `from` on where a group could begin.
-    pub(super) fn behind(&mut self, from: u64) -> Result<Behind, StorageError> {
+    pub(super) fn scan_tail(&mut self, from: u64) -> Result<TailScan, StorageError> {
         let size = self.segment.header.bytes;
         let seed = self.segment.seed;
-        let mut found = Behind { durable: None, groups_end: from, bytes_end: from };
+        let mut found = TailScan { durable: None, batches_end: from, bytes_end: from };
         let mut at = from.next_multiple_of(ALIGN);
         while at < size {
             let bytes = self.slice(at, CHUNK)?;
-            let step = bytes.len().min(CHUNK as usize - GROUP_HEADER);
+            let step = bytes.len().min(CHUNK as usize - BATCH_HEADER);
             if step == 0 {
                 break;
             }
             if bytes != &ZEROS[..bytes.len()] {
-                found.look(bytes, at, seed);
+                found.scan_chunk(bytes, at, seed);
             }
             // The next step begins early enough to see a header that this step saw only in part.
             at += (step as u64).next_multiple_of(ALIGN);
         }
-        found.groups_end = found.groups_end.min(size);
+        found.batches_end = found.batches_end.min(size);
         Ok(found)
     }
 }
 
-impl Behind {
-    fn look(&mut self, bytes: &[u8], at: u64, seed: u32) {
+impl TailScan {
+    fn scan_chunk(&mut self, bytes: &[u8], at: u64, seed: u32) {
         let last = bytes.iter().rposition(|&byte| byte != 0);
         self.bytes_end = self.bytes_end.max(last.map_or(0, |last| at + last as u64 + 1));
         for inside in (0..bytes.len()).step_by(ALIGN as usize) {
-            if !bytes[inside..].starts_with(&GROUP_MAGIC) {
+            if !bytes[inside..].starts_with(&BATCH_MAGIC) {
                 continue;
             }
-            if let Some(header) = GroupHeader::decode(&bytes[inside..], at + inside as u64, seed) {
+            if let Some(header) = BatchHeader::decode(&bytes[inside..], at + inside as u64, seed) {
                 self.durable = self.durable.max(Some(header.durable));
-                self.groups_end = self.groups_end.max(header.end());
+                self.batches_end = self.batches_end.max(header.end());
             }
         }
     }
 }
 
-fn verify(header: &GroupHeader, body: &[u8]) -> Result<Group, NoRecord> {
+fn verify(header: &BatchHeader, body: &[u8]) -> Result<Batch, RecordError> {
     let length = header.length as usize;
     let (mut rest, padding) = body.split_at_checked(length).ok_or("a group that is cut off")?;
     if padding.iter().any(|&byte| byte != 0) {
-        return Err(NoRecord::Broken("a group whose padding is not zero"));
+        return Err(RecordError::Corrupt("a group whose padding is not zero"));
     }
     let mut chain = header.chain;
     let mut records = Vec::new();
@@ -152,9 +152,9 @@ fn verify(header: &GroupHeader, body: &[u8]) -> Result<Group, NoRecord> {
         records.push((at, record));
     }
     if records.len() as u64 != u64::from(header.records) {
-        return Err(NoRecord::Broken("a group of another number of records"));
+        return Err(RecordError::Corrupt("a group of another number of records"));
     }
-    Ok(Group { header: *header, records, chain })
+    Ok(Batch { header: *header, records, chain })
 }
 
 /// How much is read at once: several groups of the usual size at most.

@@ -9,9 +9,9 @@ use jraft_spi::storage::StorageError;
 
 use super::files::OpenFiles;
 use super::format::{
-    ALIGN, DATA_START, GROUP_HEADER, HeaderError, SEGMENT_HEADER, SegmentHeader, VERSION,
+    ALIGN, DATA_START, BATCH_HEADER, HeaderError, SEGMENT_HEADER, SegmentHeader, VERSION,
 };
-use crate::disk::{Context, DiskFile, check_name};
+use crate::disk::{Context, DiskFile, check_exists};
 
 /// A segment of the log.
 pub(super) struct Segment {
@@ -23,7 +23,7 @@ pub(super) struct Segment {
     /// Its file, for as long as that is among the newest.
     file: Weak<dyn DiskFile>,
     /// The segment was retired: its file is not kept open any more.
-    is_gone: AtomicBool,
+    is_retired: AtomicBool,
 }
 
 impl Segment {
@@ -36,14 +36,14 @@ impl Segment {
     ) -> Self {
         let seed = header.seed();
         let weak = Arc::downgrade(&file);
-        files.keep(header.sequence, file);
+        files.insert_newest(header.sequence, file);
         Self {
             header,
             seed,
             path,
             files: Arc::clone(files),
             file: weak,
-            is_gone: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
         }
     }
 
@@ -52,35 +52,35 @@ impl Segment {
         files: &Arc<OpenFiles>,
         dir: &Path,
         sequence: u64,
-        directory: u64,
+        directory_id: u64,
     ) -> Result<Self, StorageError> {
         let path = dir.join(Self::name(sequence));
         let file = files.disk.open(&path).context("open", &path)?;
         let mut bytes = [0; SEGMENT_HEADER];
         let read = file.read_at(0, &mut bytes).context("read", &path)?;
         let size = file.size().context("ask the size of", &path)?;
-        let damaged = |what: &str| damage(&path, 0, "", 0, what);
+        let corrupt = |reason: &str| corruption_error(&path, 0, "", 0, reason);
         if read < SEGMENT_HEADER {
-            return Err(damaged("the file is shorter than its header"));
+            return Err(corrupt("the file is shorter than its header"));
         }
         let header = SegmentHeader::decode(&bytes).map_err(|error| match error {
-            HeaderError::Magic => damaged("this is not a log segment"),
-            HeaderError::Checksum => damaged("the header's checksum is wrong"),
+            HeaderError::Magic => corrupt("this is not a log segment"),
+            HeaderError::Checksum => corrupt("the header's checksum is wrong"),
             HeaderError::Version(version) => StorageError::Other(format!(
                 "{} has format version {version}; this program reads version {VERSION}",
                 path.display()
             )),
         })?;
         if header.sequence != sequence {
-            return Err(damaged(&format!("the header says it is segment {}", header.sequence)));
+            return Err(corrupt(&format!("the header says it is segment {}", header.sequence)));
         }
-        if header.directory != directory {
-            return Err(damaged(
+        if header.directory_id != directory_id {
+            return Err(corrupt(
                 "the segment belongs to another data directory: put it back if files were mixed up",
             ));
         }
         if size < header.bytes || !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&header.bytes) {
-            return Err(damaged(&format!("the file has {size} bytes, not {}", header.bytes)));
+            return Err(corrupt(&format!("the file has {size} bytes, not {}", header.bytes)));
         }
         Ok(Self::new(header, path, file, files))
     }
@@ -89,19 +89,19 @@ impl Segment {
     pub(super) fn file(&self) -> Result<Arc<dyn DiskFile>, StorageError> {
         match self.file.upgrade() {
             Some(file) => Ok(file),
-            None => self.files.reopen(self.sequence(), &self.path, &self.is_gone),
+            None => self.files.reopen(self.sequence(), &self.path, &self.is_retired),
         }
     }
 
     /// Fails if somebody has removed its file.
-    pub(super) fn check_name(&self) -> Result<(), StorageError> {
-        check_name(&*self.files.disk, &self.path)
+    pub(super) fn check_exists(&self) -> Result<(), StorageError> {
+        check_exists(&*self.files.disk, &self.path)
     }
 
     /// Drops its file: the segment is not part of the log any more.
     pub(super) fn retire(&self) {
-        self.is_gone.store(true, Ordering::SeqCst);
-        self.files.forget(self.sequence());
+        self.is_retired.store(true, Ordering::SeqCst);
+        self.files.evict(self.sequence());
     }
 
     /// Its number.
@@ -127,10 +127,10 @@ impl Segment {
 
     /// The size a segment needs so that `records` bytes fit into its first group.
     pub(super) fn bytes_for(records: u64) -> u64 {
-        DATA_START + GROUP_HEADER as u64 + records + Self::RESERVE
+        DATA_START + BATCH_HEADER as u64 + records + Self::RESERVE
     }
 
-    const RESERVE: u64 = GROUP_HEADER as u64 + ALIGN;
+    const RESERVE: u64 = BATCH_HEADER as u64 + ALIGN;
     /// The smallest size: the header's page and another one.
     pub(super) const MIN_BYTES: u64 = 2 * DATA_START;
     /// The largest: places in a segment are kept in four bytes.
@@ -138,15 +138,15 @@ impl Segment {
 }
 
 /// Says that the bytes of a file are not what was written.
-pub(super) fn damage(
+pub(super) fn corruption_error(
     path: &Path,
     offset: u64,
     group: &str,
     index: u64,
-    what: impl Into<String>,
+    reason: impl Into<String>,
 ) -> StorageError {
     let file = path.to_path_buf();
     let group = group.to_owned();
     let index = LogIndex(index);
-    StorageError::Corrupt { file, offset, group, index, reason: what.into() }
+    StorageError::Corrupt { file, offset, group, index, reason: reason.into() }
 }

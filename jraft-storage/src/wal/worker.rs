@@ -10,24 +10,24 @@ use std::time::Duration;
 use jraft_spi::env::Env;
 use jraft_spi::storage::StorageError;
 
-use super::pool::{FILLED_PER_WRITTEN, Next, PIECE_BYTES, Pool};
+use super::pool::{FILL_RATIO, Urgency, FILL_CHUNK_BYTES, Pool};
 
 /// Where the work of a [`Pool`] is done.
-pub(super) struct FileLane {
+pub(super) struct FileWorker {
     env: Env,
     is_busy: Arc<AtomicBool>,
 }
 
 /// Says that the lane has ended, even if it never began or panicked.
-struct Busy(Arc<AtomicBool>);
+struct BusyGuard(Arc<AtomicBool>);
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
 }
 
-impl FileLane {
+impl FileWorker {
     pub(super) fn new(env: Env) -> Self {
         Self { env, is_busy: Arc::default() }
     }
@@ -38,18 +38,18 @@ impl FileLane {
     pub(super) fn start(
         &self,
         pool: &Arc<Pool>,
-        failed: impl FnOnce(StorageError) + Send + 'static,
+        on_error: impl FnOnce(StorageError) + Send + 'static,
     ) {
         if self.is_busy.swap(true, Ordering::AcqRel) {
             return;
         }
-        let busy = Busy(Arc::clone(&self.is_busy));
+        let busy = BusyGuard(Arc::clone(&self.is_busy));
         let pool = Arc::clone(pool);
         let env = self.env.clone();
         let task = async move {
             let _busy = busy;
             if let Err(error) = work(&pool, &env).await {
-                failed(error);
+                on_error(error);
             }
         };
         self.env.spawn_on_thread("log files", "log files", task);
@@ -58,48 +58,48 @@ impl FileLane {
 
 /// Works until nothing is left to do.
 async fn work(pool: &Pool, env: &Env) -> Result<(), StorageError> {
-    let mut log = Watched { written: pool.pace().written, rested: REST };
+    let mut throttle = Throttle { written: pool.progress().written, idle: IDLE_THRESHOLD };
     while pool.work()? {
-        log.make_way(pool, env).await;
+        throttle.wait(pool, env).await;
     }
     Ok(())
 }
 
 /// What the lane sees of the log.
-struct Watched {
+struct Throttle {
     written: u64,
     /// How long it has written nothing.
-    rested: Duration,
+    idle: Duration,
 }
 
-impl Watched {
+impl Throttle {
     /// Leaves the disk to the log while entries come in, as far as the next segment permits: the lane fills in proportion to what the log writes.
-    async fn make_way(&mut self, pool: &Pool, env: &Env) {
+    async fn wait(&mut self, pool: &Pool, env: &Env) {
         let before = self.written;
         loop {
-            let_others_run().await;
-            let pace = pool.pace();
-            if pace.written > self.written {
-                self.rested = Duration::ZERO;
-                self.written = pace.written;
+            yield_now().await;
+            let progress = pool.progress();
+            if progress.written > self.written {
+                self.idle = Duration::ZERO;
+                self.written = progress.written;
             }
-            let is_due = match pace.next {
-                Next::CanWait => false,
-                Next::InTime => self.written - before >= PIECE_BYTES / FILLED_PER_WRITTEN,
-                Next::Late => true,
+            let is_due = match progress.urgency {
+                Urgency::Relaxed => false,
+                Urgency::OnSchedule => self.written - before >= FILL_CHUNK_BYTES / FILL_RATIO,
+                Urgency::Late => true,
             };
-            if is_due || self.rested >= REST {
+            if is_due || self.idle >= IDLE_THRESHOLD {
                 return;
             }
-            let pause = if pace.next == Next::CanWait { REST } else { MOMENT };
+            let pause = if progress.urgency == Urgency::Relaxed { IDLE_THRESHOLD } else { POLL_INTERVAL };
             env.clock.sleep_blocking(pause);
-            self.rested += pause;
+            self.idle += pause;
         }
     }
 }
 
 /// On a thread of its own this is nothing. A simulator may run other tasks here.
-async fn let_others_run() {
+async fn yield_now() {
     let mut is_first = true;
     poll_fn(|context| {
         if !std::mem::take(&mut is_first) {
@@ -112,5 +112,5 @@ async fn let_others_run() {
 }
 
 /// A log that has written nothing for so long leaves the disk to others.
-const REST: Duration = Duration::from_millis(100);
-const MOMENT: Duration = Duration::from_millis(10);
+const IDLE_THRESHOLD: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -7,10 +7,10 @@ use jraft_spi::entity::LogEntry;
 use jraft_spi::storage::StorageError;
 use slog::{Logger, debug};
 
-use super::format::{ALIGN, DATA_START, GROUP_HEADER, Place};
+use super::format::{ALIGN, DATA_START, BATCH_HEADER, Position};
 use super::index::GroupIndex;
 use super::pool::Pool;
-use super::record::{Kind, entry_length, event_length};
+use super::record::{Kind, entry_length, control_length};
 use super::segment::Segment;
 use super::shared::Shared;
 use crate::disk::Context;
@@ -24,13 +24,13 @@ pub(super) struct Writer {
     /// Names of the groups by their number.
     names: BTreeMap<u32, String>,
     /// Up to here everything is in the files.
-    written: Place,
+    written: Position,
     /// Up to here everything is durable.
-    durable: Place,
+    durable: Position,
     /// Where the segment before ended, and with which checksum.
-    link: (Place, u32),
+    link: (Position, u32),
     /// Bytes written since the last housekeeping.
-    fresh: u64,
+    unreported_bytes: u64,
     syncs: u64,
     log: Logger,
 }
@@ -50,7 +50,7 @@ impl Writer {
         shared: Arc<Shared>,
         segments: VecDeque<Arc<Segment>>,
         names: BTreeMap<u32, String>,
-        end: Place,
+        end: Position,
         log: Logger,
     ) -> Self {
         Self {
@@ -60,47 +60,47 @@ impl Writer {
             names,
             written: end,
             durable: end,
-            link: (Place::default(), 0),
-            fresh: 0,
+            link: (Position::default(), 0),
+            unreported_bytes: 0,
             syncs: 0,
             log,
         }
     }
 
     /// Adds a group to the log.
-    pub(super) fn declare(&mut self, number: u32, name: &str) -> Result<(), StorageError> {
-        self.guarded(|this| {
+    pub(super) fn register_group(&mut self, number: u32, name: &str) -> Result<(), StorageError> {
+        self.unless_failed(|this| {
             this.names.insert(number, name.to_owned());
             this.shared.lock().groups.insert(number, GroupIndex::new(1, 1));
             if this.begin_segment() {
                 return Ok(()); // which names all groups
             }
-            this.make_room(event_length(0, name.len()))?;
+            this.reserve(control_length(0, name.len()))?;
             let mut state = this.shared.lock();
-            state.tail.event((Kind::State, number), (1, 1), (&[], name.as_bytes()));
+            state.tail.push_control((Kind::State, number), (1, 1), (&[], name.as_bytes()));
             Ok(())
         })
     }
 
     /// Takes entries in.
     pub(super) fn append(&mut self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
-        self.usable()?;
+        self.check_not_failed()?;
         self.check(group, entries)?;
-        self.guarded(|this| {
+        self.unless_failed(|this| {
             this.begin_segment();
             let mut rest = entries;
             while let Some(first) = rest.first() {
                 let length = entry_length(first)?;
                 let (done, pending) = {
                     let mut state = this.shared.lock();
-                    (state.encode(group, rest, ENOUGH_PENDING)?, state.tail.pending())
+                    (state.encode(group, rest, MAX_PENDING_BYTES)?, state.tail.pending())
                 };
                 rest = &rest[done..];
-                if pending >= ENOUGH_PENDING {
+                if pending >= MAX_PENDING_BYTES {
                     this.write()?;
                 } else if done == 0 {
-                    this.make_room(length)
-                        .map_err(|error| after(entries.len() - rest.len(), error))?;
+                    this.reserve(length)
+                        .map_err(|error| with_appended_count(entries.len() - rest.len(), error))?;
                 }
             }
             Ok(())
@@ -109,15 +109,15 @@ impl Writer {
 
     /// Forgets entries.
     pub(super) fn change(&mut self, group: u32, change: Change) -> Result<(), StorageError> {
-        self.usable()?;
+        self.check_not_failed()?;
         if let Change::Reset(0 | u64::MAX) = change {
             return Err(StorageError::Other(
                 "a log cannot start at index 0 or at the largest index".into(),
             ));
         }
-        self.guarded(|this| {
+        self.unless_failed(|this| {
             this.begin_segment();
-            this.make_room(event_length(0, 0))?;
+            this.reserve(control_length(0, 0))?;
             let state = &mut *this.shared.lock();
             let index = state.groups.get_mut(&group).expect("a writer's group is known");
             let (changed, kind, number) = match change {
@@ -131,7 +131,7 @@ impl Writer {
                 index.reset(next);
             }
             if changed {
-                state.tail.event((kind, group), (number, 0), (&[], &[]));
+                state.tail.push_control((kind, group), (number, 0), (&[], &[]));
             }
             Ok(())
         })
@@ -139,7 +139,7 @@ impl Writer {
 
     /// Makes everything that was taken in durable.
     pub(super) fn sync(&mut self) -> Result<(), StorageError> {
-        self.guarded(|this| {
+        self.unless_failed(|this| {
             this.write()?;
             this.sync_written()
         })
@@ -147,14 +147,14 @@ impl Writer {
 
     /// Hands everything that was taken in to the operating system.
     pub(super) fn flush(&mut self) -> Result<(), StorageError> {
-        self.guarded(Self::write)
+        self.unless_failed(Self::write)
     }
 
     /// What can wait until a sync is reported: tells the pool which segments are not needed any more, and how much was written.
-    pub(super) fn keep_house(&mut self) -> Result<(), StorageError> {
-        self.guarded(|this| {
-            this.give_back()?;
-            this.pool.note(this.written.offset, std::mem::take(&mut this.fresh));
+    pub(super) fn run_maintenance(&mut self) -> Result<(), StorageError> {
+        self.unless_failed(|this| {
+            this.release_segments()?;
+            this.pool.record_progress(this.written.offset, std::mem::take(&mut this.unreported_bytes));
             Ok(())
         })
     }
@@ -162,10 +162,10 @@ impl Writer {
     /// Writes a last group that says that all before it is durable: damage in it is then never taken for a torn tail.
     pub(super) fn close(&mut self) -> Result<(), StorageError> {
         self.sync()?;
-        self.guarded(|this| {
+        self.unless_failed(|this| {
             this.sync_written()?;
             let segment = this.segments.back().expect("there is always a segment");
-            let end = this.written.offset + GROUP_HEADER as u64;
+            let end = this.written.offset + BATCH_HEADER as u64;
             if this.written.offset > DATA_START && end <= segment.header.bytes {
                 this.shared.lock().tail.open();
                 this.write()?;
@@ -179,7 +179,7 @@ impl Writer {
 
     /// Fails if a segment was removed.
     pub(super) fn check_files(&self) -> Result<(), StorageError> {
-        self.segments.iter().try_for_each(|segment| segment.check_name())
+        self.segments.iter().try_for_each(|segment| segment.check_exists())
     }
 
     pub(super) fn syncs(&self) -> u64 {
@@ -204,17 +204,17 @@ impl Writer {
         Ok(())
     }
 
-    fn usable(&self) -> Result<(), StorageError> {
+    fn check_not_failed(&self) -> Result<(), StorageError> {
         self.shared.lock().failed.clone().map_or(Ok(()), Err)
     }
 
     /// Runs `call` unless an earlier one failed, and remembers if it fails. A full disk is not remembered: the call may
     /// be tried again.
-    fn guarded<T>(
+    fn unless_failed<T>(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        self.usable()?;
+        self.check_not_failed()?;
         let result = call(self);
         if let Err(error) = &result
             && !error.is_full()
@@ -231,8 +231,8 @@ impl Writer {
         let segment = self.segments.back().expect("there is always a segment");
         segment.file()?.write_at(at, &bytes).context("write", &segment.path)?;
         self.written.offset = at + bytes.len() as u64;
-        self.fresh += bytes.len() as u64;
-        self.shared.lock().tail.written(bytes);
+        self.unreported_bytes += bytes.len() as u64;
+        self.shared.lock().tail.finish_write(bytes);
         Ok(())
     }
 
@@ -247,20 +247,20 @@ impl Writer {
     }
 
     /// Gives back old segments, once the record that says that they are not needed is durable.
-    fn give_back(&mut self) -> Result<(), StorageError> {
+    fn release_segments(&mut self) -> Result<(), StorageError> {
         let needed = self.oldest_needed();
         while let Some(front) = self.segments.pop_front_if(|front| front.sequence() < needed) {
             // The truncation that frees it may have been taken in after the last sync.
             self.write()?;
             self.sync_written()?;
             debug!(self.log, "log segment is free"; "segment" => front.sequence());
-            self.pool.give_back(front);
+            self.pool.release(front);
         }
         Ok(())
     }
 
     /// Goes on in the next segment until a record of `length` bytes fits.
-    fn make_room(&mut self, length: usize) -> Result<(), StorageError> {
+    fn reserve(&mut self, length: usize) -> Result<(), StorageError> {
         loop {
             let end = self.shared.lock().tail.end() + length as u64;
             let current = Arc::clone(self.segments.back().expect("there is always a segment"));
@@ -274,9 +274,9 @@ impl Writer {
             let bytes = Segment::bytes_for(needed).next_multiple_of(DATA_START);
             let next = self.pool.take(bytes)?;
             debug!(self.log, "next log segment"; "segment" => next.sequence());
-            self.written = Place::new(next.sequence(), DATA_START);
+            self.written = Position::new(next.sequence(), DATA_START);
             self.segments.push_back(Arc::clone(&next));
-            let chain = self.shared.lock().tail.enter(next, DATA_START);
+            let chain = self.shared.lock().tail.switch_segment(next, DATA_START);
             self.link = (self.durable, chain);
             self.begin_segment();
         }
@@ -291,18 +291,18 @@ impl Writer {
         let (end, chain) = self.link;
         let sequence = end.segment.to_le_bytes();
         let numbers = (end.offset, u64::from(chain));
-        state.tail.event((Kind::Link, 0), numbers, (&sequence, &[]));
+        state.tail.push_control((Kind::Link, 0), numbers, (&sequence, &[]));
         for (&number, name) in &self.names {
             let index = &state.groups[&number];
             let numbers = (index.first(), index.next());
-            state.tail.event((Kind::State, number), numbers, (&[], name.as_bytes()));
+            state.tail.push_control((Kind::State, number), numbers, (&[], name.as_bytes()));
         }
         true
     }
 
     fn preamble_length(&self) -> u64 {
-        let states = self.names.values().map(|name| event_length(0, name.len()));
-        (event_length(8, 0) + states.sum::<usize>()) as u64 + ALIGN
+        let states = self.names.values().map(|name| control_length(0, name.len()));
+        (control_length(8, 0) + states.sum::<usize>()) as u64 + ALIGN
     }
 
     /// The oldest segment that holds something needed.
@@ -314,7 +314,7 @@ impl Writer {
 }
 
 /// The disk was full after so many entries.
-fn after(entries: usize, error: StorageError) -> StorageError {
+fn with_appended_count(entries: usize, error: StorageError) -> StorageError {
     match error {
         StorageError::Full { dir, source, .. } => {
             StorageError::Full { dir, source, appended: entries }
@@ -324,4 +324,4 @@ fn after(entries: usize, error: StorageError) -> StorageError {
 }
 
 /// When so many bytes are pending, they are written without waiting for a sync.
-const ENOUGH_PENDING: usize = 1 << 20;
+const MAX_PENDING_BYTES: usize = 1 << 20;

@@ -283,7 +283,7 @@ impl Runtime {
         }
         let disk = Arc::new(jraft_storage::RealDisk::new());
         let engine = jraft_storage::DataDirEngine::new(disk, path, options, log.clone());
-        let engine = engine.prepare_on(self.env());
+        let engine = engine.preallocate_on(self.env());
         let engine = super::engine::SharedLogEngine::new(engine);
         directories.insert(key, engine.downgrade());
         engine

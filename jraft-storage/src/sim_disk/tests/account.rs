@@ -6,7 +6,7 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use super::*;
 
 #[test]
-fn the_unsynced_floor_falls_and_rises() {
+fn unsynced_floor_tracks_writes_and_fsyncs() {
     let disk = SimDisk::new(1);
     assert_eq!((disk.last_op(), floor(&disk)), (0, u64::MAX));
     let open = file(&disk, "f", b"one");
@@ -29,7 +29,7 @@ fn the_unsynced_floor_falls_and_rises() {
 }
 
 #[test]
-fn a_name_is_durable_when_its_directory_is_synced() {
+fn name_is_durable_after_directory_fsync() {
     let disk = SimDisk::new(1);
     let open = disk.create(&path("f")).unwrap();
     open.write_at(0, b"one").unwrap();
@@ -42,7 +42,7 @@ fn a_name_is_durable_when_its_directory_is_synced() {
 }
 
 #[test]
-fn a_floor_is_that_of_a_directory_and_all_below_it() {
+fn unsynced_floor_covers_subdirectories() {
     let disk = SimDisk::new(1);
     let at = |dir: &str| disk.unsynced_floor(Path::new(dir));
     disk.create(Path::new("/d/b/f")).unwrap();
@@ -61,7 +61,7 @@ fn a_floor_is_that_of_a_directory_and_all_below_it() {
 }
 
 #[test]
-fn pages_that_a_failed_sync_lost_count_until_they_are_written_anew() {
+fn dropped_pages_stay_unsynced_until_rewritten() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
     open.write_at(0, b"two").unwrap();
@@ -89,7 +89,7 @@ fn pages_that_a_failed_sync_lost_count_until_they_are_written_anew() {
 
 /// The disk updates its record of unsynced calls with each call. Here it is compared with one made from all files and names.
 #[test]
-fn the_account_is_right_after_any_calls() {
+fn unsynced_floor_matches_naive_computation() {
     for seed in 0..300 {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let mut disk = SimDisk::new(seed);
@@ -143,8 +143,8 @@ fn step(disk: &mut SimDisk, random: &mut Xoshiro256PlusPlus) {
         10 => disk.sync_dir(Path::new("/")).unwrap(),
         11 => disk.lose_next_sync(),
         12 => {
-            let how = [Crash::Kill, Crash::Lose, Crash::Tear(random.next_u64())];
-            *disk = disk.crash(how[(random.next_u64() % 3) as usize]);
+            let mode = [Crash::Kill, Crash::Lose, Crash::Tear(random.next_u64())];
+            *disk = disk.crash(mode[(random.next_u64() % 3) as usize]);
         }
         kind => {
             let Ok(open) = disk.open(&one) else { return };

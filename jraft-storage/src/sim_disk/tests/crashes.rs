@@ -7,7 +7,7 @@ use jraft_spi::storage::StorageError;
 use super::*;
 
 #[test]
-fn a_kill_keeps_what_was_written_and_a_later_power_loss_takes_it() {
+fn unsynced_writes_survive_kill_but_not_power_loss() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
     open.write_at(0, b"two").unwrap();
@@ -21,7 +21,7 @@ fn a_kill_keeps_what_was_written_and_a_later_power_loss_takes_it() {
 }
 
 #[test]
-fn a_torn_write_keeps_any_subset_of_its_sectors() {
+fn torn_write_keeps_any_subset_of_sectors() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", &[1; 1000]);
     // Begins and ends within a sector: four pieces.
@@ -45,7 +45,7 @@ fn a_torn_write_keeps_any_subset_of_its_sectors() {
 }
 
 #[test]
-fn a_tear_keeps_lengths_and_names_or_loses_them() {
+fn tear_keeps_any_subset_of_metadata_changes() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", &[1; 1000]);
     file(&disk, "g", b"");
@@ -67,7 +67,7 @@ fn a_tear_keeps_lengths_and_names_or_loses_them() {
 
 /// Old bytes never get a new name, whichever changes of names are lost.
 #[test]
-fn a_leftover_file_that_is_made_again_is_another_file() {
+fn recreated_file_is_distinct_from_old_file() {
     let disk = SimDisk::new(1);
     file(&disk, "tmp", b"leftover");
     let open = disk.create(&path("tmp")).unwrap();
@@ -85,7 +85,7 @@ fn a_leftover_file_that_is_made_again_is_another_file() {
 }
 
 #[test]
-fn a_file_has_one_name_whichever_of_its_renames_are_lost() {
+fn file_has_one_name_after_lost_renames() {
     let disk = SimDisk::new(1);
     file(&disk, "a", b"one");
     disk.rename(&path("a"), &path("b")).unwrap();
@@ -97,7 +97,7 @@ fn a_file_has_one_name_whichever_of_its_renames_are_lost() {
 }
 
 #[test]
-fn a_directory_without_a_durable_name_takes_along_all_that_is_in_it() {
+fn losing_directory_loses_its_contents() {
     let disk = SimDisk::new(1);
     disk.create_dir_all(&path("sub")).unwrap();
     file(&disk, "sub/f", b"one").sync_data().unwrap();
@@ -110,10 +110,10 @@ fn a_directory_without_a_durable_name_takes_along_all_that_is_in_it() {
 }
 
 #[test]
-fn a_dead_handle_is_refused_everything_and_counts_as_a_ghost() {
+fn rejects_and_counts_operations_of_dead_process() {
     let dead = SimDisk::new(1);
     let open = file(&dead, "f", b"one");
-    let unique = dead.unique();
+    let unique = dead.unique_id();
     let disk = dead.crash(Crash::Kill);
     let (before, content) = (disk.last_op(), disk.bytes(&path("f")));
     let changes = [
@@ -126,27 +126,27 @@ fn a_dead_handle_is_refused_everything_and_counts_as_a_ghost() {
         open.set_len(0).err(),
         open.sync_data().err(),
     ];
-    let refused = |error: &Option<io::Error>| error.as_ref().unwrap().to_string().contains("dead");
-    assert!(changes.iter().all(refused));
-    let ghosts = disk.ghost_ops();
-    assert_eq!(ghosts, changes.len() as u64);
-    let looks = [
+    let rejected = |error: &Option<io::Error>| error.as_ref().unwrap().to_string().contains("dead");
+    assert!(changes.iter().all(rejected));
+    let dead_process_ops = disk.dead_process_ops();
+    assert_eq!(dead_process_ops, changes.len() as u64);
+    let reads = [
         dead.open(&path("f")).err(),
         dead.list(&path("")).err(),
         dead.exists(&path("f")).err(),
         open.size().err(),
         open.read_at(0, &mut [0; 3]).err(),
     ];
-    assert!(looks.iter().all(refused));
+    assert!(reads.iter().all(rejected));
     assert!(dead.lock(&path("LOCK")).err().unwrap().to_string().contains("dead"));
-    assert_eq!(dead.unique(), unique, "it draws nothing any more");
+    assert_eq!(dead.unique_id(), unique, "it draws nothing any more");
     drop(open);
-    assert_eq!((disk.ghost_ops(), disk.last_op()), (ghosts, before));
+    assert_eq!((disk.dead_process_ops(), disk.last_op()), (dead_process_ops, before));
     assert_eq!(disk.bytes(&path("f")), content);
 }
 
 #[test]
-fn the_lock_of_a_dead_process_is_gone_and_its_release_is_inert() {
+fn crash_releases_lock_and_stale_guard_is_inert() {
     let disk = SimDisk::new(1);
     let lock = path("LOCK");
     let first = disk.lock(&lock).unwrap();
@@ -158,5 +158,5 @@ fn the_lock_of_a_dead_process_is_gone_and_its_release_is_inert() {
     assert!(next.lock(&lock).is_err(), "the dead one released the lock of the living one");
     drop(second);
     drop(next.lock(&lock).unwrap());
-    assert_eq!(next.ghost_ops(), 0);
+    assert_eq!(next.dead_process_ops(), 0);
 }

@@ -29,7 +29,7 @@ fn sets(all: &[&[&str]]) -> BTreeSet<Vec<String>> {
 }
 
 #[test]
-fn a_renamed_directory_takes_its_files_along_and_has_either_name_after_a_power_loss() {
+fn directory_rename_is_atomic_under_power_loss() {
     let disk = with_dir("a");
     disk.rename(&path("a"), &path("b")).unwrap();
     assert_eq!(
@@ -48,7 +48,7 @@ fn a_renamed_directory_takes_its_files_along_and_has_either_name_after_a_power_l
 }
 
 #[test]
-fn a_directory_whose_own_name_is_not_durable_can_be_renamed() {
+fn renames_unsynced_directory() {
     let disk = SimDisk::new(1);
     file(&disk, "x", b"");
     disk.create_dir_all(&path("a/sub")).unwrap();
@@ -65,7 +65,7 @@ fn a_directory_whose_own_name_is_not_durable_can_be_renamed() {
 }
 
 #[test]
-fn files_of_a_removed_directory_may_come_back_until_the_one_above_is_synced() {
+fn removed_directory_may_reappear_until_parent_fsync() {
     let disk = with_dir("a");
     let error = disk.remove_dir(&path("a")).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::DirectoryNotEmpty);
@@ -88,7 +88,7 @@ fn files_of_a_removed_directory_may_come_back_until_the_one_above_is_synced() {
 }
 
 #[test]
-fn a_tree_that_is_removed_is_gone_when_the_directory_above_is_synced() {
+fn tree_removal_is_durable_after_parent_fsync() {
     let disk = with_dir("a/sub");
     for name in ["a/sub/f", "a/sub/g"] {
         disk.remove(&path(name)).unwrap();
@@ -102,7 +102,7 @@ fn a_tree_that_is_removed_is_gone_when_the_directory_above_is_synced() {
 }
 
 #[test]
-fn a_name_that_is_free_again_belongs_to_the_next_directory() {
+fn reused_directory_name_does_not_mix_contents() {
     let disk = with_dir("a");
     disk.rename(&path("a"), &path("b")).unwrap();
     disk.create_dir_all(&path("a")).unwrap();
@@ -121,7 +121,7 @@ fn a_name_that_is_free_again_belongs_to_the_next_directory() {
 }
 
 #[test]
-fn a_directory_replaces_nothing_and_stays_where_it_is() {
+fn directory_rename_rejects_existing_target_and_other_parent() {
     let disk = with_dir("a");
     disk.create_dir_all(&path("b")).unwrap();
     file(&disk, "f", b"");

@@ -3,23 +3,23 @@
 use super::*;
 
 /// A hook that says `verdict` to the calls that `which` names.
-fn say(disk: &SimDisk, which: fn(&Op, When) -> bool, verdict: Verdict) {
+fn inject(disk: &SimDisk, which: fn(&Op, When) -> bool, action: HookAction) {
     disk.set_hook(Some(Arc::new(
         move |op, when| {
-            if which(op, when) { verdict } else { Verdict::Go }
+            if which(op, when) { action } else { HookAction::Proceed }
         },
     )));
 }
 
 #[test]
-fn a_hook_hears_each_call_before_and_after_it() {
+fn hook_runs_before_and_after_each_operation() {
     let disk = SimDisk::new(1);
     disk.record();
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let (mine, same) = (Arc::clone(&heard), disk.clone());
+    let calls = Arc::new(Mutex::new(Vec::new()));
+    let (hook_calls, handle) = (Arc::clone(&calls), disk.clone());
     disk.set_hook(Some(Arc::new(move |op, when| {
-        mine.lock().push((op.clone(), when, same.last_op()));
-        Verdict::Go
+        hook_calls.lock().push((op.clone(), when, handle.last_op()));
+        HookAction::Proceed
     })));
     file(&disk, "f", b"one").set_len(9).unwrap();
     disk.rename(&path("f"), &path("g")).unwrap();
@@ -36,31 +36,31 @@ fn a_hook_hears_each_call_before_and_after_it() {
         Op::Remove(path("g")),
     ];
     assert_eq!(disk.ops(), expected);
-    let heard = heard.lock();
+    let calls = calls.lock();
     for (at, (number, op)) in (0..).step_by(2).zip((1..).zip(expected)) {
-        assert_eq!(heard[at], (op.clone(), When::Before, number - 1));
-        assert_eq!(heard[at + 1], (op, When::After, number));
+        assert_eq!(calls[at], (op.clone(), When::Before, number - 1));
+        assert_eq!(calls[at + 1], (op, When::After, number));
     }
-    assert_eq!(heard.len(), 14);
+    assert_eq!(calls.len(), 14);
 }
 
 #[test]
-fn a_hook_can_crash_inside_a_sync() {
+fn hook_can_crash_during_fsync() {
     for when in [When::Before, When::After] {
         let disk = SimDisk::new(1);
         let open = file(&disk, "f", b"one");
         open.write_at(0, b"two").unwrap();
-        let same = disk.clone();
+        let handle = disk.clone();
         disk.set_hook(Some(Arc::new(move |op, now| {
             if matches!(op, Op::Sync(_)) && now == when {
-                same.crash(Crash::Lose);
+                handle.crash(Crash::Lose);
             }
-            Verdict::Go
+            HookAction::Proceed
         })));
         assert!(open.sync_data().unwrap_err().to_string().contains("dead"));
-        assert_eq!(disk.ghost_ops(), 0, "it was alive when it asked");
+        assert_eq!(disk.dead_process_ops(), 0, "it was alive when it asked");
         open.write_at(0, b"six").unwrap_err();
-        assert_eq!(disk.ghost_ops(), 1);
+        assert_eq!(disk.dead_process_ops(), 1);
         disk.set_hook(None);
         let expected = if when == When::Before { b"one" } else { b"two" };
         assert_eq!(disk.boot().bytes(&path("f")), expected);
@@ -69,7 +69,7 @@ fn a_hook_can_crash_inside_a_sync() {
 }
 
 #[test]
-fn a_process_that_is_told_to_die_is_dead_at_once() {
+fn kill_action_takes_effect_immediately() {
     for when in [When::Before, When::After] {
         let disk = SimDisk::new(1);
         let open = file(&disk, "f", b"one");
@@ -77,7 +77,7 @@ fn a_process_that_is_told_to_die_is_dead_at_once() {
             When::Before => |op: &Op, when| matches!(op, Op::Write(..)) && when == When::Before,
             When::After => |op: &Op, when| matches!(op, Op::Write(..)) && when == When::After,
         };
-        say(&disk, is_write, Verdict::Dead);
+        inject(&disk, is_write, HookAction::Kill);
         assert!(open.write_at(0, b"two").unwrap_err().to_string().contains("dead"));
         assert!(disk.exists(&path("f")).is_err());
         let expected = if when == When::Before { b"one" } else { b"two" };
@@ -87,15 +87,15 @@ fn a_process_that_is_told_to_die_is_dead_at_once() {
 }
 
 #[test]
-fn a_call_fails_once_with_nothing_or_all_of_it_done() {
+fn fail_action_applies_before_or_after_operation() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
-    say(&disk, |_, when| when == When::Before, Verdict::Fail(io::ErrorKind::PermissionDenied));
+    inject(&disk, |_, when| when == When::Before, HookAction::Fail(io::ErrorKind::PermissionDenied));
     let before = disk.last_op();
     let error = open.write_at(0, b"two").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
     assert_eq!((read(&*open), disk.last_op()), (b"one".to_vec(), before));
-    say(&disk, |_, when| when == When::After, Verdict::Fail(io::ErrorKind::Other));
+    inject(&disk, |_, when| when == When::After, HookAction::Fail(io::ErrorKind::Other));
     open.write_at(0, b"two").unwrap_err();
     open.sync_data().unwrap_err();
     assert_eq!((read(&*open), floor(&disk)), (b"two".to_vec(), u64::MAX));
@@ -104,11 +104,11 @@ fn a_call_fails_once_with_nothing_or_all_of_it_done() {
 }
 
 #[test]
-fn a_sync_fails_and_loses_its_pages() {
+fn failed_fsync_drops_dirty_pages() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
     open.write_at(0, b"two").unwrap();
-    say(&disk, |_, when| when == When::Before, Verdict::FailLosing(io::ErrorKind::Other));
+    inject(&disk, |_, when| when == When::Before, HookAction::FailAndDropPages(io::ErrorKind::Other));
     open.set_len(1).unwrap_err();
     open.sync_data().unwrap_err();
     disk.set_hook(None);
@@ -117,7 +117,7 @@ fn a_sync_fails_and_loses_its_pages() {
 }
 
 #[test]
-fn a_full_disk_writes_a_prefix() {
+fn full_disk_causes_short_write() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
     file(&disk, "g", b"12345");
@@ -137,14 +137,14 @@ fn a_full_disk_writes_a_prefix() {
     open.set_len(11).unwrap_err();
     disk.set_capacity(None);
     open.set_len(11).unwrap();
-    say(&disk, |_, when| when == When::Before, Verdict::Short(2));
+    inject(&disk, |_, when| when == When::Before, HookAction::ShortWrite(2));
     let error = open.write_at(0, b"XYZ").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert_eq!(read(&*open), b"XYain\0\0\0\0\0\0");
 }
 
 #[test]
-fn the_nth_call_of_a_kind_fails_and_all_behind_it() {
+fn fails_nth_matching_operation_and_all_later_ones() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
     disk.fail(1, |op| matches!(op, Op::Sync(_)));
@@ -158,7 +158,7 @@ fn the_nth_call_of_a_kind_fails_and_all_behind_it() {
 }
 
 #[test]
-fn a_read_fails_as_told() {
+fn injects_read_fault() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
     disk.set_read_fault(Some(Arc::new(|file, at, wanted| {

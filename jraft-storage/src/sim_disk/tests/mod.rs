@@ -39,7 +39,7 @@ fn floor(disk: &SimDisk) -> u64 {
 }
 
 #[test]
-fn pages_are_bytes() {
+fn pages_behave_like_byte_vector() {
     use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
     let mut random = rand_xoshiro::Xoshiro256PlusPlus::seed_from_u64(1);
     for _ in 0..200 {
@@ -71,26 +71,26 @@ fn pages_are_bytes() {
             let read = pages.read(at as u64, &mut some);
             assert_eq!(some[..read], bytes[at.min(bytes.len())..end.min(bytes.len())]);
             let part = |bytes: &[u8]| bytes[at.min(bytes.len())..end.min(bytes.len())].to_vec();
-            let agree = part(&bytes) == part(&copy.1);
-            assert_eq!(pages.agree(&copy.0, at as u64, end as u64), agree);
+            let equal_in = part(&bytes) == part(&copy.1);
+            assert_eq!(pages.equal_in(&copy.0, at as u64, end as u64), equal_in);
         }
     }
 }
 
 #[test]
-fn unique_numbers_come_from_the_seed() {
-    let draw = |disk: &SimDisk| (0..9).map(|_| disk.unique()).collect::<Vec<_>>();
-    let first = draw(&SimDisk::new(1));
-    assert_eq!(first, draw(&SimDisk::new(1)));
-    let second = draw(&SimDisk::new(2));
+fn unique_ids_depend_on_seed() {
+    let generate = |disk: &SimDisk| (0..9).map(|_| disk.unique_id()).collect::<Vec<_>>();
+    let first = generate(&SimDisk::new(1));
+    assert_eq!(first, generate(&SimDisk::new(1)));
+    let second = generate(&SimDisk::new(2));
     assert!(first.iter().all(|number| !second.contains(number) && first[0] != second[0]));
 }
 
 #[test]
-fn a_fork_shares_nothing() {
+fn fork_is_independent() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
-    disk.set_hook(Some(Arc::new(|_, _| Verdict::Fail(io::ErrorKind::Other))));
+    disk.set_hook(Some(Arc::new(|_, _| HookAction::Fail(io::ErrorKind::Other))));
     let copy = disk.fork();
     disk.set_hook(None);
     let other = copy.open(&path("f")).unwrap();
@@ -103,7 +103,7 @@ fn a_fork_shares_nothing() {
 }
 
 #[test]
-fn a_removed_file_lives_as_long_as_it_is_open_or_could_come_back() {
+fn removed_file_exists_while_open_or_removal_unsynced() {
     let disk = SimDisk::new(1);
     let files = |disk: &SimDisk| disk.state.lock().image.files.len();
     let open = file(&disk, "f", b"one");
@@ -127,7 +127,7 @@ fn a_removed_file_lives_as_long_as_it_is_open_or_could_come_back() {
 }
 
 #[test]
-fn a_rename_stays_in_its_directory_and_directories_are_listed() {
+fn rejects_cross_directory_rename_and_lists_directories() {
     let disk = SimDisk::new(1);
     disk.create_dir_all(&path("sub")).unwrap();
     file(&disk, "f", b"one");

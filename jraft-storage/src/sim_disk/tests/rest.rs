@@ -2,12 +2,12 @@
 
 use super::*;
 
-fn damaged(damage: impl FnOnce(&SimDisk)) -> Vec<u8> {
+fn corrupted(corrupt: impl FnOnce(&SimDisk)) -> Vec<u8> {
     let disk = SimDisk::new(1);
     let bytes: Vec<u8> = (0..1300_u32).map(|at| (at / 512) as u8 + 1).collect();
     file(&disk, "f", &bytes);
     file(&disk, "g", &[9; 600]);
-    damage(&disk);
+    corrupt(&disk);
     let found = disk.bytes(&path("f"));
     assert_eq!(durable(&disk, "f").unwrap(), found);
     assert_eq!(floor(&disk), u64::MAX);
@@ -15,25 +15,25 @@ fn damaged(damage: impl FnOnce(&SimDisk)) -> Vec<u8> {
 }
 
 #[test]
-fn bits_and_sectors_are_damaged() {
-    let found = damaged(|disk| disk.flip_bit(&path("f"), 700, 7));
+fn corrupts_bits_and_sectors() {
+    let found = corrupted(|disk| disk.flip_bit(&path("f"), 700, 7));
     assert_eq!((found[699], found[700], found[701]), (2, 0x82, 2));
-    let found = damaged(|disk| disk.zero_sector(&path("f"), 1));
+    let found = corrupted(|disk| disk.zero_sector(&path("f"), 1));
     assert_eq!((found[511], found[512], found[1023], found[1024]), (1, 0, 0, 3));
-    let found = damaged(|disk| disk.zero_sector(&path("f"), 2));
+    let found = corrupted(|disk| disk.zero_sector(&path("f"), 2));
     assert_eq!((found[1023], found[1024], found[1299], found.len()), (2, 0, 0, 1300));
-    let found = damaged(|disk| disk.copy_sector((&path("f"), 2), (&path("f"), 0)));
+    let found = corrupted(|disk| disk.copy_sector((&path("f"), 2), (&path("f"), 0)));
     assert_eq!((found[0], found[275], found[276]), (3, 3, 1));
-    let found = damaged(|disk| disk.copy_sector((&path("g"), 0), (&path("f"), 2)));
+    let found = corrupted(|disk| disk.copy_sector((&path("g"), 0), (&path("f"), 2)));
     assert_eq!((found[1023], found[1024], found[1299], found.len()), (2, 9, 9, 1300));
 }
 
 #[test]
-fn files_are_cut_lengthened_removed_and_put() {
-    assert_eq!(damaged(|disk| disk.truncate(&path("f"), 5)), [1; 5]);
-    let found = damaged(|disk| disk.extend_zeros(&path("f"), 2));
+fn truncates_extends_removes_and_replaces_files() {
+    assert_eq!(corrupted(|disk| disk.truncate(&path("f"), 5)), [1; 5]);
+    let found = corrupted(|disk| disk.extend_zeros(&path("f"), 2));
     assert_eq!((found[1299], &found[1300..]), (3, &[0, 0][..]));
-    assert_eq!(damaged(|disk| disk.put_file(&path("f"), b"old")), b"old");
+    assert_eq!(corrupted(|disk| disk.put_file(&path("f"), b"old")), b"old");
     let disk = SimDisk::new(1);
     disk.create(&path("g")).unwrap();
     file(&disk, "f", b"one");
@@ -49,7 +49,7 @@ fn files_are_cut_lengthened_removed_and_put() {
 }
 
 #[test]
-fn what_was_written_before_the_damage_is_durable() {
+fn corruption_persists_earlier_writes() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
     open.write_at(0, b"two").unwrap();

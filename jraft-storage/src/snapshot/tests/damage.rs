@@ -5,10 +5,10 @@ use std::io::ErrorKind;
 use super::*;
 use crate::proto_file;
 
-type Damage = fn(&SimDisk, &Path);
+type Corruption = fn(&SimDisk, &Path);
 
 /// Each kind of damage, and what the error must say of it.
-const ALL: &[(&str, Damage)] = &[
+const CORRUPTIONS: &[(&str, Corruption)] = &[
     ("data: its checksum is", |disk, dir| disk.flip_bit(&dir.join("data"), 1234, 3)),
     ("data: it has 2999 bytes, not 3000", |disk, dir| disk.truncate(&dir.join("data"), 2999)),
     ("empty: it has 1 bytes, not 0", |disk, dir| disk.extend_zeros(&dir.join("empty"), 1)),
@@ -52,47 +52,47 @@ fn dir(index: u64) -> PathBuf {
 }
 
 #[test]
-fn an_older_snapshot_takes_the_place_of_a_damaged_one_which_is_kept() {
-    for (what, damage) in ALL {
-        let disk = with(&[10, 20], 2);
-        damage(&disk, &dir(20));
+fn quarantines_corrupt_snapshot_and_uses_older_one() {
+    for (expected, corrupt) in CORRUPTIONS {
+        let disk = disk_with(&[10, 20], 2);
+        corrupt(&disk, &dir(20));
         let before = disk.list(&dir(20)).unwrap();
-        assert_eq!(found(&mut keeping(&disk, 2)), (10, false), "{what}");
+        assert_eq!(found(&mut storage_retaining(&disk, 2)), (10, false), "{expected}");
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_20", "snapshot_10"]);
         assert_eq!(disk.list(&Path::new(ROOT).join("damaged_20")).unwrap(), before);
         // The node applies the log again, up to the same entry, and the disk fails again.
-        let mut storage = keeping(&disk, 2);
+        let mut storage = storage_retaining(&disk, 2);
         storage.open().unwrap();
         for index in [20, 30] {
             save(&mut storage, index, false).unwrap();
         }
-        damage(&disk, &dir(30));
-        assert_eq!(found(&mut keeping(&disk, 2)), (20, false), "{what}");
+        corrupt(&disk, &dir(30));
+        assert_eq!(found(&mut storage_retaining(&disk, 2)), (20, false), "{expected}");
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_30", "snapshot_20"]);
     }
 }
 
 #[test]
-fn of_several_damaged_snapshots_the_newest_is_kept() {
-    let disk = with(&[10, 20, 30, 40], 4);
+fn quarantines_only_newest_corrupt_snapshot() {
+    let disk = disk_with(&[10, 20, 30, 40], 4);
     for index in [20, 30, 40] {
         disk.truncate(&dir(index).join("data"), 0);
     }
-    assert_eq!(found(&mut keeping(&disk, 4)), (10, false));
+    assert_eq!(found(&mut storage_retaining(&disk, 4)), (10, false));
     assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_40", "snapshot_10"]);
 }
 
 #[test]
-fn without_a_whole_snapshot_nothing_is_removed_and_the_error_names_the_cure() {
-    for (what, damage) in ALL {
-        let disk = with(&[10, 20], 2);
+fn open_fails_without_changes_if_all_snapshots_are_corrupt() {
+    for (expected, corrupt) in CORRUPTIONS {
+        let disk = disk_with(&[10, 20], 2);
         disk.put_file(&Path::new(ROOT).join("temp/data"), b"half a draft");
         disk.truncate(&dir(10).join("data"), 5);
-        damage(&disk, &dir(20));
+        corrupt(&disk, &dir(20));
         let (files, calls) = (disk.files(), disk.ops().len());
-        let error = on(&disk).open().map(drop).unwrap_err().to_string();
+        let error = storage_on(&disk).open().map(drop).unwrap_err().to_string();
         for part in [
-            what,
+            expected,
             "/data/snapshot/snapshot_20",
             "a copy of this snapshot",
             "move its data directory away",
@@ -105,34 +105,34 @@ fn without_a_whole_snapshot_nothing_is_removed_and_the_error_names_the_cure() {
 }
 
 #[test]
-fn a_mark_counts_for_its_snapshot_only() {
-    let disk = with(&[10], 2);
-    let mut storage = keeping(&disk, 2);
+fn install_marker_applies_only_to_its_index() {
+    let disk = disk_with(&[10], 2);
+    let mut storage = storage_retaining(&disk, 2);
     storage.open().unwrap();
     save(&mut storage, 20, true).unwrap();
     disk.flip_bit(&dir(20).join("data"), 0, 0);
-    assert_eq!(found(&mut on(&disk)), (10, false));
-    let mark = Path::new(ROOT).join("installing");
-    assert!(!disk.exists(&mark).unwrap());
+    assert_eq!(found(&mut storage_on(&disk)), (10, false));
+    let marker = Path::new(ROOT).join("installing");
+    assert!(!disk.exists(&marker).unwrap());
     for text in [&b""[..], b"ten", b"\xff", b"-1", b"11\n"] {
-        disk.put_file(&mark, text);
-        assert_eq!(found(&mut on(&disk)), (10, false));
-        assert!(!disk.exists(&mark).unwrap());
+        disk.put_file(&marker, text);
+        assert_eq!(found(&mut storage_on(&disk)), (10, false));
+        assert!(!disk.exists(&marker).unwrap());
     }
 }
 
 /// A sector that cannot be read is damage. A file that cannot be opened now may be whole, and stays where it is.
 #[test]
-fn only_damage_makes_a_snapshot_be_set_aside() {
-    let disk = with(&[10, 20], 2);
+fn quarantines_on_read_error_but_not_on_open_error() {
+    let disk = disk_with(&[10, 20], 2);
     disk.set_read_fault(Some(Arc::new(|path, _, _| {
         path.ends_with("snapshot_20/data").then_some(ErrorKind::Other)
     })));
-    assert_eq!(found(&mut on(&disk.fork())), (20, false), "a fork has no faults");
-    assert_eq!(found(&mut on(&disk)), (10, false));
+    assert_eq!(found(&mut storage_on(&disk.fork())), (20, false), "a fork has no faults");
+    assert_eq!(found(&mut storage_on(&disk)), (10, false));
     let dir = tempfile::tempdir().unwrap();
     let real =
-        |keep| FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), keep, silent());
+        |max_snapshots| FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), max_snapshots, null_logger());
     let mut storage = real(2);
     storage.open().unwrap();
     for index in [10, 20] {

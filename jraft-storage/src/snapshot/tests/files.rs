@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Write as _};
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, sha256};
 
 use super::*;
-use crate::sim_disk::Verdict;
+use crate::sim_disk::HookAction;
 use crate::testing::Op;
 
 /// The names in the directory of the snapshots.
@@ -15,10 +15,10 @@ fn names(disk: &SimDisk) -> Vec<String> {
 }
 
 #[test]
-fn a_snapshot_is_durable_before_it_gets_its_name() {
-    let disk = with(&[10], 1);
+fn snapshot_is_durable_before_rename() {
+    let disk = disk_with(&[10], 1);
     let before = disk.ops().len();
-    let mut storage = on(&disk);
+    let mut storage = storage_on(&disk);
     storage.open().unwrap();
     save(&mut storage, 20, true).unwrap();
     let calls = disk.ops().split_off(before);
@@ -47,10 +47,10 @@ fn a_snapshot_is_durable_before_it_gets_its_name() {
 }
 
 #[test]
-fn the_newest_ones_are_kept_and_those_that_are_read() {
-    let disk = with(&[10, 20, 30], 2);
+fn retains_newest_and_open_snapshots() {
+    let disk = disk_with(&[10, 20, 30], 2);
     assert_eq!(names(&disk), ["snapshot_20", "snapshot_30"]);
-    let mut storage = keeping(&disk, 2);
+    let mut storage = storage_retaining(&disk, 2);
     let read = storage.open().unwrap().newest.unwrap();
     for index in [40, 50, 60] {
         save(&mut storage, index, false).unwrap();
@@ -60,34 +60,34 @@ fn the_newest_ones_are_kept_and_those_that_are_read() {
     drop(read);
     storage.prune(&|_| Ok(())).unwrap();
     assert_eq!(names(&disk), ["snapshot_50", "snapshot_60"]);
-    on(&disk).open().unwrap();
+    storage_on(&disk).open().unwrap();
     assert_eq!(names(&disk), ["snapshot_60"], "another process was told to keep one");
 }
 
 #[test]
-fn opening_removes_drafts_and_leaves_what_it_does_not_know() {
-    let disk = with(&[10], 1);
-    let strange = [
+fn open_removes_draft_and_keeps_unknown_files() {
+    let disk = disk_with(&[10], 1);
+    let unknown = [
         "snapshot_007/x",
         "snapshot_+8/x",
         "snapshot_x/x",
         "snapshot_99999999999999999999/x",
         "notes",
     ];
-    for name in ["temp/half/written", "temp/__raft_snapshot_meta"].iter().chain(&strange) {
+    for name in ["temp/half/written", "temp/__raft_snapshot_meta"].iter().chain(&unknown) {
         let path = Path::new(ROOT).join(name);
         disk.create_dir_all(path.parent().unwrap()).unwrap();
         disk.put_file(&path, b"?");
     }
-    assert_eq!(found(&mut on(&disk)), (10, false));
-    assert_eq!(names(&disk).len(), 1 + strange.len(), "{:?}", names(&disk));
+    assert_eq!(found(&mut storage_on(&disk)), (10, false));
+    assert_eq!(names(&disk).len(), 1 + unknown.len(), "{:?}", names(&disk));
     assert!(!disk.exists(&Path::new(ROOT).join("temp")).unwrap());
 }
 
 #[test]
-fn a_draft_that_is_given_up_takes_no_room() {
-    let disk = with(&[10], 1);
-    let mut storage = on(&disk);
+fn removes_abandoned_draft() {
+    let disk = disk_with(&[10], 1);
+    let mut storage = storage_on(&disk);
     storage.open().unwrap();
     drop(draft(&mut storage, 20).unwrap());
     assert_eq!(names(&disk), ["snapshot_10"]);
@@ -97,9 +97,9 @@ fn a_draft_that_is_given_up_takes_no_room() {
 }
 
 #[test]
-fn a_draft_is_not_sealed_with_less_than_its_table_says() {
-    let disk = with(&[], 1);
-    let mut storage = on(&disk);
+fn seal_rejects_size_mismatch_and_invalid_name() {
+    let disk = disk_with(&[], 1);
+    let mut storage = storage_on(&disk);
     let mut draft = storage.create().unwrap();
     for (name, _) in files(20) {
         draft.create(name).unwrap().write_all(b"x").unwrap();
@@ -114,9 +114,9 @@ fn a_draft_is_not_sealed_with_less_than_its_table_says() {
 
 /// After a failed sync another one can succeed, although bytes were lost.
 #[test]
-fn a_draft_whose_sync_failed_is_never_published() {
-    let disk = with(&[10], 1);
-    let mut storage = on(&disk);
+fn never_publishes_draft_after_failed_fsync() {
+    let disk = disk_with(&[10], 1);
+    let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let mut draft = storage.create().unwrap();
     for (name, bytes) in files(20) {
@@ -128,20 +128,20 @@ fn a_draft_whose_sync_failed_is_never_published() {
     assert!(error.contains("begin another one"), "{error}");
     storage.publish(draft, false).map(drop).unwrap_err();
     save(&mut storage, 20, false).unwrap();
-    assert_eq!(found(&mut on(&disk.crash(Crash::Lose))), (20, false));
+    assert_eq!(found(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
 }
 
 /// The new name may be lost with the power, so that the older snapshot is still needed.
 #[test]
-fn a_snapshot_whose_name_could_not_be_synced_is_not_the_newest() {
-    let disk = with(&[10], 1);
-    let mut storage = on(&disk);
+fn keeps_old_snapshot_if_directory_fsync_fails() {
+    let disk = disk_with(&[10], 1);
+    let mut storage = storage_on(&disk);
     storage.open().unwrap();
-    let (draft, same) = (draft(&mut storage, 20).unwrap(), disk.clone());
+    let (draft, handle) = (draft(&mut storage, 20).unwrap(), disk.clone());
     disk.set_hook(Some(Arc::new(move |op, _| {
-        let renamed = same.exists(&Path::new(ROOT).join("snapshot_20")).unwrap();
+        let renamed = handle.exists(&Path::new(ROOT).join("snapshot_20")).unwrap();
         let hit = renamed && matches!(op, Op::SyncDir(_));
-        if hit { Verdict::Fail(ErrorKind::Other) } else { Verdict::Go }
+        if hit { HookAction::Fail(ErrorKind::Other) } else { HookAction::Proceed }
     })));
     storage.publish(draft, false).map(drop).unwrap_err();
     disk.set_hook(None);
@@ -149,30 +149,30 @@ fn a_snapshot_whose_name_could_not_be_synced_is_not_the_newest() {
     assert_eq!(names(&disk), ["snapshot_10", "snapshot_20"]);
     save(&mut storage, 20, false).unwrap();
     assert_eq!(names(&disk), ["snapshot_20"]);
-    assert_eq!(found(&mut on(&disk.crash(Crash::Lose))), (20, false));
+    assert_eq!(found(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
 }
 
 /// An installation that failed after its mark was made says nothing about a later snapshot of the same entry.
 #[test]
-fn the_mark_of_a_failed_installation_does_not_count_for_an_own_snapshot() {
-    let disk = with(&[10], 1);
-    let mut storage = on(&disk);
+fn local_snapshot_clears_stale_install_marker() {
+    let disk = disk_with(&[10], 1);
+    let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let draft = draft(&mut storage, 20).unwrap();
     disk.fail(0, |op| matches!(op, Op::Rename(from, _) if from.ends_with("temp")));
     storage.publish(draft, true).map(drop).unwrap_err();
     let disk = disk.fork();
     assert!(names(&disk).contains(&"installing".to_owned()));
-    let mut storage = on(&disk);
+    let mut storage = storage_on(&disk);
     // Without `open`, as the same process would go on.
     save(&mut storage, 20, false).unwrap();
-    assert_eq!(found(&mut on(&disk)), (20, false));
+    assert_eq!(found(&mut storage_on(&disk)), (20, false));
 }
 
 #[test]
-fn a_state_machine_may_write_into_the_directory_itself() {
+fn state_machine_can_write_draft_directory_directly() {
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, silent());
+    let mut storage = FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger());
     storage.open().unwrap();
     let mut draft = storage.create().unwrap();
     for (name, bytes) in files(20) {
@@ -192,14 +192,14 @@ fn a_state_machine_may_write_into_the_directory_itself() {
     drop(snapshot);
     save(&mut storage, 30, false).unwrap();
     assert!(!dir.path().join("snapshot_20").exists() && elsewhere.path().join("keep").exists());
-    assert!(on(&new_disk()).create().unwrap().dir().is_none());
+    assert!(storage_on(&new_disk()).create().unwrap().dir().is_none());
 }
 
 /// A fetch that was interrupted leaves its files to the next one.
 #[test]
-fn a_resumed_draft_has_the_whole_files_that_it_needs_and_no_others() {
-    let disk = with(&[10], 1);
-    let mut storage = on(&disk);
+fn resume_keeps_only_intact_required_files() {
+    let disk = disk_with(&[10], 1);
+    let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let mut draft = storage.resume(&[]).unwrap();
     for (name, bytes) in files(20) {
@@ -212,7 +212,7 @@ fn a_resumed_draft_has_the_whole_files_that_it_needs_and_no_others() {
     let fetched = Path::new(ROOT).join("fetched");
     disk.put_file(&fetched.join("a/b/more"), b"damaged");
     let disk = disk.crash(Crash::Kill);
-    let mut storage = on(&disk);
+    let mut storage = storage_on(&disk);
     assert_eq!(found(&mut storage), (10, false));
     let mut draft = storage.resume(&table(20).files).unwrap();
     assert_eq!(disk.list(&fetched).unwrap(), ["data", "empty"]);
@@ -220,7 +220,7 @@ fn a_resumed_draft_has_the_whole_files_that_it_needs_and_no_others() {
     draft.create(name).unwrap().write_all(bytes).unwrap();
     draft.seal(&table(20)).unwrap();
     storage.publish(draft, true).unwrap();
-    assert_eq!(found(&mut on(&disk.fork().crash(Crash::Lose))), (20, true));
+    assert_eq!(found(&mut storage_on(&disk.fork().crash(Crash::Lose))), (20, true));
     // An own snapshot needs the room.
     drop(storage.resume(&[]).unwrap());
     save(&mut storage, 30, false).unwrap();
@@ -229,9 +229,9 @@ fn a_resumed_draft_has_the_whole_files_that_it_needs_and_no_others() {
 
 /// All files that end with their own CRC-32 have the same one.
 #[test]
-fn a_resumed_draft_keeps_no_other_file_of_equal_length_and_crc() {
-    let disk = with(&[10], 1);
-    let mut storage = on(&disk);
+fn resume_discards_file_with_crc_collision() {
+    let disk = disk_with(&[10], 1);
+    let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let summed = |text: &[u8]| {
         let sum = FileChecksum::from_reader(text).unwrap().1;
@@ -257,10 +257,10 @@ fn a_resumed_draft_keeps_no_other_file_of_equal_length_and_crc() {
 /// Only the file system of the machine has such names.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_file_whose_name_is_no_text_spoils_one_snapshot_and_not_the_next() {
+fn non_utf8_file_name_fails_only_that_snapshot() {
     use std::os::unix::ffi::OsStrExt;
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, silent());
+    let mut storage = FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger());
     storage.open().unwrap();
     let leave = |draft: &Path| {
         std::fs::create_dir_all(draft.join("below")).unwrap();
@@ -281,10 +281,10 @@ fn a_file_whose_name_is_no_text_spoils_one_snapshot_and_not_the_next() {
 
 /// As a state machine does that links all files of its last snapshot into the next one.
 #[test]
-fn a_new_table_leaves_the_older_one_that_is_linked_to_its_name() {
+fn seal_does_not_overwrite_hard_linked_table() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk::new());
-    let mut storage = FileSnapshotStorage::new(disk, dir.path(), 2, silent());
+    let mut storage = FileSnapshotStorage::new(disk, dir.path(), 2, null_logger());
     storage.open().unwrap();
     let older = save(&mut storage, 10, false).unwrap();
     let table = older.dir().unwrap().join(jraft_spi::snapshot::TABLE_NAME);

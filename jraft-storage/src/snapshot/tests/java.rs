@@ -18,7 +18,7 @@ fn recorded(index: u64) -> tempfile::TempDir {
 }
 
 fn storage(dir: &tempfile::TempDir) -> FileSnapshotStorage {
-    FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, silent())
+    FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger())
 }
 
 fn text(snapshot: &dyn SnapshotFiles, name: &str) -> Vec<u8> {
@@ -29,7 +29,7 @@ fn text(snapshot: &dyn SnapshotFiles, name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_snapshot_with_all_that_java_can_write_is_opened() {
+fn opens_sofajraft_snapshot_with_all_fields() {
     let dir = recorded(300);
     let snapshot = storage(&dir).open().unwrap().newest.unwrap();
     let last = &snapshot.table().last;
@@ -48,7 +48,7 @@ fn a_snapshot_with_all_that_java_can_write_is_opened() {
 }
 
 #[test]
-fn a_snapshot_of_a_node_is_opened_and_followed_by_our_own() {
+fn saves_snapshot_after_sofajraft_snapshot() {
     let dir = recorded(9);
     let mut storage = storage(&dir);
     let snapshot = storage.open().unwrap().newest.unwrap();
@@ -59,7 +59,7 @@ fn a_snapshot_of_a_node_is_opened_and_followed_by_our_own() {
 }
 
 #[test]
-fn a_missing_file_is_noticed() {
+fn detects_missing_file_in_sofajraft_snapshot() {
     let dir = recorded(300);
     std::fs::write(dir.path().join("snapshot_300/data"), "another length").unwrap();
     assert!(storage(&dir).open().is_ok(), "Java's table does not tell the content");

@@ -15,22 +15,22 @@ use contract::{draft, files, found, save, table};
 
 use super::*;
 use crate::RealDisk;
-use crate::testing::{Crash, SimDisk, new_disk, silent};
+use crate::testing::{Crash, SimDisk, new_disk, null_logger};
 
 const ROOT: &str = "/data/snapshot";
 
-fn on(disk: &SimDisk) -> FileSnapshotStorage {
-    keeping(disk, 1)
+fn storage_on(disk: &SimDisk) -> FileSnapshotStorage {
+    storage_retaining(disk, 1)
 }
 
-fn keeping(disk: &SimDisk, keep: usize) -> FileSnapshotStorage {
-    FileSnapshotStorage::new(Arc::new(disk.clone()), ROOT, keep, silent())
+fn storage_retaining(disk: &SimDisk, max_snapshots: usize) -> FileSnapshotStorage {
+    FileSnapshotStorage::new(Arc::new(disk.clone()), ROOT, max_snapshots, null_logger())
 }
 
 /// A disk with these snapshots.
-fn with(indexes: &[u64], keep: usize) -> SimDisk {
+fn disk_with(indexes: &[u64], max_snapshots: usize) -> SimDisk {
     let disk = new_disk();
-    let mut storage = keeping(&disk, keep);
+    let mut storage = storage_retaining(&disk, max_snapshots);
     storage.open().unwrap();
     for index in indexes {
         save(&mut storage, *index, false).unwrap();
@@ -39,34 +39,34 @@ fn with(indexes: &[u64], keep: usize) -> SimDisk {
 }
 
 #[test]
-fn the_real_disk_keeps_the_contract() {
+fn contract_on_real_disk() {
     for case in contract::CASES {
         let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk::new()));
         let root = dir.path().join("new/snapshot");
-        case(&|| Box::new(FileSnapshotStorage::new(disk.clone(), &root, 1, silent())));
+        case(&|| Box::new(FileSnapshotStorage::new(disk.clone(), &root, 1, null_logger())));
     }
 }
 
 #[test]
-fn a_disk_that_loses_what_was_not_synced_keeps_the_contract() {
-    for (case, keep) in contract::CASES.into_iter().flat_map(|case| [(case, 1), (case, 2)]) {
+fn contract_on_simulated_disk() {
+    for (case, max_snapshots) in contract::CASES.into_iter().flat_map(|case| [(case, 1), (case, 2)]) {
         let disk = RefCell::new(new_disk());
         case(&|| {
             let next = disk.borrow().crash(Crash::Lose);
             disk.replace(next);
-            Box::new(keeping(&disk.borrow(), keep))
+            Box::new(storage_retaining(&disk.borrow(), max_snapshots))
         });
     }
 }
 
 #[test]
 #[ignore = "takes half a minute"]
-fn every_crash_is_tried() {
-    crate::testing::thoroughly(&[
-        crash::a_crash_while_saving_leaves_the_old_snapshot_or_the_new_one,
-        crash::an_installed_snapshot_is_known_as_such_from_the_moment_it_is_there,
-        crash::a_crash_while_settling_leaves_the_mark_or_removes_it,
-        crash::a_crash_while_old_snapshots_are_removed_harms_no_other,
-        crash::a_crash_while_a_damaged_snapshot_is_set_aside_loses_no_whole_one,
+fn exhaustive_crashes() {
+    crate::testing::run_exhaustively(&[
+        crash::crash_during_save_leaves_old_or_new_snapshot,
+        crash::install_marker_is_durable_before_publish,
+        crash::crash_while_clearing_install_marker_keeps_snapshot,
+        crash::crash_during_cleanup_keeps_newest_snapshot,
+        crash::crash_during_quarantine_keeps_intact_snapshot,
     ]);
 }

@@ -7,10 +7,10 @@ use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::ReadLimit;
 
 use super::*;
-use crate::testing::{new_disk, sized};
+use crate::testing::{new_disk, sized_entry};
 
 #[test]
-fn readers_see_all_that_was_appended_and_never_anything_else() {
+fn concurrent_readers_see_exactly_the_appended_entries() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn crate::Disk> = Arc::new(crate::RealDisk::new());
     let mut log = open_at(disk, dir.path(), 64 * 1024).unwrap();
@@ -29,7 +29,7 @@ fn readers_see_all_that_was_appended_and_never_anything_else() {
                     let limit = ReadLimit { entries: 100, bytes: 20_000 };
                     reader.read(LogIndex(from), limit, &mut out).unwrap();
                     for (index, found) in (from..).zip(&out) {
-                        assert_eq!(*found, sized(index, 1, size(index)));
+                        assert_eq!(*found, sized_entry(index, 1, size(index)));
                     }
                     if out.is_empty() {
                         let kept = first.load(Ordering::Acquire);
@@ -44,7 +44,7 @@ fn readers_see_all_that_was_appended_and_never_anything_else() {
         let mut next = 1;
         for round in 0..400 {
             let batch: Vec<LogEntry> =
-                (next..next + 25).map(|index| sized(index, 1, size(index))).collect();
+                (next..next + 25).map(|index| sized_entry(index, 1, size(index))).collect();
             next += 25;
             log.storage.append(&batch).unwrap();
             last.store(next - 1, Ordering::Release);
@@ -62,12 +62,12 @@ fn readers_see_all_that_was_appended_and_never_anything_else() {
 
 /// A reader that looked up where entries stand, and finds the file used anew when it gets there.
 #[test]
-fn entries_forgotten_in_the_middle_of_a_read_are_not_damage() {
+fn truncation_during_read_is_not_corruption() {
     for reset in [false, true] {
         let disk = new_disk();
         let mut log = open(&disk).unwrap();
         for index in 1..=9 {
-            log.storage.append(&[sized(index, 1, 3000)]).unwrap();
+            log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
             log.sync().unwrap();
         }
         let reader = Arc::clone(&log.reader);
@@ -81,14 +81,14 @@ fn entries_forgotten_in_the_middle_of_a_read_are_not_damage() {
             log.sync().unwrap();
             // Of the same size, so that they stand where the old ones stood.
             for index in new..new + 12 {
-                log.storage.append(&[sized(index, 2, 3000)]).unwrap();
+                log.storage.append(&[sized_entry(index, 2, 3000)]).unwrap();
                 log.sync().unwrap();
             }
         });
         let mut out = Vec::new();
         let limit = ReadLimit { entries: 3, bytes: usize::MAX };
         reader.read(LogIndex(1), limit, &mut out).unwrap();
-        let all_new: Vec<LogEntry> = (1..=3).map(|index| sized(index, 2, 3000)).collect();
+        let all_new: Vec<LogEntry> = (1..=3).map(|index| sized_entry(index, 2, 3000)).collect();
         assert_eq!(out, if reset { all_new } else { Vec::new() });
     }
 }

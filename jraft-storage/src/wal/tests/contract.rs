@@ -8,24 +8,24 @@ use jraft_spi::storage::{LogEngine, OpenedLog, ReadLimit};
 
 use super::model::configuration;
 use super::{SMALL, WalEngine, WalOptions};
-use crate::testing::{Crash, SimDisk, entries, entry, new_disk, read, shared, silent, sized, sync};
+use crate::testing::{Crash, SimDisk, entries, entry, new_disk, read, shared, null_logger, sized_entry, sync};
 
 /// A storage under test.
-trait Host {
+trait Backend {
     /// Opens what is there.
     fn open(&self) -> Box<dyn LogEngine>;
     /// Ends all that is open, as a power failure does; false if this storage cannot be crashed in a test.
     fn crash(&mut self) -> bool;
 }
 
-struct Opened {
+struct TestLog {
     engine: Box<dyn LogEngine>,
     log: OpenedLog,
 }
 
-impl Opened {
-    fn at(host: &dyn Host) -> Self {
-        let mut engine = host.open();
+impl TestLog {
+    fn at(backend: &dyn Backend) -> Self {
+        let mut engine = backend.open();
         let log = engine.open(&group()).expect("opens");
         Self { engine, log }
     }
@@ -43,21 +43,21 @@ fn group() -> GroupId {
     "g".parse().expect("a name")
 }
 
-fn contract(make: &dyn Fn() -> Box<dyn Host>) {
-    type Case = (&'static str, fn(&mut dyn Host));
+fn contract(make: &dyn Fn() -> Box<dyn Backend>) {
+    type Case = (&'static str, fn(&mut dyn Backend));
     let cases: &[Case] = &[
-        ("T-STO-1", t_sto_1_empty_state),
-        ("T-STO-3", t_sto_3_configurations_come_back),
-        ("T-STO-4", t_sto_4_many_entries),
-        ("T-STO-5", t_sto_5_reset),
-        ("T-STO-7", t_sto_7_many_large_entries),
-        ("opened again", a_group_that_was_closed_is_opened_again),
-        ("T-STO-6", t_sto_6_truncate_prefix),
-        ("T-STO-8 and 9", t_sto_8_and_9_truncate_suffix),
-        ("limits", limits),
-        ("written is readable", written_is_readable),
-        ("synced survives", synced_survives_a_crash),
-        ("order of calls", t_log_16_the_order_of_calls_is_the_order_of_the_log),
+        ("T-STO-1", new_log_is_empty),
+        ("T-STO-3", recovers_configuration_entries),
+        ("T-STO-4", recovers_many_entries),
+        ("T-STO-5", reset_discards_all_entries),
+        ("T-STO-7", recovers_many_large_entries),
+        ("opened again", reopens_group_on_same_engine),
+        ("T-STO-6", truncates_log_prefix),
+        ("T-STO-8 and 9", truncates_log_suffix),
+        ("limits", read_respects_limits),
+        ("written is readable", unsynced_entries_are_readable),
+        ("synced survives", synced_entries_survive_crash),
+        ("order of calls", preserves_order_of_appends_and_truncations),
     ];
     for (name, case) in cases {
         println!("{name}");
@@ -65,21 +65,21 @@ fn contract(make: &dyn Fn() -> Box<dyn Host>) {
     }
 }
 
-fn t_sto_1_empty_state(host: &mut dyn Host) {
-    let opened = Opened::at(host);
+fn new_log_is_empty(backend: &mut dyn Backend) {
+    let opened = TestLog::at(backend);
     assert_eq!(opened.extent(), (1, 0));
     assert!(read(&*opened.log.reader, 100, 1).is_empty());
     assert!(read(&*opened.log.reader, 0, 1).is_empty());
 }
 
-fn t_sto_3_configurations_come_back(host: &mut dyn Host) {
-    let mut opened = Opened::at(host);
+fn recovers_configuration_entries(backend: &mut dyn Backend) {
+    let mut opened = TestLog::at(backend);
     let written = [configuration(99, 1), configuration(100, 1), entry(101, 2)];
     opened.log.storage.append(&written).unwrap();
     opened.sync();
     opened.engine.close().unwrap();
     drop(opened);
-    let opened = Opened::at(host);
+    let opened = TestLog::at(backend);
     let found = &opened.log.recovered.configurations;
     assert_eq!(
         found.iter().map(|found| found.id).collect::<Vec<_>>(),
@@ -89,22 +89,22 @@ fn t_sto_3_configurations_come_back(host: &mut dyn Host) {
     assert_eq!(opened.log.recovered.terms, [(99.into(), 1.into()), (101.into(), 2.into())]);
 }
 
-fn t_sto_4_many_entries(host: &mut dyn Host) {
-    let mut opened = Opened::at(host);
+fn recovers_many_entries(backend: &mut dyn Backend) {
+    let mut opened = TestLog::at(backend);
     for chunk in entries(1..=1000, 1).chunks(10) {
         opened.log.storage.append(chunk).unwrap();
     }
     opened.sync();
     opened.engine.close().unwrap();
     drop(opened);
-    let opened = Opened::at(host);
+    let opened = TestLog::at(backend);
     assert_eq!(opened.extent(), (1, 1000));
     assert_eq!(read(&*opened.log.reader, 1, 5000), entries(1..=1000, 1));
 }
 
-fn t_sto_7_many_large_entries(host: &mut dyn Host) {
-    let mut opened = Opened::at(host);
-    let written: Vec<_> = (1..=200).map(|index| sized(index, 1, 16 << 10)).collect();
+fn recovers_many_large_entries(backend: &mut dyn Backend) {
+    let mut opened = TestLog::at(backend);
+    let written: Vec<_> = (1..=200).map(|index| sized_entry(index, 1, 16 << 10)).collect();
     for batch in written.chunks(100) {
         opened.log.storage.append(batch).unwrap();
         opened.sync();
@@ -112,11 +112,11 @@ fn t_sto_7_many_large_entries(host: &mut dyn Host) {
     assert!(read(&*opened.log.reader, 1, 200) == written);
     opened.engine.close().unwrap();
     drop(opened);
-    assert!(read(&*Opened::at(host).log.reader, 1, 200) == written);
+    assert!(read(&*TestLog::at(backend).log.reader, 1, 200) == written);
 }
 
-fn t_sto_5_reset(host: &mut dyn Host) {
-    let mut opened = Opened::at(host);
+fn reset_discards_all_entries(backend: &mut dyn Backend) {
+    let mut opened = TestLog::at(backend);
     opened.log.storage.append(&entries(1..=9, 1)).unwrap();
     opened.log.storage.reset(LogIndex(5)).unwrap();
     for from in 1..10 {
@@ -126,14 +126,14 @@ fn t_sto_5_reset(host: &mut dyn Host) {
     opened.sync();
     opened.engine.close().unwrap();
     drop(opened);
-    let opened = Opened::at(host);
+    let opened = TestLog::at(backend);
     assert_eq!(opened.extent(), (5, 6));
     assert_eq!(read(&*opened.log.reader, 5, 9), entries(5..=6, 2));
 }
 
 /// The engine lives on, as it does when several services share it, one after the other.
-fn a_group_that_was_closed_is_opened_again(host: &mut dyn Host) {
-    let Opened { mut engine, mut log } = Opened::at(host);
+fn reopens_group_on_same_engine(backend: &mut dyn Backend) {
+    let TestLog { mut engine, mut log } = TestLog::at(backend);
     drop(log);
     log = engine.open(&group()).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (1, 0));
@@ -154,15 +154,15 @@ fn a_group_that_was_closed_is_opened_again(host: &mut dyn Host) {
     log.storage.append(&[entry(402, 3)]).unwrap();
     sync(&mut *engine).unwrap();
     assert_eq!(read(&*log.reader, 399, 9).len(), 4);
-    host.crash();
+    backend.crash();
     drop((engine, log.storage, log.reader));
-    let opened = Opened::at(host);
+    let opened = TestLog::at(backend);
     assert_eq!(opened.extent(), (2, 402));
     assert_eq!(opened.log.recovered.terms, found.terms);
 }
 
-fn t_sto_6_truncate_prefix(host: &mut dyn Host) {
-    let mut opened = Opened::at(host);
+fn truncates_log_prefix(backend: &mut dyn Backend) {
+    let mut opened = TestLog::at(backend);
     opened.log.storage.append(&entries(1..=10, 1)).unwrap();
     opened.log.storage.truncate_prefix(LogIndex(6)).unwrap();
     opened.log.storage.truncate_prefix(LogIndex(3)).unwrap();
@@ -171,7 +171,7 @@ fn t_sto_6_truncate_prefix(host: &mut dyn Host) {
     opened.sync();
     opened.engine.close().unwrap();
     drop(opened);
-    let mut opened = Opened::at(host);
+    let mut opened = TestLog::at(backend);
     assert_eq!(opened.extent(), (6, 10));
     assert_eq!(opened.log.recovered.terms, [(6.into(), 1.into())]);
     // Beyond the end: nothing is left, and any entry may come next.
@@ -181,8 +181,8 @@ fn t_sto_6_truncate_prefix(host: &mut dyn Host) {
     assert_eq!(read(&*opened.log.reader, 20, 9), [entry(20, 4)]);
 }
 
-fn t_sto_8_and_9_truncate_suffix(host: &mut dyn Host) {
-    let mut opened = Opened::at(host);
+fn truncates_log_suffix(backend: &mut dyn Backend) {
+    let mut opened = TestLog::at(backend);
     opened.log.storage.append(&entries(1..=10, 1)).unwrap();
     opened.log.storage.truncate_suffix(LogIndex(5)).unwrap();
     opened.log.storage.truncate_suffix(LogIndex(7)).unwrap();
@@ -191,7 +191,7 @@ fn t_sto_8_and_9_truncate_suffix(host: &mut dyn Host) {
     opened.sync();
     opened.engine.close().unwrap();
     drop(opened);
-    let mut opened = Opened::at(host);
+    let mut opened = TestLog::at(backend);
     assert_eq!(opened.extent(), (1, 7));
     assert_eq!(opened.log.recovered.terms, [(1.into(), 1.into()), (6.into(), 2.into())]);
     // One that leaves nothing.
@@ -201,9 +201,9 @@ fn t_sto_8_and_9_truncate_suffix(host: &mut dyn Host) {
     assert_eq!(read(&*opened.log.reader, 1, 99), entries(1..=2, 3));
 }
 
-fn limits(host: &mut dyn Host) {
-    let mut opened = Opened::at(host);
-    let written: Vec<_> = (1..=60).map(|index| sized(index, 1, 100)).collect();
+fn read_respects_limits(backend: &mut dyn Backend) {
+    let mut opened = TestLog::at(backend);
+    let written: Vec<_> = (1..=60).map(|index| sized_entry(index, 1, 100)).collect();
     opened.log.storage.append(&written[..30]).unwrap();
     opened.sync();
     opened.log.storage.append(&written[30..]).unwrap();
@@ -226,11 +226,11 @@ fn limits(host: &mut dyn Host) {
     }
 }
 
-fn written_is_readable(host: &mut dyn Host) {
-    let mut opened = Opened::at(host);
+fn unsynced_entries_are_readable(backend: &mut dyn Backend) {
+    let mut opened = TestLog::at(backend);
     let mut written = Vec::new();
     for index in 1..=50 {
-        written.push(sized(index, 1, 700));
+        written.push(sized_entry(index, 1, 700));
         opened.log.storage.append(&written[written.len() - 1..]).unwrap();
         if index % 7 == 0 {
             opened.sync();
@@ -241,23 +241,23 @@ fn written_is_readable(host: &mut dyn Host) {
     }
 }
 
-fn synced_survives_a_crash(host: &mut dyn Host) {
-    let mut opened = Opened::at(host);
+fn synced_entries_survive_crash(backend: &mut dyn Backend) {
+    let mut opened = TestLog::at(backend);
     opened.log.storage.append(&entries(1..=5, 1)).unwrap();
     opened.sync();
     opened.log.storage.append(&entries(6..=9, 1)).unwrap();
-    if !host.crash() {
+    if !backend.crash() {
         return;
     }
     drop(opened);
-    let opened = Opened::at(host);
+    let opened = TestLog::at(backend);
     let (first, last) = opened.extent();
     assert!(first == 1 && (5..=9).contains(&last), "{first} to {last}");
     assert_eq!(read(&*opened.log.reader, 1, 99), entries(1..=last, 1));
 }
 
-fn t_log_16_the_order_of_calls_is_the_order_of_the_log(host: &mut dyn Host) {
-    let mut opened = Opened::at(host);
+fn preserves_order_of_appends_and_truncations(backend: &mut dyn Backend) {
+    let mut opened = TestLog::at(backend);
     let log = &mut opened.log.storage;
     log.append(&entries(1..=5, 1)).unwrap();
     log.truncate_suffix(LogIndex(3)).unwrap();
@@ -266,16 +266,16 @@ fn t_log_16_the_order_of_calls_is_the_order_of_the_log(host: &mut dyn Host) {
     log.truncate_suffix(LogIndex(4)).unwrap();
     log.append(&entries(5..=5, 3)).unwrap();
     opened.sync();
-    host.crash();
+    backend.crash();
     drop(opened);
-    let opened = Opened::at(host);
+    let opened = TestLog::at(backend);
     assert_eq!(read(&*opened.log.reader, 4, 99), [entry(4, 2), entry(5, 3)]);
     assert_eq!(opened.extent(), (4, 5));
 }
 
 struct Simulated(SimDisk);
 
-impl Host for Simulated {
+impl Backend for Simulated {
     fn open(&self) -> Box<dyn LogEngine> {
         Box::new(engine(shared(self.0.clone()), PathBuf::from("/data/log")))
     }
@@ -288,7 +288,7 @@ impl Host for Simulated {
 
 struct Real(tempfile::TempDir);
 
-impl Host for Real {
+impl Backend for Real {
     fn open(&self) -> Box<dyn LogEngine> {
         Box::new(engine(Arc::new(crate::RealDisk::new()), self.0.path().to_path_buf()))
     }
@@ -300,15 +300,15 @@ impl Host for Real {
 
 fn engine(disk: Arc<dyn crate::Disk>, dir: PathBuf) -> WalEngine {
     let options = WalOptions { segment_bytes: SMALL, ..WalOptions::default() };
-    WalEngine::open(disk, dir, options, silent()).expect("opens")
+    WalEngine::open(disk, dir, options, null_logger()).expect("opens")
 }
 
 #[test]
-fn contract_on_a_disk_that_forgets() {
+fn contract_on_simulated_disk() {
     contract(&|| Box::new(Simulated(new_disk())));
 }
 
 #[test]
-fn contract_on_the_real_disk() {
+fn contract_on_real_disk() {
     contract(&|| Box::new(Real(tempfile::tempdir().expect("a directory"))));
 }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::model::{Call, Crash, Runner};
 use super::*;
-use crate::testing::{share_of, stride};
+use crate::testing::{sample_size, stride};
 
 /// Does a bit of everything, over several segments.
 fn script() -> Vec<Call> {
@@ -45,38 +45,38 @@ fn script() -> Vec<Call> {
 }
 
 /// A simulated crash makes a call to the disk fail with this text. Any other failure of the log is a bug.
-fn assert_told(error: &StorageError) {
+fn assert_injected(error: &StorageError) {
     let text = error.to_string();
     assert!(text.contains("told to fail"), "the log failed by itself: {text}");
 }
 
 /// Crashes at the `at`-th call to the disk, then once more while it recovers, then goes on.
-fn crash_at(script: &[Call], at: usize, how: Crash, again: Option<(usize, Crash)>) -> bool {
-    crash_of(Runner::new(), script, at, how, again)
+fn crash_at(script: &[Call], at: usize, mode: Crash, again: Option<(usize, Crash)>) -> bool {
+    crash_of(Runner::new(), script, at, mode, again)
 }
 
 fn crash_of(
     mut runner: Runner,
     script: &[Call],
     at: usize,
-    how: Crash,
+    mode: Crash,
     again: Option<(usize, Crash)>,
 ) -> bool {
     runner.disk.fail(at, |_| true);
     match runner.run(script) {
         Ok(()) => return false,
-        Err(error) => assert_told(&error),
+        Err(error) => assert_injected(&error),
     }
-    if let Some((at, how)) = again {
+    if let Some((at, mode)) = again {
         runner.end();
-        runner.disk = runner.disk.crash(how);
+        runner.disk = runner.disk.crash(mode);
         runner.disk.fail(at, |_| true);
         let _ = runner.open();
     }
-    runner.crash(how).unwrap_or_else(|error| panic!("after a crash at {at}, {how:?}: {error}"));
+    runner.crash(mode).unwrap_or_else(|error| panic!("after a crash at {at}, {mode:?}: {error}"));
     runner.check_now();
     let more = [Call::Append(2, 0), Call::Sync, Call::Append(1, 9000), Call::Sync];
-    runner.run(&more).unwrap_or_else(|error| panic!("after a crash at {at}, {how:?}: {error}"));
+    runner.run(&more).unwrap_or_else(|error| panic!("after a crash at {at}, {mode:?}: {error}"));
     runner.check_now();
     runner.crash(Crash::Lose).unwrap();
     runner.check_now();
@@ -84,7 +84,7 @@ fn crash_of(
 }
 
 #[test]
-fn the_script_works_without_a_crash_and_reaches_several_segments() {
+fn script_spans_several_segments() {
     let mut runner = Runner::new();
     for call in script() {
         runner.run(&[call]).unwrap();
@@ -97,11 +97,11 @@ fn the_script_works_without_a_crash_and_reaches_several_segments() {
 }
 
 #[test]
-pub(super) fn crash_between_any_two_calls_to_the_disk() {
+pub(super) fn recovers_from_crash_at_any_operation() {
     let mut at = 0;
     while crash_at(&script(), at, Crash::Kill, None) {
         crash_at(&script(), at, Crash::Lose, None);
-        for tear in 0..share_of(12) {
+        for tear in 0..sample_size(12) {
             crash_at(&script(), at, Crash::Tear((at * 12 + tear) as u64), None);
         }
         at += stride();
@@ -110,10 +110,10 @@ pub(super) fn crash_between_any_two_calls_to_the_disk() {
 }
 
 #[test]
-pub(super) fn crash_while_recovering_from_a_crash() {
+pub(super) fn recovers_from_crash_during_recovery() {
     let mut at = 0;
     while crash_at(&script(), at, Crash::Kill, Some((0, Crash::Kill))) {
-        for again in 0..share_of(8) {
+        for again in 0..sample_size(8) {
             let seed = (at * 8 + again) as u64;
             let again = (again + at) % 8;
             crash_at(&script(), at, Crash::Tear(seed), Some((again, Crash::Kill)));
@@ -125,13 +125,13 @@ pub(super) fn crash_while_recovering_from_a_crash() {
 
 /// The lane makes files and takes them back beside the writes: less than is wanted, or all.
 #[test]
-pub(super) fn crash_between_any_two_calls_of_the_writer_and_of_the_lane() {
-    for pieces in [2, 1, 9].into_iter().take(share_of(3)) {
-        let crash = |at, how, again| crash_of(Runner::with_lane(pieces), &script(), at, how, again);
+pub(super) fn recovers_from_crash_with_file_worker() {
+    for steps in [2, 1, 9].into_iter().take(sample_size(3)) {
+        let crash = |at, mode, again| crash_of(Runner::with_worker(steps), &script(), at, mode, again);
         let mut at = 0;
         while crash(at, Crash::Kill, None) {
             crash(at, Crash::Lose, None);
-            for tear in 0..share_of(12) {
+            for tear in 0..sample_size(12) {
                 let seed = (at * 12 + tear) as u64;
                 crash(at, Crash::Tear(seed), None);
                 crash(at, Crash::Tear(seed), Some(((at + tear) % 8, Crash::Tear(seed + 1))));
@@ -160,21 +160,21 @@ fn crash() -> impl Strategy<Value = Crash> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: share_of(400) as u32, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: sample_size(400) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     /// Several lives, each of them ended by a crash at a random call.
     #[test]
-    fn t_sto_11_truncations_and_crashes_at_random(
-        lives in prop::collection::vec((prop::collection::vec(call(), 1..40), 0..60_usize, crash()), 1..6)
+    fn survives_random_truncations_and_crashes(
+        runs in prop::collection::vec((prop::collection::vec(call(), 1..40), 0..60_usize, crash()), 1..6)
     ) {
         let mut runner = Runner::new();
-        for (script, at, how) in lives {
+        for (script, at, mode) in runs {
             runner.disk.fail(at, |_| true);
-            runner.run(&script).unwrap_or_else(|error| assert_told(&error));
-            if runner.crash(how).is_ok() {
+            runner.run(&script).unwrap_or_else(|error| assert_injected(&error));
+            if runner.crash(mode).is_ok() {
                 runner.check_now();
             } else {
-                panic!("{:?}", runner.crash(how).map(|_| ()));
+                panic!("{:?}", runner.crash(mode).map(|_| ()));
             }
         }
     }

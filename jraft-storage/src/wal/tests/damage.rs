@@ -6,7 +6,7 @@ use super::super::format::{crc32, get_u32};
 use super::model::{Call, Crash, Runner, configuration};
 use super::*;
 use crate::Disk;
-use crate::testing::{entries, entry, new_disk, share_of, sized};
+use crate::testing::{entries, entry, new_disk, sample_size, sized_entry};
 
 /// A header and a page of records.
 const TINY: u64 = 8 * 1024;
@@ -15,11 +15,11 @@ fn open(disk: &SimDisk) -> Result<Log, StorageError> {
     open_at(crate::testing::shared(disk.clone()), &dir(), TINY)
 }
 
-/// The places worth a change: those that were written, or a part of them ([`share_of`]), and some behind.
-fn places(disk: &SimDisk, path: &Path) -> Vec<usize> {
+/// The places worth a change: those that were written, or a part of them ([`sample_size`]), and some behind.
+fn offsets_to_corrupt(disk: &SimDisk, path: &Path) -> Vec<usize> {
     let bytes = disk.bytes(path);
     let end = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
-    let step = 64 / share_of(64);
+    let step = 64 / sample_size(64);
     (0..bytes.len())
         .filter(|at| *at < 64 || (4096..end + 50).contains(at) && at % step == 0 || at % 97 == 0)
         .collect()
@@ -31,9 +31,9 @@ fn crashed_log() -> (SimDisk, Vec<LogEntry>, u64) {
     let mut log = open(&disk).unwrap();
     let mut written = entries(1..=3, 1);
     written.push(configuration(4, 1));
-    written.push(sized(5, 1, 3000));
-    written.push(sized(6, 2, 3000));
-    written.push(sized(7, 2, 800));
+    written.push(sized_entry(5, 1, 3000));
+    written.push(sized_entry(6, 2, 3000));
+    written.push(sized_entry(7, 2, 800));
     written.push(entry(8, 2));
     for batch in [0..3, 3..6, 6..7, 7..8] {
         log.storage.append(&written[batch]).unwrap();
@@ -54,7 +54,7 @@ fn closed_log() -> (SimDisk, Vec<LogEntry>) {
     (disk.crash(Crash::Lose), written)
 }
 
-fn is_damaged(error: &StorageError) -> bool {
+fn is_corrupt(error: &StorageError) -> bool {
     matches!(error, StorageError::Corrupt { .. })
 }
 
@@ -63,7 +63,7 @@ fn check(
     disk: &SimDisk,
     path: &Path,
     written: &[LogEntry],
-    least: u64,
+    min: u64,
     change: &dyn Fn(&mut Vec<u8>),
 ) -> bool {
     let disk = disk.fork();
@@ -75,52 +75,52 @@ fn check(
             return false;
         }
         Err(error) => {
-            assert!(is_damaged(&error), "{error}");
+            assert!(is_corrupt(&error), "{error}");
             return false;
         }
     };
     let found = log.all();
-    assert!(found.len() as u64 >= least, "{} of {least} are left", found.len());
+    assert!(found.len() as u64 >= min, "{} of {min} are left", found.len());
     assert_eq!(found, written[..found.len()]);
     true
 }
 
 #[test]
-pub(super) fn a_flipped_bit_is_damage_or_a_tail_that_was_not_known_durable() {
-    let (disk, written, least) = crashed_log();
-    let (mut refused, mut opened) = (0, 0);
+pub(super) fn bit_flip_is_corruption_or_torn_tail() {
+    let (disk, written, min) = crashed_log();
+    let (mut rejected, mut opened) = (0, 0);
     for path in segments(&disk) {
-        for at in places(&disk, &path) {
+        for at in offsets_to_corrupt(&disk, &path) {
             let flip = |bytes: &mut Vec<u8>| bytes[at] ^= 1 << (at % 8);
-            *(if check(&disk, &path, &written, least, &flip) {
+            *(if check(&disk, &path, &written, min, &flip) {
                 &mut opened
             } else {
-                &mut refused
+                &mut rejected
             }) += 1;
         }
     }
-    let all = refused > share_of(6_000) && opened > share_of(200);
-    assert!(all, "{refused} refused, {opened} opened");
+    let all = rejected > sample_size(6_000) && opened > sample_size(200);
+    assert!(all, "{rejected} refused, {opened} opened");
 }
 
 #[test]
-pub(super) fn after_a_close_not_even_the_last_group_can_be_lost() {
+pub(super) fn bit_flip_after_close_never_drops_last_batch() {
     let (disk, written) = closed_log();
     for path in segments(&disk) {
-        for at in places(&disk, &path) {
+        for at in offsets_to_corrupt(&disk, &path) {
             check(&disk, &path, &written, 9, &|bytes| bytes[at] ^= 0x80);
         }
     }
 }
 
 #[test]
-pub(super) fn zeros_from_any_place_on_are_damage_or_a_torn_tail() {
+pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
     // Perhaps no mark is left that tells how long the log was. Even then all entries found are entries that were written.
     let (crashed, written, _) = crashed_log();
     let (closed, all) = closed_log();
     for (disk, written) in [(&crashed, &written), (&closed, &all)] {
         for path in segments(disk) {
-            for at in places(disk, &path) {
+            for at in offsets_to_corrupt(disk, &path) {
                 let opened = check(disk, &path, written, 4, &|bytes| bytes[at..].fill(0));
                 assert!(!opened || path >= segment(3) || at > 4096, "{} at {at}", path.display());
             }
@@ -129,17 +129,17 @@ pub(super) fn zeros_from_any_place_on_are_damage_or_a_torn_tail() {
 }
 
 #[test]
-pub(super) fn a_file_that_became_shorter_is_damage() {
+pub(super) fn rejects_truncated_segment() {
     let (disk, written, _) = crashed_log();
     for path in segments(&disk) {
-        for at in places(&disk, &path) {
+        for at in offsets_to_corrupt(&disk, &path) {
             assert!(!check(&disk, &path, &written, 0, &|bytes| bytes.truncate(at)));
         }
     }
 }
 
 #[test]
-fn a_doubled_tail_changes_nothing() {
+fn ignores_duplicated_tail() {
     let (disk, written, _) = crashed_log();
     for path in segments(&disk) {
         for length in [8, 48, 100, 512, 1000, 4096] {
@@ -159,7 +159,7 @@ fn a_doubled_tail_changes_nothing() {
 }
 
 #[test]
-fn a_sector_of_zeros_or_of_another_place_is_damage_or_a_torn_tail() {
+fn zeroed_or_misdirected_sector_is_corruption_or_torn_tail() {
     let (disk, written, _) = crashed_log();
     for path in segments(&disk) {
         for at in (0..disk.bytes(&path).len() - 512).step_by(512) {
@@ -172,28 +172,28 @@ fn a_sector_of_zeros_or_of_another_place_is_damage_or_a_torn_tail() {
 }
 
 #[test]
-fn a_missing_or_a_strange_or_a_swapped_file_is_refused() {
+fn rejects_missing_unknown_or_swapped_file() {
     let (disk, _, _) = crashed_log();
-    let refuse = |change: &dyn Fn(&SimDisk), part: &str| {
+    let assert_rejected = |change: &dyn Fn(&SimDisk), part: &str| {
         let disk = disk.fork();
         change(&disk);
         let text = open(&disk).err().expect("refused").to_string();
         assert!(text.contains(part), "{text}");
     };
-    refuse(&|disk| disk.remove(&segment(2)).unwrap(), "the segment is missing");
-    refuse(&|disk| disk.remove(&segment(1)).unwrap(), "entries 1 to ");
-    refuse(&|disk| drop(disk.create(&dir().join("strange")).unwrap()), "not a log file");
-    refuse(&|disk| disk.rename(&segment(3), &segment(2)).unwrap(), "it is segment 3");
-    refuse(&|disk| drop(disk.create(&segment(3)).unwrap()), "shorter than its header");
-    refuse(&|disk| disk.edit(&segment(1), |bytes| bytes[8] = 9), "format version 9");
-    refuse(&|disk| disk.edit(&segment(1), |bytes| bytes[0] = 9), "not a log segment");
+    assert_rejected(&|disk| disk.remove(&segment(2)).unwrap(), "the segment is missing");
+    assert_rejected(&|disk| disk.remove(&segment(1)).unwrap(), "entries 1 to ");
+    assert_rejected(&|disk| drop(disk.create(&dir().join("strange")).unwrap()), "not a log file");
+    assert_rejected(&|disk| disk.rename(&segment(3), &segment(2)).unwrap(), "it is segment 3");
+    assert_rejected(&|disk| drop(disk.create(&segment(3)).unwrap()), "shorter than its header");
+    assert_rejected(&|disk| disk.edit(&segment(1), |bytes| bytes[8] = 9), "format version 9");
+    assert_rejected(&|disk| disk.edit(&segment(1), |bytes| bytes[0] = 9), "not a log segment");
     // The last segment can be lost without a trace only if nothing else knows of it.
-    refuse(&|disk| disk.edit(&segment(2), |bytes| bytes[6000] ^= 1), "durable up to");
+    assert_rejected(&|disk| disk.edit(&segment(2), |bytes| bytes[6000] ^= 1), "durable up to");
 }
 
 /// A log may lie on a file system of its own.
 #[test]
-fn what_a_file_system_keeps_in_its_root_is_no_strange_file() {
+fn ignores_lost_and_found() {
     let (disk, written, _) = crashed_log();
     disk.create_dir_all(&dir().join("lost+found")).unwrap();
     assert_eq!(open(&disk).unwrap().all(), written);
@@ -201,7 +201,7 @@ fn what_a_file_system_keeps_in_its_root_is_no_strange_file() {
 
 /// Such a record verifies, so it was written and may have been acknowledged. It must not be cut like a torn tail.
 #[test]
-fn a_record_of_a_later_version_is_refused_and_never_cut() {
+fn rejects_newer_record_without_truncating() {
     for (byte, value) in [(4, 2), (5, 21), (5, 9)] {
         let disk = new_disk();
         let mut log = open(&disk).unwrap();
@@ -226,11 +226,11 @@ fn a_record_of_a_later_version_is_refused_and_never_cut() {
 }
 
 #[test]
-fn the_oldest_segment_cannot_have_lost_its_first_group() {
+fn rejects_oldest_segment_without_first_batch() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     for index in 1..=3 {
-        log.storage.append(&[sized(index, 1, 3000)]).unwrap();
+        log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     log.storage.truncate_prefix(3.into()).unwrap();
     log.sync().unwrap();
@@ -238,11 +238,11 @@ fn the_oldest_segment_cannot_have_lost_its_first_group() {
     // No mark is left, but the segments before this one are removed only when it holds durable records.
     disk.edit(&segment(3), |bytes| bytes[4096..].fill(0));
     let error = open(&disk).err().unwrap();
-    assert!(is_damaged(&error) && error.to_string().contains("in the oldest segment"), "{error}");
+    assert!(is_corrupt(&error) && error.to_string().contains("in the oldest segment"), "{error}");
 }
 
 #[test]
-fn a_group_of_another_past_is_not_taken_for_the_next_one() {
+fn ignores_batch_from_other_checksum_chain() {
     let append = |disk: &SimDisk, log: &mut Log, index, term| {
         log.storage.append(&[entry(index, term)]).unwrap();
         log.sync().unwrap();
@@ -265,30 +265,30 @@ fn a_group_of_another_past_is_not_taken_for_the_next_one() {
 }
 
 #[test]
-fn padding_is_verified_too() {
+fn rejects_nonzero_padding() {
     let (disk, _) = closed_log();
     let bytes = disk.bytes(&segment(1));
     let length = u32::from_le_bytes(bytes[4096 + 12..][..4].try_into().unwrap()) as usize;
     assert!(!length.is_multiple_of(8), "this group has padding");
     disk.edit(&segment(1), |bytes| bytes[4096 + 48 + length] = 1);
     let error = open(&disk).err().unwrap();
-    assert!(is_damaged(&error) && error.to_string().contains("padding"), "{error}");
+    assert!(is_corrupt(&error) && error.to_string().contains("padding"), "{error}");
 }
 
 #[test]
-fn segments_of_another_directory_are_refused() {
+fn rejects_segment_from_other_directory() {
     let disk = new_disk();
     let options =
-        |directory| WalOptions { segment_bytes: TINY, directory, ..WalOptions::default() };
+        |directory_id| WalOptions { segment_bytes: TINY, directory_id, ..WalOptions::default() };
     let shared = || crate::testing::shared(disk.clone());
-    drop(WalEngine::open(shared(), dir(), options(7), silent()).unwrap());
-    let error = WalEngine::open(shared(), dir(), options(8), silent()).err().unwrap();
+    drop(WalEngine::open(shared(), dir(), options(7), null_logger()).unwrap());
+    let error = WalEngine::open(shared(), dir(), options(8), null_logger()).err().unwrap();
     assert!(error.to_string().contains("another data directory"), "{error}");
-    drop(WalEngine::open(shared(), dir(), options(7), silent()).unwrap());
+    drop(WalEngine::open(shared(), dir(), options(7), null_logger()).unwrap());
 }
 
 #[test]
-fn damage_names_file_offset_group_index_and_what_to_do() {
+fn corruption_error_names_location_and_remedy() {
     let (disk, _, _) = crashed_log();
     disk.edit(&segment(1), |bytes| bytes[4096 + 48 + 50 + 40] ^= 1);
     let error = open(&disk).err().unwrap();
@@ -317,7 +317,7 @@ fn damage_names_file_offset_group_index_and_what_to_do() {
 }
 
 #[test]
-fn damage_met_while_reading_is_an_error_and_never_a_wrong_entry() {
+fn read_never_returns_corrupt_entry() {
     let (disk, written, _) = crashed_log();
     let at = disk.bytes(&segment(1)).len();
     for at in (4096..at).step_by(7) {
@@ -329,19 +329,19 @@ fn damage_met_while_reading_is_an_error_and_never_a_wrong_entry() {
             let limit = jraft_spi::storage::ReadLimit { entries: 1, bytes: 0 };
             match log.reader.read(jraft_spi::entity::LogIndex(index), limit, &mut out) {
                 Ok(()) => assert_eq!(out, std::slice::from_ref(expected)),
-                Err(error) => assert!(is_damaged(&error), "{error}"),
+                Err(error) => assert!(is_corrupt(&error), "{error}"),
             }
         }
     }
 }
 
 #[test]
-fn t_sto_17_a_torn_group_is_cut_and_the_log_goes_on() {
+fn appends_after_torn_batch() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=2, 1)).unwrap();
     log.sync().unwrap();
-    log.storage.append(&[sized(3, 1, 2000)]).unwrap();
+    log.storage.append(&[sized_entry(3, 1, 2000)]).unwrap();
     disk.fail(0, |op| matches!(op, crate::testing::Op::Sync(_)));
     log.sync().unwrap_err();
     // The first sector of the group is lost, a later one stays.
@@ -360,11 +360,11 @@ fn t_sto_17_a_torn_group_is_cut_and_the_log_goes_on() {
 }
 
 #[test]
-fn t_sto_16_a_dirty_magic_drops_the_last_group_and_keeps_those_before() {
+fn bad_magic_drops_only_last_batch() {
     let (disk, written, _) = crashed_log();
     let bytes = disk.bytes(&segment(3));
-    let is_group = |at: &usize| bytes[*at..].starts_with(b"JRAFTGRP");
-    let last = (4096..bytes.len()).step_by(8).rfind(is_group).unwrap();
+    let is_batch = |at: &usize| bytes[*at..].starts_with(b"JRAFTGRP");
+    let last = (4096..bytes.len()).step_by(8).rfind(is_batch).unwrap();
     disk.edit(&segment(3), |bytes| bytes[last] = 0);
     assert_eq!(open(&disk).unwrap().all(), written[..7]);
 }
@@ -396,7 +396,7 @@ impl slog::Drain for Lines {
 }
 
 #[test]
-fn a_cut_leaves_zeros_and_one_line_in_the_log() {
+fn torn_tail_is_zeroed_and_logged_once() {
     let (disk, _, _) = crashed_log();
     let (path, page) = (segment(3), 4096);
     let end = disk.bytes(&path).iter().rposition(|&byte| byte != 0).unwrap() + 1;
@@ -404,11 +404,11 @@ fn a_cut_leaves_zeros_and_one_line_in_the_log() {
     disk.edit(&path, |bytes| bytes[end - 10] ^= 1);
     let mut lines = [Vec::new(), Vec::new()];
     for lines in &mut lines {
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let log = slog::Logger::root(Lines(Arc::clone(&heard)), slog::o!());
+        let captured = Arc::new(Mutex::new(Vec::new()));
+        let log = slog::Logger::root(Lines(Arc::clone(&captured)), slog::o!());
         let options = WalOptions { segment_bytes: TINY, ..WalOptions::default() };
         drop(WalEngine::open(crate::testing::shared(disk.clone()), dir(), options, log).unwrap());
-        lines.extend(heard.lock().unwrap().iter().filter(|line| line.contains("cut")).cloned());
+        lines.extend(captured.lock().unwrap().iter().filter(|line| line.contains("cut")).cloned());
     }
     assert_eq!(lines[0].len(), 1, "{lines:?}");
     let offset: usize =
@@ -420,7 +420,7 @@ fn a_cut_leaves_zeros_and_one_line_in_the_log() {
 }
 
 #[test]
-fn a_page_that_did_not_reach_the_disk_is_written_anew_when_the_log_is_opened() {
+fn recovery_rewrites_pages_dropped_by_failed_fsync() {
     // The sync failed, and the process ended. The page cache counts the lost pages as clean ("fsyncgate").
     let mut runner = Runner::new();
     runner.run(&[Call::Append(2, 0), Call::Sync, Call::Append(2, 0)]).unwrap();

@@ -2,10 +2,10 @@
 
 use jraft_spi::entity::LogIndex;
 
-use super::super::engine::checked;
+use super::super::engine::validate_options;
 use super::model::Crash;
 use super::*;
-use crate::testing::{Op, entries, entry, new_disk, sized};
+use crate::testing::{Op, entries, entry, new_disk, sized_entry};
 
 fn is_sync(op: &Op) -> bool {
     matches!(op, Op::Sync(_))
@@ -55,26 +55,26 @@ fn check(kind: fn(&Op) -> bool, pages_lost: bool) {
 }
 
 #[test]
-fn a_failed_sync_is_the_end() {
+fn failed_fsync_is_permanent() {
     check(is_sync, false);
 }
 
 #[test]
-fn a_sync_that_fails_once_is_not_tried_again() {
+fn failed_fsync_is_not_retried() {
     check(is_sync, true);
 }
 
 #[test]
-fn a_failed_write_is_the_end() {
+fn failed_write_is_permanent() {
     check(is_write, false);
 }
 
 #[test]
-fn a_failure_while_keeping_house_does_not_undo_the_sync_but_is_the_end() {
+fn maintenance_failure_fails_only_later_calls() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     for index in 1..=8 {
-        log.storage.append(&[sized(index, 1, 3000)]).unwrap();
+        log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     log.storage.truncate_prefix(LogIndex(8)).unwrap();
     disk.fail(0, |op| matches!(op, Op::Rename(..) | Op::Remove(_)));
@@ -83,41 +83,41 @@ fn a_failure_while_keeping_house_does_not_undo_the_sync_but_is_the_end() {
 }
 
 #[test]
-fn t_sto_2_a_refused_call_changes_nothing() {
+fn rejected_call_leaves_log_unchanged() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=3, 1)).unwrap();
-    let refused = |result: Result<(), StorageError>, part: &str| {
+    let assert_rejected = |result: Result<(), StorageError>, part: &str| {
         let text = result.unwrap_err().to_string();
         assert!(text.contains(part), "{text}");
     };
-    refused(log.storage.append(&[entry(5, 1)]), "entry 5 cannot follow: 4 is next");
-    refused(log.storage.append(&[entry(4, 1), entry(6, 1)]), "entry 6 cannot follow: 5 is next");
-    refused(log.storage.append(&[entry(3, 1)]), "entry 3 cannot follow: 4 is next");
-    refused(log.storage.reset(LogIndex(0)), "cannot start");
+    assert_rejected(log.storage.append(&[entry(5, 1)]), "entry 5 cannot follow: 4 is next");
+    assert_rejected(log.storage.append(&[entry(4, 1), entry(6, 1)]), "entry 6 cannot follow: 5 is next");
+    assert_rejected(log.storage.append(&[entry(3, 1)]), "entry 3 cannot follow: 4 is next");
+    assert_rejected(log.storage.reset(LogIndex(0)), "cannot start");
     log.storage.append(&[entry(4, 1)]).unwrap();
     log.sync().unwrap();
     assert_eq!(read(&*log.reader, 1, 9), entries(1..=4, 1));
     log.storage.reset(LogIndex(50)).unwrap();
-    refused(log.storage.append(&[entry(0, 1)]), "entry 0 cannot follow: 50 is next");
+    assert_rejected(log.storage.append(&[entry(0, 1)]), "entry 0 cannot follow: 50 is next");
 }
 
 #[test]
-fn a_second_group_and_a_second_opening_are_refused() {
+fn rejects_second_group_and_double_open() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
-    let mut refuse = |name: &str, part: &str| {
+    let mut assert_rejected = |name: &str, part: &str| {
         let error = log.engine.open(&name.parse().unwrap()).err().unwrap().to_string();
         assert!(error.contains(part), "{error}");
     };
-    refuse("g", "open already");
-    refuse("h", "holds the log of group g; group h needs a data directory of its own");
+    assert_rejected("g", "open already");
+    assert_rejected("h", "holds the log of group g; group h needs a data directory of its own");
     log.storage.append(&entries(1..=3, 1)).unwrap();
     log.sync().unwrap();
     let disk = disk.crash(Crash::Lose);
     let options = WalOptions { segment_bytes: SMALL, ..WalOptions::default() };
     let mut engine =
-        WalEngine::open(crate::testing::shared(disk), dir(), options, silent()).unwrap();
+        WalEngine::open(crate::testing::shared(disk), dir(), options, null_logger()).unwrap();
     assert!(!engine.is_new());
     let error = engine.open(&"h".parse().unwrap()).err().unwrap().to_string();
     assert!(error.contains("holds the log of group g"), "{error}");
@@ -125,7 +125,7 @@ fn a_second_group_and_a_second_opening_are_refused() {
 }
 
 #[test]
-fn a_closed_log_is_closed() {
+fn rejects_append_after_close() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=3, 1)).unwrap();
@@ -135,7 +135,7 @@ fn a_closed_log_is_closed() {
 }
 
 #[test]
-fn segment_sizes_have_limits() {
+fn rejects_segment_size_out_of_range() {
     for (bytes, works) in
         [(0, false), (4096, false), (8192, true), (10_000, true), (1 << 40, false)]
     {
@@ -145,13 +145,13 @@ fn segment_sizes_have_limits() {
 }
 
 #[test]
-fn the_option_takes_the_sizes_that_the_log_takes() {
-    let (least, most) = (8192, 1_u64 << 31);
-    for bytes in [4096, least - 1, least, 64 << 20, most, most + 1, 1 << 40] {
+fn node_option_and_wal_accept_same_segment_sizes() {
+    let (min, max) = (8192, 1_u64 << 31);
+    for bytes in [4096, min - 1, min, 64 << 20, max, max + 1, 1 << 40] {
         let mut options = jraft_spi::option::NodeOptions::default();
         let by_option = options.set("raft.wal_segment_bytes", &bytes.to_string());
-        let by_log = checked(WalOptions { segment_bytes: bytes, ..WalOptions::default() });
-        assert_eq!(by_option.is_ok(), (least..=most).contains(&bytes), "{bytes}");
+        let by_log = validate_options(WalOptions { segment_bytes: bytes, ..WalOptions::default() });
+        assert_eq!(by_option.is_ok(), (min..=max).contains(&bytes), "{bytes}");
         assert_eq!(by_log.is_ok(), by_option.is_ok(), "{bytes}");
     }
 }

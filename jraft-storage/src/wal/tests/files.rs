@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use super::super::files::{MAX_NEWEST, MAX_OLDER};
 use super::*;
 use crate::disk::{Disk, DiskFile, DiskLock};
-use crate::testing::{new_disk, sized};
+use crate::testing::{new_disk, sized_entry};
 
 /// A disk that counts the files that are open.
 #[derive(Clone)]
-struct Counting {
+struct CountingDisk {
     disk: SimDisk,
     counts: Arc<Counts>,
     /// Runs once, before the next opening.
@@ -28,16 +28,16 @@ type Hook = Box<dyn FnOnce() + Send>;
 #[derive(Default)]
 struct Counts {
     open: AtomicUsize,
-    most: AtomicUsize,
+    max: AtomicUsize,
     opened: AtomicUsize,
 }
 
-struct Counted {
+struct CountedFile {
     file: Arc<dyn DiskFile>,
     counts: Arc<Counts>,
 }
 
-impl Counting {
+impl CountingDisk {
     fn new() -> Self {
         Self {
             disk: new_disk(),
@@ -50,16 +50,16 @@ impl Counting {
     fn counted(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         let counts = Arc::clone(&self.counts);
         let open = counts.open.fetch_add(1, Ordering::Relaxed) + 1;
-        counts.most.fetch_max(open, Ordering::Relaxed);
+        counts.max.fetch_max(open, Ordering::Relaxed);
         counts.opened.fetch_add(1, Ordering::Relaxed);
-        Arc::new(Counted { file, counts })
+        Arc::new(CountedFile { file, counts })
     }
 
     /// The most files that were open at a time since the last question, and how often one was opened.
     fn take(&self) -> (usize, usize) {
         let open = self.counts.open.load(Ordering::Relaxed);
-        let most = self.counts.most.swap(open, Ordering::Relaxed);
-        (most, self.counts.opened.swap(0, Ordering::Relaxed))
+        let max = self.counts.max.swap(open, Ordering::Relaxed);
+        (max, self.counts.opened.swap(0, Ordering::Relaxed))
     }
 
     fn log(&self) -> Log {
@@ -70,14 +70,14 @@ impl Counting {
     fn log_of_many_segments(&self) -> Log {
         let mut log = self.log();
         for index in 1..=120 {
-            log.storage.append(&[sized(index, 1, 5000)]).unwrap();
+            log.storage.append(&[sized_entry(index, 1, 5000)]).unwrap();
         }
         log.sync().unwrap();
         log
     }
 
     /// Truncates such a log, and lets it give back its files.
-    fn give_back_most_of(&self, log: &mut Log) {
+    fn compact(&self, log: &mut Log) {
         log.storage.truncate_prefix(LogIndex(119)).unwrap();
         while self.segments() > 3 {
             log.sync().unwrap();
@@ -90,13 +90,13 @@ impl Counting {
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountedFile {
     fn drop(&mut self) {
         self.counts.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl DiskFile for Counted {
+impl DiskFile for CountedFile {
     fn size(&self) -> io::Result<u64> {
         self.file.size()
     }
@@ -114,7 +114,7 @@ impl DiskFile for Counted {
     }
 }
 
-impl Disk for Counting {
+impl Disk for CountingDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let hook = self.on_open.lock().take();
         hook.into_iter().for_each(|run| run());
@@ -132,8 +132,8 @@ impl Disk for Counting {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.disk.remove(path)
     }
-    fn take(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        Ok(self.disk.take(path)?.map(|file| self.counted(file)))
+    fn unlink_and_open(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
+        Ok(self.disk.unlink_and_open(path)?.map(|file| self.counted(file)))
     }
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
         self.disk.list(dir)
@@ -159,40 +159,40 @@ impl Disk for Counting {
     fn is_real(&self) -> bool {
         self.disk.is_real()
     }
-    fn unique(&self) -> u64 {
-        self.disk.unique()
+    fn unique_id(&self) -> u64 {
+        self.disk.unique_id()
     }
 }
 
 /// The limits, one file that is being opened, and one that is being filled.
-const MOST: usize = MAX_NEWEST + MAX_OLDER + 2;
+const MAX_OPEN: usize = MAX_NEWEST + MAX_OLDER + 2;
 
 #[test]
-fn a_long_log_holds_few_files_open() {
-    let disk = Counting::new();
+fn open_files_are_bounded() {
+    let disk = CountingDisk::new();
     let mut log = disk.log();
-    let written: Vec<LogEntry> = (1..=120).map(|index| sized(index, 1, 5000)).collect();
+    let written: Vec<LogEntry> = (1..=120).map(|index| sized_entry(index, 1, 5000)).collect();
     for entry in &written {
         log.storage.append(std::slice::from_ref(entry)).unwrap();
         log.sync().unwrap();
         let old = entry.id.index.0 / 3 + 1;
         assert_eq!(read(&*log.reader, old, 1), written[old as usize - 1..][..1]);
     }
-    assert!(disk.segments() > 2 * MOST, "{} segments", disk.segments());
-    assert!(disk.take().0 <= MOST);
+    assert!(disk.segments() > 2 * MAX_OPEN, "{} segments", disk.segments());
+    assert!(disk.take().0 <= MAX_OPEN);
     // Forwards and backwards through all that is there.
     assert_eq!(read(&*log.reader, 1, 200), written);
     for index in (1..=120).rev() {
         assert_eq!(read(&*log.reader, index, 1), written[index as usize - 1..][..1]);
     }
-    assert!(disk.take().0 <= MOST);
+    assert!(disk.take().0 <= MAX_OPEN);
     log.engine.close().unwrap();
     drop(log);
     assert_eq!(disk.counts.open.load(Ordering::Relaxed), 0);
     disk.take();
     let mut log = disk.log();
-    let (most, opened) = disk.take();
-    assert!(most <= MOST, "{most} files were open during recovery");
+    let (max, opened) = disk.take();
+    assert!(max <= MAX_OPEN, "{max} files were open during recovery");
     assert!(opened <= 2 * disk.segments() + 2, "{opened} files were opened");
     assert_eq!(log.all(), written);
     // Segments that are given back are closed: else the disk could not free their room.
@@ -204,11 +204,11 @@ fn a_long_log_holds_few_files_open() {
 }
 
 #[test]
-fn the_newest_and_what_is_read_again_are_not_opened_again() {
-    let disk = Counting::new();
+fn caches_newest_and_recently_read_files() {
+    let disk = CountingDisk::new();
     let mut log = disk.log();
     for index in 1..=120 {
-        log.storage.append(&[sized(index, 1, 5000)]).unwrap();
+        log.storage.append(&[sized_entry(index, 1, 5000)]).unwrap();
     }
     log.sync().unwrap();
     disk.take();
@@ -229,13 +229,13 @@ fn the_newest_and_what_is_read_again_are_not_opened_again() {
 
 /// A reader that looked up where entries stand, and finds no such file when it gets there.
 #[test]
-fn a_segment_given_back_before_it_is_opened_is_not_missed() {
-    let disk = Counting::new();
+fn read_tolerates_segment_retired_before_open() {
+    let disk = CountingDisk::new();
     let mut log = disk.log_of_many_segments();
     let reader = Arc::clone(&log.reader);
     let rest = disk.clone();
     *disk.on_open.lock() = Some(Box::new(move || {
-        rest.give_back_most_of(&mut log);
+        rest.compact(&mut log);
     }));
     assert_eq!(read(&*reader, 1, 9), []);
     assert!(disk.on_open.lock().is_none() && !disk.disk.paths().contains(&segment(1)));
@@ -244,14 +244,14 @@ fn a_segment_given_back_before_it_is_opened_is_not_missed() {
 
 /// The disk frees the room of a removed file only when the file is closed.
 #[test]
-fn a_segment_given_back_while_it_is_opened_does_not_stay_open() {
-    let disk = Counting::new();
+fn closes_segment_retired_during_open() {
+    let disk = CountingDisk::new();
     let mut log = disk.log_of_many_segments();
     let reader = Arc::clone(&log.reader);
     let (rest, left) = (disk.clone(), Arc::new(AtomicUsize::new(0)));
     let open = Arc::clone(&left);
     *disk.on_opened.lock() = Some(Box::new(move || {
-        rest.give_back_most_of(&mut log);
+        rest.compact(&mut log);
         open.store(rest.counts.open.load(Ordering::Relaxed) - 1, Ordering::Relaxed);
         std::mem::forget(log);
     }));

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::model::{Call, Crash, Model};
 use super::*;
-use crate::sim_disk::{Verdict, When};
-use crate::testing::{Op, new_disk, sized};
+use crate::sim_disk::{HookAction, When};
+use crate::testing::{Op, new_disk, sized_entry};
 
 /// Appends entries of 900 bytes, a sync after each, until one finds no room.
 fn fill_up(log: &mut Log, written: &mut Vec<LogEntry>) -> StorageError {
     loop {
-        let entry = sized(written.len() as u64 + 1, 1, 900);
+        let entry = sized_entry(written.len() as u64 + 1, 1, 900);
         if let Err(error) = log.storage.append(std::slice::from_ref(&entry)) {
             return error;
         }
@@ -21,7 +21,7 @@ fn fill_up(log: &mut Log, written: &mut Vec<LogEntry>) -> StorageError {
 }
 
 #[test]
-fn a_full_disk_stops_nothing_before_the_segment_is_full_and_the_log_goes_on_when_there_is_room() {
+fn full_disk_blocks_appends_at_segment_end_until_space_is_freed() {
     let (disk, mut written) = (new_disk(), Vec::new());
     let mut log = open(&disk).unwrap();
     let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
@@ -50,19 +50,19 @@ fn a_full_disk_stops_nothing_before_the_segment_is_full_and_the_log_goes_on_when
 
 /// If the disk gets full within a batch that needs several segments, the log may hold the first entries of the batch.
 #[test]
-fn the_rest_of_a_batch_follows_later() {
-    for room in (0..8 * SMALL).step_by(3000) {
+fn resumes_partial_append_after_full_disk() {
+    for free_bytes in (0..8 * SMALL).step_by(3000) {
         let disk = new_disk();
         let mut log = open(&disk).unwrap();
         let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
-        disk.set_capacity(Some(used + room));
+        disk.set_capacity(Some(used + free_bytes));
         let sizes = [900, 9000, 9000, 50_000, 10, 9000];
-        let batch: Vec<_> = (1..).zip(sizes).map(|(index, size)| sized(index, 1, size)).collect();
+        let batch: Vec<_> = (1..).zip(sizes).map(|(index, size)| sized_entry(index, 1, size)).collect();
         let Err(StorageError::Full { appended: taken, .. }) = log.storage.append(&batch) else {
-            assert!(room > 5 * SMALL);
+            assert!(free_bytes > 5 * SMALL);
             continue;
         };
-        assert_eq!(read(&*log.reader, 1, 99), batch[..taken], "with room for {room}");
+        assert_eq!(read(&*log.reader, 1, 99), batch[..taken], "with room for {free_bytes}");
         disk.set_capacity(None);
         log.storage.append(&batch[taken..]).unwrap();
         log.sync().unwrap();
@@ -107,7 +107,7 @@ fn full_at(at: usize, quota: bool) -> (bool, bool) {
     let kind = if quota { ErrorKind::QuotaExceeded } else { ErrorKind::StorageFull };
     disk.set_hook(Some(Arc::new(move |_: &Op, when| {
         let hit = when == When::Before && counted.fetch_add(1, Ordering::Relaxed) == at;
-        if hit { Verdict::Fail(kind) } else { Verdict::Go }
+        if hit { HookAction::Fail(kind) } else { HookAction::Proceed }
     })));
     let mut model = Model::new();
     let result = script().iter().try_for_each(|call| model.run(&mut log, call));
@@ -117,20 +117,20 @@ fn full_at(at: usize, quota: bool) -> (bool, bool) {
     }
     drop(log);
     let log = open(&disk.crash(Crash::Lose)).unwrap();
-    model.crashed(&log).unwrap_or_else(|why| panic!("no room at {at}: {why}"));
+    model.crashed(&log).unwrap_or_else(|reason| panic!("no room at {at}: {reason}"));
     (count.load(Ordering::Relaxed) > at, result.is_ok())
 }
 
 /// Whichever call finds the disk full: either the log goes on, complete, or it has failed, and keeps what was synced.
 #[test]
-fn whatever_finds_no_room_nothing_is_lost() {
+fn full_disk_at_any_operation_loses_no_synced_entries() {
     let (mut at, mut survived) = (0, 0);
     loop {
-        let (was_hit, went_on) = full_at(at, at % 2 == 0);
+        let (was_hit, continued) = full_at(at, at % 2 == 0);
         if !was_hit {
             break;
         }
-        survived += usize::from(went_on);
+        survived += usize::from(continued);
         at += 1;
     }
     assert!(at > 60 && survived > at / 3, "{survived} of {at}");

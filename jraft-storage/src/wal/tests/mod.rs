@@ -18,7 +18,7 @@ use jraft_spi::entity::LogEntry;
 use jraft_spi::storage::{LogEngine, LogReader, LogStorage, Recovered, StorageError};
 
 use super::{WalEngine, WalOptions};
-use crate::testing::{SimDisk, read, silent, sync};
+use crate::testing::{SimDisk, read, null_logger, sync};
 
 /// Two pages of header and 12 KiB of records: a few dozen small entries.
 const SMALL: u64 = 16 * 1024;
@@ -65,7 +65,7 @@ fn open_with(
     dir: &Path,
     options: WalOptions,
 ) -> Result<Log, StorageError> {
-    let mut engine = WalEngine::open(disk, dir, options, silent())?;
+    let mut engine = WalEngine::open(disk, dir, options, null_logger())?;
     let opened = engine.open(&"g".parse().expect("a name"))?;
     let (storage, reader, recovered) = (opened.storage, opened.reader, opened.recovered);
     Ok(Log { engine, storage, reader, recovered })
@@ -87,14 +87,14 @@ impl Log {
 
 #[test]
 #[ignore = "takes half a minute"]
-fn every_crash_and_every_damage_is_tried() {
-    crate::testing::thoroughly(&[
-        crash::crash_between_any_two_calls_to_the_disk,
-        crash::crash_while_recovering_from_a_crash,
-        crash::crash_between_any_two_calls_of_the_writer_and_of_the_lane,
-        damage::a_flipped_bit_is_damage_or_a_tail_that_was_not_known_durable,
-        damage::after_a_close_not_even_the_last_group_can_be_lost,
-        damage::zeros_from_any_place_on_are_damage_or_a_torn_tail,
-        damage::a_file_that_became_shorter_is_damage,
+fn exhaustive_crashes_and_corruption() {
+    crate::testing::run_exhaustively(&[
+        crash::recovers_from_crash_at_any_operation,
+        crash::recovers_from_crash_during_recovery,
+        crash::recovers_from_crash_with_file_worker,
+        damage::bit_flip_is_corruption_or_torn_tail,
+        damage::bit_flip_after_close_never_drops_last_batch,
+        damage::zeroed_suffix_is_corruption_or_torn_tail,
+        damage::rejects_truncated_segment,
     ]);
 }

@@ -5,7 +5,7 @@ use jraft_spi::entity::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, Term};
 use jraft_spi::storage::StorageError;
 
 use super::*;
-use crate::testing::{Lanes, entry, new_disk, sized};
+use crate::testing::{ManualExecutor, entry, new_disk, sized_entry};
 
 /// One call to a log.
 #[derive(Clone, Debug)]
@@ -98,7 +98,7 @@ impl Model {
         match *call {
             Call::Append(count, bytes) => {
                 let make =
-                    |index| if bytes == 0 { entry(index, term) } else { sized(index, term, bytes) };
+                    |index| if bytes == 0 { entry(index, term) } else { sized_entry(index, term, bytes) };
                 let batch: Vec<LogEntry> = (next..next + count).map(make).collect();
                 self.appended(&batch);
                 append(log, &batch)
@@ -114,12 +114,12 @@ impl Model {
                     state.entries.drain(..state.entries.len().min(by as usize));
                     state.first = keep;
                 });
-                twice(|| log.storage.truncate_prefix(LogIndex(keep)))
+                retry_if_full(|| log.storage.truncate_prefix(LogIndex(keep)))
             }
             Call::Suffix(by) => {
                 let keep = next - by.min(next - first);
                 self.step(|state| state.entries.truncate((keep - first) as usize));
-                twice(|| log.storage.truncate_suffix(LogIndex(keep - 1)))
+                retry_if_full(|| log.storage.truncate_suffix(LogIndex(keep - 1)))
             }
             Call::Reset(by) => {
                 self.step(|state| *state = Content { first: next + by, entries: Vec::new() });
@@ -139,7 +139,7 @@ fn append(log: &mut Log, batch: &[LogEntry]) -> Result<(), StorageError> {
     }
 }
 
-fn twice(mut call: impl FnMut() -> Result<(), StorageError>) -> Result<(), StorageError> {
+fn retry_if_full(mut call: impl FnMut() -> Result<(), StorageError>) -> Result<(), StorageError> {
     call().or_else(|error| if error.is_full() { call() } else { Err(error) })
 }
 
@@ -184,25 +184,25 @@ pub(super) struct Runner {
     pub(super) model: Model,
     pub(super) log: Option<Log>,
     /// The lane of the log, and how many pieces of work it does after each call.
-    lanes: Option<(Lanes, usize)>,
+    executor: Option<(ManualExecutor, usize)>,
 }
 
 impl Runner {
     pub(super) fn new() -> Self {
         let disk = new_disk();
-        Self { disk, model: Model::new(), log: None, lanes: None }
+        Self { disk, model: Model::new(), log: None, executor: None }
     }
 
-    pub(super) fn with_lane(pieces: usize) -> Self {
-        Self { lanes: Some((Lanes::default(), pieces)), ..Self::new() }
+    pub(super) fn with_worker(steps: usize) -> Self {
+        Self { executor: Some((ManualExecutor::default(), steps)), ..Self::new() }
     }
 
     pub(super) fn open(&mut self) -> Result<(), StorageError> {
         let mut log = open(&self.disk)?;
-        if let Some((lanes, _)) = &self.lanes {
-            log.engine.prepare_on(lanes.env());
+        if let Some((executor, _)) = &self.executor {
+            log.engine.preallocate_on(executor.env());
         }
-        self.model.crashed(&log).unwrap_or_else(|why| panic!("{why}"));
+        self.model.crashed(&log).unwrap_or_else(|reason| panic!("{reason}"));
         self.log = Some(log);
         Ok(())
     }
@@ -214,9 +214,9 @@ impl Runner {
             }
             let log = self.log.as_mut().expect("open");
             self.model.run(log, call)?;
-            if let Some((lanes, pieces)) = &self.lanes {
-                for _ in 0..*pieces {
-                    lanes.go_on();
+            if let Some((executor, steps)) = &self.executor {
+                for _ in 0..*steps {
+                    executor.poll_once();
                 }
             }
             if matches!(call, Call::Reopen) {
@@ -228,16 +228,16 @@ impl Runner {
 
     /// Ends the process.
     pub(super) fn end(&mut self) {
-        if let Some((lanes, _)) = &self.lanes {
-            lanes.kill();
+        if let Some((executor, _)) = &self.executor {
+            executor.kill();
         }
         self.log = None;
     }
 
     /// Crashes and opens again.
-    pub(super) fn crash(&mut self, how: Crash) -> Result<(), StorageError> {
+    pub(super) fn crash(&mut self, mode: Crash) -> Result<(), StorageError> {
         self.end();
-        self.disk = self.disk.crash(how);
+        self.disk = self.disk.crash(mode);
         self.open()
     }
 

@@ -6,7 +6,7 @@ use jraft_spi::storage::Durable;
 use super::model::Crash;
 use super::*;
 use crate::Disk;
-use crate::testing::{Op, entries, entry, new_disk, sized};
+use crate::testing::{Op, entries, entry, new_disk, sized_entry};
 
 fn is_sync(op: &Op) -> bool {
     matches!(op, Op::Sync(_))
@@ -24,7 +24,7 @@ fn calls(disk: &SimDisk, run: impl FnOnce()) -> Vec<Op> {
 }
 
 #[test]
-fn a_sync_is_one_write_and_one_sync_however_many_entries() {
+fn sync_issues_one_write_and_one_fsync() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=1, 1)).unwrap();
@@ -46,7 +46,7 @@ fn a_sync_is_one_write_and_one_sync_however_many_entries() {
 }
 
 #[test]
-fn a_call_that_changes_nothing_writes_nothing() {
+fn no_op_calls_write_nothing() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=9, 1)).unwrap();
@@ -62,10 +62,10 @@ fn a_call_that_changes_nothing_writes_nothing() {
 }
 
 #[test]
-fn much_that_is_pending_is_written_before_the_sync() {
+fn large_pending_buffer_is_written_before_sync() {
     let disk = new_disk();
     let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), 8 << 20).unwrap();
-    let batch: Vec<LogEntry> = (1..=5).map(|index| sized(index, 1, 600 << 10)).collect();
+    let batch: Vec<LogEntry> = (1..=5).map(|index| sized_entry(index, 1, 600 << 10)).collect();
     let ops = calls(&disk, || log.storage.append(&batch).unwrap());
     let writes = ops.iter().filter(|op| matches!(op, Op::Write(..))).count();
     assert_eq!((writes, ops.iter().filter(|op| is_sync(op)).count()), (2, 0), "{ops:?}");
@@ -75,38 +75,38 @@ fn much_that_is_pending_is_written_before_the_sync() {
 }
 
 #[test]
-fn without_a_lane_segments_are_made_ready_in_pieces_so_that_no_sync_fills_a_file() {
+fn preallocates_incrementally_without_worker() {
     let disk = new_disk();
     let size = 8 << 20;
     let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), size).unwrap();
-    let mut most = 0;
+    let mut max = 0;
     for index in 1..=100 {
         let ops = calls(&disk, || {
-            log.storage.append(&[sized(index, 1, 128 << 10)]).unwrap();
+            log.storage.append(&[sized_entry(index, 1, 128 << 10)]).unwrap();
             log.sync().unwrap();
         });
         let spare = |op: &&Op| matches!(op, Op::Write(path, ..) if is_spare(path));
-        most = most.max(ops.iter().filter(spare).count());
+        max = max.max(ops.iter().filter(spare).count());
     }
     assert!(disk.paths().contains(&segment(2)));
-    assert!(most <= 4, "pieces of a megabyte, or the header, but {most} writes");
+    assert!(max <= 4, "pieces of a megabyte, or the header, but {max} writes");
 }
 
 /// A log whose files take at most five segments, unless its entries need more.
-fn open_narrow(disk: &SimDisk) -> Log {
+fn open_with_small_target(disk: &SimDisk) -> Log {
     let options =
         WalOptions { segment_bytes: SMALL, target_bytes: 2 * SMALL, ..WalOptions::default() };
     open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap()
 }
 
 #[test]
-fn no_segment_is_filled_twice_while_the_log_stays_as_large_as_usual() {
+fn recycles_segments_within_target_size() {
     let disk = new_disk();
-    let mut log = open_narrow(&disk);
+    let mut log = open_with_small_target(&disk);
     let created = || disk.ops().iter().filter(|op| matches!(op, Op::Create(_))).count();
     let mut first = 0;
     for index in 1..=200 {
-        log.storage.append(&[sized(index, 1, 3000)]).unwrap();
+        log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
         if index % 6 == 0 {
             log.storage.truncate_prefix(LogIndex(index - 2)).unwrap();
         }
@@ -123,11 +123,11 @@ fn no_segment_is_filled_twice_while_the_log_stays_as_large_as_usual() {
 }
 
 #[test]
-fn a_log_that_was_longer_than_usual_keeps_as_many_files_as_it_usually_has() {
+fn shrinks_to_target_size_after_compaction() {
     let disk = new_disk();
-    let mut log = open_narrow(&disk);
+    let mut log = open_with_small_target(&disk);
     for index in 1..=60 {
-        log.storage.append(&[sized(index, 1, 3000)]).unwrap();
+        log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     log.storage.truncate_prefix(LogIndex(61)).unwrap();
     let mut files = Vec::new();
@@ -150,11 +150,11 @@ fn a_log_that_was_longer_than_usual_keeps_as_many_files_as_it_usually_has() {
 }
 
 #[test]
-fn a_segment_is_left_only_when_the_truncation_is_durable() {
+fn retires_segment_only_after_truncation_is_durable() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     for index in 1..=8 {
-        log.storage.append(&[sized(index, 1, 3000)]).unwrap();
+        log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
         log.sync().unwrap();
     }
     let ops = calls(&disk, || log.storage.truncate_prefix(LogIndex(8)).unwrap());
@@ -166,11 +166,11 @@ fn a_segment_is_left_only_when_the_truncation_is_durable() {
 }
 
 #[test]
-fn t_sto_10_the_first_index_survives_a_crash_right_after_the_truncation() {
+fn first_index_survives_crash_after_compaction() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     for index in 1..=8 {
-        log.storage.append(&[sized(index, 1, 3000)]).unwrap();
+        log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     log.storage.truncate_prefix(LogIndex(6)).unwrap();
     disk.fail(0, |op| matches!(op, Op::Rename(..)));
@@ -180,11 +180,11 @@ fn t_sto_10_the_first_index_survives_a_crash_right_after_the_truncation() {
 }
 
 #[test]
-fn an_entry_larger_than_a_segment_gets_one_of_its_own() {
+fn oversized_entry_gets_dedicated_segment() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     let written =
-        [entry(1, 1), sized(2, 1, 100_000), sized(3, 1, 50), sized(4, 1, 300_000), entry(5, 1)];
+        [entry(1, 1), sized_entry(2, 1, 100_000), sized_entry(3, 1, 50), sized_entry(4, 1, 300_000), entry(5, 1)];
     log.storage.append(&written[..3]).unwrap();
     assert_eq!(read(&*log.reader, 1, 9), written[..3]);
     log.sync().unwrap();
@@ -197,7 +197,7 @@ fn an_entry_larger_than_a_segment_gets_one_of_its_own() {
     // Such files are not of a size to be used again.
     log.storage.truncate_prefix(LogIndex(6)).unwrap();
     for index in 6..12 {
-        log.storage.append(&[sized(index, 1, 3000)]).unwrap();
+        log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     log.storage.truncate_prefix(LogIndex(11)).unwrap();
     log.sync().unwrap();
@@ -208,16 +208,16 @@ fn an_entry_larger_than_a_segment_gets_one_of_its_own() {
 }
 
 #[test]
-fn a_prepared_segment_too_small_for_a_huge_entry_is_passed_over() {
+fn oversized_entry_skips_prepared_segment() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     let mut written = Vec::new();
     while !disk.paths().contains(&segment(2)) {
-        written.push(sized(written.len() as u64 + 1, 1, 900));
+        written.push(sized_entry(written.len() as u64 + 1, 1, 900));
         log.storage.append(&written[written.len() - 1..]).unwrap();
         log.sync().unwrap();
     }
-    written.push(sized(written.len() as u64 + 1, 1, 100_000));
+    written.push(sized_entry(written.len() as u64 + 1, 1, 100_000));
     log.storage.append(&written[written.len() - 1..]).unwrap();
     log.sync().unwrap();
     let log = open(&disk.crash(Crash::Lose)).unwrap();
@@ -225,55 +225,55 @@ fn a_prepared_segment_too_small_for_a_huge_entry_is_passed_over() {
 }
 
 #[test]
-fn stale_records_of_a_segment_used_again_never_come_back() {
+fn recycled_segment_never_exposes_stale_records() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     let mut next = 1;
     // Equal sizes, so that new records stand exactly where old ones stood.
     for round in 1..=30 {
         for _ in 0..5 {
-            log.storage.append(&[sized(next, round, 2000)]).unwrap();
+            log.storage.append(&[sized_entry(next, round, 2000)]).unwrap();
             next += 1;
         }
         log.storage.truncate_prefix(LogIndex(next - 1)).unwrap();
         log.sync().unwrap();
         if round % 3 == 0 {
             log = open(&disk.crash(Crash::Kill)).map(|log| (log.engine.is_new(), log)).unwrap().1;
-            return_to(&log, next - 1);
+            assert_single_entry(&log, next - 1);
             // Handles of before the crash are dead; go on with the new ones.
             let reopened = disk.fork();
             log = open(&reopened).unwrap();
-            assert_eq!(log.all(), [sized(next - 1, round, 2000)]);
-            return stale(reopened, log, next, round);
+            assert_eq!(log.all(), [sized_entry(next - 1, round, 2000)]);
+            return assert_no_stale_records(reopened, log, next, round);
         }
     }
 }
 
-fn return_to(log: &Log, last: u64) {
+fn assert_single_entry(log: &Log, last: u64) {
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (last, last));
 }
 
-fn stale(disk: SimDisk, mut log: Log, mut next: u64, round: u64) {
+fn assert_no_stale_records(disk: SimDisk, mut log: Log, mut next: u64, round: u64) {
     for _ in 0..200 {
-        log.storage.append(&[sized(next, round + 1, 2000)]).unwrap();
+        log.storage.append(&[sized_entry(next, round + 1, 2000)]).unwrap();
         log.storage.truncate_prefix(LogIndex(next)).unwrap();
         log.sync().unwrap();
         let copy = disk.fork();
         let found = open(&copy).unwrap();
-        assert_eq!(found.all(), [sized(next, round + 1, 2000)]);
+        assert_eq!(found.all(), [sized_entry(next, round + 1, 2000)]);
         next += 1;
     }
 }
 
 #[test]
-fn a_number_used_again_after_a_cut_gets_another_salt() {
+fn reused_sequence_number_gets_new_salt() {
     let salt = |disk: &SimDisk| disk.bytes(&segment(2))[32..40].to_vec();
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     let mut next = 1;
     let mut fill = |log: &mut Log, disk: &SimDisk| {
         while !disk.paths().contains(&segment(2)) {
-            log.storage.append(&[sized(next, 1, 900)]).unwrap();
+            log.storage.append(&[sized_entry(next, 1, 900)]).unwrap();
             log.sync().unwrap();
             next += 1;
         }
@@ -292,7 +292,7 @@ fn fill_until_ready(disk: &SimDisk, log: &mut Log, written: &mut Vec<LogEntry>) 
     let segments = || disk.paths().iter().filter(|path| is_segment(path)).count();
     let before = segments();
     while segments() == before {
-        let entry = sized(written.len() as u64 + 1, 1, 3000);
+        let entry = sized_entry(written.len() as u64 + 1, 1, 3000);
         log.storage.append(std::slice::from_ref(&entry)).unwrap();
         log.sync().unwrap();
         written.push(entry);
@@ -300,7 +300,7 @@ fn fill_until_ready(disk: &SimDisk, log: &mut Log, written: &mut Vec<LogEntry>) 
 }
 
 #[test]
-fn segments_of_another_size_are_read_and_never_taken_for_the_usual_ones() {
+fn segment_size_can_change_between_restarts() {
     let (disk, mut written) = (new_disk(), Vec::new());
     for times in [1, 2, 4, 1, 2] {
         let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), times * SMALL).unwrap();
@@ -311,7 +311,7 @@ fn segments_of_another_size_are_read_and_never_taken_for_the_usual_ones() {
 }
 
 #[test]
-fn a_spare_is_never_listed_twice() {
+fn tolerates_spare_with_number_of_next_segment() {
     let (disk, mut written) = (new_disk(), Vec::new());
     let mut log = open(&disk).unwrap();
     fill_until_ready(&disk, &mut log, &mut written);
@@ -331,7 +331,7 @@ fn a_spare_is_never_listed_twice() {
 
 /// Here a segment is given back whose number a spare has had since the start: its name must not be listed twice.
 #[test]
-fn a_spare_whose_number_is_given_back_is_not_listed_again() {
+fn retired_segment_does_not_collide_with_spare() {
     let (disk, mut written) = (new_disk(), Vec::new());
     let mut log = open(&disk).unwrap();
     for _ in 0..3 {
@@ -343,7 +343,7 @@ fn a_spare_whose_number_is_given_back_is_not_listed_again() {
     log.storage.truncate_prefix(LogIndex(next - 1)).unwrap();
     log.sync().unwrap();
     let mut append = |log: &mut Log| {
-        log.storage.append(&[sized(next, 1, 3000)]).unwrap();
+        log.storage.append(&[sized_entry(next, 1, 3000)]).unwrap();
         next += 1;
         next - 1
     };
@@ -360,11 +360,11 @@ fn a_spare_whose_number_is_given_back_is_not_listed_again() {
 
 /// A sync reports before the housekeeping: its caller may truncate in between.
 #[test]
-fn nothing_is_given_back_before_the_truncation_that_frees_it_is_written() {
+fn persists_truncation_from_sync_callback_before_retiring() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     for index in 1..=8 {
-        log.storage.append(&[sized(index, 1, 3000)]).unwrap();
+        log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     let mut storage = log.storage;
     log.engine.sync(Durable::new(move |end| {

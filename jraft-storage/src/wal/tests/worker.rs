@@ -7,26 +7,26 @@ use jraft_spi::entity::LogIndex;
 
 use super::model::Crash;
 use super::*;
-use crate::sim_disk::{Verdict, When};
-use crate::testing::{Lanes, Op, entry, new_disk, sized};
+use crate::sim_disk::{HookAction, When};
+use crate::testing::{ManualExecutor, Op, entry, new_disk, sized_entry};
 
 /// Four pieces.
 const LARGE: u64 = 1 << 20;
 
-fn open_large(disk: &SimDisk) -> (Log, Lanes) {
+fn open_large(disk: &SimDisk) -> (Log, ManualExecutor) {
     let mut log = open_at(Arc::new(disk.clone()), &dir(), LARGE).unwrap();
-    let lanes = Lanes::default();
-    log.engine.prepare_on(lanes.env());
-    (log, lanes)
+    let executor = ManualExecutor::default();
+    log.engine.preallocate_on(executor.env());
+    (log, executor)
 }
 
 fn add(log: &mut Log, index: u64, bytes: usize) {
-    log.storage.append(&[sized(index, 1, bytes)]).unwrap();
+    log.storage.append(&[sized_entry(index, 1, bytes)]).unwrap();
     log.sync().unwrap();
 }
 
 /// Whether a call to the disk makes a file, or changes one that is not in use.
-fn is_for_later(op: &Op) -> bool {
+fn is_file_management(op: &Op) -> bool {
     match op {
         Op::Write(path, ..) | Op::Sync(path) | Op::Create(path) => !is_segment(path),
         Op::Rename(..) | Op::Remove(_) | Op::SyncDir(_) | Op::SetLen(..) => true,
@@ -35,9 +35,9 @@ fn is_for_later(op: &Op) -> bool {
 }
 
 #[test]
-fn the_writer_only_writes_and_syncs_while_the_lane_keeps_up() {
+fn writer_manages_no_files_while_worker_keeps_up() {
     let disk = new_disk();
-    let (mut log, lanes) = open_large(&disk);
+    let (mut log, executor) = open_large(&disk);
     for index in 1..=100 {
         let before = disk.ops().len();
         add(&mut log, index, 75 << 10);
@@ -46,21 +46,21 @@ fn the_writer_only_writes_and_syncs_while_the_lane_keeps_up() {
             log.sync().unwrap();
         }
         let ops = disk.ops().split_off(before);
-        assert!(!ops.iter().any(is_for_later), "at {index}: {ops:?}");
-        lanes.finish();
+        assert!(!ops.iter().any(is_file_management), "at {index}: {ops:?}");
+        executor.finish();
     }
     assert!(segments(&disk).contains(&segment(8)));
 }
 
 #[test]
-fn the_writer_fills_no_file_while_there_is_a_spare_even_if_the_lane_does_nothing() {
+fn writer_uses_spare_when_worker_is_stalled() {
     let disk = new_disk();
-    let (mut log, lanes) = open_large(&disk);
+    let (mut log, executor) = open_large(&disk);
     (1..=60).for_each(|index| add(&mut log, index, 75 << 10));
     log.storage.truncate_prefix(LogIndex(60)).unwrap();
     log.sync().unwrap();
-    lanes.finish();
-    lanes.kill();
+    executor.finish();
+    executor.kill();
     let before = disk.ops().len();
     (61..=90).for_each(|index| add(&mut log, index, 75 << 10));
     let ops = disk.ops().split_off(before);
@@ -73,20 +73,20 @@ fn the_writer_fills_no_file_while_there_is_a_spare_even_if_the_lane_does_nothing
 }
 
 #[test]
-fn a_log_that_takes_little_takes_little_room() {
+fn preallocation_grows_with_write_volume() {
     let disk = new_disk();
-    let (mut log, lanes) = open_large(&disk);
-    lanes.finish();
+    let (mut log, executor) = open_large(&disk);
+    executor.finish();
     (1..=100).for_each(|index| add(&mut log, index, 100));
-    lanes.finish();
+    executor.finish();
     assert_eq!(disk.paths(), [segment(1)]);
     (101..=110).for_each(|index| add(&mut log, index, 50 << 10));
-    lanes.finish();
+    executor.finish();
     assert_eq!(disk.paths().len(), 5, "much is written: {:?}", disk.paths());
 }
 
 /// Writes from another thread, as the lane of the log does. Fails if that has to wait for this one.
-fn write_meanwhile(mut log: Log, next: u64) -> Log {
+fn write_concurrently(mut log: Log, next: u64) -> Log {
     let (sender, written) = mpsc::channel();
     std::thread::scope(|threads| {
         threads.spawn(move || {
@@ -98,39 +98,39 @@ fn write_meanwhile(mut log: Log, next: u64) -> Log {
 }
 
 #[test]
-fn a_write_does_not_wait_for_a_file_that_is_made_or_taken_back_and_the_lane_makes_way() {
+fn worker_throttles_and_never_blocks_writes() {
     let disk = new_disk();
-    let (mut log, lanes) = open_large(&disk);
+    let (mut log, executor) = open_large(&disk);
     (1..=9).for_each(|index| add(&mut log, index, 75 << 10));
     let (shared, count) = (Arc::new(parking_lot::Mutex::new(Some(log))), Arc::default());
-    let (log, met) = (Arc::clone(&shared), Arc::<parking_lot::Mutex<u64>>::clone(&count));
+    let (log, calls) = (Arc::clone(&shared), Arc::<parking_lot::Mutex<u64>>::clone(&count));
     disk.set_hook(Some(Arc::new(move |op: &Op, when| {
-        if when == When::Before && is_for_later(op) {
-            let mut met = met.lock();
-            *met += 1;
+        if when == When::Before && is_file_management(op) {
+            let mut calls = calls.lock();
+            *calls += 1;
             let taken = log.lock().take().expect("one call at a time");
-            *log.lock() = Some(write_meanwhile(taken, 9 + *met));
+            *log.lock() = Some(write_concurrently(taken, 9 + *calls));
         }
-        Verdict::Go
+        HookAction::Proceed
     })));
-    lanes.finish();
+    executor.finish();
     disk.set_hook(None);
-    let met = *count.lock();
-    assert!(met > 20, "{met} calls to the disk");
-    assert!(lanes.paused() > Duration::ZERO);
+    let calls = *count.lock();
+    assert!(calls > 20, "{calls} calls to the disk");
+    assert!(executor.paused() > Duration::ZERO);
     let log = shared.lock().take().unwrap();
-    assert_eq!(read(&*log.reader, 10, 1000).len() as u64, met);
+    assert_eq!(read(&*log.reader, 10, 1000).len() as u64, calls);
 }
 
 #[test]
-fn the_lane_takes_larger_pieces_when_the_next_segment_would_be_late() {
+fn worker_fills_larger_chunks_when_late() {
     let disk = new_disk();
     let mut log = open_at(Arc::new(disk.clone()), &dir(), 8 << 20).unwrap();
-    let lanes = Lanes::default();
-    log.engine.prepare_on(lanes.env());
-    let filled_by_one_piece = |disk: &SimDisk| -> usize {
+    let executor = ManualExecutor::default();
+    log.engine.preallocate_on(executor.env());
+    let filled_by_one_step = |disk: &SimDisk| -> usize {
         let before = disk.ops().len();
-        lanes.go_on();
+        executor.poll_once();
         let ops = disk.ops().split_off(before);
         let filled = ops.iter().filter_map(|op| match op {
             Op::Write(path, _, length) if !is_segment(path) => Some(*length),
@@ -139,74 +139,74 @@ fn the_lane_takes_larger_pieces_when_the_next_segment_would_be_late() {
         filled.sum()
     };
     (1..=3).for_each(|index| add(&mut log, index, 1 << 20));
-    assert_eq!(filled_by_one_piece(&disk), 256 << 10);
+    assert_eq!(filled_by_one_step(&disk), 256 << 10);
     (4..=7).for_each(|index| add(&mut log, index, 1 << 20));
-    assert_eq!(filled_by_one_piece(&disk), 4 << 20);
+    assert_eq!(filled_by_one_step(&disk), 4 << 20);
 }
 
 #[test]
-fn a_lane_pauses_only_while_entries_come_in() {
+fn worker_does_not_pause_while_log_is_idle() {
     let disk = new_disk();
-    let (mut log, lanes) = open_large(&disk);
+    let (mut log, executor) = open_large(&disk);
     (1..=9).for_each(|index| add(&mut log, index, 75 << 10));
-    lanes.finish();
-    assert_eq!(lanes.paused(), Duration::ZERO);
+    executor.finish();
+    assert_eq!(executor.paused(), Duration::ZERO);
 }
 
 #[test]
-fn a_crash_while_a_file_is_filled_leaves_nothing_of_it() {
-    for pieces in 1..=4 {
-        for how in [Crash::Kill, Crash::Lose, Crash::Tear(pieces)] {
+fn recovery_removes_partially_filled_spare() {
+    for steps in 1..=4 {
+        for mode in [Crash::Kill, Crash::Lose, Crash::Tear(steps)] {
             let disk = new_disk();
-            let (mut log, lanes) = open_large(&disk);
+            let (mut log, executor) = open_large(&disk);
             (1..=2).for_each(|index| add(&mut log, index, 75 << 10));
-            (0..pieces).for_each(|_| assert!(lanes.go_on()));
-            let is_whole = pieces == 4;
+            (0..steps).for_each(|_| assert!(executor.poll_once()));
+            let is_complete = steps == 4;
             let spares: Vec<_> =
                 disk.files().into_iter().filter(|(path, _)| !is_segment(path)).collect();
             assert_eq!(spares.len(), 1);
-            assert_eq!(spares[0].1 == LARGE, is_whole, "{spares:?}");
-            lanes.kill();
+            assert_eq!(spares[0].1 == LARGE, is_complete, "{spares:?}");
+            executor.kill();
             drop(log);
-            let disk = disk.crash(how);
-            let (mut log, lanes) = open_large(&disk);
+            let disk = disk.crash(mode);
+            let (mut log, executor) = open_large(&disk);
             let left = disk.files();
-            assert!(left.iter().all(|(_, length)| *length == LARGE), "{how:?}, {pieces}: {left:?}");
+            assert!(left.iter().all(|(_, length)| *length == LARGE), "{mode:?}, {steps}: {left:?}");
             assert_eq!(log.all().len(), 2);
             (3..=16).for_each(|index| add(&mut log, index, 75 << 10));
-            lanes.finish();
+            executor.finish();
             assert_eq!(read(&*log.reader, 1, 99).len(), 16);
         }
     }
 }
 
 #[test]
-fn after_the_engine_was_dropped_its_lane_changes_nothing() {
+fn worker_stops_when_engine_is_dropped() {
     let disk = new_disk();
-    let (mut log, lanes) = open_large(&disk);
+    let (mut log, executor) = open_large(&disk);
     (1..=9).for_each(|index| add(&mut log, index, 75 << 10));
-    assert!(lanes.go_on());
+    assert!(executor.poll_once());
     drop(log);
     let before = disk.ops().len();
-    lanes.finish();
+    executor.finish();
     assert_eq!(disk.ops().len(), before, "the directory may belong to another engine");
 }
 
 #[test]
-fn an_error_of_the_lane_ends_the_log_and_a_full_disk_does_not() {
+fn worker_error_fails_log_unless_disk_is_full() {
     let disk = new_disk();
-    let (mut log, lanes) = open_large(&disk);
+    let (mut log, executor) = open_large(&disk);
     (1..=9).for_each(|index| add(&mut log, index, 75 << 10));
     let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
     disk.set_capacity(Some(used + LARGE / 2));
-    lanes.finish();
+    executor.finish();
     let left: u64 = disk.files().iter().map(|(_, length)| length).sum();
     assert_eq!(left, used, "term and vote may need the room");
     add(&mut log, 10, 75 << 10);
     disk.set_capacity(None);
     (11..=20).for_each(|index| add(&mut log, index, 75 << 10));
     disk.fail(0, |op| matches!(op, Op::Write(..)));
-    lanes.finish();
+    executor.finish();
     let error = log.storage.append(&[entry(21, 1)]).unwrap_err().to_string();
     assert!(error.contains("told to fail"), "{error}");
 }

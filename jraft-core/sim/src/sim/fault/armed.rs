@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use jraft_storage::sim_disk::{Hook, Op, Verdict, When};
+use jraft_storage::sim_disk::{Hook, Op, HookAction, When};
 use parking_lot::Mutex;
 
 use crate::sim::plan::CrashMode;
@@ -110,14 +110,13 @@ impl ArmedFaults {
         let injection = match op {
             Op::Sync(_) => match self.fail_sync.take() {
                 Some(true) => Injection::Failure(
-                    "fsync error with data loss",
-                    Verdict::FailLosing(ErrorKind::Other),
+                    "fsync error with data loss", HookAction::FailAndDropPages(ErrorKind::Other),
                 ),
-                Some(false) => Injection::Failure("fsync error", Verdict::Fail(ErrorKind::Other)),
+                Some(false) => Injection::Failure("fsync error", HookAction::Fail(ErrorKind::Other)),
                 None => Injection::None,
             },
             Op::Write(..) if std::mem::take(&mut self.fail_write) => {
-                Injection::Failure("write error", Verdict::Fail(ErrorKind::StorageFull))
+                Injection::Failure("write error", HookAction::Fail(ErrorKind::StorageFull))
             }
             _ => Injection::None,
         };
@@ -130,7 +129,7 @@ impl ArmedFaults {
 enum Injection {
     None,
     /// An I/O error, with its name in [`FaultCounts`].
-    Failure(&'static str, Verdict),
+    Failure(&'static str, HookAction),
     Crash(CrashMode),
 }
 
@@ -165,18 +164,18 @@ pub trait FaultListener: Send + Sync {
 pub fn hook(armed: Arc<Mutex<ArmedFaults>>, listener: impl FaultListener + 'static) -> Hook {
     Arc::new(move |op, when| {
         if when == When::After {
-            return Verdict::Go;
+            return HookAction::Proceed;
         }
         let injection = armed.lock().on_op(op);
         match injection {
-            Injection::None => Verdict::Go,
+            Injection::None => HookAction::Proceed,
             Injection::Failure(kind, verdict) => {
                 listener.on_fault(kind);
                 verdict
             }
             Injection::Crash(how) => {
                 listener.on_crash(how);
-                Verdict::Go
+                HookAction::Proceed
             }
         }
     })

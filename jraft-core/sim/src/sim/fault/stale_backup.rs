@@ -46,7 +46,7 @@ impl World {
         let old = self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());
         let Some((incarnation, Backup { disk, copied, .. })) = old else { return false };
         self.lose_disk(node, incarnation);
-        self.nodes[node].disk.put_back(&disk);
+        self.nodes[node].disk.restore(&disk);
         self.nodes[node].record.lock().replaced(copied);
         self.faults.lock().count("stale backup");
         self.boot(node);

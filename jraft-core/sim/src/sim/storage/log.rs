@@ -131,7 +131,7 @@ impl SimLogEngine {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let env = env_of(&context.executor, context.pid, log.clone());
         let wal = DataDirEngine::new(Arc::new(context.disk.clone()), Path::new(DATA), options, log);
-        let wal = wal.prepare_on(env);
+        let wal = wal.preallocate_on(env);
         let wal = Arc::new(Mutex::new(wal));
         Self { context, wal, has_thread: false, syncs: Arc::default(), has_failed: Arc::default() }
     }
