@@ -1,12 +1,13 @@
-//! The log against a plain preallocated file that takes the same bytes: append and sync of 1, 32, 256 entries.
+//! Compares the WAL with a plain preallocated file that receives the same bytes, appending and
+//! syncing batches of 1, 32 and 256 entries.
 //!
-//! First with segments that are used again, as after a snapshot; then with new ones only, as in a node that has just begun.
+//! It measures recycled segments, as after compaction, and then new segments, as on a new node.
 //!
-//! `cargo bench -p jraft-storage` or, with a directory and seconds for each case, `... -- DIR SECONDS`.
+//! Run `cargo bench -p jraft-storage [-- DIR SECONDS]`, where `SECONDS` is the time per case.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures time")]
-#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a program for a human")]
-#![allow(missing_docs, reason = "a program")]
+#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a command-line benchmark")]
+#![allow(missing_docs, reason = "not a library")]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,9 +25,9 @@ const SEGMENT: u64 = 64 << 20;
 struct Wal {
     engine: WalEngine,
     storage: Box<dyn LogStorage>,
-    /// Whether a round ends with a sync, and not only with a flush.
+    /// Whether each round fsyncs, rather than only flushing.
     syncs: bool,
-    /// Whether old entries are truncated now and then.
+    /// Whether old entries are compacted periodically.
     compacts: bool,
     next: u64,
     first_index: u64,
@@ -52,14 +53,14 @@ fn main() {
 }
 
 fn synced(dir: &Path, window: Duration) {
-    print_header("used segments");
+    print_header("recycled segments");
     for bytes in [16, 256, 4096] {
         for batch in [1, 32, 256] {
             let mut wal = Wal::open(&dir.join(format!("wal-{bytes}-{batch}")), true);
             let mut plain = Plain::open(&dir.join("plain"), batch * (bytes + 36) + 48);
             wal.warm();
             let payload = payload(bytes);
-            // In turn, so that a change of the disk's speed affects both.
+            // Alternate, so that variations in disk speed affect both equally.
             let (mut ours, mut theirs) = (Vec::new(), Vec::new());
             for _ in 0..6 {
                 measure(window / 6, &mut ours, || wal.round(batch as u64, &payload));
@@ -71,7 +72,8 @@ fn synced(dir: &Path, window: Duration) {
     }
 }
 
-/// A log that begins, and forgets nothing. It runs without a break: in a break it could make segments ready.
+/// Measures a new log without compaction. Rounds are not interleaved with the baseline, because the
+/// worker would preallocate segments in the gaps.
 fn synced_in_new_segments(dir: &Path, window: Duration) {
     print_header("new segments");
     for bytes in [16, 256, 4096] {
@@ -83,7 +85,7 @@ fn synced_in_new_segments(dir: &Path, window: Duration) {
                 let mut wal = Wal::open(&path, true);
                 wal.compacts = false;
                 measure(window, &mut ours, || wal.round(batch as u64, &payload));
-                // Nothing is made ready any more.
+                // Stop the file worker before measuring the baseline.
                 drop(wal);
                 std::fs::remove_dir_all(path).unwrap();
                 let mut plain = Plain::open(&dir.join("plain"), batch * (bytes + 36) + 48);
@@ -127,7 +129,7 @@ fn encoding(dir: &Path) {
             best = best.min(start.elapsed().as_secs_f64() / 256.0);
             wal.sync();
         }
-        println!("append alone, {bytes} bytes: {:.0} ns an entry", best * 1e9);
+        println!("append without sync, {bytes} bytes: {:.0} ns/entry", best * 1e9);
     }
     wal.engine.close().unwrap();
 }
@@ -149,7 +151,7 @@ fn reopening(dir: &Path) {
     let took = start.elapsed();
     assert_eq!(opened.recovered.last.0, count);
     println!(
-        "reopen of {count} entries of 256 bytes: {took:?}, {:.0} ns an entry",
+        "recovery of {count} entries of 256 bytes: {took:?}, {:.0} ns/entry",
         took.as_secs_f64() * 1e9 / count as f64
     );
     let start = Instant::now();
@@ -159,7 +161,7 @@ fn reopening(dir: &Path) {
         opened.reader.read(next, ReadLimit { entries: 1024, bytes: 1 << 20 }, &mut out).unwrap();
         next = out.last().unwrap().id.index.next();
     }
-    println!("read of all: {:.0} ns an entry", start.elapsed().as_secs_f64() * 1e9 / count as f64);
+    println!("sequential read: {:.0} ns/entry", start.elapsed().as_secs_f64() * 1e9 / count as f64);
 }
 
 impl Wal {
@@ -169,7 +171,14 @@ impl Wal {
         let (clock, rng) = (Arc::new(Threads(Instant::now())), Arc::new(SeededRng::new(1)));
         engine.preallocate_on(Env::new(clock.clone(), rng, clock, log));
         let opened = engine.open(&"g".parse().unwrap()).unwrap();
-        Self { engine, storage: opened.storage, syncs: sync, compacts: true, next: 1, first_index: 1 }
+        Self {
+            engine,
+            storage: opened.storage,
+            syncs: sync,
+            compacts: true,
+            next: 1,
+            first_index: 1,
+        }
     }
 
     fn batch(&mut self, count: u64, payload: &Bytes) -> Vec<LogEntry> {
@@ -187,7 +196,7 @@ impl Wal {
         }
     }
 
-    /// Leaves used segments behind, so that the filling of new ones is not measured: the plain file is filled, too.
+    /// Creates segments to recycle, so that zero-filling is excluded, as it is for the baseline.
     fn warm(&mut self) {
         let payload = payload(4096);
         for _ in 0..200 {
@@ -200,7 +209,7 @@ impl Wal {
         self.sync();
     }
 
-    /// Entries, a sync, and now and then a snapshot's truncation, so that segments are used again.
+    /// Appends and syncs one batch, and compacts periodically so that segments are recycled.
     fn round(&mut self, count: u64, payload: &Bytes) {
         let batch = self.batch(count, payload);
         self.storage.append(&batch).unwrap();
@@ -234,7 +243,7 @@ impl Plain {
     }
 }
 
-/// What a lane needs: threads, and a clock that began at this time.
+/// A minimal clock and thread spawner for the file worker.
 #[derive(Clone, Copy)]
 struct Threads(Instant);
 
@@ -246,7 +255,7 @@ impl Clock for Threads {
         SystemTime::now()
     }
     fn sleep_until(&self, _: MonoTime) -> BoxFuture<'static, ()> {
-        unreachable!("a lane pauses")
+        unreachable!("the file worker uses `pause`")
     }
     fn sleep_blocking(&self, time: Duration) {
         std::thread::sleep(time);
@@ -255,7 +264,7 @@ impl Clock for Threads {
 
 impl Spawner for Threads {
     fn spawn(&self, _: &'static str, _: &Place, mut task: BoxFuture<'static, ()>) {
-        // The task of the log never waits for another one.
+        // Busy polling is fine: the file worker never waits for another task.
         std::thread::spawn(move || {
             while task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {}
         });

@@ -1,4 +1,7 @@
-//! A data directory: its lock, its identity, and the log, metadata and snapshots in it.
+//! The data directory: its layout, its lock and its random ID.
+//!
+//! The ID is the node's incarnation. It also appears in every WAL segment header, so that a segment
+//! from another directory is detected.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,32 +11,42 @@ use jraft_spi::env::Env;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, Durable, LogEngine, OpenedLog, StorageError};
 use slog::Logger;
 
-use crate::disk::{Context, Disk, DiskLock, create_dir_durable, read_small_file, replace_atomically};
+use crate::disk::{
+    Context, Disk, DiskLock, create_dir_durable, read_small_file, replace_atomically,
+};
 use crate::meta::FileMetaStorage;
 use crate::snapshot::FileSnapshotStorage;
 use crate::wal::{WalEngine, WalOptions};
 
-/// A locked data directory. The lock is held as long as this lives: longer than what is in it is used.
+/// The data directory of a node, which holds the state of one Raft group.
 ///
 /// ```text
-/// LOCK       held by the process that has it open
-/// FORMAT     version of the layout, number of the directory
-/// log/       the write-ahead log
-/// raft_meta/ term and vote
-/// snapshot/  snapshots of the state machine
+/// LOCK        locked by the process that has the directory open
+/// FORMAT      layout version and directory ID
+/// log/        write-ahead log
+/// raft_meta/  term, vote and other Raft metadata
+/// snapshot/   state machine snapshots
+/// recorder/   flight recorder dumps
 /// ```
+///
+/// [`DataDirEngine`] locks the directory and opens its log. [`DataDir::meta`] and
+/// [`DataDir::snapshots`] return the other two stores.
 pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     id: u64,
     lock: Box<dyn DiskLock>,
-    /// Whether there was a `raft_meta` when the files were checked last.
+    /// Whether `raft_meta` existed at the last `check_files`.
     has_meta: bool,
 }
 
 impl DataDir {
-    /// Opens and locks a directory, or makes one.
-    pub fn open(disk: Arc<dyn Disk>, path: impl Into<PathBuf>) -> Result<Self, StorageError> {
+    /// Opens and locks the directory, creating it if necessary. The lock is held until the value is
+    /// dropped, so the value must outlive all use of the directory's files.
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        path: impl Into<PathBuf>,
+    ) -> Result<Self, StorageError> {
         let path = path.into();
         create_dir_durable(&*disk, &path)?;
         let lock = disk.lock(&path.join(LOCK))?;
@@ -41,27 +54,23 @@ impl DataDir {
         Ok(Self { disk, path, id, lock, has_meta: false })
     }
 
-    /// Where it is.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// The number that tells it from all others.
-    pub fn id(&self) -> u64 {
+    /// Returns the random ID of this directory.
+    pub(crate) fn id(&self) -> u64 {
         self.id
     }
 
-    /// Opens the log, which takes one group, or makes one if the directory is new.
+    /// Opens the log, or creates it if the directory is new.
     ///
-    /// A directory that lost its log is refused: with an empty log the node would vote for candidates that lack entries
-    /// which it has acknowledged.
-    pub fn wal(&self, options: WalOptions, log: Logger) -> Result<WalEngine, StorageError> {
+    /// Fails if the directory has lost its log. With an empty log, the node would vote for
+    /// candidates that lack entries it has acknowledged.
+    pub(crate) fn wal(&self, options: WalOptions, log: Logger) -> Result<WalEngine, StorageError> {
         self.check_log()?;
         let options = WalOptions { directory_id: self.id, ..options };
         WalEngine::open(Arc::clone(&self.disk), self.path.join(LOG), options, log)
     }
 
-    /// The first segment is durable before `raft_meta` is written: a directory with `raft_meta` once had a log.
+    /// Detects a lost log. The first segment is durable before `raft_meta` is written, so
+    /// `raft_meta` implies that a log existed.
     fn check_log(&self) -> Result<(), StorageError> {
         let log = self.path.join(LOG);
         let meta = self.path.join(META);
@@ -70,20 +79,26 @@ impl DataDir {
             return Ok(());
         }
         Err(StorageError::Other(format!(
-            "{} holds no log, but {} says that this node has taken part in its group: the log was lost, or its file system \
-             is not mounted. If it is lost, {DATA_LOSS_REMEDY}",
+            "no log found in {}, but {} exists: the log was lost, or its file system is not \
+             mounted. If it is lost, {DATA_LOSS_REMEDY}",
             log.display(),
             meta.path().display()
         )))
     }
 
-    /// The metadata of a group in the directory `path`. There is one group, as long as the log has one.
+    /// Returns the Raft metadata store of the data directory at `path`.
+    ///
+    /// Performs no I/O. Open the log with [`DataDirEngine`] before using the store, because that
+    /// locks the directory. The group is ignored: a directory holds only one.
     pub fn meta(disk: Arc<dyn Disk>, path: &Path, _group: &GroupId) -> FileMetaStorage {
         FileMetaStorage::new(disk, path.join(META))
     }
 
-    /// The snapshots of a group in the directory `path`; the newest `keep` are kept. There is one group, as for the
-    /// metadata, and as there the caller has opened the log before, which locks the directory.
+    /// Returns the snapshot store of the data directory at `path`, which retains the newest
+    /// `max_snapshots` snapshots (at least one).
+    ///
+    /// Performs no I/O. Open the log with [`DataDirEngine`] before using the store, because that
+    /// locks the directory. The group is ignored: a directory holds only one.
     pub fn snapshots(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -95,24 +110,29 @@ impl DataDir {
     }
 }
 
-/// The log of a data directory, which is opened, and locked, with its first group.
+/// A [`LogEngine`] that stores a [`WalEngine`] log in a [`DataDir`].
+///
+/// The first [`LogEngine::open`] creates and locks the directory. The lock is held until the engine
+/// is closed or dropped. See the [crate documentation](crate) for an example.
 pub struct DataDirEngine {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     options: WalOptions,
     log: Logger,
     worker_env: Option<Env>,
-    /// Rust drops the log before the lock on the directory, so that no other process opens files still in use.
+    /// The order matters: the log is dropped before the directory lock, so that no other process
+    /// can open files that are still in use.
     opened: Option<(WalEngine, DataDir)>,
 }
 
 impl DataDirEngine {
-    /// The log of the directory `path`. Nothing happens before a group is opened.
+    /// Creates an engine for the data directory at `path`. Performs no I/O until a group is opened.
     pub fn new(disk: Arc<dyn Disk>, path: &Path, options: WalOptions, log: Logger) -> Self {
         Self { disk, path: path.to_owned(), options, log, worker_env: None, opened: None }
     }
 
-    /// Makes segment files and takes them back on a lane of `env`, beside the writes: see [`WalEngine::preallocate_on`].
+    /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
+    /// writes. See [`WalEngine::preallocate_on`].
     pub fn preallocate_on(self, env: Env) -> Self {
         Self { worker_env: Some(env), ..self }
     }
@@ -163,17 +183,20 @@ impl LogEngine for DataDirEngine {
     }
 }
 
-/// Reads the identity of a directory, or gives it one. A directory that lost all else has forgotten what its member has promised: it gets a
-/// new one.
+/// Reads the directory ID, or generates one for a new directory.
+///
+/// A directory with neither log nor metadata also gets a new ID: the node has lost its votes and
+/// acknowledged entries, so it must rejoin as a new incarnation.
 fn load_or_create_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
     let file = path.join(FORMAT);
-    let has_format = disk.exists(&file).context("look for", &file)?;
-    let has_meta = disk.exists(&path.join(META)).context("look for", path)?;
+    let has_format = disk.exists(&file).context("stat", &file)?;
+    let has_meta = disk.exists(&path.join(META)).context("stat", path)?;
     let is_empty = !has_meta && !WalEngine::exists(disk, &path.join(LOG))?;
     if !has_format || is_empty {
-        if !has_format && disk.exists(&path.join(LOG)).context("look for", path)? {
+        if !has_format && disk.exists(&path.join(LOG)).context("stat", path)? {
             return Err(StorageError::Other(format!(
-                "{} is missing, but a log is there: this is not a data directory of jraft, or it lost files. If it is one, {DATA_LOSS_REMEDY}",
+                "{} is missing, but a log exists: this is not a jraft data directory, or it \
+                 has lost files. In the latter case, {DATA_LOSS_REMEDY}",
                 file.display()
             )));
         }
@@ -182,14 +205,14 @@ fn load_or_create_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> 
         return Ok(id);
     }
     let bytes = read_small_file(disk, &file, 4096)?;
-    // A process that was killed may have renamed the file without making the name durable.
-    disk.sync_dir(path).context("sync", path)?;
+    // A killed process may have renamed the file without fsyncing the directory.
+    disk.sync_dir(path).context("fsync", path)?;
     let text = String::from_utf8_lossy(&bytes);
     let id = text.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.strip_suffix('\n'));
     let id = id.filter(|hex| hex.len() == 16);
     id.and_then(|hex| u64::from_str_radix(hex, 16).ok()).ok_or_else(|| {
         StorageError::Other(format!(
-            "{} holds {:?}; this program knows {FORMAT_PREFIX:?} and a number",
+            "unsupported format in {}: expected {FORMAT_PREFIX:?} and 16 hex digits, found {:?}",
             file.display(),
             text.chars().take(80).collect::<String>()
         ))

@@ -1,6 +1,7 @@
-//! The seam to the file system: the calls that this package makes, and the real file system.
+//! The file system abstraction used by this crate, its real implementation, and helpers for durable
+//! file updates.
 //!
-//! No memory mapping and no buffers: each write goes to the operating system, each sync to the disk.
+//! There is no buffering or memory mapping: each write is a system call, and each sync is an fsync.
 
 use std::collections::hash_map::RandomState;
 use std::ffi::OsString;
@@ -15,59 +16,142 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 
-/// A file system. Names of new, renamed and removed files are durable after [`Disk::sync_dir`] of their directory only.
+/// A file system. [`RealDisk`] is the production implementation.
+///
+/// Creating, renaming or removing a file or directory is durable only after [`Disk::sync_dir`] on
+/// its parent.
 pub trait Disk: Send + Sync + 'static {
-    /// Opens an existing file to read and write.
+    /// Opens an existing file for reading and writing.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::NotFound`] if the file does not exist, or any other I/O error.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
-    /// Makes an empty file. An old file of that name loses the name, and keeps its bytes: it may have other names.
+    /// Creates an empty file and opens it for reading and writing.
+    ///
+    /// An existing file is unlinked, not truncated, because it may have other hard links.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::StorageFull`] if the disk is full, or any other I/O error.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
-    /// Gives a file another name, in place of an old file of that name; or a directory, with all that is in it.
+    /// Atomically renames a file, replacing any file at `to`, or a directory with its contents.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::NotFound`] if `from` does not exist, or any other I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::NotFound`] if the file does not exist, or any other I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Removes a file, and returns it if no other name leads to it. Then it may be cut, piece by piece.
+    /// Removes a file and returns an open handle to it, so that the caller can free its space
+    /// incrementally by truncating it.
+    ///
+    /// Returns `None` if the file has other hard links, is not a regular file, or cannot be opened.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::NotFound`] if the file does not exist, or any other I/O error.
     fn unlink_and_open(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>>;
-    /// The names in a directory, sorted.
+    /// Returns the entry names of a directory in sorted order.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::NotFound`] if `dir` does not exist, or any other I/O error.
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>>;
-    /// Whether there is a file or a directory of this name.
+    /// Returns whether a file or directory exists at `path`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an I/O error if existence cannot be determined, for example
+    /// [`io::ErrorKind::PermissionDenied`].
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Whether this is a directory. A symbolic link to one is none.
+    /// Returns whether `path` is a directory. Does not follow a symbolic link.
+    ///
+    /// # Errors
+    ///
+    /// Returns any I/O error except [`io::ErrorKind::NotFound`], which yields `false`.
     fn is_dir(&self, path: &Path) -> io::Result<bool>;
-    /// Makes a directory and those above it.
+    /// Creates a directory and any missing parents.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::NotADirectory`] if a parent is a file, or any other I/O error.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Removes an empty directory.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::DirectoryNotEmpty`] if it has entries, or any other I/O error.
     fn remove_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Makes the names in a directory durable.
+    /// Fsyncs a directory, which persists its entries.
+    ///
+    /// # Errors
+    ///
+    /// Returns any I/O error. Recent changes to the entries may then be lost in a crash.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Locks a directory by a file in it, until the lock is dropped; [`StorageError::Locked`] if someone else has it.
+    /// Takes an exclusive lock on `file`, creating it if necessary. Does not block.
+    ///
+    /// # Errors
+    ///
+    /// - [`StorageError::Locked`] if the lock is held, by this process or another one.
+    /// - [`StorageError::Io`] if the file cannot be opened or locked.
     fn lock(&self, file: &Path) -> Result<Box<dyn DiskLock>, StorageError>;
-    /// Whether the operating system knows the paths, so that code without this seam can use them.
+    /// Returns whether paths on this disk are operating system paths, usable with [`std::fs`].
     fn is_real(&self) -> bool;
-    /// A number that was never returned before, here or anywhere. A simulator takes it from its seed.
+    /// Returns a random ID that is unique across calls and machines with high probability. A
+    /// simulated disk derives it from its seed.
     fn unique_id(&self) -> u64;
 }
 
-/// An open file. Calls name their place in it; there is no cursor.
+/// An open file with positional I/O. There is no cursor.
 pub trait DiskFile: Send + Sync {
-    /// The length in bytes.
+    /// Returns the file length in bytes.
+    ///
+    /// # Errors
+    ///
+    /// Returns any I/O error.
     fn size(&self) -> io::Result<u64>;
-    /// Reads up to `into.len()` bytes at `at`; fewer only at the end of the file.
+    /// Reads at byte offset `at` and returns the number of bytes read, which is less than
+    /// `into.len()` only at the end of the file.
+    ///
+    /// # Errors
+    ///
+    /// Returns any I/O error except [`io::ErrorKind::Interrupted`], which is retried.
     fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<usize>;
-    /// Writes all of `bytes` at `at`. After an error any part of them may be there.
+    /// Writes all of `bytes` at byte offset `at`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::StorageFull`] if the disk is full, or any other I/O error. Any part
+    /// of `bytes` may have been written.
     fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Cuts the file, or fills it up with zeros.
+    /// Truncates the file to `len` bytes, or extends it with zeros.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`io::ErrorKind::StorageFull`] if the disk is full, or any other I/O error.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Makes all that was written durable. After an error any part may be lost, and a second call may succeed all the same.
+    /// Persists all previous writes (`fdatasync`).
+    ///
+    /// # Errors
+    ///
+    /// Returns any I/O error. Do not retry: unsynced data may be lost even if a later call
+    /// succeeds.
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// A held lock; dropping it releases it.
+/// A guard for a lock taken by [`Disk::lock`]. Dropping it releases the lock.
 pub trait DiskLock: Send + Sync {
-    /// Whether its file was removed. Then it keeps out nobody who makes a new one.
+    /// Returns whether the lock file was removed. The lock then no longer excludes a process that
+    /// creates a new file at the same path.
     fn is_removed(&self) -> bool;
 }
 
-/// The file system of the machine.
+/// The operating system's file system.
 #[derive(Debug, Default)]
 pub struct RealDisk {
     random: RandomState,
@@ -75,7 +159,7 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// The file system of the machine.
+    /// Creates a handle to the operating system's file system.
     pub fn new() -> Self {
         Self::default()
     }
@@ -112,7 +196,7 @@ impl Disk for RealDisk {
         // A file that cannot be opened can still be removed.
         let file = is_file.then(|| OpenOptions::new().write(true).open(path).ok()).flatten();
         std::fs::remove_file(path)?;
-        // Asked after the removal: from now on nobody can give it another name.
+        // Check the link count after unlinking, when no new hard link can be created.
         let file = file.filter(|file| file.metadata().is_ok_and(|left| left.nlink() == 0));
         Ok(file.map(|file| -> Arc<dyn DiskFile> { Arc::new(file) }))
     }
@@ -194,15 +278,16 @@ impl DiskFile for File {
     }
 }
 
-/// A lock of the operating system on this opening of the file, so that it also keeps out another engine of the same
-/// process. It is released when the process ends, even if that is killed.
+/// An `flock` lock. It belongs to the open file description, so it also excludes other engines in
+/// the same process. The operating system releases it when the process exits or is killed.
 struct RealLock {
     file: File,
     path: PathBuf,
 }
 
 impl DiskLock for RealLock {
-    /// Not by the number of the file alone: some file systems change it. An error of another kind says nothing.
+    /// Also checks the link count, because inode numbers are not stable on some file systems.
+    /// Errors other than `NotFound` are inconclusive and yield `false`.
     fn is_removed(&self) -> bool {
         match (std::fs::metadata(&self.path), self.file.metadata()) {
             (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
@@ -213,8 +298,8 @@ impl DiskLock for RealLock {
 }
 
 impl Drop for RealLock {
-    /// A child process holds the open file, too, until it has executed its program. If we only closed our end, the
-    /// directory would stay locked for that long.
+    /// Unlocks explicitly. A forked child shares the file description until it calls `exec`, so
+    /// closing the file alone would leave the directory locked until then.
     fn drop(&mut self) {
         // If this fails, closing the file releases the lock.
         let _ = self.file.unlock();
@@ -244,37 +329,41 @@ fn lock_file(path: &Path) -> Result<RealLock, StorageError> {
         }
         Err(TryLockError::Error(error)) => return Err(failed(error)),
     }
-    // This text only informs people, so a node can start on a full disk.
+    // The content is only diagnostic. Ignore errors, so that a node can start on a full disk.
     let _ = file.set_len(0).and_then(|()| (&file).write_all(process_label().as_bytes()));
     Ok(RealLock { file, path: path.to_owned() })
 }
 
-/// What the holder of the lock wrote into the file, if it has written yet.
+/// Describes the lock holder, using the process ID that it wrote to the lock file, if any.
 fn holder(file: &File) -> String {
     let mut text = [0; 64];
     let read = DiskFile::read_at(file, 0, &mut text).unwrap_or(0);
     match str::from_utf8(&text[..read]).map(str::trim) {
         Ok(text) if text == process_label() => {
-            format!("{text}, and this one has that number. {SAME_PROCESS_HINT}")
+            format!("{text}, which is the ID of this process. {SAME_PROCESS_HINT}")
         }
         Ok(text) if !text.is_empty() => text.to_owned(),
         _ => "another process".to_owned(),
     }
 }
 
-/// What may have happened if the holder is this process. A process of another container may have the same number.
-const SAME_PROCESS_HINT: &str = "Each node needs a directory of its own. One that was dropped keeps it until it has shut down, so wait for `shutdown`";
+/// Advice for when the holder has this process's ID. It may still be a process in another
+/// container.
+const SAME_PROCESS_HINT: &str = "Each node needs its own directory. A dropped node holds the lock until it has shut down, \
+ so wait for `shutdown`";
 
-#[expect(clippy::disallowed_methods, reason = "text for a human; decides nothing")]
+#[expect(clippy::disallowed_methods, reason = "the process ID is only used in diagnostics")]
 fn process_label() -> String {
     format!("process {}", std::process::id())
 }
 
-/// Adds to the error of a call what was tried, and on which path.
+/// Converts an I/O error to a [`StorageError`] that names the operation and the path.
 pub(crate) trait Context<T> {
     fn context(self, operation: &str, path: &Path) -> Result<T, StorageError>;
 
-    /// The same for a call that does no harm if the disk is full: on a file that is still being made, or a rename.
+    /// Like `context`, but maps a full disk to the retryable [`StorageError::Full`]. Use it only
+    /// where failure leaves existing data intact: for a file that is still being created, or a
+    /// rename.
     fn context_or_full(self, operation: &str, path: &Path) -> Result<T, StorageError>;
 }
 
@@ -295,36 +384,36 @@ impl<T> Context<T> for io::Result<T> {
     }
 }
 
-/// Whether the disk or the quota of the user is full.
+/// Returns whether the disk is full or the user's quota is exceeded.
 fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Makes a directory and those above it, and makes their names durable.
+/// Creates a directory and any missing parents, and persists their entries.
 ///
-/// Level by level, each name durable before the next one is made: a process that is killed here leaves at most the
-/// lowest directory without a durable name. The next process that finds this directory makes its name durable.
+/// Each level is persisted before the next is created. If the process is killed, only the deepest
+/// directory can be unsynced, and the next call fsyncs its parent.
 pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let mut missing = Vec::new();
     for level in dir.ancestors().filter(|level| !level.as_os_str().is_empty()) {
-        if disk.exists(level).context("look for", level)? {
+        if disk.exists(level).context("stat", level)? {
             match disk.sync_dir(parent_dir(level)) {
-                // We may not open this directory, so another user made it.
+                // The parent is not readable, so another user created this directory.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-                synced => synced.context("sync", parent_dir(level))?,
+                synced => synced.context("fsync", parent_dir(level))?,
             }
             break;
         }
         missing.push(level);
     }
     for level in missing.into_iter().rev() {
-        disk.create_dir_all(level).context("make", level)?;
-        disk.sync_dir(parent_dir(level)).context("sync", parent_dir(level))?;
+        disk.create_dir_all(level).context("create", level)?;
+        disk.sync_dir(parent_dir(level)).context("fsync", parent_dir(level))?;
     }
     Ok(())
 }
 
-/// The directory that holds the name of this file or directory.
+/// Returns the directory that contains `dir`: `.` for a bare name, and the root for the root.
 pub(crate) fn parent_dir(dir: &Path) -> &Path {
     match dir.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
@@ -333,40 +422,45 @@ pub(crate) fn parent_dir(dir: &Path) -> &Path {
     }
 }
 
-/// Fails if a file that is in use has no name any more. An error of another kind says nothing: the next write will tell.
+/// Fails if a file in use was removed. Ignores I/O errors, which the next write will report.
 pub(crate) fn check_exists(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
     if disk.exists(path).unwrap_or(true) { Ok(()) } else { Err(removed_error(path)) }
 }
 
-/// What somebody reads who removed files of a running node, or whose cleaner of temporary files did.
+/// Returns the error for a file that was removed while the node was running.
 pub(crate) fn removed_error(path: &Path) -> StorageError {
     StorageError::Other(format!(
-        "{} was removed or moved while this node used it, so what it writes would be lost. If the files are elsewhere, move them \
-         back, and start the node again. If they are lost, {DATA_LOSS_REMEDY}",
+        "{} was removed or moved while in use, so further writes would be lost. If the \
+         files were moved, move them back and restart the node. If they are lost, \
+         {DATA_LOSS_REMEDY}",
         path.display()
     ))
 }
 
-/// Reads a whole small file. A file of more than `limit` bytes is refused.
+/// Reads an entire file. Fails if it is larger than `limit` bytes.
 pub(crate) fn read_small_file(
     disk: &dyn Disk,
     path: &Path,
     limit: u64,
 ) -> Result<Vec<u8>, StorageError> {
     let file = disk.open(path).context("open", path)?;
-    let size = file.size().context("ask the size of", path)?;
+    let size = file.size().context("stat", path)?;
     if size > limit {
-        return Err(StorageError::Other(format!("{} has {size} bytes: too many", path.display())));
+        return Err(StorageError::Other(format!(
+            "{} is too large: {size} bytes, limit {limit}",
+            path.display()
+        )));
     }
-    let mut bytes = vec![0; usize::try_from(size).expect("not above the limit")];
+    let mut bytes = vec![0; usize::try_from(size).expect("size is within the limit")];
     let read = file.read_at(0, &mut bytes).context("read", path)?;
     bytes.truncate(read);
     Ok(bytes)
 }
 
-/// Replaces a small file, all or nothing: a temporary file, synced, renamed, the directory synced.
+/// Replaces a file atomically and durably: writes and fsyncs a temporary file, renames it, and
+/// fsyncs the directory.
 ///
-/// If there is no room ([`StorageError::Full`]) the old file is what it was.
+/// After [`StorageError::Full`], the old file is unchanged.
 pub(crate) fn replace_atomically(
     disk: &dyn Disk,
     path: &Path,
@@ -375,12 +469,12 @@ pub(crate) fn replace_atomically(
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = Path::new(&temporary);
-    let file = disk.create(temporary).context_or_full("make", temporary)?;
+    let file = disk.create(temporary).context_or_full("create", temporary)?;
     file.write_at(0, bytes).context_or_full("write", temporary)?;
-    file.sync_data().context_or_full("sync", temporary)?;
+    file.sync_data().context_or_full("fsync", temporary)?;
     disk.rename(temporary, path).context_or_full("rename", temporary)?;
-    let dir = path.parent().expect("a file of ours lies in a directory");
-    disk.sync_dir(dir).context("sync", dir)
+    let dir = path.parent().expect("file path has a parent");
+    disk.sync_dir(dir).context("fsync", dir)
 }
 
 #[cfg(test)]
@@ -392,7 +486,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("LOCK");
         let lock = lock_file(&path).unwrap();
-        // What a child process has between its fork and its exec.
+        // Simulates the descriptor that a child process holds between fork and exec.
         let inherited = lock.file.try_clone().unwrap();
         assert!(matches!(lock_file(&path), Err(StorageError::Locked { .. })));
         drop(lock);

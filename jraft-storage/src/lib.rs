@@ -1,18 +1,53 @@
-//! What a node keeps on its disk: a segmented write-ahead log, `raft_meta`, snapshots, and the directory they live in.
+//! File-based storage for jraft: a segmented write-ahead log (WAL), Raft metadata and snapshots.
 //!
-//! [`DataDirEngine`] is the log of a directory that is locked, [`DataDir::meta`] the metadata in it, and
-//! [`DataDir::snapshots`] its snapshots. All use the operating system only through the seam [`disk::Disk`], so that a
-//! simulated disk (feature `sim`) can lose what was not synced. `FORMAT.md` in this package describes the bytes.
+//! Applications normally use this crate through `jraft-core`. Depend on it directly to combine
+//! these components with custom storage.
+//!
+//! | Type | Implements | SOFAJRaft class |
+//! | --- | --- | --- |
+//! | [`DataDirEngine`], [`WalEngine`] | `LogEngine` | `RocksDBLogStorage` |
+//! | [`FileMetaStorage`] | `RaftMetaStorage` | `LocalRaftMetaStorage` |
+//! | [`FileSnapshotStorage`] | `SnapshotStorage` | `LocalSnapshotStorage` |
+//!
+//! [`DataDir`] defines where each of them is stored. All file access uses the [`Disk`] trait, so
+//! that a simulator can inject faults and drop unsynced writes. `FORMAT.md` in this crate specifies
+//! the on-disk format.
+//!
+//! # Examples
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use jraft_spi::entity::{LogEntry, LogId, LogIndex, Term};
+//! use jraft_spi::storage::LogEngine;
+//! use jraft_storage::{DataDirEngine, RealDisk, WalOptions};
+//!
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let dir = tempfile::tempdir()?;
+//! let logger = slog::Logger::root(slog::Discard, slog::o!());
+//! let options = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
+//! let mut engine = DataDirEngine::new(Arc::new(RealDisk::new()), dir.path(), options, logger);
+//!
+//! let group = "counter".parse()?;
+//! let id = LogId::new(LogIndex(1), Term(1));
+//! engine.open(&group)?.storage.append(&[LogEntry::data(id, bytes::Bytes::from("add 1"))])?;
+//! engine.close()?; // Persists the entry and releases the directory lock.
+//!
+//! assert_eq!(engine.open(&group)?.recovered.last, LogIndex(1));
+//! # Ok(())
+//! # }
+//! ```
 
-pub mod data_dir;
-pub mod disk;
-pub mod meta;
+mod data_dir;
+mod disk;
+mod meta;
 mod proto_file;
 mod records;
 #[cfg(any(test, feature = "sim"))]
+#[doc(hidden)]
 pub mod sim_disk;
-pub mod snapshot;
-pub mod wal;
+mod snapshot;
+mod wal;
 
 #[cfg(test)]
 mod testing;

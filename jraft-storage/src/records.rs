@@ -1,5 +1,5 @@
-//! What a node remembers of bad moments: the folder `recorder` of its data directory, with a file of lines for each. It has few files, and no part of
-//! the library reads them: they are for people.
+//! Stores flight recorder dumps as JSON Lines files in the `recorder` directory. They are for
+//! operators; the library never reads them.
 
 use std::path::Path;
 
@@ -7,10 +7,11 @@ use jraft_spi::storage::StorageError;
 
 use crate::disk::{Context, Disk, create_dir_durable};
 
-/// So many files are kept.
+/// Maximum number of dumps to retain.
 const MAX_FILES: usize = 8;
 
-/// Writes a file of this name. The oldest ones, by their names, make room.
+/// Writes a dump to `dir/name`, after removing the oldest dumps (by name) to stay within
+/// [`MAX_FILES`].
 pub(crate) fn write(
     disk: &dyn Disk,
     dir: &Path,
@@ -28,7 +29,7 @@ pub(crate) fn write(
     let path = dir.join(name);
     let file = disk.create(&path).context("create", &path)?;
     file.write_at(0, lines.as_bytes()).context("write", &path)?;
-    file.sync_data().context("sync", &path)
+    file.sync_data().context("fsync", &path)
 }
 
 #[cfg(test)]

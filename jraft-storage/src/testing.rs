@@ -1,4 +1,4 @@
-//! Kit of the tests: entries, a logger that writes nothing, a simulated disk.
+//! Test support: entry builders, disk helpers and a manually driven executor.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -20,24 +20,24 @@ thread_local! {
     static EXHAUSTIVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// From one call to the disk at which a test crashes to the next: within [`thoroughly`] it misses none.
+/// Returns the number of disk operations between crash points: 3, or 1 within [`run_exhaustively`].
 pub(crate) fn stride() -> usize {
     if EXHAUSTIVE.get() { 1 } else { 3 }
 }
 
-/// How many of so many cases a test tries: a sixth, and within [`thoroughly`] all of them.
+/// Returns how many of `cases` to run: a sixth, or all within [`run_exhaustively`].
 pub(crate) fn sample_size(cases: usize) -> usize {
     if EXHAUSTIVE.get() { cases } else { cases.div_ceil(6) }
 }
 
-/// Runs tests with all of their cases.
+/// Runs `tests` without sampling.
 pub(crate) fn run_exhaustively(tests: &[fn()]) {
     EXHAUSTIVE.set(true);
     tests.iter().for_each(|test| test());
     EXHAUSTIVE.set(false);
 }
 
-/// A disk that remembers its calls.
+/// Returns a simulated disk that records its operations.
 pub(crate) fn new_disk() -> SimDisk {
     let disk = SimDisk::new(0x9e37_79b9);
     disk.record();
@@ -49,7 +49,7 @@ impl SimDisk {
         self.files().into_iter().map(|(path, _)| path).collect()
     }
 
-    /// Runs something in the middle of the next read, before it gets its bytes.
+    /// Calls `run` once, during the next read and before the data is fetched.
     pub(crate) fn on_read(&self, run: impl FnOnce() + Send + 'static) {
         let run = Mutex::new(Some(run));
         self.set_read_fault(Some(Arc::new(move |_, _, _| {
@@ -66,7 +66,7 @@ pub(crate) fn null_logger() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }
 
-/// The entry `index` of `term`, whose payload follows from both.
+/// Returns an entry whose payload is derived from `index` and `term`.
 pub(crate) fn entry(index: u64, term: u64) -> LogEntry {
     sized_entry(index, term, 4 + (index % 5) as usize * 3)
 }
@@ -83,11 +83,11 @@ pub(crate) fn entries(range: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Lo
     range.map(|index| entry(index, term)).collect()
 }
 
-/// Syncs and waits for the token.
+/// Syncs and waits for the result.
 pub(crate) fn sync(engine: &mut dyn LogEngine) -> Result<(), StorageError> {
     let (done, result) = mpsc::channel();
-    engine.sync(Durable::new(move |end| done.send(end).expect("the test waits")));
-    result.recv().expect("a token always ends")
+    engine.sync(Durable::new(move |end| done.send(end).expect("receiver is alive")));
+    result.recv().expect("`Durable` always completes")
 }
 
 pub(crate) fn read(reader: &dyn LogReader, from: u64, count: usize) -> Vec<LogEntry> {
@@ -97,12 +97,12 @@ pub(crate) fn read(reader: &dyn LogReader, from: u64, count: usize) -> Vec<LogEn
     out
 }
 
-/// The storage of a node, opened in parts.
+/// A node's opened storage components.
 pub(crate) struct NodeStorage {
     pub(crate) engine: WalEngine,
     pub(crate) log: OpenedLog,
     pub(crate) meta: FileMetaStorage,
-    /// With the lock; last, so that it is dropped last.
+    /// Holds the lock, so it must be dropped last.
     pub(crate) dir: DataDir,
 }
 
@@ -126,7 +126,8 @@ pub(crate) fn shared<D: Disk>(disk: D) -> Arc<dyn Disk> {
     Arc::new(disk)
 }
 
-/// Lanes that work only when they are told to. Their clock moves on by a millisecond whenever somebody looks at it.
+/// An executor whose tasks run only when the test polls them. Its clock advances by one millisecond
+/// per reading.
 #[derive(Clone, Default)]
 pub(crate) struct ManualExecutor(Arc<Mutex<ExecutorState>>);
 
@@ -143,7 +144,7 @@ impl ManualExecutor {
         Env::new(executor.clone(), Arc::new(SeededRng::new(1)), executor, null_logger())
     }
 
-    /// Lets each lane do a piece of its work. False if there is none.
+    /// Polls each task once. Returns `false` if there were none.
     pub(crate) fn poll_once(&self) -> bool {
         let mut tasks = std::mem::take(&mut self.0.lock().tasks);
         let had_tasks = !tasks.is_empty();
@@ -153,12 +154,12 @@ impl ManualExecutor {
         had_tasks
     }
 
-    /// Lets the lanes do all of their work.
+    /// Runs all tasks to completion.
     pub(crate) fn finish(&self) {
         while self.poll_once() {}
     }
 
-    /// Ends them with their process.
+    /// Drops all tasks, as if the process had been killed.
     pub(crate) fn kill(&self) {
         let tasks = std::mem::take(&mut self.0.lock().tasks);
         drop(tasks);
@@ -181,7 +182,7 @@ impl Clock for ManualExecutor {
     }
 
     fn sleep_until(&self, _: MonoTime) -> BoxFuture<'static, ()> {
-        unreachable!("a lane pauses")
+        unreachable!("the file worker uses `pause`")
     }
 
     fn sleep_blocking(&self, time: Duration) {

@@ -1,5 +1,5 @@
-//! Whether the files of a directory in use are still there. A cleaner of temporary files may remove them, and the system goes on to
-//! write into what it will drop.
+//! Detects files that were deleted while the directory is in use, for example by a temporary-file
+//! cleaner. Writes to a deleted file still succeed, but the data is lost when it is closed.
 
 use jraft_spi::storage::StorageError;
 
@@ -8,7 +8,7 @@ use crate::disk::{check_exists, removed_error};
 use crate::meta::FileMetaStorage;
 
 impl DataDir {
-    /// All but the log, which checks itself.
+    /// Fails if `LOCK`, `FORMAT` or `raft_meta` was removed. The WAL checks its own segments.
     pub(super) fn check_files(&mut self) -> Result<(), StorageError> {
         if self.lock.is_removed() {
             return Err(removed_error(&self.path.join(LOCK)));

@@ -1,4 +1,5 @@
-//! Starting a data directory from a copied snapshot, after all members of a group were lost (`NodeImpl#bootstrap`).
+//! Disaster recovery: initializes a data directory from a snapshot backup after all members of a
+//! group were lost. Corresponds to SOFAJRaft's `NodeImpl#bootstrap`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,13 +18,18 @@ use crate::snapshot::FileSnapshot;
 use crate::wal::WalOptions;
 
 impl DataDir {
-    /// Makes a data directory whose node starts from the snapshot in the directory `from`, in a new group of `members`. Every member
-    /// must start from the same snapshot.
+    /// Initializes the data directory at `path` from the snapshot directory `from`, to bootstrap a
+    /// new group with the configuration `members`.
     ///
-    /// Does nothing if the directory has a snapshot already. A crash leaves a directory for which this can be called again.
+    /// Every member must be initialized from the same snapshot. The call is idempotent: it does
+    /// nothing if the directory already has a snapshot, and it can be retried after a crash.
     ///
     /// # Errors
-    /// The snapshot is damaged, or the directory has a log: its node knows more than a copied snapshot.
+    ///
+    /// - [`StorageError::Locked`] if the directory is in use.
+    /// - [`StorageError::Other`] if the snapshot is corrupt or contains other snapshots, or if the
+    ///   directory has log entries, which may be newer than the backup.
+    /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
     pub fn recover(
         disk: &Arc<dyn Disk>,
         path: &Path,
@@ -36,7 +42,7 @@ impl DataDir {
         if snapshots.open()?.newest.is_some() {
             slog::warn!(
                 log,
-                "the data directory has data already: the copied snapshot is not used";
+                "data directory already has a snapshot, ignoring the backup";
                 "dir" => %path.display(), "from" => %from.display()
             );
             return Ok(());
@@ -48,20 +54,22 @@ impl DataDir {
         copy(&source, &mut *draft).context("copy", from)?;
         let last = ConfigurationEntry::new(last, members.clone(), Configuration::default());
         let term = last.id.term;
-        // What the copied snapshot lacks is lost. Members of the old group may still have it.
+        // Writes after the snapshot are lost here but may survive on members of the old group, so
+        // the new group needs a different cluster ID.
         let cluster_id = source.table().last.cluster_id.child();
         draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
-        // All of them must vote for the first leader. So old copies found no group beside a member that has newer data.
+        // A forced configuration requires every member's vote for the first leader. This prevents
+        // restored members from bootstrapping a group without a member that has newer data.
         let reset = Some(ForcedConfiguration { members: members.clone(), up_to_term: term });
         let mut meta = RaftMeta::new(term, None);
         meta.cluster_id = cluster_id;
         meta.forced_conf = reset;
-        // Before the snapshot: a node with a snapshot and without a term refuses to start.
+        // Persist the term first: a node with a snapshot but no term does not start.
         save_term(Self::meta(Arc::clone(disk), path, group), meta)?;
         snapshots.publish(draft, true).map(drop)
     }
 
-    /// Makes the empty log that each data directory has.
+    /// Fails if the log has entries. Creates an empty log if there is none.
     fn ensure_empty_log(&self, group: &GroupId, log: &Logger) -> Result<(), StorageError> {
         let mut wal = self.wal(WalOptions::default(), log.clone())?;
         let last = wal.open(group)?.recovered.last;
@@ -70,14 +78,15 @@ impl DataDir {
             return Ok(());
         }
         Err(StorageError::Other(format!(
-            "{} has a log that ends at entry {last}. Only an empty directory can start from a copied snapshot",
+            "cannot restore a snapshot into {}: the directory must be empty, but its log \
+             ends at index {last}",
             self.path.display()
         )))
     }
 }
 
 fn save_term(mut storage: impl RaftMetaStorage, meta: RaftMeta) -> Result<(), StorageError> {
-    // Makes its directory.
+    // Loading creates the metadata directory.
     storage.load()?;
     let result = Arc::new(parking_lot::Mutex::new(Ok(())));
     let slot = Arc::clone(&result);

@@ -1,4 +1,4 @@
-//! The directory: its lock, its identity, what is refused.
+//! Tests for the data directory's lock, ID and validation.
 
 use std::process::{Command, Stdio};
 
@@ -7,7 +7,9 @@ use jraft_spi::storage::{Durable, RaftMeta, RaftMetaStorage};
 
 use super::*;
 use crate::RealDisk;
-use crate::testing::{Crash, Op, NodeStorage, SimDisk, entries, new_disk, read, shared, null_logger, sync};
+use crate::testing::{
+    Crash, NodeStorage, Op, SimDisk, entries, new_disk, null_logger, read, shared, sync,
+};
 
 #[test]
 fn reopen_preserves_id_log_and_metadata() {
@@ -36,7 +38,7 @@ fn reopen_preserves_id_log_and_metadata() {
     }
 }
 
-/// A lost volume, or somebody who deletes what a start complains about.
+/// Simulates a lost volume, or an operator who deletes the files named in a startup error.
 #[test]
 fn generates_new_id_after_losing_log_and_metadata() {
     let dir = tempfile::tempdir().unwrap();
@@ -47,7 +49,7 @@ fn generates_new_id_after_losing_log_and_metadata() {
     for name in ["log", "raft_meta", "snapshot"] {
         drop(std::fs::remove_dir_all(dir.path().join(name)));
     }
-    assert_ne!(id(), before, "it has forgotten what it promised");
+    assert_ne!(id(), before, "data loss must change the incarnation");
 }
 
 #[test]
@@ -65,7 +67,8 @@ fn lock_excludes_same_process() {
 
 const CHILD_DIR: &str = "JRAFT_TEST_LOCKED_DIR";
 
-/// Run by the test below in a process of its own: it takes the lock, says so, and waits to be killed. Else it does nothing.
+/// Helper for the next test, run in a child process: takes the lock, prints "locked" and waits to
+/// be killed. Does nothing in a normal test run.
 #[test]
 fn child_that_holds_the_lock() {
     let Some(path) = std::env::var_os(CHILD_DIR) else { return };
@@ -95,7 +98,6 @@ fn lock_excludes_other_process_until_holder_exits() {
     drop(DataDir::open(disk, dir.path()).unwrap());
 }
 
-/// The directory is locked from the first group on to the end, and free afterwards.
 #[test]
 fn engine_holds_lock_while_open() {
     let disk = new_disk();
@@ -110,7 +112,7 @@ fn engine_holds_lock_while_open() {
     let group = "g".parse().unwrap();
     let (mut first, mut second) = (new(), new());
     sync(&mut first).unwrap();
-    assert!(disk.paths().is_empty(), "nothing is made before it is needed");
+    assert!(disk.paths().is_empty(), "no files are created before a group is opened");
     first.open(&group).unwrap().storage.append(&entries(1..=3, 1)).unwrap();
     sync(&mut first).unwrap();
     let error = second.open(&group).err().unwrap();
@@ -134,13 +136,13 @@ fn rejects_metadata_without_log_on_every_start() {
     let mut opened = NodeStorage::on(&disk).unwrap();
     save(&mut opened, 3).unwrap();
     drop(opened);
-    // It has voted, and never got an entry.
+    // A node that has voted but has no entries can restart.
     drop(NodeStorage::on(&disk).unwrap());
     disk.remove_file(Path::new("/data/log/00000000000000000001.wal"));
     disk.create_dir_all(Path::new("/data/log/lost+found")).unwrap();
     for _ in 0..3 {
-        let error = NodeStorage::on(&disk).err().expect("refused").to_string();
-        assert!(error.contains("/data/log holds no log, but /data/raft_meta/"), "{error}");
+        let error = NodeStorage::on(&disk).err().expect("open must fail").to_string();
+        assert!(error.contains("no log found in /data/log, but /data/raft_meta/"), "{error}");
         assert!(error.contains("not mounted") && error.contains(DATA_LOSS_REMEDY), "{error}");
     }
 }
@@ -162,7 +164,9 @@ fn recovers_from_crash_during_first_start_and_vote() {
             disk.fail(at, |_| true);
             done &= first(&disk).is_ok();
             let disk = disk.crash(crash);
-            NodeStorage::on(&disk).map(drop).unwrap_or_else(|error| panic!("{at} {crash:?}: {error}"));
+            NodeStorage::on(&disk)
+                .map(drop)
+                .unwrap_or_else(|error| panic!("{at} {crash:?}: {error}"));
         }
         if done {
             break;
@@ -203,7 +207,7 @@ fn fsyncs_parent_of_each_new_directory() {
     assert_eq!(disk.unsynced_floor(Path::new("/")), u64::MAX);
 }
 
-/// Killed while the directories are made; the next process finds them, and keeps something in them.
+/// Directories left unsynced by a killed process must be persisted by the next process.
 #[test]
 fn persists_directories_created_by_killed_process() {
     let path = "/a/b/data";
@@ -227,11 +231,20 @@ fn rejects_invalid_format_file() {
         let error = NodeStorage::on(&disk).err().unwrap().to_string();
         assert!(error.contains(part), "{error}");
     };
-    assert_rejected("", "this program knows");
+    assert_rejected("", "unsupported format");
     assert_rejected("jraft data directory, format 2, number 0000000000000001\n", "format 2");
-    assert_rejected("jraft data directory, format 1, number 000000000000001\n", "this program knows");
-    assert_rejected("jraft data directory, format 1, number 00000000000000001\n", "this program knows");
-    assert_rejected("jraft data directory, format 1, number 0000000000000001\n", "another data directory");
+    assert_rejected(
+        "jraft data directory, format 1, number 000000000000001\n",
+        "unsupported format",
+    );
+    assert_rejected(
+        "jraft data directory, format 1, number 00000000000000001\n",
+        "unsupported format",
+    );
+    assert_rejected(
+        "jraft data directory, format 1, number 0000000000000001\n",
+        "another data directory",
+    );
     let disk = new_disk();
     drop(NodeStorage::on(&disk).unwrap());
     Disk::remove(&disk, Path::new("/data/FORMAT")).unwrap();
@@ -239,7 +252,7 @@ fn rejects_invalid_format_file() {
     assert!(error.contains("FORMAT is missing") && error.contains(DATA_LOSS_REMEDY), "{error}");
 }
 
-/// A cleaner of temporary files takes all of them, or the old ones.
+/// A temporary-file cleaner may remove the entire directory or only its older files.
 #[test]
 fn detects_files_removed_while_in_use() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());

@@ -1,4 +1,4 @@
-//! Term and vote: the bytes of Java, crashes, failures, files that are something else.
+//! Tests for `raft_meta`: compatibility with SOFAJRaft, crashes, I/O errors and malformed files.
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
@@ -16,7 +16,7 @@ fn meta(term: u64, vote: &str) -> RaftMeta {
     RaftMeta::new(Term(term), voted_for)
 }
 
-/// With priorities, which the equality of peers leaves out.
+/// Formats the vote including its priority, which `PeerId` equality ignores.
 fn text(meta: &RaftMeta) -> (u64, String) {
     (meta.term.0, meta.voted_for.as_ref().map_or_else(String::new, ToString::to_string))
 }
@@ -86,7 +86,7 @@ fn save_is_atomic_under_crashes() {
         let found = storage(&disk).load().unwrap().unwrap();
         assert!(found == meta(5, "b:1") || (found == meta(4, "a:1") && !saved), "{at} {found:?}");
         let after = storage(&disk.crash(Crash::Lose)).load().unwrap().unwrap();
-        assert_eq!(after, found, "what was read was not durable");
+        assert_eq!(after, found, "loaded metadata was not durable");
     }
 }
 
@@ -111,7 +111,7 @@ fn failed_save_is_permanent() {
     }
 }
 
-/// Until the directory is synced nothing has changed, and the save may be made again.
+/// A full disk before the directory fsync leaves the old file intact, so the save can be retried.
 #[test]
 fn save_can_be_retried_after_full_disk() {
     for at in 0..5 {
@@ -121,7 +121,11 @@ fn save_can_be_retried_after_full_disk() {
         let count = std::sync::atomic::AtomicUsize::new(0);
         disk.set_hook(Some(Arc::new(move |_: &Op, when| {
             let hit = when == When::Before && count.fetch_add(1, Ordering::Relaxed) == at;
-            if hit { HookAction::Fail(std::io::ErrorKind::StorageFull) } else { HookAction::Proceed }
+            if hit {
+                HookAction::Fail(std::io::ErrorKind::StorageFull)
+            } else {
+                HookAction::Proceed
+            }
         })));
         let error = save(&mut storage, &meta(2, "a:1")).unwrap_err();
         assert_eq!(error.is_full(), at < 4, "call {at}: {error}");
@@ -178,8 +182,8 @@ fn rejects_truncated_file_and_trailing_bytes() {
     }
 }
 
-/// SOFAJRaft's file has no checksum, so that a flipped bit can change the term or the vote. It causes no panic, and a change
-/// of the message's name or of a length is refused.
+/// SOFAJRaft's format has no checksum, so a bit flip can change the term or vote. It must not cause
+/// a panic, and a flip in the framing must be rejected.
 #[test]
 fn bit_flip_without_checksum_is_rejected_or_well_formed() {
     for (bytes, _) in vectors() {
@@ -187,7 +191,7 @@ fn bit_flip_without_checksum_is_rejected_or_well_formed() {
             let mut flipped = bytes.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
             if let Ok(found) = decode(&flipped) {
-                assert!(bit / 8 > 26, "the framing was flipped at {bit}");
+                assert!(bit / 8 > 26, "accepted a flip of framing bit {bit}");
                 assert_eq!(decode(&encode(&found)), Ok(found));
             }
         }
@@ -209,9 +213,12 @@ fn rejects_malformed_metadata() {
     assert_rejected(&framed(MESSAGE_NAME, &[8, 1]), "missing term or vote");
     assert_rejected(&framed(MESSAGE_NAME, &[8, 1, 18, 1, b'x']), "invalid vote");
     assert_rejected(&framed(MESSAGE_NAME, &[8, 1, 18, 200]), "");
-    assert_rejected(&[&[0x7f, 0xff, 0xff, 0xff], MESSAGE_NAME.as_bytes()].concat(), "ends within the name");
+    assert_rejected(
+        &[&[0x7f, 0xff, 0xff, 0xff], MESSAGE_NAME.as_bytes()].concat(),
+        "truncated name",
+    );
     assert_rejected(&[0xff; 40], "length -1");
-    assert_rejected(&[], "ends within");
+    assert_rejected(&[], "truncated name");
     let minus =
         pb::StablePbMeta { term: Some(-1), votedfor: Some("a:1".into()), ..Default::default() };
     let minus = minus.encode_to_vec();

@@ -1,11 +1,11 @@
-//! Changes of names that are not durable yet: a power loss may undo them.
+//! Unsynced changes to directory entries, which a power loss may undo.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::disk::parent_dir;
 
-/// A change of names, all of them in one directory.
+/// A change to a file's name, within one directory. The number is the file's ID.
 #[derive(Clone)]
 pub(super) enum NameChange {
     Link(PathBuf, u64),
@@ -24,7 +24,7 @@ impl NameChange {
         parent_dir(self.path())
     }
 
-    /// The directory that it is in has another name.
+    /// Updates the paths after a directory was renamed.
     pub(super) fn move_paths(&mut self, moved: &dyn Fn(&Path) -> PathBuf) {
         match self {
             Self::Link(path, _) | Self::Unlink(path, _) => *path = moved(path),
@@ -38,7 +38,8 @@ impl NameChange {
         }
     }
 
-    /// Changes the names if they still lead to this file: an earlier change may be lost.
+    /// Applies the change. A rename or unlink is skipped if its source no longer refers to this
+    /// file, because an earlier change was lost.
     pub(super) fn apply(&self, names: &mut BTreeMap<PathBuf, u64>) {
         match self {
             Self::Link(path, file) => drop(names.insert(path.clone(), *file)),
@@ -52,23 +53,24 @@ impl NameChange {
     }
 }
 
-/// A change of a directory's own name that is not durable. What is in the directory moved along with it.
+/// An unsynced creation, rename or removal of a directory. It affects the directory's contents too.
 #[derive(Clone)]
 pub(super) struct DirChange {
-    /// The number of its call.
+    /// Operation number.
     pub(super) number: u64,
-    /// The name that a power loss gives back to it; none if the directory was made.
+    /// The path that a power loss would restore, or `None` if the directory was created.
     pub(super) before: Option<PathBuf>,
-    /// Its name now.
+    /// The current path.
     pub(super) now: PathBuf,
-    /// It was removed, and its name now is one that no call can use. The removals of its files may not be durable either.
+    /// Whether the directory was removed. `now` is then an unreachable tombstone path, which
+    /// retains files whose removal is also unsynced.
     pub(super) removed: bool,
-    /// Whether the power loss that happens now keeps it.
+    /// Whether the change survives the power loss being simulated.
     pub(super) survives: bool,
 }
 
 impl DirChange {
-    /// Whether a power loss that undoes this changes something in `dir` or below.
+    /// Returns whether undoing this change would affect anything under `dir`.
     pub(super) fn touches(&self, dir: &Path) -> bool {
         let names = self.before.iter().chain([&self.now]);
         names.into_iter().any(|name| name.starts_with(dir) || dir.starts_with(name))

@@ -1,24 +1,25 @@
-//! What a crash leaves of what was not synced.
+//! Simulates process crashes and power losses.
 
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use super::image::Image;
 
-/// What a crash does with what was not synced.
+/// The kind of crash, which determines what happens to unsynced changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
-    /// The process died: all that was written stays, and stays unsynced. A later power loss can take it.
+    /// The process is killed. Unsynced changes remain in the page cache, and a later power loss can
+    /// still drop them.
     Kill,
-    /// The power is gone: all of it is lost.
+    /// A power loss that drops all unsynced changes.
     Lose,
-    /// The power is gone: a part of it stays, drawn from this seed. Any of the sectors of each write, any changes of
-    /// lengths and of names; now and then all of them, or none.
+    /// A power loss that keeps a random subset, determined by this seed, of the unsynced sectors,
+    /// length changes and name changes. The subset may be empty or complete.
     Tear(u64),
 }
 
 impl Image {
-    /// Closes all files; `how` says what is lost.
+    /// Closes all files and drops unsynced changes according to `crash`.
     pub(super) fn crash(&mut self, crash: Crash) {
         self.files.values_mut().for_each(|file| file.handles = 0);
         self.collect_garbage();

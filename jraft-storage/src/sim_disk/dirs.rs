@@ -1,4 +1,4 @@
-//! Directories: making, renaming and removing them, and what a power loss undoes of that.
+//! Directory operations, and their rollback in a power loss.
 
 use std::io;
 use std::path::Path;
@@ -8,12 +8,12 @@ use super::image::Image;
 use crate::disk::parent_dir;
 
 impl Image {
-    /// Whether there is such a directory; the root always is.
+    /// Returns whether the directory exists. The root always does.
     pub(super) fn has_dir(&self, path: &Path) -> bool {
         path.parent().is_none() || self.dirs.contains(path)
     }
 
-    /// Makes a directory and those above it.
+    /// Creates a directory and any missing parents.
     pub(super) fn create_dirs(&mut self, dir: &Path) -> io::Result<()> {
         if dir.ancestors().any(|level| self.names.contains_key(level)) {
             return Err(io::ErrorKind::NotADirectory.into());
@@ -27,7 +27,8 @@ impl Image {
         Ok(())
     }
 
-    /// Gives a directory another name in the same directory. Stricter than a real disk, which would replace an empty one.
+    /// Renames a directory within its parent. Unlike a real file system, this does not replace an
+    /// empty target.
     pub(super) fn rename_dir(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         if parent_dir(from) != parent_dir(to) {
             return Err(io::ErrorKind::CrossesDevices.into());
@@ -49,14 +50,22 @@ impl Image {
         if all.any(|path| path != dir && path.starts_with(dir)) {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
-        // Files that were in it may come back, and must not get into a new directory of the same name.
+        // Its files may reappear after a power loss. A tombstone path keeps them out of a new
+        // directory with the same name.
         let tombstone = parent_dir(dir).join(format!("\0removed {}", self.last_op));
-        // The oldest call that the loss of this one would undo, too: it may have removed a file.
+        // Use the oldest unsynced operation in the directory, such as a file removal, because a
+        // power loss could undo that too.
         let number = self.pending.floor(dir).unwrap_or(self.last_op);
         self.move_dir(dir, &tombstone);
         self.dirs.remove(&tombstone);
         let before = Some(dir.to_path_buf());
-        self.dir_changes.push(DirChange { number, before, now: tombstone, removed: true, survives: false });
+        self.dir_changes.push(DirChange {
+            number,
+            before,
+            now: tombstone,
+            removed: true,
+            survives: false,
+        });
         Ok(())
     }
 
@@ -67,22 +76,23 @@ impl Image {
         self.dir_changes.push(DirChange { number, before, now, removed: false, survives: false });
     }
 
-    /// Makes the names of the directories in `dir` durable.
+    /// Persists the entries of the subdirectories of `dir`.
     pub(super) fn sync_dirs_in(&mut self, dir: &Path) {
         let changes = std::mem::take(&mut self.dir_changes);
-        let (durable, rest) = changes.into_iter().partition(|change| parent_dir(&change.now) == dir);
+        let (durable, rest) =
+            changes.into_iter().partition(|change| parent_dir(&change.now) == dir);
         self.dir_changes = rest;
         let removed = Vec::into_iter(durable).filter(|change: &DirChange| change.removed);
         removed.for_each(|change| self.lose_dir(&change.now));
     }
 
-    /// A power loss: `keep` decides which changes of directories stay.
+    /// Rolls back unsynced directory changes in a power loss. `survives` decides which are kept.
     pub(super) fn undo_dirs(&mut self, survives: &mut dyn FnMut() -> bool) {
         self.dir_changes.iter_mut().for_each(|change| change.survives = survives());
-        // The newest first: each is undone in the state that it left.
+        // Newest first, so that each change is undone in the state it produced.
         while let Some(change) = self.dir_changes.pop() {
             match change.before {
-                // If its old name is in use again, a later change was kept that builds on this one.
+                // If the old name is in use again, a surviving later change depends on this one.
                 Some(before) if !change.survives && !self.dirs.contains(&before) => {
                     self.move_dir(&change.now, &before);
                     self.dirs.insert(before);
@@ -94,7 +104,7 @@ impl Image {
         }
     }
 
-    /// If the name of a directory is lost, so is all that is in it.
+    /// Drops a directory and all its contents.
     fn lose_dir(&mut self, lost: &Path) {
         self.dirs.retain(|dir| !dir.starts_with(lost));
         self.dir_changes.retain(|change| !change.now.starts_with(lost));
@@ -103,10 +113,11 @@ impl Image {
         let (lost_changes, rest) =
             changes.into_iter().partition(|(_, change)| change.dir().starts_with(lost));
         self.changes = rest;
-        Vec::into_iter(lost_changes).for_each(|(number, change)| self.pending.remove(change.dir(), number));
+        Vec::into_iter(lost_changes)
+            .for_each(|(number, change)| self.pending.remove(change.dir(), number));
     }
 
-    /// Moves all that is known of a directory, and of what is in it, to another name.
+    /// Rewrites all paths under `from` to be under `to`.
     fn move_dir(&mut self, from: &Path, to: &Path) {
         let inside = |path: &Path| path != from && path.starts_with(from);
         let moved = |path: &Path| match path.strip_prefix(from) {
@@ -123,7 +134,7 @@ impl Image {
         self.dirs = self.dirs.iter().map(|dir| moved(dir)).collect();
         for change in &mut self.dir_changes {
             change.now = moved(&change.now);
-            // The name itself is free, and another directory may have had it since.
+            // `from` itself is not rewritten: it may have belonged to another directory.
             change.before =
                 change.before.take().map(|dir| if inside(&dir) { moved(&dir) } else { dir });
         }

@@ -1,4 +1,4 @@
-//! The faults that a test can order.
+//! Fault injection.
 
 use std::io;
 use std::path::Path;
@@ -6,57 +6,62 @@ use std::sync::Arc;
 
 use super::op::Op;
 
-/// When a hook is called.
+/// The point at which a [`Hook`] is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// Nothing of the call is done.
+    /// Before the operation has any effect.
     Before,
-    /// The call is done, or has failed halfway; the caller does not know yet.
+    /// After the operation has completed or partially failed, before it returns.
     After,
 }
 
-/// What becomes of a call.
+/// What a [`Hook`] does to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HookAction {
-    /// It goes on.
+    /// No fault.
     Proceed,
-    /// It fails with an error of this kind: before it did anything, or after it did everything.
+    /// Fails with this error, either before the operation has any effect or after it has completed.
     Fail(io::ErrorKind),
-    /// A [`Op::Sync`] fails, and what it should have made durable counts as clean: a later sync succeeds without
-    /// writing it. For other calls, and after the call, the same as [`HookAction::Fail`].
+    /// Fails an [`Op::Sync`] and marks the dirty pages clean, as Linux does, so that a later sync
+    /// succeeds without writing them. For other operations, or at [`When::After`], equivalent to
+    /// [`HookAction::Fail`].
     FailAndDropPages(io::ErrorKind),
-    /// A [`Op::Write`] writes at most so many bytes, then fails with [`io::ErrorKind::StorageFull`]. For other calls,
-    /// and after the call, only this error.
+    /// Makes an [`Op::Write`] write at most this many bytes and fail with
+    /// [`io::ErrorKind::StorageFull`]. For other operations, or at [`When::After`], only returns
+    /// that error.
     ShortWrite(usize),
-    /// The process dies here, as with [`Crash::Kill`](super::Crash::Kill): this and all later calls of it are refused.
+    /// Kills the process, like [`Crash::Kill`](super::Crash::Kill). This operation and all later
+    /// ones fail.
     Kill,
 }
 
-/// Decides about each changing call, before and after it. No lock is held: it may call the disk, and crash it.
+/// A callback that runs before and after each mutating operation. No lock is held, so it may use or
+/// crash the disk.
 pub type Hook = Arc<dyn Fn(&Op, When) -> HookAction + Send + Sync>;
 
-/// Decides about each read (file, offset, bytes wanted), before it: an error, or none. No lock is held.
+/// A callback that runs before each read with its path, offset and length, and may inject an error.
+/// No lock is held.
 pub type ReadFault = Arc<dyn Fn(&Path, u64, usize) -> Option<io::ErrorKind> + Send + Sync>;
 
-/// All faults that were ordered.
+/// The configured faults.
 #[derive(Default)]
 pub(super) struct Faults {
     pub(super) hook: Option<Hook>,
     pub(super) read: Option<ReadFault>,
-    /// Fails calls of a kind.
+    /// Set by `SimDisk::fail`.
     fail: Option<Failure>,
     pub(super) lose_sync: bool,
 }
 
 struct Failure {
     kind: fn(&Op) -> bool,
-    /// So many more calls of the kind succeed; then all calls fail.
+    /// Number of matching operations that still succeed. After that, all operations fail.
     left: usize,
     triggered: bool,
 }
 
 impl Faults {
-    /// Removes the faults that end with the process.
+    /// Clears the faults that do not outlive the process.
     pub(super) fn crash(&mut self) {
         (self.fail, self.lose_sync) = (None, false);
     }
@@ -65,7 +70,7 @@ impl Faults {
         self.fail = Some(Failure { kind, left: n, triggered: false });
     }
 
-    /// The fault that was ordered for this call; without one, the hook is asked.
+    /// Returns the fault scheduled for `op`, which takes precedence over the hook.
     pub(super) fn next_action(&mut self, op: &Op) -> Option<HookAction> {
         if let Some(failure) = &mut self.fail
             && failure.hits(op)
@@ -88,7 +93,7 @@ impl Failure {
 }
 
 impl HookAction {
-    /// The verdict as it applies to this call.
+    /// Converts an action that does not apply to `op` at `when` into a plain failure.
     pub(super) fn for_op(self, op: &Op, when: When) -> Self {
         match (self, op, when) {
             (Self::FailAndDropPages(_), Op::Sync(_), When::Before) => self,
@@ -101,9 +106,9 @@ impl HookAction {
 }
 
 pub(super) fn injected_error(kind: io::ErrorKind) -> io::Error {
-    io::Error::new(kind, "told to fail")
+    io::Error::new(kind, "injected I/O error")
 }
 
 pub(super) fn dead_process_error() -> io::Error {
-    io::Error::other("this process is dead")
+    io::Error::other("the process is dead")
 }

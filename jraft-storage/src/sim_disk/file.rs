@@ -1,26 +1,28 @@
-//! A file: its bytes as the process sees them, its durable bytes, and the changes between the two.
+//! A simulated file: its page cache content, its durable content, and the unsynced changes between
+//! them.
 
 use std::path::{Path, PathBuf};
 
 use super::pages::{Pages, zeros_at_end};
 use crate::disk::parent_dir;
 
-/// Bytes that reach the platter as a whole, or not at all.
+/// Sector size in bytes. A sector is written atomically.
 pub const SECTOR: u64 = 512;
 
-/// A file, whatever its name is.
+/// A file, independent of its name (an inode).
 #[derive(Clone, Default)]
 pub(super) struct File {
-    /// The name it has, or had last.
+    /// The current or most recent path.
     pub(super) name: PathBuf,
     pub(super) written: Pages,
     durable: Pages,
-    /// Oldest first, each with the number of its call.
+    /// Unsynced changes with their operation numbers, oldest first.
     unsynced: Vec<(u64, Unsynced)>,
-    /// Writes that a failed sync marked as clean: they never become durable. Number, beginning, end; older than all unsynced.
+    /// Writes that a failed sync marked clean, so that they never become durable: operation number,
+    /// start and end. All are older than `unsynced`.
     lost: Vec<(u64, u64, u64)>,
     pub(super) handles: usize,
-    /// No name leads to it, and none will: it lives as long as it is open.
+    /// Whether the file is durably unlinked. It then exists only while it is open.
     orphan: bool,
 }
 
@@ -30,7 +32,7 @@ enum Unsynced {
     SetLen(u64),
 }
 
-/// A write: `bytes` at `at`, then zeros up to `end`. So a file filled with zeros costs nothing.
+/// A write of `bytes` at `at`, followed by zeros up to `end`. Trailing zeros use no memory.
 #[derive(Clone)]
 struct WriteOp {
     at: u64,
@@ -47,7 +49,7 @@ impl File {
         parent_dir(&self.name)
     }
 
-    /// The smallest number of a call that a power loss could undo.
+    /// Returns the number of the oldest operation that a power loss could undo.
     pub(super) fn floor(&self) -> Option<u64> {
         let unsynced = self.unsynced.first().map(|(number, _)| *number);
         self.lost.first().map(|(number, ..)| *number).or(unsynced)
@@ -70,7 +72,8 @@ impl File {
         }
     }
 
-    /// Makes bytes and length durable. Applies the unsynced changes only: what a failed sync has lost stays lost.
+    /// Persists the unsynced changes. Pages dropped by a failed sync stay lost unless they were
+    /// rewritten.
     pub(super) fn sync(&mut self) {
         for (_, change) in self.unsynced.drain(..) {
             change.apply(&mut self.durable);
@@ -80,7 +83,7 @@ impl File {
         self.lost.retain(|&(_, at, end)| !written.equal_in(durable, at, end));
     }
 
-    /// A sync that fails and marks as clean what it did not write.
+    /// Simulates a failed sync, which marks dirty pages clean without writing them.
     pub(super) fn lose(&mut self) {
         self.lost.extend(self.unsynced.drain(..).map(|(number, change)| match change {
             Unsynced::Write(write) => (number, write.at, write.end),
@@ -88,7 +91,7 @@ impl File {
         }));
     }
 
-    /// A power loss: `keep` decides which unsynced changes stay.
+    /// Simulates a power loss. `survives` decides which unsynced changes are kept.
     pub(super) fn power_loss(&mut self, survives: &mut dyn FnMut() -> bool) {
         for (_, change) in std::mem::take(&mut self.unsynced) {
             match change {
@@ -101,7 +104,7 @@ impl File {
         self.written = self.durable.clone();
     }
 
-    /// Puts other bytes in place of all, durably.
+    /// Replaces the content durably.
     pub(super) fn replace(&mut self, bytes: &[u8]) {
         self.unsynced.clear();
         self.lost.clear();
@@ -109,7 +112,7 @@ impl File {
         self.written = self.durable.clone();
     }
 
-    /// From now on nothing of it can come back after a crash.
+    /// Marks the file as durably unlinked, so that no crash can restore it.
     pub(super) fn orphan(&mut self) {
         self.orphan = true;
         self.unsynced.clear();
@@ -133,7 +136,7 @@ impl WriteOp {
         Self { at, bytes, end }
     }
 
-    /// Writes its part `from..to`.
+    /// Applies the range `from..to` of this write.
     fn put(&self, pages: &mut Pages, from: u64, to: u64) {
         let zeros = (self.at + self.bytes.len() as u64).clamp(from, to);
         if from < zeros {
@@ -144,7 +147,7 @@ impl WriteOp {
         }
     }
 
-    /// Writes some of its sectors.
+    /// Applies a subset of this write's sectors.
     fn tear(&self, pages: &mut Pages, survives: &mut dyn FnMut() -> bool) {
         let mut from = self.at;
         while from < self.end {

@@ -1,4 +1,4 @@
-//! The disk as a process sees it: the seam to the file system.
+//! Implements [`Disk`], [`DiskFile`] and [`DiskLock`] for the simulated disk.
 
 use std::ffi::OsString;
 use std::io;
@@ -29,7 +29,7 @@ impl Disk for SimDisk {
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let op = Op::Create(path.to_path_buf());
-        // The handle is made within the call: if the process dies right after, the file is closed.
+        // Create the handle inside the operation, so that it is closed if a hook fails the call.
         let file = self
             .change(op, |image, _| Ok(SimFile { disk: self.clone(), id: image.create(path)? }))?;
         Ok(Arc::new(file))
@@ -103,14 +103,15 @@ impl Disk for SimDisk {
     fn unique_id(&self) -> u64 {
         let mut state = self.state.lock();
         if state.epoch == self.epoch {
-            state.last_unique_id = state.last_unique_id.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
+            state.last_unique_id =
+                state.last_unique_id.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
         }
         state.last_unique_id
     }
 }
 
 impl SimFile {
-    /// The name it has now, or had last.
+    /// Returns the file's current or most recent path.
     fn path(&self) -> PathBuf {
         let state = self.disk.state.lock();
         state.image.files.get(&self.id).map(|file| file.name.clone()).unwrap_or_default()
@@ -149,7 +150,7 @@ impl DiskFile for SimFile {
         self.disk.change(Op::Sync(self.path()), |image, action| {
             if let HookAction::FailAndDropPages(kind) = action {
                 image.change(self.id, |file| file.lose());
-                return Err(io::Error::new(kind, "told to lose pages"));
+                return Err(io::Error::new(kind, "injected fsync error, dirty pages dropped"));
             }
             image.change(self.id, |file| file.sync());
             Ok(())
@@ -160,7 +161,7 @@ impl DiskFile for SimFile {
 impl Drop for SimFile {
     fn drop(&mut self) {
         let mut state = self.disk.state.lock();
-        // The files of a dead process were closed when it died.
+        // A crash has already closed the files of a dead process.
         if state.epoch == self.disk.epoch {
             state.image.close(self.id);
         }
@@ -168,7 +169,7 @@ impl Drop for SimFile {
 }
 
 impl DiskLock for SimLock {
-    /// There is no file, so the directory counts.
+    /// Simulated locks have no file, so this checks the directory.
     fn is_removed(&self) -> bool {
         self.disk.exists(parent_dir(&self.path)).is_ok_and(|exists| !exists)
     }

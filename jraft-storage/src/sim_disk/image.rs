@@ -1,33 +1,33 @@
-//! What is on the disk: files, and names for them; each as the process sees it, and as a power loss would leave it.
+//! The disk's files and names, both as the process sees them and as a power loss would leave them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::changes::{NameChange, DirChange};
+use super::changes::{DirChange, NameChange};
 use super::file::File;
 use super::pages::Pages;
 use super::pending::Pending;
 use crate::disk::parent_dir;
 
-/// Files and names.
 #[derive(Clone, Default)]
 pub(super) struct Image {
     pub(super) files: BTreeMap<u64, File>,
     next_file: u64,
-    /// The names as the process sees them.
+    /// File IDs by path, as the process sees them.
     pub(super) names: BTreeMap<PathBuf, u64>,
     pub(super) durable_names: BTreeMap<PathBuf, u64>,
-    /// The changes that turn `durable_names` into `names`, oldest first, each with the number of its call.
+    /// The changes that turn `durable_names` into `names`, with their operation numbers, oldest
+    /// first.
     pub(super) changes: Vec<(u64, NameChange)>,
     pub(super) dirs: BTreeSet<PathBuf>,
-    /// Changes of `dirs` that are not durable, oldest first.
+    /// Unsynced changes to `dirs`, oldest first.
     pub(super) dir_changes: Vec<DirChange>,
     pub(super) pending: Pending,
-    /// The number of the last call that changed something.
+    /// Number of the last mutating operation.
     pub(super) last_op: u64,
-    /// The most bytes that all files together may have.
+    /// Maximum total size of all files in bytes.
     pub(super) capacity: Option<u64>,
 }
 
@@ -37,12 +37,12 @@ impl Image {
     }
 
     pub(super) fn file(&self, id: u64) -> &File {
-        self.files.get(&id).expect("a file is kept while it is open or has a name")
+        self.files.get(&id).expect("an open or linked file exists")
     }
 
-    /// Changes a file, and updates the record of what is not durable.
+    /// Modifies a file and updates `pending`.
     pub(super) fn change<T>(&mut self, id: u64, run: impl FnOnce(&mut File) -> T) -> T {
-        let file = self.files.get_mut(&id).expect("a file is kept while it is open or has a name");
+        let file = self.files.get_mut(&id).expect("an open or linked file exists");
         let before = file.floor();
         let result = run(file);
         let after = file.floor();
@@ -58,7 +58,7 @@ impl Image {
         Ok(id)
     }
 
-    /// Makes a file and opens it; one that is there loses its name.
+    /// Creates and opens a file, unlinking any existing file at `path`.
     pub(super) fn create(&mut self, path: &Path) -> io::Result<u64> {
         if self.names.contains_key(path) {
             self.remove(path)?;
@@ -68,7 +68,7 @@ impl Image {
         self.open(path)
     }
 
-    /// Takes in a file that has no name yet.
+    /// Adds an unlinked file and returns its ID.
     pub(super) fn add(&mut self, file: File) -> u64 {
         self.next_file += 1;
         self.files.insert(self.next_file, file);
@@ -81,7 +81,7 @@ impl Image {
         }
         let id = self.id(from)?;
         if parent_dir(from) != parent_dir(to) {
-            // After a sync of only one of the two directories, it would be unclear what is durable.
+            // Durability would be ambiguous if only one of the two directories were synced.
             return Err(io::ErrorKind::CrossesDevices.into());
         }
         if from != to {
@@ -116,7 +116,7 @@ impl Image {
         self.collect_garbage();
     }
 
-    /// Writes as much of `bytes` as fits onto the disk, and at most `limit`; says how much.
+    /// Writes as much of `bytes` as fits, up to `limit`. Returns the number of bytes written.
     pub(super) fn write(&mut self, id: u64, at: u64, bytes: &[u8], limit: usize) -> usize {
         let free_bytes = self.free_bytes(id).saturating_sub(at).min(bytes.len() as u64) as usize;
         let number = self.last_op;
@@ -134,14 +134,14 @@ impl Image {
         Ok(())
     }
 
-    /// How long a file can become.
+    /// Returns the maximum length to which a file can grow.
     fn max_len(&self, id: u64) -> u64 {
         let Some(capacity) = self.capacity else { return u64::MAX };
         let used: u64 = self.files.values().map(|file| file.written.len()).sum();
         self.file(id).written.len() + capacity.saturating_sub(used)
     }
 
-    /// The names in a directory, those of directories too.
+    /// Lists the files and subdirectories in `dir`.
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
         let all = self.names.keys().chain(&self.dirs).filter(|path| path.parent() == Some(dir));
         let names: BTreeSet<&OsStr> = all.filter_map(|path| path.file_name()).collect();
@@ -151,7 +151,7 @@ impl Image {
         Ok(names.into_iter().map(OsStr::to_owned).collect())
     }
 
-    /// The smallest number of a call in `dir` or below that a power loss could undo.
+    /// Returns the number of the oldest operation under `dir` that a power loss could undo.
     pub(super) fn floor(&self, dir: &Path) -> Option<u64> {
         self.floor_of_dirs(dir).into_iter().chain(self.pending.floor(dir)).min()
     }
@@ -161,7 +161,7 @@ impl Image {
         changes.map(|change| change.number).min()
     }
 
-    /// The same, of the files and names for which `counts` is true.
+    /// Like `floor`, but considers only the files that match `filter`.
     pub(super) fn floor_of(&self, dir: &Path, filter: &dyn Fn(&Path) -> bool) -> Option<u64> {
         let inside = |path: &Path| path.starts_with(dir) && filter(path);
         let files = self.files.values().filter(|file| inside(&file.name)).filter_map(File::floor);
@@ -170,7 +170,7 @@ impl Image {
         numbers.chain(self.floor_of_dirs(dir)).min()
     }
 
-    /// One handle less.
+    /// Closes one handle.
     pub(super) fn close(&mut self, id: u64) {
         let handles = self.change(id, |file| {
             file.handles -= 1;
@@ -181,7 +181,7 @@ impl Image {
         }
     }
 
-    /// Drops files that have no name, now or after a crash, and are not open.
+    /// Drops the files that are closed and that have no name, even after a crash.
     pub(super) fn collect(&mut self) {
         let names = self.names.values().chain(self.durable_names.values()).copied();
         let named: BTreeSet<u64> =
@@ -196,7 +196,7 @@ impl Image {
         });
     }
 
-    /// The bytes of a file as the process sees them.
+    /// Returns a file's content as the process sees it.
     pub(super) fn written(&self, path: &Path) -> Option<&Pages> {
         self.names.get(path).map(|id| &self.file(*id).written)
     }

@@ -1,26 +1,26 @@
-//! The calls that the disk records, and that can be told to fail.
+//! The operations that can be recorded or failed.
 
 use std::path::PathBuf;
 
-/// A call that changes something.
+/// A mutating disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// Makes an empty file.
+    /// Creates an empty file.
     Create(PathBuf),
-    /// Writes so many bytes at an offset.
+    /// Writes to a file: path, offset and length.
     Write(PathBuf, u64, usize),
-    /// Cuts or lengthens a file.
+    /// Truncates or extends a file.
     SetLen(PathBuf, u64),
-    /// Makes a file's bytes and length durable.
+    /// Fsyncs a file's content and length.
     Sync(PathBuf),
-    /// Gives a file or a directory another name.
+    /// Renames a file or directory.
     Rename(PathBuf, PathBuf),
     /// Removes a file.
     Remove(PathBuf),
-    /// Makes a directory and those above it.
+    /// Creates a directory and any missing parents.
     MakeDir(PathBuf),
     /// Removes an empty directory.
     RemoveDir(PathBuf),
-    /// Makes the names in a directory durable.
+    /// Fsyncs a directory.
     SyncDir(PathBuf),
 }

@@ -1,13 +1,13 @@
-//! The bytes of a file, in pages that two images share until one of them writes.
+//! File content stored as copy-on-write pages.
 
 use std::sync::Arc;
 
-/// Bytes of a page.
+/// Page size in bytes.
 const PAGE: usize = 4096;
 const PAGE_BYTES: u64 = PAGE as u64;
 static ZEROS: [u8; PAGE] = [0; PAGE];
 
-/// A file's bytes. A copy costs a pointer a page; pages of zeros cost nothing.
+/// A file's content. Cloning copies one pointer per page, and zero pages are not allocated.
 #[derive(Clone, Default)]
 pub(super) struct Pages {
     pages: Vec<Option<Arc<[u8; PAGE]>>>,
@@ -21,12 +21,11 @@ impl Pages {
         pages
     }
 
-    /// The length in bytes.
     pub(super) fn len(&self) -> u64 {
         self.len
     }
 
-    /// Reads up to `into.len()` bytes at `at`; fewer only at the end.
+    /// Reads at offset `at`. Returns fewer than `into.len()` bytes only at the end of the file.
     pub(super) fn read(&self, at: u64, into: &mut [u8]) -> usize {
         let end = at.saturating_add(into.len() as u64).min(self.len);
         for (index, inside, part) in parts(at, end) {
@@ -35,7 +34,7 @@ impl Pages {
         end.saturating_sub(at) as usize
     }
 
-    /// Writes `bytes` at `at`, behind zeros if that is beyond the end.
+    /// Writes `bytes` at offset `at`, filling any gap with zeros.
     pub(super) fn write(&mut self, at: u64, bytes: &[u8]) {
         let end = at + bytes.len() as u64;
         self.set_len(self.len.max(end));
@@ -58,26 +57,26 @@ impl Pages {
         }
     }
 
-    /// Cuts the file, or fills it up with zeros.
+    /// Truncates the file, or extends it with zeros.
     pub(super) fn set_len(&mut self, len: u64) {
         let old = std::mem::replace(&mut self.len, len);
         if len != old {
             self.pages.resize(len.div_ceil(PAGE_BYTES) as usize, None);
         }
         if len < old && !len.is_multiple_of(PAGE_BYTES) {
-            // What is cut off must not come back when the file grows again.
+            // Truncated bytes must not reappear if the file is extended.
             self.zero_tail();
         }
     }
 
-    /// Makes the last page zeros behind the end.
+    /// Zeroes the part of the last page that is past the end of the file.
     fn zero_tail(&mut self) {
         if let Some(Some(page)) = self.pages.last_mut() {
             Arc::make_mut(page)[(self.len % PAGE_BYTES) as usize..].fill(0);
         }
     }
 
-    /// Whether both files have the same bytes from `at` to `end`, or end there at the same place.
+    /// Returns whether both files are equal in the range `at..end`, including where they end.
     pub(super) fn equal_in(&self, other: &Self, at: u64, end: u64) -> bool {
         let mine = self.len.clamp(at, end.max(at));
         let theirs = other.len.clamp(at, end.max(at));
@@ -99,7 +98,8 @@ impl Pages {
     }
 }
 
-/// `at..end` page by page: which page, where in it, and which part of the whole.
+/// Splits `at..end` at page boundaries. Yields the page number, the offset in that page, and the
+/// range relative to `at`.
 fn parts(at: u64, end: u64) -> impl Iterator<Item = (usize, usize, std::ops::Range<usize>)> {
     let mut from = at;
     std::iter::from_fn(move || {
@@ -113,7 +113,8 @@ fn parts(at: u64, end: u64) -> impl Iterator<Item = (usize, usize, std::ops::Ran
     })
 }
 
-/// How many bytes at the end of `bytes` are zeros, in whole sectors of `sector` bytes counted from the end.
+/// Returns the number of trailing zero bytes, counting only entire `sector`-sized chunks from the
+/// end.
 pub(super) fn zeros_at_end(bytes: &[u8], sector: usize) -> usize {
     let zeros = bytes.rchunks(sector).take_while(|piece| **piece == ZEROS[..piece.len()]);
     zeros.map(<[u8]>::len).sum()

@@ -1,13 +1,14 @@
-//! Which calls a power loss could still undo, by directory: asked after every step of a simulation.
+//! An index of unsynced operations by directory. The simulator queries it after every step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
-/// Numbers of calls by directory: of each file the first one that is not durable, and every change of a name.
+/// The numbers of each file's oldest unsynced operation, and of every unsynced name change.
 #[derive(Clone, Default)]
 pub(super) struct Pending {
-    /// No set is empty. Paths are ordered by their components: those below a directory stand behind it, together.
+    /// No set is empty. Paths sort by component, so a directory's descendants follow it
+    /// contiguously.
     by_dir: BTreeMap<PathBuf, BTreeSet<u64>>,
 }
 
@@ -27,13 +28,13 @@ impl Pending {
         }
     }
 
-    /// A file's first number became another one, or none.
+    /// Updates the number of a file's oldest unsynced operation.
     pub(super) fn replace(&mut self, dir: &Path, before: Option<u64>, after: Option<u64>) {
         before.into_iter().for_each(|number| self.remove(dir, number));
         after.into_iter().for_each(|number| self.insert(dir, number));
     }
 
-    /// A directory has another name.
+    /// Updates the paths after a directory was renamed.
     pub(super) fn rename(&mut self, moved: &dyn Fn(&Path) -> PathBuf) {
         for (dir, numbers) in std::mem::take(&mut self.by_dir) {
             self.by_dir.entry(moved(&dir)).or_default().extend(numbers);
@@ -44,7 +45,7 @@ impl Pending {
         self.by_dir.clear();
     }
 
-    /// The smallest number in `dir` and all below it.
+    /// Returns the lowest operation number in `dir` and its descendants.
     pub(super) fn floor(&self, dir: &Path) -> Option<u64> {
         let from = (Bound::Included(dir), Bound::Unbounded);
         let inside =

@@ -1,7 +1,7 @@
-//! Damage at rest, and looks at the files from outside.
+//! Inspects and corrupts files at rest, from outside the simulated process.
 //!
-//! Files are damaged as they are: what was written to a file before counts as durable from then on, and both what a
-//! process would read and what a power loss would leave are changed. The calls panic if there is no file of that name.
+//! Editing a file also persists its unsynced writes, and changes both the cached and the durable
+//! content.
 
 use std::path::{Path, PathBuf};
 
@@ -10,39 +10,43 @@ use super::{SECTOR, SimDisk};
 use crate::disk::parent_dir;
 
 impl SimDisk {
-    /// All files, sorted, with their lengths in bytes.
+    /// Returns the path and length in bytes of every file, sorted by path.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         let image = &self.state.lock().image;
         let files = image.names.iter();
         files.map(|(path, id)| (path.clone(), image.file(*id).written.len())).collect()
     }
 
-    /// The bytes of a file as a process reads them. Panics if there is no such file.
+    /// Returns a file's content as the process would read it.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the file does not exist.
     pub fn bytes(&self, path: &Path) -> Vec<u8> {
         let state = self.state.lock();
         let pages = state.image.written(path);
-        pages.unwrap_or_else(|| panic!("there is no {}", path.display())).to_vec()
+        pages.unwrap_or_else(|| panic!("no such file: {}", path.display())).to_vec()
     }
 
-    /// Changes the bytes of a file. Panics if there is no such file.
+    /// Modifies a file's content durably. Panics if the file does not exist.
     pub fn edit(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = self.bytes(path);
         change(&mut bytes);
         self.put_file(path, &bytes);
     }
 
-    /// Flips a bit, 0 to 7, of a byte. Panics if there is no such byte.
+    /// Flips bit `bit` (0 to 7) of a byte. Panics if the byte does not exist.
     pub fn flip_bit(&self, path: &Path, byte: u64, bit: u8) {
         self.edit(path, |bytes| bytes[byte as usize] ^= 1 << bit);
     }
 
-    /// Makes a sector of a file zeros; the last one may be a part. Panics if there is no such sector.
+    /// Zeroes a sector, which may be partial at the end of the file. Panics if it does not exist.
     pub fn zero_sector(&self, path: &Path, sector: u64) {
         self.edit(path, |bytes| sector_of(bytes, sector).fill(0));
     }
 
-    /// Writes a sector over another one, as a misdirected write does; as much of it as there is room for. Panics if
-    /// there is no such sector.
+    /// Copies one sector over another, like a misdirected write, without extending the file. Panics
+    /// if either sector does not exist.
     pub fn copy_sector(&self, from: (&Path, u64), to: (&Path, u64)) {
         let mut source = self.bytes(from.0);
         let source = sector_of(&mut source, from.1);
@@ -53,34 +57,38 @@ impl SimDisk {
         });
     }
 
-    /// Cuts a file to `len` bytes, if it is longer.
+    /// Truncates a file to `len` bytes, if it is longer.
     pub fn truncate(&self, path: &Path, len: u64) {
         self.edit(path, |bytes| bytes.truncate(len as usize));
     }
 
-    /// Adds so many zeros to a file.
+    /// Appends `count` zeros to a file.
     pub fn extend_zeros(&self, path: &Path, count: u64) {
         self.edit(path, |bytes| bytes.resize(bytes.len() + count as usize, 0));
     }
 
-    /// Removes a file. Panics if there is no such file.
+    /// Removes a file durably.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the file does not exist.
     pub fn remove_file(&self, path: &Path) {
         let image = &mut self.state.lock().image;
         image.sync_dir(parent_dir(path));
         let removed = image.names.remove(path);
-        assert!(removed.is_some(), "there is no {}", path.display());
+        assert!(removed.is_some(), "no such file: {}", path.display());
         image.durable_names.remove(path);
         image.collect_garbage();
     }
 
-    /// Loses all files and directories.
+    /// Removes all files and directories, simulating the loss of the disk.
     pub fn clear(&self) {
         let image = &mut self.state.lock().image;
         let old = std::mem::take(image);
         (image.capacity, image.last_op) = (old.capacity, old.last_op);
     }
 
-    /// Has the files and directories of another disk from now on: an old backup.
+    /// Replaces all files and directories with those of `backup`.
     pub fn restore(&self, backup: &Self) {
         let old = backup.state.lock().image.clone();
         let image = &mut self.state.lock().image;
@@ -90,7 +98,7 @@ impl SimDisk {
         (image.capacity, image.last_op) = (capacity, last_op);
     }
 
-    /// Puts a file there, or other bytes into it: a strange file, or one of an old backup.
+    /// Creates or overwrites a file durably.
     pub fn put_file(&self, path: &Path, bytes: &[u8]) {
         let image = &mut self.state.lock().image;
         let id = image.id(path).unwrap_or_else(|_| {
@@ -106,6 +114,6 @@ impl SimDisk {
 fn sector_of(bytes: &mut [u8], sector: u64) -> &mut [u8] {
     let from = (sector * SECTOR) as usize;
     let to = (from + SECTOR as usize).min(bytes.len());
-    assert!(from < to, "there is no sector {sector}");
+    assert!(from < to, "no such sector: {sector}");
     &mut bytes[from..to]
 }

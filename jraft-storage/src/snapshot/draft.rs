@@ -1,4 +1,4 @@
-//! A snapshot that is being written (`LocalSnapshotWriter`).
+//! A snapshot that is being written. Corresponds to SOFAJRaft's `LocalSnapshotWriter`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,20 +16,21 @@ use super::stream::FileStream;
 use super::table;
 use crate::disk::{Context, DiskFile, parent_dir};
 
-/// The directory of the draft. Unless it was published, or can be resumed, it is removed when this is dropped, so that it does not fill the
-/// disk.
+/// The directory of an unpublished snapshot. Dropping the draft removes the directory to free its
+/// space, unless the draft is resumable or was published.
 pub(super) struct FileDraft {
     root: SnapshotRoot,
     dir: PathBuf,
-    /// The storage has it, too, until it begins another draft in the same directory.
+    /// The table, once sealed. Shared with the storage until it starts another draft.
     sealed: Arc<OnceLock<SnapshotTable>>,
-    /// A second try could succeed although the first one lost pages: a failed sync marks them as clean.
+    /// Prevents a retry of `seal`. A failed fsync marks dirty pages clean, so a retry could succeed
+    /// although data was lost.
     seal_attempted: bool,
     can_resume: bool,
 }
 
 impl FileDraft {
-    /// Makes an empty directory, in place of an old one.
+    /// Creates an empty draft directory, removing any earlier drafts.
     pub(super) fn new(
         root: SnapshotRoot,
         sealed: Arc<OnceLock<SnapshotTable>>,
@@ -37,11 +38,11 @@ impl FileDraft {
         let dir = root.draft();
         root.remove(&dir)?;
         root.remove(&root.fetched())?;
-        root.disk.create_dir_all(&dir).context_or_full("make", &dir)?;
+        root.disk.create_dir_all(&dir).context_or_full("create", &dir)?;
         Ok(Self { root, dir, sealed, seal_attempted: false, can_resume: false })
     }
 
-    /// Goes on with the files that an earlier draft of this kind has left, if they are whole and among `files`.
+    /// Resumes an interrupted download, keeping the existing files that match an entry of `files`.
     pub(super) fn resume(
         root: SnapshotRoot,
         sealed: Arc<OnceLock<SnapshotTable>>,
@@ -49,14 +50,18 @@ impl FileDraft {
     ) -> Result<Self, StorageError> {
         let dir = root.fetched();
         root.remove(&root.draft())?;
-        root.disk.create_dir_all(&dir).context_or_full("make", &dir)?;
+        root.disk.create_dir_all(&dir).context_or_full("create", &dir)?;
         let draft = Self { root, dir, sealed, seal_attempted: false, can_resume: true };
         let files = files.iter().filter(|file| file.sha256.is_some());
-        draft.retain_intact(&draft.dir, &files.map(|file| (Path::new(&file.name), file)).collect())?;
+        draft.retain_intact(
+            &draft.dir,
+            &files.map(|file| (Path::new(&file.name), file)).collect(),
+        )?;
         Ok(draft)
     }
 
-    /// Removes all other files below `dir`, and directories without a file. Whether any file is left.
+    /// Removes every file under `dir` that does not match its entry in `files`, and every directory
+    /// left empty. Returns whether any file remains.
     fn retain_intact(
         &self,
         dir: &Path,
@@ -66,7 +71,7 @@ impl FileDraft {
         let mut any_retained = false;
         for name in disk.list(dir).context("list", dir)? {
             let path = dir.join(name);
-            if disk.is_dir(&path).context("look at", &path)? {
+            if disk.is_dir(&path).context("stat", &path)? {
                 if self.retain_intact(&path, files)? {
                     any_retained = true;
                 } else {
@@ -100,26 +105,28 @@ impl FileDraft {
     fn sync_file(&self, file: &SnapshotFile) -> Result<(), StorageError> {
         let path = self.dir.join(&file.name);
         let opened = self.root.disk.open(&path).context("open", &path)?;
-        let size = opened.size().context("ask the size of", &path)?;
+        let size = opened.size().context("stat", &path)?;
         if let Some((expected, _)) = file.size_and_crc
             && size != expected
         {
             let path = path.display();
-            return Err(StorageError::Other(format!("{path} has {size} bytes, not {expected}")));
+            return Err(StorageError::Other(format!(
+                "size mismatch in {path}: expected {expected} bytes, found {size}"
+            )));
         }
-        opened.sync_data().context_or_full("sync", &path)
+        opened.sync_data().context_or_full("fsync", &path)
     }
 
-    /// Checks what a state machine has left in the directory. Names of snapshots are texts, so other members could not get such a file.
+    /// Rejects non-UTF-8 names, which a state machine can create by writing to the directory
+    /// itself. File names are sent as strings, so other members could not download such a file.
     fn check_utf8_names(&self, dir: &Path) -> Result<(), StorageError> {
         for name in self.root.disk.list(dir).context("list", dir)? {
             let path = dir.join(&name);
             if name.to_str().is_none() {
-                let text =
-                    format!("the name of {path:?}, a file of the new snapshot, is not UTF-8");
+                let text = format!("snapshot file name {path:?} is not UTF-8");
                 return Err(StorageError::Other(text));
             }
-            if self.root.disk.is_dir(&path).context("look at", &path)? {
+            if self.root.disk.is_dir(&path).context("stat", &path)? {
                 self.check_utf8_names(&path)?;
             }
         }
@@ -128,18 +135,19 @@ impl FileDraft {
 
     fn write_table(&self, bytes: &[u8]) -> Result<(), StorageError> {
         let path = self.dir.join(TABLE_NAME);
-        let file = self.root.disk.create(&path).context_or_full("make", &path)?;
+        let file = self.root.disk.create(&path).context_or_full("create", &path)?;
         file.write_at(0, bytes).context_or_full("write", &path)?;
-        file.sync_data().context_or_full("sync", &path)
+        file.sync_data().context_or_full("fsync", &path)
     }
 
-    /// Makes the names in the directories of these files durable, those in the lowest directories first.
+    /// Fsyncs the directories that contain `files`, children before parents.
     fn sync_dirs(&self, files: &[SnapshotFile]) -> Result<(), StorageError> {
         let names = files.iter().map(|file| Path::new(&file.name));
         let dirs: BTreeSet<&Path> = names.flat_map(|name| name.ancestors().skip(1)).collect();
         let below = dirs.into_iter().rev().filter(|dir| !dir.as_os_str().is_empty());
         let dirs = below.map(|dir| self.dir.join(dir)).chain([self.dir.clone()]);
-        dirs.into_iter().try_for_each(|dir| self.root.disk.sync_dir(&dir).context_or_full("sync", &dir))
+        dirs.into_iter()
+            .try_for_each(|dir| self.root.disk.sync_dir(&dir).context_or_full("fsync", &dir))
     }
 }
 
@@ -147,7 +155,7 @@ impl SnapshotDraft for FileDraft {
     fn create(&mut self, name: &str) -> io::Result<Box<dyn io::Write + Send>> {
         let path = self.path(name)?;
         if self.root.disk.exists(&path)? {
-            let text = format!("the snapshot has a file {name:?} already");
+            let text = format!("snapshot file {name:?} already exists");
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
         }
         self.root.disk.create_dir_all(parent_dir(&path))?;
@@ -165,26 +173,26 @@ impl SnapshotDraft for FileDraft {
     fn seal(&mut self, table: &SnapshotTable) -> Result<(), StorageError> {
         if std::mem::replace(&mut self.seal_attempted, true) {
             return Err(StorageError::Other(
-                "a draft can be sealed once: begin another one".into(),
+                "a snapshot draft can be sealed only once; create a new draft".into(),
             ));
         }
-        // Also checks the names, before they become paths.
+        // Encoding also validates the file names before they are used as paths.
         let bytes = table::encode(table)
-            .map_err(|reason| StorageError::Other(format!("the table of the new snapshot: {reason}")))?;
+            .map_err(|reason| StorageError::Other(format!("invalid snapshot table: {reason}")))?;
         self.check_utf8_names(&self.dir)?;
         table.files.iter().try_for_each(|file| self.sync_file(file))?;
         self.write_table(&bytes)?;
         self.sync_dirs(&table.files)?;
-        self.sealed.set(table.clone()).expect("this is the first time");
+        self.sealed.set(table.clone()).expect("a draft is sealed at most once");
         Ok(())
     }
 }
 
 impl Drop for FileDraft {
     fn drop(&mut self) {
-        // If the storage has begun another draft, the directory belongs to that one.
+        // If the storage has started another draft, that draft now owns the directory.
         if !self.can_resume && Arc::strong_count(&self.sealed) > 1 {
-            // The next draft, or the next start, removes what is left.
+            // If this fails, the next draft or the next start removes the rest.
             let _ = self.root.remove(&self.dir);
         }
     }

@@ -1,12 +1,15 @@
-//! `FileSnapshotStorage`: the snapshots of a node, each a directory (`LocalSnapshotStorage`).
+//! Stores each snapshot as a directory. Corresponds to SOFAJRaft's `LocalSnapshotStorage`.
 //!
 //! ```text
-//! snapshot_<index>/  a published snapshot: its files, and its table __raft_snapshot_meta
-//! temp/              the draft
-//! fetched/           a draft of a snapshot of a leader, which the next fetch may resume
-//! installing         the index of a snapshot that came from a leader, until the log fits
-//! damaged_<index>/   a snapshot that was damaged, set aside
+//! snapshot_<index>/  a published snapshot: its files and the table __raft_snapshot_meta
+//! temp/              the draft that is being written
+//! fetched/           a resumable download from the leader
+//! installing         index of a snapshot from the leader, until the log is consistent with it
+//! damaged_<index>/   a quarantined corrupt snapshot
 //! ```
+//!
+//! A draft is fsynced completely and then published by an atomic rename, so a crash never leaves a
+//! partial `snapshot_<index>`.
 
 mod draft;
 mod published;
@@ -34,27 +37,37 @@ pub(crate) use published::FileSnapshot;
 use recover::newest_intact;
 use root::{PUBLISHED_PREFIX, SnapshotRoot};
 
-/// The folder beside the snapshots for what the node remembers.
+/// Directory for flight recorder dumps, next to the snapshot directory.
 const RECORDER: &str = "recorder";
 
-/// Keeps snapshots in a directory, as the reference does, and always synced.
+/// A [`SnapshotStorage`] that stores each snapshot as a directory, in SOFAJRaft's format.
+///
+/// Snapshots are always fsynced before they are published. Opening the store verifies the newest
+/// snapshot, and falls back to an older one if it is corrupt.
 pub struct FileSnapshotStorage {
     root: SnapshotRoot,
     max_snapshots: usize,
     log: Logger,
-    /// The last entry of the newest published snapshot; 0 if there is none.
+    /// Last index of the newest published snapshot, or 0 if there is none.
     newest: LogIndex,
-    /// Published snapshots that may be in use.
+    /// Published snapshots that may have readers. They are not removed while they do.
     readers: BTreeMap<LogIndex, Weak<FileSnapshot>>,
-    /// The directory of the draft.
+    /// Directory of the current draft.
     draft: PathBuf,
-    /// The table of the draft, once that is sealed. Shared with the draft.
+    /// Table of the current draft, which the draft sets when it is sealed.
     sealed: Arc<OnceLock<SnapshotTable>>,
 }
 
 impl FileSnapshotStorage {
-    /// The snapshots in `root`, which is made when it is needed. The newest `keep` of them are kept, and always one.
-    pub fn new(disk: Arc<dyn Disk>, root: impl Into<PathBuf>, max_snapshots: usize, log: Logger) -> Self {
+    /// Creates a store in `root` that retains the newest `max_snapshots` snapshots (at least one).
+    ///
+    /// Performs no I/O; [`SnapshotStorage::open`] creates the directory.
+    pub fn new(
+        disk: Arc<dyn Disk>,
+        root: impl Into<PathBuf>,
+        max_snapshots: usize,
+        log: Logger,
+    ) -> Self {
         let root = SnapshotRoot::new(disk, root.into());
         let max_snapshots = max_snapshots.max(1);
         let readers = BTreeMap::new();
@@ -63,22 +76,23 @@ impl FileSnapshotStorage {
         Self { root, max_snapshots, log, newest: LogIndex::ZERO, readers, draft, sealed }
     }
 
-    /// The snapshot is the newest one now.
+    /// Records `snapshot` as the newest and removes snapshots beyond the retention limit.
     fn set_newest(&mut self, snapshot: FileSnapshot) -> Arc<dyn SnapshotFiles> {
         let snapshot = Arc::new(snapshot);
         self.newest = snapshot.index();
         self.readers.insert(self.newest, Arc::downgrade(&snapshot));
         if let Err(error) = self.prune(&|_| Ok(())) {
-            warn!(self.log, "an old snapshot could not be removed"; "error" => %error);
+            warn!(self.log, "failed to remove old snapshot"; "error" => %error);
         }
         snapshot
     }
 
-    /// Sees to it that a restart will find out whether the snapshot was `installed`.
+    /// Persists whether the snapshot at `index` was installed from a leader, for use after a
+    /// restart.
     fn update_install_marker(&self, index: LogIndex, installed: bool) -> Result<(), StorageError> {
         match self.root.installing()? {
             _ if installed => self.root.set_installing(index),
-            // Left from an installation of the same snapshot that failed.
+            // The marker is stale, left by a failed installation at the same index.
             Some(marked) if marked == index => self.root.clear_installing(),
             _ => Ok(()),
         }
@@ -88,7 +102,7 @@ impl FileSnapshotStorage {
 impl SnapshotStorage for FileSnapshotStorage {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         self.root.create_dir()?;
-        // A process that was killed may have published a snapshot without making its name durable.
+        // A killed process may have published a snapshot without fsyncing the directory.
         self.root.sync()?;
         let newest = newest_intact(&self.root, &self.log)?;
         self.root.remove(&self.root.draft())?;
@@ -99,7 +113,8 @@ impl SnapshotStorage for FileSnapshotStorage {
         if !installed {
             self.root.clear_installing()?;
         }
-        let mut opened = OpenedSnapshot::new(newest.map(|newest| self.set_newest(newest)), installed);
+        let mut opened =
+            OpenedSnapshot::new(newest.map(|newest| self.set_newest(newest)), installed);
         opened.older = self.root.indexes(PUBLISHED_PREFIX)?;
         opened.older.retain(|index| *index < self.newest);
         Ok(opened)
@@ -121,19 +136,20 @@ impl SnapshotStorage for FileSnapshotStorage {
         installed: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
         let Some(table) = self.sealed.get().cloned() else {
-            return Err(StorageError::Other("the draft of the snapshot is not sealed".into()));
+            return Err(StorageError::Other("cannot publish an unsealed snapshot draft".into()));
         };
         let index = table.last.id.index;
         let newest = self.newest;
         if index <= newest {
             return Err(StorageError::Other(format!(
-                "the new snapshot ends at entry {index}, but there is one that ends at entry {newest}"
+                "cannot publish snapshot at index {index}: the newest snapshot is at index \
+                 {newest}"
             )));
         }
         self.update_install_marker(index, installed)?;
         let from = &self.draft;
         let to = self.root.dir(PUBLISHED_PREFIX, index);
-        // Left by a call that failed after it had renamed its draft.
+        // The target exists if an earlier call failed after its rename.
         self.root.remove(&to)?;
         self.root.disk.rename(from, &to).context_or_full("rename", from)?;
         self.root.sync()?;

@@ -1,4 +1,4 @@
-//! A published snapshot (`LocalSnapshotReader`), and the check that it is whole.
+//! Reads and verifies published snapshots. Corresponds to SOFAJRaft's `LocalSnapshotReader`.
 
 use std::ffi::OsString;
 use std::io;
@@ -13,18 +13,18 @@ use super::stream::FileStream;
 use super::table;
 use crate::disk::{Disk, DiskFile};
 
-/// A directory that is never changed any more.
+/// An immutable snapshot directory.
 pub(crate) struct FileSnapshot {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     table: SnapshotTable,
 }
 
-/// Why a snapshot cannot be used.
+/// The reason why a snapshot could not be loaded.
 pub(super) enum LoadError {
-    /// It is not what was written: the file, and what is wrong with it.
+    /// A file is missing, unreadable or corrupt. The message names the file and the problem.
     Corrupt(String),
-    /// Its files cannot be opened, which says nothing about their content.
+    /// A file cannot be opened, but its content may be intact.
     Inaccessible(StorageError),
 }
 
@@ -33,7 +33,7 @@ impl FileSnapshot {
         Self { disk, dir, table }
     }
 
-    /// Opens the snapshot of `index` in `dir`, and reads all of it to see whether it is what was written.
+    /// Opens the snapshot in `dir`, checks that it ends at `index`, and verifies all its files.
     pub(super) fn load(
         disk: &Arc<dyn Disk>,
         dir: PathBuf,
@@ -42,26 +42,26 @@ impl FileSnapshot {
         let table = read_table(disk, &dir)?;
         let found = table.last.id.index;
         if found != index {
-            let reason = format!("it is the table of a snapshot of entry {found}");
+            let reason = format!("expected snapshot index {index}, found {found}");
             return Err(corrupt(&dir.join(TABLE_NAME), &reason));
         }
         Self::check(disk, dir, table)
     }
 
-    /// Opens a copy of a snapshot, wherever it is.
+    /// Opens and verifies a snapshot at any path, such as a backup.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, StorageError> {
         reject_nested_snapshots(&**disk, dir)?;
         let table = read_table(disk, dir);
         let verified = table.and_then(|table| Self::check(disk, dir.to_path_buf(), table));
         verified.map_err(|error| match error {
             LoadError::Corrupt(reason) => {
-                StorageError::Other(format!("{} holds no whole snapshot: {reason}", dir.display()))
+                StorageError::Other(format!("no valid snapshot in {}: {reason}", dir.display()))
             }
             LoadError::Inaccessible(error) => error,
         })
     }
 
-    /// Reads all files.
+    /// Verifies every file against `table`.
     fn check(disk: &Arc<dyn Disk>, dir: PathBuf, table: SnapshotTable) -> Result<Self, LoadError> {
         for file in &table.files {
             let path = dir.join(&file.name);
@@ -70,15 +70,16 @@ impl FileSnapshot {
         Ok(Self::new(Arc::clone(disk), dir, table))
     }
 
-    /// Its last entry.
+    /// Returns the index of the last entry that the snapshot includes.
     pub(super) fn index(&self) -> LogIndex {
         self.table.last.id.index
     }
 }
 
-/// `cp -r` puts a snapshot into a folder that is there already. That may hold an older one, so a person must name the one to use.
+/// Fails if `dir` has snapshots as subdirectories. `cp -r` into an existing directory nests the new
+/// snapshot inside an older one, so the operator must choose explicitly.
 fn reject_nested_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
-    // If there is no such folder, its table is missing, too.
+    // A missing directory is reported later, as a missing table.
     let names = disk.list(dir).unwrap_or_default();
     let has_table = |path: &PathBuf| disk.exists(&path.join(TABLE_NAME)).is_ok_and(|found| found);
     let inner = names.iter().map(|name: &OsString| dir.join(name)).filter(has_table);
@@ -88,7 +89,7 @@ fn reject_nested_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErr
     }
     let dir = dir.display();
     Err(StorageError::Other(format!(
-        "{dir} has other snapshots in it. Name the one that you want: {}",
+        "{dir} contains other snapshots; specify the one to use: {}",
         inner.join(" or ")
     )))
 }
@@ -100,11 +101,11 @@ impl SnapshotFiles for FileSnapshot {
 
     fn read_at(&self, name: &str, at: u64, into: &mut [u8]) -> io::Result<usize> {
         if self.table.find(name).is_none() {
-            let text = format!("the snapshot has no file {name:?}");
+            let text = format!("snapshot has no file {name:?}");
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         let file = self.disk.open(&self.dir.join(name))?;
-        // An operating system refuses offsets beyond all files, and this one may come from another machine.
+        // The offset may come from a peer, and the operating system rejects very large ones.
         if at < file.size()? { file.read_at(at, into) } else { Ok(0) }
     }
 
@@ -122,25 +123,26 @@ fn corrupt(path: &Path, reason: &str) -> LoadError {
     LoadError::Corrupt(format!("{}: {reason}", path.display()))
 }
 
-/// Too many open files, or a missing permission, are no damage: the snapshot must stay where it is.
+/// Opens a snapshot file. Only a missing file counts as corruption: errors such as too many open
+/// files or denied permission must not quarantine the snapshot.
 fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, LoadError> {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
     disk.open(path).map_err(|error| match error.kind() {
-        NotFound | IsADirectory | NotADirectory => corrupt(path, "the file is missing"),
+        NotFound | IsADirectory | NotADirectory => corrupt(path, "file is missing"),
         _ => LoadError::Inaccessible(StorageError::io(format!("open {}", path.display()), error)),
     })
 }
 
-/// Compares a file with what the table says. Java's tables do not tell the content.
+/// Verifies a file's size and checksum. Tables written by SOFAJRaft record neither.
 pub(super) fn check(file: Arc<dyn DiskFile>, expected: &SnapshotFile) -> Result<(), String> {
     let Some((size, crc)) = expected.size_and_crc else { return Ok(()) };
     let found = file.size().map_err(|error| error.to_string())?;
     if found != size {
-        return Err(format!("it has {found} bytes, not {size}"));
+        return Err(format!("size mismatch: expected {size} bytes, found {found}"));
     }
     let found = FileChecksum::from_reader(FileStream::new(file)).map_err(|error| error.to_string())?;
     if found != (size, crc) {
-        return Err(format!("its checksum is {:08x}, not {crc:08x}", found.1));
+        return Err(format!("checksum mismatch: expected {crc:08x}, found {:08x}", found.1));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Finds the newest snapshot that is whole. Nothing is removed before there is one.
+//! Finds the newest intact snapshot at startup. Nothing is removed until one has been found.
 
 use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
@@ -8,13 +8,13 @@ use super::published::{FileSnapshot, LoadError};
 use super::root::{CORRUPT_PREFIX, PUBLISHED_PREFIX, SnapshotRoot};
 use crate::disk::Context;
 
-/// A snapshot that is not what was written.
 struct CorruptSnapshot {
     index: LogIndex,
     reason: String,
 }
 
-/// The newest snapshot that is whole; none if there is no snapshot at all.
+/// Returns the newest intact snapshot, or `None` if there are no snapshots. Fails if all are
+/// corrupt.
 pub(super) fn newest_intact(
     root: &SnapshotRoot,
     log: &Logger,
@@ -33,8 +33,13 @@ pub(super) fn newest_intact(
     corrupt.first().map_or(Ok(None), |newest| Err(no_intact_snapshot(root, newest)))
 }
 
-/// Renames the newest of the damaged snapshots, so that people can look at it, and removes the others.
-fn quarantine(root: &SnapshotRoot, corrupt: &[CorruptSnapshot], log: &Logger) -> Result<(), StorageError> {
+/// Renames the newest corrupt snapshot so that the operator can inspect it. Removes the others, and
+/// any that was quarantined earlier.
+fn quarantine(
+    root: &SnapshotRoot,
+    corrupt: &[CorruptSnapshot],
+    log: &Logger,
+) -> Result<(), StorageError> {
     let Some((newest, others)) = corrupt.split_first() else { return Ok(()) };
     for index in root.indexes(CORRUPT_PREFIX)? {
         root.remove(&root.dir(CORRUPT_PREFIX, index))?;
@@ -45,15 +50,15 @@ fn quarantine(root: &SnapshotRoot, corrupt: &[CorruptSnapshot], log: &Logger) ->
     let from = root.dir(PUBLISHED_PREFIX, newest.index);
     let to = root.dir(CORRUPT_PREFIX, newest.index);
     root.disk.rename(&from, &to).context("rename", &from)?;
-    warn!(log, "the newest snapshot is damaged, and an older one is used";
-        "why" => &newest.reason, "kept_as" => %to.display());
+    warn!(log, "newest snapshot is corrupt, falling back to an older one";
+        "reason" => &newest.reason, "moved_to" => %to.display());
     Ok(())
 }
 
 fn no_intact_snapshot(root: &SnapshotRoot, newest: &CorruptSnapshot) -> StorageError {
     StorageError::Other(format!(
-        "the newest snapshot is damaged: {}; and {} holds no other one that is whole. If you have a copy of this snapshot, \
-         put it in place of {}. Otherwise {DATA_LOSS_REMEDY}",
+        "the newest snapshot is corrupt ({}), and {} has no intact one. If you have a copy \
+         of this snapshot, restore it to {}. Otherwise {DATA_LOSS_REMEDY}",
         newest.reason,
         root.path().display(),
         root.dir(PUBLISHED_PREFIX, newest.index).display()

@@ -1,4 +1,4 @@
-//! The directory that holds the snapshots of a node, and the names in it.
+//! The directory that holds a node's snapshots: naming, listing, removal and the install marker.
 
 use std::ffi::OsString;
 use std::io;
@@ -10,7 +10,6 @@ use jraft_spi::storage::StorageError;
 
 use crate::disk::{Context, Disk, create_dir_durable, read_small_file, replace_atomically};
 
-/// The directory and its disk.
 #[derive(Clone)]
 pub(super) struct SnapshotRoot {
     pub(super) disk: Arc<dyn Disk>,
@@ -26,17 +25,17 @@ impl SnapshotRoot {
         &self.path
     }
 
-    /// The directory of a snapshot that is or was published.
+    /// Returns the directory of a published or quarantined snapshot, depending on `prefix`.
     pub(super) fn dir(&self, prefix: &str, index: LogIndex) -> PathBuf {
         self.path.join(format!("{prefix}{index}"))
     }
 
-    /// The directory of the draft.
+    /// Returns the directory of a non-resumable draft.
     pub(super) fn draft(&self) -> PathBuf {
         self.path.join(DRAFT)
     }
 
-    /// The directory of a draft that can be resumed.
+    /// Returns the directory of a resumable draft.
     pub(super) fn fetched(&self) -> PathBuf {
         self.path.join(FETCHED)
     }
@@ -45,18 +44,18 @@ impl SnapshotRoot {
         create_dir_durable(&*self.disk, &self.path)
     }
 
-    /// Makes the names of all snapshots durable.
+    /// Fsyncs the directory, which persists renames and removals of snapshots.
     pub(super) fn sync(&self) -> Result<(), StorageError> {
-        self.disk.sync_dir(&self.path).context("sync", &self.path)
+        self.disk.sync_dir(&self.path).context("fsync", &self.path)
     }
 
-    /// The indexes of the directories with this prefix, the highest first.
+    /// Returns the indexes of the directories with `prefix`, in descending order.
     pub(super) fn indexes(&self, prefix: &str) -> Result<Vec<LogIndex>, StorageError> {
         let names = self.disk.list(&self.path).context("list", &self.path)?;
         let index = |name: &OsString| {
             let name = name.to_str()?;
             let index = name.strip_prefix(prefix)?.parse().ok().map(LogIndex)?;
-            // Not `snapshot_007`, nor `snapshot_+7`.
+            // Ignore non-canonical names such as `snapshot_007` and `snapshot_+7`.
             (name == format!("{prefix}{index}")).then_some(index)
         };
         let mut indexes: Vec<_> = names.iter().filter_map(index).collect();
@@ -64,28 +63,29 @@ impl SnapshotRoot {
         Ok(indexes)
     }
 
-    /// Removes a directory in it and all that is in that, durably. Does nothing if there is none.
+    /// Removes `dir` recursively and durably, if it exists.
     pub(super) fn remove(&self, dir: &Path) -> Result<(), StorageError> {
         self.remove_throttled(dir, &|_| Ok(()))
     }
 
-    /// As [`remove`](Self::remove). Tells `removed` the bytes of each piece of a file, and stops if that fails.
+    /// Like [`remove`](Self::remove), but calls `on_freed` after each truncation step of a large
+    /// file, and stops if that returns an error.
     pub(super) fn remove_throttled(
         &self,
         dir: &Path,
         on_freed: OnFreed<'_>,
     ) -> Result<(), StorageError> {
-        if !self.disk.exists(dir).context("look for", dir)? {
+        if !self.disk.exists(dir).context("stat", dir)? {
             return Ok(());
         }
         remove_tree(&*self.disk, dir, on_freed)?;
         self.sync()
     }
 
-    /// The snapshot that was being installed, if there is a mark.
+    /// Returns the index in the install marker, or `None` if the marker is missing or invalid.
     pub(super) fn installing(&self) -> Result<Option<LogIndex>, StorageError> {
         let marker = self.path.join(INSTALLING);
-        if !self.disk.exists(&marker).context("look for", &marker)? {
+        if !self.disk.exists(&marker).context("stat", &marker)? {
             return Ok(None);
         }
         let bytes = read_small_file(&*self.disk, &marker, 4096)?;
@@ -93,27 +93,27 @@ impl SnapshotRoot {
         Ok(index.map(LogIndex))
     }
 
-    /// Marks a snapshot as being installed, durably. There is one mark.
+    /// Persists an install marker for `index`, replacing any previous marker.
     pub(super) fn set_installing(&self, index: LogIndex) -> Result<(), StorageError> {
         let text = format!("{index}\n");
         replace_atomically(&*self.disk, &self.path.join(INSTALLING), text.as_bytes())
     }
 
-    /// Removes the mark, durably.
+    /// Removes the install marker durably.
     pub(super) fn clear_installing(&self) -> Result<(), StorageError> {
         let marker = self.path.join(INSTALLING);
-        if self.disk.exists(&marker).context("look for", &marker)? {
+        if self.disk.exists(&marker).context("stat", &marker)? {
             self.disk.remove(&marker).context("remove", &marker)?;
         }
         self.sync()
     }
 }
 
-/// Is told how many bytes are gone.
+/// A callback that receives the number of bytes just freed.
 type OnFreed<'a> = &'a dyn Fn(usize) -> io::Result<()>;
 
 fn remove_tree(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> Result<(), StorageError> {
-    if !disk.is_dir(path).context("look at", path)? {
+    if !disk.is_dir(path).context("stat", path)? {
         return remove_file(disk, path, on_freed).context("remove", path);
     }
     for name in disk.list(path).context("list", path)? {
@@ -122,10 +122,11 @@ fn remove_tree(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> Result<()
     disk.remove_dir(path).context("remove", path)
 }
 
-/// Removes a file. If nothing else leads to it, its bytes go piece by piece: a file system may give back a large file in one go, and the
-/// log of the same disk waits meanwhile, a quarter of a second for 1 GiB on ext4.
+/// Removes a file, freeing its space in steps. Freeing a large file at once stalls WAL writes on
+/// the same disk, for about 250 ms per GiB on ext4.
 ///
-/// A state machine may have put links to its own files into a snapshot. Those files stay as they are.
+/// Files with other links are not truncated, because a state machine may link its live files into a
+/// snapshot.
 fn remove_file(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> io::Result<()> {
     let Some(file) = disk.unlink_and_open(path)? else { return Ok(()) };
     let mut left = file.size()?;
@@ -138,12 +139,12 @@ fn remove_file(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> io::Resul
     Ok(())
 }
 
-/// The most bytes that a file system gives back at a time.
+/// Maximum number of bytes to free in one step.
 const TRUNCATE_STEP_BYTES: u64 = 16 << 20;
 
-/// The prefix of published snapshots; their index follows.
+/// Name prefix of a published snapshot, followed by its index.
 pub(super) const PUBLISHED_PREFIX: &str = "snapshot_";
-/// The prefix of damaged snapshots that were set aside; their index follows.
+/// Name prefix of a quarantined snapshot, followed by its index.
 pub(super) const CORRUPT_PREFIX: &str = "damaged_";
 const DRAFT: &str = "temp";
 const FETCHED: &str = "fetched";

@@ -1,22 +1,22 @@
-//! A file as the standard library's reader and writer.
+//! Adapts a [`DiskFile`] to [`io::Read`] and [`io::Write`].
 
 use std::io;
 use std::sync::Arc;
 
 use crate::disk::DiskFile;
 
-/// Reads or writes a file from its beginning on, without a buffer.
+/// An unbuffered sequential reader or writer.
 ///
-/// It syncs what it writes from time to time. A large snapshot that is synced at once keeps the disk busy for seconds, and the
-/// log of the same disk waits.
+/// Writes are fsynced periodically. A single fsync of a large snapshot would occupy the disk for
+/// seconds and stall WAL writes.
 pub(super) struct FileStream {
     file: Arc<dyn DiskFile>,
     at: u64,
-    /// Up to here it is synced.
+    /// Offset up to which writes have been fsynced.
     synced: u64,
 }
 
-/// The most bytes of a file that wait to be synced.
+/// Number of unsynced bytes that triggers an fsync.
 const MAX_UNSYNCED_BYTES: u64 = 1 << 20;
 
 impl FileStream {

@@ -1,4 +1,4 @@
-//! The log as the node sees it: an engine, the writer of a group, its reader.
+//! Implements `LogEngine` and `LogStorage` on top of the WAL writer.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,28 +22,34 @@ use super::worker::FileWorker;
 use super::writer::{Change, Writer};
 use crate::disk::{Context, Disk, create_dir_durable};
 
-/// A write-ahead log in one directory.
+/// A [`LogEngine`] backed by a segmented write-ahead log in one directory.
 ///
-/// Made for several groups, whose records carry the number of their group; but as long as nothing moves the entries of
-/// a quiet group out of old segments, one directory is opened for one group only.
+/// It does not lock the directory or detect a lost log; prefer
+/// [`DataDirEngine`](crate::DataDirEngine), which does both.
+///
+/// A directory holds the log of one Raft group. The format supports several, but the entries of an
+/// idle group would prevent old segments from being reclaimed.
+///
+/// After a failed write or fsync, every later operation fails. [`StorageError::Full`] is the
+/// exception: the operation can be retried once space is available.
 pub struct WalEngine {
     writer: Arc<Mutex<Writer>>,
     shared: Arc<Shared>,
     pool: Arc<Pool>,
-    /// Where segment files are made and taken back. Without it that is done after a sync was reported.
+    /// Preallocates and recycles segment files. If `None`, that work runs inline after each sync
+    /// has been reported.
     worker: Option<FileWorker>,
     dir: PathBuf,
-    /// The groups that were found, by name, until they are opened.
+    /// Recovered groups that have not been opened yet, by name.
     found: BTreeMap<String, (u32, Recovered)>,
     opened: Option<OpenGroup>,
     log: Logger,
 }
 
-/// The group that was opened.
 struct OpenGroup {
     name: GroupId,
     number: u32,
-    /// Dropped with the writer of the group: then the group may be opened again.
+    /// Alive while the group's writer exists. Afterwards the group can be reopened.
     in_use: Weak<()>,
 }
 
@@ -54,9 +60,19 @@ struct GroupWriter {
 }
 
 impl WalEngine {
-    /// Opens the log in `dir`, or makes one. What is read is verified and durable when this returns.
+    /// Opens the log in `dir`, creating it if necessary, and runs crash recovery.
     ///
-    /// The caller holds the lock of the directory; [`crate::DataDir`] does.
+    /// When this returns, all recovered entries are verified and durable. The caller must ensure
+    /// that no other engine uses `dir`.
+    ///
+    /// # Errors
+    ///
+    /// - [`StorageError::Damaged`] if durable data is corrupt or missing, or if a segment belongs
+    ///   to another data directory.
+    /// - [`StorageError::Other`] if `options.segment_bytes` is out of range, if `dir` contains an
+    ///   unknown file, or if the log has an unsupported format version.
+    /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
+    #[expect(clippy::missing_panics_doc, reason = "`segments` is never empty")]
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
@@ -75,7 +91,7 @@ impl WalEngine {
             (end, chain) = (Position::new(1, DATA_START), first.seed);
             segments.push_back(first);
         }
-        let last = Arc::clone(segments.back().expect("one was just made"));
+        let last = Arc::clone(segments.back().expect("the log has at least one segment"));
         let tail = Tail::new(last, end.offset, chain);
         let mut names = BTreeMap::new();
         let mut groups = BTreeMap::new();
@@ -94,30 +110,30 @@ impl WalEngine {
         Ok(Self { writer, shared, pool, worker: None, dir, found, opened: None, log })
     }
 
-    /// From now on segment files are made and taken back on a lane of `env`, beside the writes.
+    /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
+    /// writes.
+    ///
+    /// The thread exists only while there is work. Without it, this work runs after each sync and
+    /// delays the next one.
     pub fn preallocate_on(&mut self, env: Env) {
         self.worker = Some(FileWorker::new(env));
         self.work();
     }
 
-    /// Whether there is a log in `dir`, even an empty one.
+    /// Returns whether `dir` contains a segment, even an empty one.
     pub(crate) fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
-        if !disk.exists(dir).context("look for", dir)? {
+        if !disk.exists(dir).context("stat", dir)? {
             return Ok(false);
         }
         let names = disk.list(dir).context("list", dir)?;
         Ok(names.iter().any(|name| name.to_str().and_then(Segment::parse_name).is_some()))
     }
 
-    /// Whether nothing was ever kept here.
-    pub fn is_new(&self) -> bool {
+    /// Returns whether the log is empty and starts at index 1.
+    #[cfg(test)]
+    pub(crate) fn is_new(&self) -> bool {
         let groups = &self.shared.lock().groups;
         groups.values().all(|index| index.is_empty() && index.first() == 1)
-    }
-
-    /// Where it is.
-    pub fn dir(&self) -> &Path {
-        &self.dir
     }
 
     fn run_maintenance(&self) {
@@ -128,7 +144,7 @@ impl WalEngine {
         }
     }
 
-    /// Makes segment files and takes them back, here or on the lane.
+    /// Starts the file worker if there is work, or runs a few steps inline if there is no worker.
     fn work(&self) {
         if !self.pool.has_work() {
             return;
@@ -145,18 +161,19 @@ impl WalEngine {
         }
     }
 
-    /// What to do with an error that no caller waits for: the next call reports it.
+    /// Returns a handler for background errors. It marks the log as failed, so that the next call
+    /// returns the error.
     fn failure_handler(&self) -> impl FnOnce(StorageError) + Send + use<> {
         let shared = Arc::clone(&self.shared);
         let log = self.log.clone();
         let dir = self.dir.clone();
         move |error| {
-            error!(log, "the log failed"; "dir" => %dir.display(), "error" => %error);
+            error!(log, "WAL maintenance failed"; "dir" => %dir.display(), "error" => %error);
             shared.lock().failed.get_or_insert(error);
         }
     }
 
-    /// One group a directory: see [`WalEngine`].
+    /// Enforces one group per directory and one writer per group.
     fn check_can_open(&self, group: &GroupId) -> Result<(), StorageError> {
         let dir = self.dir.display();
         let other = self.found.keys().find(|name| *name != group.as_str());
@@ -165,17 +182,17 @@ impl WalEngine {
                 Err(wrong_group_error(&self.dir, opened.name.as_str(), group))
             }
             (Some(opened), _) if opened.in_use.strong_count() > 0 => Err(StorageError::Other(
-                format!("the log of group {group} in {dir} is open already"),
+                format!("the log of group {group} in {dir} is already open"),
             )),
             (None, Some(other)) => Err(wrong_group_error(&self.dir, other, group)),
             _ => Ok(()),
         }
     }
 
-    /// The number of a group, and what its log holds.
+    /// Returns the group's number and a summary of its log, registering the group if it is new.
     fn contents(&mut self, group: &GroupId) -> Result<(u32, Recovered), StorageError> {
         if let Some(OpenGroup { number, .. }) = self.opened {
-            // The group was opened before, and has changed since: its log is synced and read again.
+            // The log may have changed since recovery, so persist it and scan it again.
             self.writer.lock().sync()?;
             let (first, last) = {
                 let index = &self.shared.lock().groups[&number];
@@ -201,7 +218,8 @@ impl LogEngine for WalEngine {
         self.check_can_open(group)?;
         let (number, recovered) = self.contents(group)?;
         let in_use = Arc::new(());
-        self.opened = Some(OpenGroup { name: group.clone(), number, in_use: Arc::downgrade(&in_use) });
+        self.opened =
+            Some(OpenGroup { name: group.clone(), number, in_use: Arc::downgrade(&in_use) });
         let writer = Arc::clone(&self.writer);
         let storage = GroupWriter { writer, group: number, _in_use: in_use };
         let reader = Arc::new(self.reader(group, number));
@@ -237,7 +255,7 @@ impl LogEngine for WalEngine {
 }
 
 impl Drop for WalEngine {
-    /// Another engine may open the directory now.
+    /// Stops the file worker, so that another engine can safely open the directory.
     fn drop(&mut self) {
         self.pool.close();
     }
@@ -263,7 +281,7 @@ impl LogStorage for GroupWriter {
 
 fn wrong_group_error(dir: &Path, owner: &str, wanted: &GroupId) -> StorageError {
     StorageError::Other(format!(
-        "{} holds the log of group {owner}; group {wanted} needs a data directory of its own",
+        "{} holds the log of group {owner}; group {wanted} needs its own data directory",
         dir.display()
     ))
 }
@@ -272,7 +290,7 @@ pub(super) fn validate_options(mut options: WalOptions) -> Result<WalOptions, St
     let bytes = options.segment_bytes;
     if !(Segment::MIN_BYTES..=MAX_SEGMENT_BYTES).contains(&bytes) {
         return Err(StorageError::Other(format!(
-            "segments of {bytes} bytes: from {} to {MAX_SEGMENT_BYTES} are possible",
+            "invalid segment size {bytes}: must be between {} and {MAX_SEGMENT_BYTES} bytes",
             Segment::MIN_BYTES
         )));
     }
@@ -280,9 +298,9 @@ pub(super) fn validate_options(mut options: WalOptions) -> Result<WalOptions, St
     Ok(options)
 }
 
-/// Without a lane so much is done after a sync: the next one waits for it.
+/// Maximum number of pool steps to run after a sync when there is no worker. They delay the next
+/// sync.
 const MAX_INLINE_STEPS: usize = 4;
-/// The number of the first group of a log.
 const FIRST_GROUP: u32 = 1;
-/// Places in a segment are kept in four bytes: this size and the largest record behind it must fit.
+/// Offsets are stored as `u32`, which must fit this size plus the largest record.
 const MAX_SEGMENT_BYTES: u64 = 1 << 31;

@@ -1,6 +1,7 @@
-//! The open files of a log: those of its newest segments, and those of a few older ones that are read.
+//! A bounded cache of open segment files.
 //!
-//! A log may have any number of segments, a process only so many open files.
+//! A log can have more segments than the process has file descriptors. The newest segments stay
+//! open, and older ones share a small LRU cache.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -12,12 +13,13 @@ use parking_lot::Mutex;
 
 use crate::disk::{Context, Disk, DiskFile};
 
-/// Keeps files open. A segment finds its file without asking here as long as it is among the newest.
+/// Owns the file handles. The newest segments reach theirs through a weak reference, without
+/// locking.
 pub(super) struct OpenFiles {
     pub(super) disk: Arc<dyn Disk>,
-    /// Of the segments that were opened or made last, with their numbers.
+    /// Files of the most recently opened or created segments, with their sequence numbers.
     newest: Mutex<Files>,
-    /// Of other segments; the one read last is at the end.
+    /// Files of older segments, least recently used first.
     older: Mutex<Files>,
 }
 
@@ -28,12 +30,12 @@ impl OpenFiles {
         Self { disk, newest: Mutex::default(), older: Mutex::default() }
     }
 
-    /// Keeps the file of the newest segment open, in place of that of the oldest one here.
+    /// Adds the file of the newest segment, evicting the oldest if the cache is full.
     pub(super) fn insert_newest(&self, sequence: u64, file: Arc<dyn DiskFile>) {
         put(&self.newest, MAX_NEWEST, sequence, file);
     }
 
-    /// The file of a segment that is not among the newest any more.
+    /// Returns the file of a segment that is no longer among the newest, opening it if necessary.
     pub(super) fn reopen(
         &self,
         sequence: u64,
@@ -43,24 +45,24 @@ impl OpenFiles {
         let cached = take(&self.older, sequence);
         let file = match cached {
             Some(file) => file,
-            // Without the lock, so that other readers do not wait.
+            // No lock is held, so other readers are not blocked.
             None => self.disk.open(path).context("open", path)?,
         };
         put(&self.older, MAX_OLDER, sequence, Arc::clone(&file));
         if is_retired.load(Ordering::SeqCst) {
-            // The segment was retired meanwhile, and `forget` may have run before the file was put there.
+            // The segment was retired concurrently, and `evict` may have run before the insert.
             drop(take(&self.older, sequence));
         }
         Ok(file)
     }
 
-    /// Drops the file of a segment that was retired.
+    /// Drops the cached file of a retired segment.
     pub(super) fn evict(&self, sequence: u64) {
         drop((take(&self.newest, sequence), take(&self.older, sequence)));
     }
 }
 
-/// Adds a file. The file that it replaces is closed without the lock.
+/// Inserts a file. An evicted file is closed after the lock is released.
 fn put(files: &Mutex<Files>, limit: usize, sequence: u64, file: Arc<dyn DiskFile>) {
     let mut files = files.lock();
     let evicted = if files.len() == limit { files.pop_front() } else { None };
@@ -75,8 +77,8 @@ fn take(files: &Mutex<Files>, sequence: u64) -> Option<Arc<dyn DiskFile>> {
     files.remove(at).map(|(_, file)| file)
 }
 
-/// How many of the newest segments stay open: the one that is written, the one made ready, and those that followers and
-/// the state machine read when they are not far behind.
+/// Number of newest segments that stay open: the active one, the prepared one, and those that
+/// slightly lagging followers and the state machine read.
 pub(super) const MAX_NEWEST: usize = 16;
-/// How many older ones: more than are read at a time, since a directory has one lane that reads.
+/// Number of older segments that stay open. A few suffice, because a directory has one read worker.
 pub(super) const MAX_OLDER: usize = 4;

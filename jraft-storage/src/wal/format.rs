@@ -1,23 +1,22 @@
-//! The fixed parts of the files: header of a segment, header of a group. All numbers are little-endian.
+//! Encodes and decodes segment headers and batch headers. All integers are little-endian.
 
 use std::fmt;
 
-/// Where the groups of a segment begin; the header has the first page for itself, so that no write touches it again.
+/// Offset of the first batch. The header has its own page, so appends never rewrite it.
 pub(super) const DATA_START: u64 = 4096;
-/// Bytes of a segment's header.
+/// Size of a segment header in bytes.
 pub(super) const SEGMENT_HEADER: usize = 64;
-/// Bytes of a group's header.
+/// Size of a batch header in bytes.
 pub(super) const BATCH_HEADER: usize = 48;
-/// Groups begin at multiples of this.
+/// Alignment of batches in bytes.
 pub(super) const ALIGN: u64 = 8;
-/// What every group begins with.
 pub(super) const BATCH_MAGIC: [u8; 8] = *b"JRAFTGRP";
-/// The version of the format this code writes, and the only one it reads.
+/// The only format version that this code reads and writes.
 pub(super) const VERSION: u32 = 1;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"JRAFTWAL";
 
-/// A place in the log: a segment, an offset in it. Ordered as the log is.
+/// A segment and a byte offset in it. Positions compare in log order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub(super) segment: u64,
@@ -36,22 +35,20 @@ impl fmt::Display for Position {
     }
 }
 
-/// The header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
-    /// Its number in the sequence; used again only after a cut.
+    /// Sequence number. It is reused only if recovery discarded the segment.
     pub(super) sequence: u64,
-    /// The size of the file it was made with.
+    /// File size at creation.
     pub(super) bytes: u64,
-    /// A number no other segment has.
+    /// A random value, unique to this use of the file.
     pub(super) salt: u64,
-    /// The data directory.
+    /// ID of the data directory.
     pub(super) directory_id: u64,
-    /// Whether the file was zeros behind the header, and not a used one.
+    /// Whether the file was zero-filled. A recycled file contains stale records instead.
     pub(super) zeroed: bool,
 }
 
-/// Why a header is not one of ours.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum HeaderError {
     Magic,
@@ -94,24 +91,25 @@ impl SegmentHeader {
         })
     }
 
-    /// What the checksums of the segment start from: bytes of another use of the file do not verify.
+    /// Returns the initial value for the segment's checksums. It depends on the salt, so stale
+    /// records in a recycled file fail verification.
     pub(super) fn seed(&self) -> u32 {
         get_u32(&self.encode(), 60)
     }
 }
 
-/// The header of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchHeader {
-    /// Where it stands in its file.
+    /// Offset of this batch in its segment.
     pub(super) offset: u64,
-    /// Bytes of its records, without the padding behind them.
+    /// Total size of the records in bytes, excluding padding.
     pub(super) length: u32,
-    /// How many records.
+    /// Number of records.
     pub(super) records: u32,
-    /// Everything before this place was durable when the group was written.
+    /// The durable watermark: everything before it was durable when this batch was written.
     pub(super) durable: Position,
-    /// The checksum of the record before. It is the last field, so that the four bytes before any record are its start value.
+    /// Checksum of the previous record. It is the last field, so that the four bytes before any
+    /// record are the initial value of that record's checksum.
     pub(super) chain: u32,
 }
 
@@ -130,7 +128,8 @@ impl BatchHeader {
         out
     }
 
-    /// The header in the first bytes of `bytes`, if it was written by this use of the file, at `offset`.
+    /// Decodes the header at the start of `bytes`. Returns `None` unless it is intact and was
+    /// written at `offset` with this `seed`.
     pub(super) fn decode(bytes: &[u8], offset: u64, seed: u32) -> Option<Self> {
         let bytes = bytes.first_chunk::<BATCH_HEADER>()?;
         let is_valid = bytes[..8] == BATCH_MAGIC
@@ -145,18 +144,18 @@ impl BatchHeader {
         })
     }
 
-    /// Where the records end.
+    /// Returns the offset after the last record.
     pub(super) fn records_end(&self) -> u64 {
         self.offset + BATCH_HEADER as u64 + u64::from(self.length)
     }
 
-    /// Where the next group begins.
+    /// Returns the offset of the next batch.
     pub(super) fn end(&self) -> u64 {
         self.records_end().next_multiple_of(ALIGN)
     }
 }
 
-/// A checksum that goes on from another one.
+/// Computes a CRC-32 with `seed` as the initial value.
 pub(super) fn crc32(seed: u32, bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(seed);
     hasher.update(bytes);
@@ -164,11 +163,11 @@ pub(super) fn crc32(seed: u32, bytes: &[u8]) -> u32 {
 }
 
 pub(super) fn get_u32(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(*bytes[at..].first_chunk().expect("the caller checked the length"))
+    u32::from_le_bytes(*bytes[at..].first_chunk().expect("caller checked the length"))
 }
 
 pub(super) fn get_u64(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(*bytes[at..].first_chunk().expect("the caller checked the length"))
+    u64::from_le_bytes(*bytes[at..].first_chunk().expect("caller checked the length"))
 }
 
 pub(super) fn put_u32(bytes: &mut [u8], at: usize, value: u32) {

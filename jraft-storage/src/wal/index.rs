@@ -1,32 +1,33 @@
-//! Where each entry of a group stands: four bytes an entry, in one run per segment.
+//! The in-memory index from log index to file position. It uses four bytes per entry.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::segment::Segment;
 
-/// The extent of a group's log, and the place of each entry.
+/// The index range of a group's log and the position of each entry.
 pub(super) struct GroupIndex {
-    /// The first index; equal to `next` if the log is empty.
+    /// First log index. Equals `next` if the log is empty.
     first: u64,
-    /// The index behind the last.
+    /// Last log index plus one.
     next: u64,
     runs: VecDeque<Run>,
-    /// Grows whenever entries are removed: bytes that were read meanwhile may come from a reused file.
+    /// Incremented whenever entries are removed. A reader that observes a change must retry,
+    /// because it may have read from a recycled file.
     generation: u64,
 }
 
-/// Entries that follow one another in one segment.
+/// Consecutive entries in one segment.
 pub(super) struct Run {
     pub(super) segment: Arc<Segment>,
     first: u64,
     offsets: Vec<u32>,
-    /// Not before the end of the last entry.
+    /// An offset at or after the end of the last entry.
     end: u64,
 }
 
 impl GroupIndex {
-    /// A log that holds `first..next` as far as is known, without the places.
+    /// Creates an index for the range `first..next`, with no positions known yet.
     pub(super) fn new(first: u64, next: u64) -> Self {
         Self { first, next, runs: VecDeque::new(), generation: 0 }
     }
@@ -47,17 +48,19 @@ impl GroupIndex {
         self.generation
     }
 
-    /// The first index whose place is known. At the end of a recovery it must not lie behind `first`.
+    /// Returns the first index with a known position. After recovery, a value above `first` means
+    /// that entries are missing.
     pub(super) fn first_located(&self) -> u64 {
         self.runs.front().map_or(self.next, |run| run.first)
     }
 
-    /// Whether an entry of this index may follow. An empty log takes any: it is placed behind a snapshot.
+    /// Returns whether an entry with `index` can be appended. An empty log accepts any valid index,
+    /// so that it can continue after a snapshot.
     pub(super) fn accepts(&self, index: u64) -> bool {
         index != 0 && index != u64::MAX && (index == self.next || self.is_empty())
     }
 
-    /// Takes in an entry that [`Self::accepts`] allowed, standing in `segment` from `offset` to `end`.
+    /// Adds an entry stored at `offset..end` of `segment`. Requires [`Self::accepts`].
     #[inline]
     pub(super) fn push(&mut self, segment: &Arc<Segment>, index: u64, offset: u64, end: u64) {
         if self.is_empty() {
@@ -76,7 +79,7 @@ impl GroupIndex {
         self.runs.push_back(Run { segment, first: index, offsets: vec![offset], end });
     }
 
-    /// Forgets what lies before `first_kept`. False if that is nothing.
+    /// Removes the entries before `first_kept`. Returns whether the index changed.
     pub(super) fn truncate_prefix(&mut self, first_kept: u64) -> bool {
         if first_kept <= self.first {
             return false;
@@ -90,7 +93,7 @@ impl GroupIndex {
         true
     }
 
-    /// Forgets what lies behind `last_kept`. False if that is nothing.
+    /// Removes the entries after `last_kept`. Returns whether the index changed.
     pub(super) fn truncate_suffix(&mut self, last_kept: u64) -> bool {
         let next = last_kept.saturating_add(1).max(self.first);
         if next >= self.next {
@@ -108,25 +111,25 @@ impl GroupIndex {
         true
     }
 
-    /// Forgets everything; the next entry is `next`.
+    /// Removes all entries and sets the next index.
     pub(super) fn reset(&mut self, next: u64) {
         let generation = self.generation + 1;
         *self = Self { generation, ..Self::new(next, next) };
     }
 
-    /// The size of all entries, in bytes.
+    /// Returns the approximate size of all entries in bytes.
     pub(super) fn bytes(&self) -> u64 {
         let size =
             |run: &Run| run.end - u64::from(run.offsets.first().copied().unwrap_or_default());
         self.runs.iter().map(size).sum()
     }
 
-    /// The oldest segment that holds an entry.
+    /// Returns the sequence number of the oldest segment that holds an entry.
     pub(super) fn oldest_segment(&self) -> Option<u64> {
         self.runs.front().map(|run| run.segment.sequence())
     }
 
-    /// The run that holds entry `index`, and where in it.
+    /// Returns the run that holds entry `index`, and the entry's position in that run.
     pub(super) fn find(&self, index: u64) -> Option<(&Run, usize)> {
         if index < self.first || index >= self.next {
             return None;
@@ -144,19 +147,19 @@ impl Run {
     }
 
     fn truncate(&mut self, next: u64) {
-        let keep = usize::try_from(next - self.first).expect("fewer than it has");
+        let keep = usize::try_from(next - self.first).expect("entry count fits in usize");
         if let Some(&end) = self.offsets.get(keep) {
             self.end = u64::from(end);
             self.offsets.truncate(keep);
         }
     }
 
-    /// The offsets of the entries from the `from`-th on.
+    /// Returns the offsets of the entries, starting with the `from`-th.
     pub(super) fn offsets(&self, from: usize) -> &[u32] {
         &self.offsets[from..]
     }
 
-    /// A place behind the `at`-th entry, at the latest the start of the next one.
+    /// Returns an offset between the end of the `at`-th entry and the start of the next.
     pub(super) fn end_of(&self, at: usize) -> u64 {
         self.offsets.get(at + 1).map_or(self.end, |&offset| u64::from(offset))
     }

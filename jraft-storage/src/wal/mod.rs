@@ -1,11 +1,22 @@
-//! The segmented write-ahead log: the entries of a group in one sequence of files.
+//! A segmented write-ahead log. It takes the place of SOFAJRaft's `RocksDBLogStorage`.
 //!
-//! A *record* is an entry or a truncation. Records are encoded into a pending buffer when they are handed in, and a
-//! sync writes what is pending as one *group*: a header, then the records, each with a checksum that goes on from the
-//! one before. Groups fill *segments*, zero-filled files of fixed size that are used again when their entries are gone.
-//! The header of a group also says up to where everything was durable when it was written. So recovery can tell a torn
-//! tail, which it cuts, from damage, where it refuses. `FORMAT.md` describes the bytes. Only the newest segments are
-//! open files; older ones are opened when they are read.
+//! # Writing
+//!
+//! A *record* is a log entry or a control record, such as a truncation. Appends encode records into
+//! a buffer. A sync writes the buffer as one *batch*, with one write and one fsync. Each record's
+//! checksum is chained to the previous one.
+//!
+//! Batches fill *segments*: fixed-size files that are zero-filled in advance, so that an fsync need
+//! not update file system metadata. Segments freed by compaction are recycled.
+//!
+//! # Recovery
+//!
+//! Each batch header carries a *durable watermark*: the position up to which the log had been
+//! fsynced when the batch was written. Recovery replays batches until one fails verification. If
+//! any watermark is past that point, durable data is corrupt and the log does not open. Otherwise
+//! the rest is a torn tail that was never fsynced, and is discarded.
+//!
+//! `FORMAT.md` specifies the byte layout and the recovery rules.
 
 mod engine;
 mod files;
@@ -27,15 +38,18 @@ mod tests;
 
 pub use engine::WalEngine;
 
-/// How a log is kept.
+/// Options for a [`WalEngine`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalOptions {
-    /// Size of a segment file; an entry that needs more gets a segment of its own. 64 MiB.
+    /// Size of a segment file in bytes, from 8 KiB to 2 GiB, rounded down to a multiple of 4 KiB. A
+    /// larger entry gets a dedicated segment. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// How large the log grows before entries are truncated. Up to this size, and three segments that are used only in part,
-    /// files are kept to be used again, and made before they are needed. 576 MiB.
+    /// Expected size of the log in bytes before compaction. Segment files are recycled and
+    /// preallocated up to this size plus three segments. The log itself may grow beyond it.
+    /// Default: 576 MiB.
     pub target_bytes: u64,
-    /// The number of the data directory, written into each segment so that files of two directories are told apart.
+    /// ID written to each segment header, to detect segments from another data directory.
+    /// [`DataDirEngine`](crate::DataDirEngine) overrides it with its directory's ID. Default: 0.
     pub directory_id: u64,
 }
 
@@ -46,7 +60,8 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// So much room the files of the log take at most, unless its entries need more.
+    /// Returns the maximum total size of all files, unless live entries need more. The three extra
+    /// segments allow for partially used ones.
     const fn max_total_bytes(&self) -> u64 {
         self.target_bytes.saturating_add(3 * self.segment_bytes)
     }

@@ -1,7 +1,10 @@
-//! Segment files for later: used ones, kept as spares, and new ones, filled with zeros before they are needed.
+//! Preallocates and recycles segment files.
 //!
-//! [`Pool::work`] does what can wait, a piece at a time, on any thread. The writer only takes the next segment, which lies
-//! ready. It makes one itself if none does.
+//! A *spare* is a file that is not part of the log: either newly zero-filled, or a segment retired
+//! after compaction. *Activating* a spare writes its header and renames it to the next segment.
+//!
+//! [`Pool::work`] does all this in small steps, on any thread. Normally the writer only takes a
+//! segment that is ready. If there is none, it prepares one itself.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -16,50 +19,51 @@ use super::format::SegmentHeader;
 use super::segment::Segment;
 use crate::disk::{Context, Disk, DiskFile};
 
-/// The supply of segments of one log.
+/// Supplies one log with segments.
 pub(super) struct Pool {
     disk: Arc<dyn Disk>,
     files: Arc<OpenFiles>,
     dir: PathBuf,
     options: WalOptions,
-    /// Locked for moments only.
+    /// Locked only briefly, never during I/O.
     ready: Mutex<ReadySegments>,
-    /// Held while files are made, named or removed: by the writer only if no segment is ready.
+    /// Locked while files are created, renamed or removed. The writer locks it only if no segment
+    /// is ready.
     spare_files: Mutex<SpareFiles>,
 }
 
-/// What the writer gives and takes.
+/// State exchanged with the writer.
 struct ReadySegments {
-    /// The next segment, empty.
+    /// The next segment, activated and empty.
     next: Option<Arc<Segment>>,
-    /// Segments that the log does not need any more, oldest first.
+    /// Segments that the writer has released and that wait to be retired, oldest first.
     free: VecDeque<Arc<Segment>>,
-    /// The newest segment of the log, and how far it is written.
+    /// Sequence number and write offset of the active segment.
     newest: u64,
     offset: u64,
-    /// Bytes that were written since the log was opened.
+    /// Bytes written since the log was opened.
     written: u64,
-    /// The size of all files that have the name of a segment.
+    /// Total size of all `.wal` files.
     segment_file_bytes: u64,
-    /// There was no room on the disk: nothing is filled before the writer has needed a segment.
+    /// Set when the disk was full. Suspends filling until the writer takes another segment.
     disk_full: bool,
 }
 
-/// Files without a place in the log.
+/// Files that are not part of the log.
 struct SpareFiles {
     spares: Vec<Spare>,
-    /// A new file, zeros up to `filled`.
+    /// The new file that is being zero-filled.
     partial: Option<PartialFile>,
-    /// The number of the next new spare.
+    /// Number for the name of the next spare.
     number: u64,
-    /// The log is closed: its directory may belong to another one.
+    /// Set when the engine is dropped. Another engine may then own the directory.
     closed: bool,
 }
 
-/// A file of the usual size.
+/// An unused file of the configured segment size.
 pub(super) struct Spare {
     path: PathBuf,
-    /// New: zeros behind the place of the header.
+    /// Whether the file is zero-filled, rather than recycled.
     zeroed: bool,
 }
 
@@ -70,7 +74,7 @@ struct PartialFile {
 }
 
 impl Pool {
-    /// The pool of a log with these segments and these spare files.
+    /// Creates a pool from the segments and spares that recovery found.
     pub(super) fn new(
         files: Arc<OpenFiles>,
         dir: PathBuf,
@@ -91,42 +95,50 @@ impl Pool {
         let spares = spares.into_iter().map(|path| Spare { path, zeroed: false }).collect();
         let spare_files = SpareFiles { spares, partial: None, number, closed: false };
         let disk = Arc::clone(&files.disk);
-        Self { disk, files, dir, options, ready: Mutex::new(ready), spare_files: Mutex::new(spare_files) }
+        Self {
+            disk,
+            files,
+            dir,
+            options,
+            ready: Mutex::new(ready),
+            spare_files: Mutex::new(spare_files),
+        }
     }
 
-    /// The next segment. If it is smaller than `bytes`, the next call returns one that is not.
+    /// Returns the next segment. A prepared segment may be smaller than `bytes`; the following call
+    /// then returns one that is large enough.
     ///
-    /// If the disk is full ([`StorageError::Full`]) nothing has changed.
+    /// After [`StorageError::Full`], the log is unchanged and the call can be retried.
     pub(super) fn take(&self, bytes: u64) -> Result<Arc<Segment>, StorageError> {
         if let Some(next) = self.take_ready() {
             return Ok(next);
         }
-        // Whoever works on a file has finished its piece when this is locked.
+        // Waits for the worker's current step, which may activate a segment.
         let spare_files = &mut *self.spare_files.lock();
         if let Some(next) = self.take_ready() {
             return Ok(next);
         }
         self.prepare_next(spare_files, bytes)?;
-        Ok(self.take_ready().expect("it was just made"))
+        Ok(self.take_ready().expect("next segment was just prepared"))
     }
 
     fn take_ready(&self) -> Option<Arc<Segment>> {
         self.ready.lock().take()
     }
 
-    /// The newest segment is written up to `offset`, `fresh` more bytes than before.
+    /// Records the write offset in the active segment, and the bytes written since the last call.
     pub(super) fn record_progress(&self, offset: u64, new_bytes: u64) {
         let mut ready = self.ready.lock();
         ready.offset = offset;
         ready.written += new_bytes;
     }
 
-    /// Takes back a segment that is not needed any more. The record that says so is durable.
+    /// Queues a segment for retirement. The truncation that freed it must be durable.
     pub(super) fn release(&self, segment: Arc<Segment>) {
         self.ready.lock().free.push_back(segment);
     }
 
-    /// Does a piece of what can wait. False if there is nothing to do, or no room to do it.
+    /// Runs one step of background work. Returns `false` if there is none, or if the disk is full.
     pub(super) fn work(&self) -> Result<bool, StorageError> {
         let spare_files = &mut *self.spare_files.lock();
         if spare_files.closed {
@@ -134,25 +146,28 @@ impl Pool {
         }
         let result = self.step(spare_files);
         if result.as_ref().is_err_and(StorageError::is_full) {
-            // What is named or given back is tried again later.
+            // Activation and retirement are retried on a later call.
             self.ready.lock().disk_full = true;
             return Ok(false);
         }
         result
     }
 
-    /// Whether [`Self::work`] has something to do.
+    /// Returns whether [`Self::work`] has anything to do.
     pub(super) fn has_work(&self) -> bool {
-        // Whoever holds the lock works.
-        self.spare_files.try_lock().is_some_and(|spare_files| !spare_files.closed && self.plan(&spare_files).is_some())
+        // If the lock is held, work is already in progress.
+        self.spare_files
+            .try_lock()
+            .is_some_and(|spare_files| !spare_files.closed && self.plan(&spare_files).is_some())
     }
 
-    /// When this returns, no more files are changed but by the writer.
+    /// Stops background work, waiting for the current step. Afterwards only the writer changes
+    /// files.
     pub(super) fn close(&self) {
         self.spare_files.lock().closed = true;
     }
 
-    /// What tells how fast to work.
+    /// Returns the inputs for throttling the worker.
     pub(super) fn progress(&self) -> Progress {
         let spare_files = self.spare_files.lock();
         let is_filling = matches!(self.plan(&spare_files), Some(Job::Fill));
@@ -185,7 +200,8 @@ impl Pool {
                 let is_late = self.progress_of(spare_files, true).next == Urgency::Late;
                 let chunk = if is_late { LATE_FILL_CHUNK_BYTES } else { FILL_CHUNK_BYTES };
                 self.fill(spare_files, (filled + chunk).min(self.options.segment_bytes))?;
-                let is_complete = |partial: &mut PartialFile| partial.filled == self.options.segment_bytes;
+                let is_complete =
+                    |partial: &mut PartialFile| partial.filled == self.options.segment_bytes;
                 if let Some(PartialFile { path, .. }) = spare_files.partial.take_if(is_complete) {
                     spare_files.spares.push(Spare { path, zeroed: true });
                 }
@@ -194,7 +210,7 @@ impl Pool {
         Ok(true)
     }
 
-    /// The most urgent work.
+    /// Returns the most urgent job.
     fn plan(&self, spare_files: &SpareFiles) -> Option<Job> {
         let ready = self.ready.lock();
         let available = spare_files.spares.len() + usize::from(ready.next.is_some());
@@ -213,7 +229,8 @@ impl Pool {
         (is_wanted && !ready.disk_full).then_some(Job::Fill)
     }
 
-    /// Makes the next segment of a spare, or of a new file if there is none or it must have more than the usual size.
+    /// Activates a spare as the next segment. Fills a new file instead if there is no spare, or if
+    /// `bytes` exceeds the configured segment size.
     fn prepare_next(&self, spare_files: &mut SpareFiles, bytes: u64) -> Result<(), StorageError> {
         let segment_bytes = self.options.segment_bytes;
         if bytes <= segment_bytes
@@ -225,30 +242,31 @@ impl Pool {
             return Ok(());
         }
         self.fill(spare_files, bytes.max(segment_bytes))?;
-        let partial = spare_files.partial.as_mut().expect("it was just filled");
+        let partial = spare_files.partial.as_mut().expect("fill created the file");
         let named = self.activate(&partial.file, &partial.path, partial.filled, true);
         partial.truncate_if_full(named)?;
         spare_files.partial = None;
         Ok(())
     }
 
-    /// Goes on filling the new file, or begins one.
+    /// Zero-fills the partial file up to offset `to`, creating it if necessary.
     fn fill(&self, spare_files: &mut SpareFiles, to: u64) -> Result<(), StorageError> {
         if spare_files.partial.is_none() {
             let path = self.new_spare(spare_files);
-            let file = self.disk.create(&path).context_or_full("make", &path)?;
+            let file = self.disk.create(&path).context_or_full("create", &path)?;
             spare_files.partial = Some(PartialFile { path, file, filled: 0 });
         }
-        let partial = spare_files.partial.as_mut().expect("there is one now");
+        let partial = spare_files.partial.as_mut().expect("partial file exists");
         let filled =
             fill(&*partial.file, partial.filled, to).map_err(|error| with_segment_size(error, to));
-        let filled = filled.context_or_full("fill", &partial.path);
+        let filled = filled.context_or_full("preallocate", &partial.path);
         partial.truncate_if_full(filled)?;
         partial.filled = to;
         Ok(())
     }
 
-    /// Writes the header, and only then gives the file the name of the next segment.
+    /// Turns a file into the next segment. The header is persisted before the rename, so a `.wal`
+    /// file always has a valid header.
     fn activate(
         &self,
         file: &Arc<dyn DiskFile>,
@@ -256,16 +274,16 @@ impl Pool {
         bytes: u64,
         zeroed: bool,
     ) -> Result<(), StorageError> {
-        // Nobody else begins a segment meanwhile: that takes the lock of the stock.
+        // The caller holds the `spare_files` lock, so no other segment is activated concurrently.
         let sequence = self.ready.lock().newest + 1;
         let salt = self.disk.unique_id();
         let directory_id = self.options.directory_id;
         let header = SegmentHeader { sequence, bytes, salt, directory_id, zeroed };
         file.write_at(0, &header.encode()).context_or_full("write", from)?;
-        file.sync_data().context_or_full("sync", from)?;
+        file.sync_data().context_or_full("fsync", from)?;
         let path = self.dir.join(Segment::name(sequence));
         self.disk.rename(from, &path).context_or_full("rename", from)?;
-        self.disk.sync_dir(&self.dir).context("sync", &self.dir)?;
+        self.disk.sync_dir(&self.dir).context("fsync", &self.dir)?;
         let segment = Arc::new(Segment::new(header, path, Arc::clone(file), &self.files));
         let mut ready = self.ready.lock();
         ready.segment_file_bytes += bytes;
@@ -273,7 +291,8 @@ impl Pool {
         Ok(())
     }
 
-    /// Makes a spare of the oldest segment that is not needed, or removes it if there is enough.
+    /// Recycles the oldest released segment as a spare. Removes it instead if it has another size,
+    /// or if the files exceed the size limit.
     fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
         let size = segment.header.bytes;
         let segment_bytes = self.options.segment_bytes;
@@ -298,33 +317,33 @@ impl Pool {
     }
 }
 
-/// See [`Pool::pace`].
+/// The progress of the writer, relative to preallocation.
 pub(super) struct Progress {
-    /// Bytes that the log has written since it was opened.
+    /// Bytes written since the log was opened.
     pub(super) written: u64,
     pub(super) next: Urgency,
 }
 
-/// Whether the next segment will be ready when the newest one is full.
+/// Whether the next segment will be ready before the active one is full.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
-    /// It is already.
+    /// A file for the next segment is already available.
     Relaxed,
-    /// It will, if for each byte of the log [`FILL_RATIO`] bytes are filled.
+    /// It will be ready if [`FILL_RATIO`] bytes are filled per byte written.
     OnSchedule,
     Late,
 }
 
-/// A piece of work.
+/// A step of background work.
 enum Job {
-    /// Make the next segment of a spare.
+    /// Turn a spare into the next segment.
     Activate,
     Retire(Arc<Segment>),
     Fill,
 }
 
 impl ReadySegments {
-    /// The next segment, if it lies ready: from now on the newest one.
+    /// Takes the prepared segment, if any, and makes it the active one.
     fn take(&mut self) -> Option<Arc<Segment>> {
         let next = self.next.take()?;
         self.newest = next.sequence();
@@ -335,17 +354,19 @@ impl ReadySegments {
 }
 
 impl PartialFile {
-    /// If the disk is full, empties the file: term and vote may need the room.
+    /// Truncates the file if `result` reports a full disk, to leave space for persisting the term
+    /// and vote.
     fn truncate_if_full<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
         if result.as_ref().is_err_and(StorageError::is_full) {
-            self.file.set_len(0).context("empty", &self.path)?;
+            self.file.set_len(0).context("truncate", &self.path)?;
             self.filled = 0;
         }
         result
     }
 }
 
-/// Real zeros, synced: a sync of a log in a file with holes would have to write metadata, too.
+/// Writes and fsyncs zeros. A sparse file would make each WAL fsync update file system metadata
+/// too.
 fn fill(file: &dyn DiskFile, mut from: u64, to: u64) -> std::io::Result<()> {
     while from < to {
         let chunk = (to - from).min(ZEROS.len() as u64) as usize;
@@ -355,18 +376,19 @@ fn fill(file: &dyn DiskFile, mut from: u64, to: u64) -> std::io::Result<()> {
     file.sync_data()
 }
 
-/// A disk can be full for a segment, though it has room for other files.
+/// Adds the segment size to an error, since the disk may still have space for smaller files.
 fn with_segment_size(error: std::io::Error, bytes: u64) -> std::io::Error {
     let size = match bytes >> 20 {
         0 => format!("{bytes} bytes"),
         size => format!("{size} MiB"),
     };
-    std::io::Error::new(error.kind(), format!("{error}; the next file of the log takes {size}"))
+    std::io::Error::new(error.kind(), format!("{error}; the next log segment needs {size}"))
 }
 
-/// Takes a segment that is not needed out of the log: it becomes the file `spare`, or is removed.
+/// Removes a segment from the log by renaming it to `spare`, or by deleting it.
 ///
-/// One by one, each with a sync: if a crash undid the removal of an earlier name only, a segment would seem to be missing.
+/// The directory is fsynced after each segment. Otherwise a crash could undo only an earlier
+/// removal and leave a gap in the sequence.
 pub(super) fn retire(
     files: &OpenFiles,
     dir: &Path,
@@ -374,19 +396,21 @@ pub(super) fn retire(
     spare: Option<&Path>,
 ) -> Result<(), StorageError> {
     match spare {
-        Some(spare) => files.disk.rename(&segment.path, spare).context_or_full("rename", &segment.path)?,
+        Some(spare) => {
+            files.disk.rename(&segment.path, spare).context_or_full("rename", &segment.path)?
+        }
         None => files.disk.remove(&segment.path).context("remove", &segment.path)?,
     }
     segment.retire();
-    files.disk.sync_dir(dir).context("sync", dir)
+    files.disk.sync_dir(dir).context("fsync", dir)
 }
 
-/// The name of a spare beside these ones.
+/// Returns a path for a spare that does not collide with `spares`.
 pub(super) fn new_spare(dir: &Path, spares: &[PathBuf]) -> PathBuf {
     dir.join(spare_name(next_number(spares)))
 }
 
-/// Spares have numbers of their own, which say nothing.
+/// Spare numbers are unrelated to segment sequence numbers.
 fn spare_name(number: u64) -> String {
     format!("{number:020}{SPARE_SUFFIX}")
 }
@@ -396,18 +420,18 @@ fn next_number(spares: &[PathBuf]) -> u64 {
     spares.iter().filter_map(number).max().map_or(1, |last| last.saturating_add(1))
 }
 
-/// What a spare file's name ends with.
 pub(super) const SPARE_SUFFIX: &str = ".spare";
-/// Zeros written at a time to a file that can wait.
+/// Bytes to zero-fill per step.
 pub(super) const FILL_CHUNK_BYTES: u64 = 1 << 18;
-/// The same if the next segment would come too late. The log would have to wait until all of it is filled, much longer than for one such piece.
+/// Bytes to zero-fill per step when the next segment would be late. A larger step delays writes,
+/// but far less than waiting for an entire segment.
 pub(super) const LATE_FILL_CHUNK_BYTES: u64 = 1 << 22;
-/// So a segment of which half is written has the next one ready in time.
+/// Bytes to fill per byte of log written. With 2, filling can start when the active segment is half
+/// full and still finish in time.
 pub(super) const FILL_RATIO: u64 = 2;
-/// A segment more should be ready whenever an eighth of one was written since the log was opened. So one that takes little gets no
-/// room that it does not need, and one that takes much is soon ahead.
+/// One more segment is preallocated for each `segment_bytes / PREALLOCATION_FACTOR` bytes written
+/// since the log was opened. An idle log wastes no space, and a busy one soon has a reserve.
 const PREALLOCATION_FACTOR: u64 = 8;
-/// So many are made ready ahead at most.
+/// Maximum number of segments to preallocate.
 const MAX_PREALLOCATED: u64 = 4;
-/// Zeros to write.
 pub(super) static ZEROS: [u8; 1 << 20] = [0; 1 << 20];

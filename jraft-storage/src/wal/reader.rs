@@ -1,4 +1,5 @@
-//! Reads entries of a group, from any thread, written or pending.
+//! Reads a group's entries from segment files or from the write buffer. Safe to use from any
+//! thread.
 
 use std::sync::Arc;
 
@@ -7,25 +8,24 @@ use jraft_spi::entity::{GroupId, LogEntry, LogIndex};
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 
 use super::format::get_u32;
-use super::record::{RECORD_HEADER, RecordError, Record, RECORD_TRAILER};
+use super::record::{RECORD_HEADER, RECORD_TRAILER, Record, RecordError};
 use super::segment::{Segment, corruption_error};
-use super::shared::{Shared, Location};
+use super::shared::{Location, Shared};
 
-/// The reader of one group.
 pub(super) struct GroupReader {
     pub(super) shared: Arc<Shared>,
     pub(super) group: u32,
     pub(super) name: GroupId,
 }
 
-/// Entries that stand in one stretch of a segment.
+/// A contiguous byte range of one segment, and the entries in it.
 struct ReadSpan {
     segment: Arc<Segment>,
-    /// Where the stretch begins: four bytes before the first entry, which is what its checksum goes on from.
+    /// Starts four bytes before the first entry, to include the initial value of its checksum.
     start: u64,
     end: u64,
     offsets: Vec<u32>,
-    /// The bytes, if they are still in memory.
+    /// A copy of the bytes, if they have not been written to the file yet.
     bytes: Option<Vec<u8>>,
     generation: u64,
 }
@@ -52,7 +52,8 @@ impl LogReader for GroupReader {
             let Some(span) = self.plan(next, rest)? else { return Ok(()) };
             let expected = *generation.get_or_insert(span.generation);
             let read = self.decode(span, next, rest, out);
-            // Entries removed meanwhile may be overwritten, and parts from before and after the removal do not fit together.
+            // Retry after a concurrent truncation: the bytes may have been overwritten, and entries
+            // from before and after the truncation must not be mixed.
             if self.generation() != expected {
                 out.truncate(begin);
                 generation = None;
@@ -73,13 +74,13 @@ impl GroupReader {
         state.groups.get(&self.group).map_or(0, super::index::GroupIndex::generation)
     }
 
-    /// Looks up what to read next, and copies the bytes if they are not in a file yet.
+    /// Locates the next span to read, and copies its bytes if they are not in the file yet.
     fn plan(&self, from: u64, limit: ReadLimit) -> Result<Option<ReadSpan>, StorageError> {
         let state = self.shared.lock();
         if let Some(error) = &state.failed {
             return Err(error.clone());
         }
-        let index = state.groups.get(&self.group).expect("a reader's group is known");
+        let index = state.groups.get(&self.group).expect("reader's group is registered");
         let Some((run, at)) = index.find(from) else { return Ok(None) };
         let offsets = run.offsets(at);
         let first = u64::from(offsets[0]);
@@ -113,7 +114,13 @@ impl GroupReader {
         for (index, &offset) in (first..).zip(&span.offsets) {
             let at = (u64::from(offset) - span.start) as usize;
             let entry = self.entry(&bytes, at, index).map_err(|reason| {
-                corruption_error(&span.segment.path, u64::from(offset), self.name.as_str(), index, reason)
+                corruption_error(
+                    &span.segment.path,
+                    u64::from(offset),
+                    self.name.as_str(),
+                    index,
+                    reason,
+                )
             })?;
             payload += entry.data.len();
             out.push(entry);
@@ -125,10 +132,11 @@ impl GroupReader {
     }
 
     fn entry(&self, bytes: &Bytes, at: usize, index: u64) -> Result<LogEntry, &'static str> {
-        let record = bytes.get(at..).ok_or("an entry that is cut off")?;
-        let record = Record::parse(record, get_u32(bytes, at - RECORD_TRAILER)).map_err(RecordError::reason)?;
+        let record = bytes.get(at..).ok_or("truncated record")?;
+        let record = Record::parse(record, get_u32(bytes, at - RECORD_TRAILER))
+            .map_err(RecordError::reason)?;
         if (record.group, record.index) != (self.group, index) {
-            return Err("the entry of another place");
+            return Err("record has an unexpected group or index");
         }
         record.entry(bytes, at)
     }
@@ -139,7 +147,7 @@ impl ReadSpan {
         if let Some(bytes) = self.bytes.take() {
             return Ok(bytes);
         }
-        let length = usize::try_from(self.end - self.start).expect("within a segment");
+        let length = usize::try_from(self.end - self.start).expect("span is within one segment");
         let mut bytes = vec![0; length];
         let path = &self.segment.path;
         let read = self.segment.file()?.read_at(self.start, &mut bytes);
@@ -150,6 +158,6 @@ impl ReadSpan {
     }
 }
 
-/// How much is read at once.
+/// Limits for a single file read.
 const CHUNK_BYTES: usize = 4 << 20;
 const CHUNK_ENTRIES: usize = 16 * 1024;

@@ -1,4 +1,5 @@
-//! A record: an entry of a group, or an event of its log. Head, extra fields, payload, checksum.
+//! Encodes and decodes records. A record consists of a header, extra fields, a payload and a
+//! checksum.
 
 use std::sync::Arc;
 
@@ -8,31 +9,33 @@ use jraft_spi::storage::StorageError;
 
 use super::format::{crc32, get_u32, get_u64, put_u32, put_u64};
 
-/// Bytes before the extra fields.
+/// Size of the record header in bytes.
 pub(super) const RECORD_HEADER: usize = 32;
-/// Bytes of the checksum behind the payload.
+/// Size of the trailing checksum in bytes.
 pub(super) const RECORD_TRAILER: usize = 4;
-/// The largest record that is written or accepted.
+/// Maximum size of a record, for both writing and reading.
 pub(super) const MAX_RECORD_BYTES: usize = 1 << 30;
 
 const VERSION: u8 = 1;
 const HAS_CHECKSUM: u8 = 1;
 const HAS_PEERS: u8 = 2;
 
-/// What a record is. Entries have the number of their type.
+/// The type of a record. All kinds except `Entry` are control records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// An entry.
+    /// A Raft log entry. The code on disk is the number of its entry type.
     Entry(EntryType),
-    /// First in a segment: where the one before ended (`index`), with which checksum (`term`), its number in the extra fields.
+    /// The first record of a segment. Holds the previous segment's end offset (`index`), last
+    /// checksum (`term`) and sequence number (extra fields).
     Link,
-    /// A group's log as it is here: first index in `index`, the next to be appended in `term`, name in the payload.
+    /// A group's state at this point: first index (`index`), next index (`term`) and name
+    /// (payload).
     State,
-    /// Entries before `index` are forgotten.
+    /// Removes the entries before `index`.
     TruncatePrefix,
-    /// Entries after `index` are forgotten.
+    /// Removes the entries after `index`.
     TruncateSuffix,
-    /// All entries are forgotten; the next one is `index`.
+    /// Removes all entries and sets the next index to `index`.
     Reset,
 }
 
@@ -61,33 +64,32 @@ impl Kind {
     }
 }
 
-/// A verified record, without its payload.
+/// The header and checksum of a verified record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) kind: Kind,
-    /// Number of the group in this log.
+    /// Number of the Raft group within this log.
     pub(super) group: u32,
     pub(super) index: u64,
     pub(super) term: u64,
-    /// Bytes of the whole record.
+    /// Size of the entire record in bytes.
     pub(super) length: usize,
-    /// Its checksum: what the next one goes on from.
+    /// The checksum, which is also the initial value for the next record's checksum.
     pub(super) crc: u32,
     extra: usize,
     flags: u8,
 }
 
-/// Why bytes are no record that this version can use.
+/// The reason why a record could not be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordError {
-    /// They are not what was written.
+    /// The bytes fail verification.
     Corrupt(&'static str),
-    /// They verify: a later version wrote them.
+    /// The checksum is valid, but the record was written by a newer version.
     Unsupported(&'static str),
 }
 
 impl RecordError {
-    /// What is wrong.
     pub(super) fn reason(self) -> &'static str {
         match self {
             Self::Corrupt(reason) | Self::Unsupported(reason) => reason,
@@ -102,42 +104,46 @@ impl From<&'static str> for RecordError {
 }
 
 impl Record {
-    /// Reads the record at the start of `bytes`, which may go on behind it, and verifies that it follows `chain`.
+    /// Parses the record at the start of `bytes`, and verifies its checksum using `chain` as the
+    /// initial value.
     pub(super) fn parse(bytes: &[u8], chain: u32) -> Result<Self, RecordError> {
-        let header = bytes.first_chunk::<RECORD_HEADER>().ok_or("a record that is cut off")?;
+        let header = bytes.first_chunk::<RECORD_HEADER>().ok_or("truncated record")?;
         let length = get_u32(header, 0) as usize;
         let extra = get_u32(header, 12) as usize;
-        if !(RECORD_HEADER + RECORD_TRAILER..=MAX_RECORD_BYTES).contains(&length) || extra > length - RECORD_HEADER - RECORD_TRAILER {
-            return Err(RecordError::Corrupt("a record of impossible length"));
+        if !(RECORD_HEADER + RECORD_TRAILER..=MAX_RECORD_BYTES).contains(&length)
+            || extra > length - RECORD_HEADER - RECORD_TRAILER
+        {
+            return Err(RecordError::Corrupt("invalid record length"));
         }
-        let record = bytes.get(..length).ok_or("a record that is cut off")?;
+        let record = bytes.get(..length).ok_or("truncated record")?;
         let crc = get_u32(record, length - RECORD_TRAILER);
         if crc32(chain, &record[..length - RECORD_TRAILER]) != crc {
-            return Err(RecordError::Corrupt("a record whose checksum is wrong"));
+            return Err(RecordError::Corrupt("record checksum mismatch"));
         }
         if header[4] != VERSION {
-            return Err(RecordError::Unsupported("a record of unknown version"));
+            return Err(RecordError::Unsupported("unknown record version"));
         }
-        let kind = Kind::from_code(header[5]).ok_or(RecordError::Unsupported("a record of unknown kind"))?;
+        let kind =
+            Kind::from_code(header[5]).ok_or(RecordError::Unsupported("unknown record kind"))?;
         let group = get_u32(header, 8);
         let index = get_u64(header, 16);
         let term = get_u64(header, 24);
         Ok(Self { kind, group, index, term, length, crc, extra, flags: header[6] })
     }
 
-    /// The bytes between head and payload; `record` begins with the record.
+    /// Returns the extra fields. `record` must start with this record.
     pub(super) fn extra<'a>(&self, record: &'a [u8]) -> &'a [u8] {
         &record[RECORD_HEADER..RECORD_HEADER + self.extra]
     }
 
-    /// The payload; `record` begins with the record.
+    /// Returns the payload. `record` must start with this record.
     pub(super) fn payload<'a>(&self, record: &'a [u8]) -> &'a [u8] {
         &record[RECORD_HEADER + self.extra..self.length - RECORD_TRAILER]
     }
 
-    /// The entry, sharing `bytes`, in which the record stands at `at`.
+    /// Decodes the entry stored at offset `at` of `bytes`, without copying its payload.
     pub(super) fn entry(&self, bytes: &Bytes, at: usize) -> Result<LogEntry, &'static str> {
-        let Kind::Entry(kind) = self.kind else { return Err("a record that is no entry") };
+        let Kind::Entry(kind) = self.kind else { return Err("record is not a log entry") };
         let payload = at + RECORD_HEADER + self.extra..at + self.length - RECORD_TRAILER;
         let id = LogId::new(LogIndex(self.index), Term(self.term));
         let mut entry = LogEntry::data(id, bytes.slice(payload));
@@ -157,7 +163,7 @@ impl Record {
     }
 }
 
-/// Bytes an entry takes, or why it cannot be stored.
+/// Returns the encoded size of `entry`, or an error if it is too large.
 pub(super) fn entry_length(entry: &LogEntry) -> Result<usize, StorageError> {
     let checksum = if entry.checksum.is_some() { 8 } else { 0 };
     let peers = entry.conf.as_deref().map_or(0, peers_length);
@@ -172,7 +178,8 @@ pub(super) fn entry_length(entry: &LogEntry) -> Result<usize, StorageError> {
     Ok(length)
 }
 
-/// Appends an entry of `length` bytes, which follows `chain`; returns its checksum.
+/// Appends `entry`, whose encoded size is `length`, to `out`. Returns its checksum, chained to
+/// `chain`.
 #[inline]
 pub(super) fn encode_entry(
     out: &mut Vec<u8>,
@@ -203,7 +210,7 @@ pub(super) fn encode_entry(
     seal(out, start, chain)
 }
 
-/// Appends a record that is no entry; returns its checksum.
+/// Appends a control record to `out`. Returns its checksum, chained to `chain`.
 pub(super) fn encode_control(
     out: &mut Vec<u8>,
     chain: u32,
@@ -219,7 +226,7 @@ pub(super) fn encode_control(
     seal(out, start, chain)
 }
 
-/// Bytes such a record takes.
+/// Returns the encoded size of a control record.
 pub(super) const fn control_length(extra: usize, payload: usize) -> usize {
     RECORD_HEADER + extra + payload + RECORD_TRAILER
 }
@@ -233,12 +240,12 @@ fn header(
     extra: usize,
 ) -> [u8; RECORD_HEADER] {
     let mut header = [0; RECORD_HEADER];
-    put_u32(&mut header, 0, u32::try_from(length).expect("limited by MAX_RECORD"));
+    put_u32(&mut header, 0, u32::try_from(length).expect("limited by MAX_RECORD_BYTES"));
     header[4] = VERSION;
     header[5] = kind.code();
     header[6] = flags;
     put_u32(&mut header, 8, group);
-    put_u32(&mut header, 12, u32::try_from(extra).expect("less than the length"));
+    put_u32(&mut header, 12, u32::try_from(extra).expect("smaller than the record"));
     put_u64(&mut header, 16, index);
     put_u64(&mut header, 24, term);
     header
@@ -259,9 +266,10 @@ fn peers_length(peers: &EntryPeers) -> usize {
     4 * 4 + text + 8 * peers.incarnations.len()
 }
 
-/// Four lists: count, then each peer's text behind its length. Then the incarnations, as many as are left.
+/// Encodes four lists, each as a count followed by length-prefixed peer strings. The incarnations
+/// fill the remaining bytes.
 fn encode_peers(out: &mut Vec<u8>, peers: &EntryPeers) {
-    let number = |n: usize| u32::try_from(n).expect("limited by MAX_PEERS").to_le_bytes();
+    let number = |n: usize| u32::try_from(n).expect("limited by MAX_PEERS_BYTES").to_le_bytes();
     for list in lists(peers) {
         out.extend_from_slice(&number(list.len()));
         for peer in list {
@@ -300,6 +308,6 @@ fn decode_peers(mut bytes: &[u8]) -> Result<EntryPeers, &'static str> {
     if rest.is_empty() { Ok(peers) } else { Err(BAD_EXTRA) }
 }
 
-const BAD_EXTRA: &str = "an entry whose checksum or members are malformed";
-/// Bytes of all members of an entry.
+const BAD_EXTRA: &str = "malformed checksum or configuration field in entry";
+/// Maximum encoded size of an entry's configuration.
 const MAX_PEERS_BYTES: usize = 16 << 20;

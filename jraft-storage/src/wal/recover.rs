@@ -1,4 +1,5 @@
-//! Finds out what a directory holds: verifies the log from its oldest segment on, tells a torn tail from damage.
+//! Crash recovery: verifies and replays the log from its oldest segment, and distinguishes a torn
+//! tail from corruption.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -11,20 +12,20 @@ use super::WalOptions;
 use super::files::OpenFiles;
 use super::format::{DATA_START, Position};
 use super::pool::{SPARE_SUFFIX, ZEROS, new_spare, retire};
-use super::replay::{ScannedRecord, Replay, link};
-use super::scan::{TailScan, Batch, Window};
+use super::replay::{Replay, ScannedRecord, link};
+use super::scan::{Batch, TailScan, Window};
 use super::segment::{Segment, corruption_error};
 use crate::disk::{Context, Disk};
 
-/// What was found. All of it is durable.
+/// The recovered state. All of it is durable.
 pub(super) struct Recovery {
     pub(super) replay: Replay,
-    /// Oldest first; the log goes on in the last one. None if the directory is new.
+    /// Oldest first; appends continue in the last one. Empty if the directory is new.
     pub(super) segments: VecDeque<Arc<Segment>>,
     pub(super) spares: Vec<PathBuf>,
-    /// Where the log ends.
+    /// The end of the log.
     pub(super) end: Position,
-    /// The checksum it goes on from.
+    /// Initial value for the next record's checksum.
     pub(super) chain: u32,
 }
 
@@ -34,11 +35,11 @@ struct Scan<'a> {
     dir: &'a Path,
     segments: Vec<Arc<Segment>>,
     replay: Replay,
-    /// The segment being read, of `segments`.
+    /// Index into `segments` of the segment being read.
     current: usize,
     offset: u64,
     chain: u32,
-    /// The latest place a group so far says was durable.
+    /// The highest durable watermark in the batches replayed so far.
     durable: Position,
     log: &'a Logger,
 }
@@ -76,7 +77,8 @@ pub(super) fn recover(
     Ok(Recovery { replay, segments: segments.into(), spares, end, chain })
 }
 
-/// Finds all segments, in order and without a gap, and sorts out the other files.
+/// Opens all segments in order, checking for gaps, and collects the spares. Removes unusable spares
+/// and rejects unknown files.
 fn list_files(
     files: &Arc<OpenFiles>,
     dir: &Path,
@@ -97,7 +99,7 @@ fn list_files(
                     0,
                     "",
                     0,
-                    "the segment is missing, later ones are there",
+                    "segment is missing, but later segments exist",
                 ));
             }
             segments.push(Arc::new(Segment::open(files, dir, sequence, options.directory_id)?));
@@ -105,14 +107,17 @@ fn list_files(
             disk.remove(&path).context("remove", &path)?;
         } else if name.ends_with(SPARE_SUFFIX) {
             let size = disk.open(&path).and_then(|file| file.size()).context("open", &path)?;
-            // One that is shorter was being filled.
+            // A spare of another size was partially filled, or predates a size change.
             if size == options.segment_bytes {
                 spares.push(path);
             } else {
                 disk.remove(&path).context("remove", &path)?;
             }
         } else if name != LOST_AND_FOUND {
-            return Err(StorageError::Other(format!("{} is not a log file", path.display())));
+            return Err(StorageError::Other(format!(
+                "unexpected file in log directory: {}",
+                path.display()
+            )));
         }
     }
     Ok((segments, spares))
@@ -127,7 +132,7 @@ impl Scan<'_> {
         Position::new(self.segment().sequence(), self.offset)
     }
 
-    /// Replays groups as long as they verify; says why it stopped.
+    /// Replays batches until one fails verification, and returns the reason for that failure.
     fn read_all(&mut self) -> Result<&'static str, StorageError> {
         let mut window = Window::new(Arc::clone(self.segment()));
         loop {
@@ -138,7 +143,9 @@ impl Scan<'_> {
                 }
                 Err(reason) => reason,
             };
-            let Some(next) = self.segments.get(self.current + 1).cloned() else { return Ok(reason) };
+            let Some(next) = self.segments.get(self.current + 1).cloned() else {
+                return Ok(reason);
+            };
             let mut following = Window::new(Arc::clone(&next));
             let Ok(batch) = following.batch(DATA_START, next.seed)? else { return Ok(reason) };
             self.check_link(&batch, &mut following, reason)?;
@@ -162,8 +169,14 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// A segment is begun only when the one before is durable: that one must end where the link of the next one says.
-    fn check_link(&self, first: &Batch, window: &mut Window, reason: &str) -> Result<(), StorageError> {
+    /// Checks that the current segment ends where the next segment's link record records it. A
+    /// segment is started only after the previous one is durable, so a mismatch is corruption.
+    fn check_link(
+        &self,
+        first: &Batch,
+        window: &mut Window,
+        reason: &str,
+    ) -> Result<(), StorageError> {
         let found = match first.records.first() {
             Some((offset, record)) => link(record, window.record(*offset, record)?),
             None => None,
@@ -171,11 +184,16 @@ impl Scan<'_> {
         if found == Some((self.position(), self.chain)) {
             return Ok(());
         }
-        let linked = found.map_or_else(|| "nothing".to_owned(), |(position, _)| position.to_string());
-        Err(self.corruption_error(self.offset, format!("{reason}; the next segment names {linked} as the end")))
+        let linked =
+            found.map_or_else(|| "unknown".to_owned(), |(position, _)| position.to_string());
+        Err(self.corruption_error(
+            self.offset,
+            format!("{reason}; according to the next segment, this one ends at {linked}"),
+        ))
     }
 
-    /// The log stops here. Damage, if anything behind says that this was durable; else the end, or a torn tail.
+    /// Classifies the position where replay stopped. It is corruption if any durable watermark is
+    /// past it. Otherwise it is the end of the log, and any torn tail is zeroed.
     fn check_end(&mut self, reason: &'static str) -> Result<(), StorageError> {
         let here = self.position();
         let mut watermark = self.durable;
@@ -186,30 +204,37 @@ impl Scan<'_> {
         let found = Window::new(Arc::clone(self.segment())).scan_tail(self.offset)?;
         watermark = watermark.max(found.durable.unwrap_or_default());
         if here < watermark {
-            return Err(
-                self.corruption_error(self.offset, format!("{reason}, and it was durable up to {watermark}"))
-            );
+            return Err(self.corruption_error(
+                self.offset,
+                format!("{reason}, but the log was durable up to {watermark}"),
+            ));
         }
         if here.offset == DATA_START && here.segment != 1 {
-            // A segment becomes the oldest only when a durable record says that those before it are not needed.
-            return Err(self.corruption_error(self.offset, format!("{reason} in the oldest segment")));
+            // Earlier segments are retired only after a record in this one is durable, so it cannot
+            // be empty.
+            return Err(
+                self.corruption_error(self.offset, format!("{reason} in the oldest segment"))
+            );
         }
         for group in self.replay.groups.values() {
             let first = group.index.first();
             let held = group.index.first_located();
             if first < held {
-                let reason =
-                    format!("entries {first} to {} are missing: older segments are gone", held - 1);
+                let reason = format!(
+                    "entries {first} to {} are missing because older segments were lost",
+                    held - 1
+                );
                 return Err(self.corruption_error(0, reason));
             }
         }
         self.zero_torn_tail(&found)
     }
 
-    /// Removes what a crash left behind the end.
+    /// Overwrites the torn tail, if any, with zeros.
     fn zero_torn_tail(&self, tail: &TailScan) -> Result<(), StorageError> {
         let segment = self.segment();
-        // In a reused file only the groups of this use are removed: the older bytes do not verify.
+        // A recycled file contains stale bytes, which never verify. Only batches with the current
+        // seed need to be erased.
         let zeroed = segment.header.zeroed;
         let end = if zeroed { tail.bytes_end } else { tail.batches_end };
         if end <= self.offset {
@@ -222,23 +247,29 @@ impl Scan<'_> {
             file.write_at(at, &ZEROS[..chunk as usize]).context("write", &segment.path)?;
             at += chunk;
         }
-        warn!(self.log, "a torn tail of the log was cut: it was never durable";
+        warn!(self.log, "discarded torn tail of the log, which was never durable";
             "file" => %segment.path.display(), "offset" => self.offset, "bytes" => end - self.offset);
         Ok(())
     }
 
-    /// Segments behind the end hold nothing: they were prepared, or begun and torn. Those of the usual size become spares.
-    fn retire_unused_segments(&mut self, spares: &mut Vec<PathBuf>, segment_bytes: u64) -> Result<(), StorageError> {
+    /// Retires the segments after the end of the log, which were either prepared or torn in their
+    /// first batch. Those of the configured size become spares.
+    fn retire_unused_segments(
+        &mut self,
+        spares: &mut Vec<PathBuf>,
+        segment_bytes: u64,
+    ) -> Result<(), StorageError> {
         while self.segments.len() > self.current + 1 {
-            let segment = self.segments.pop().expect("there are some behind the current one");
-            let spare = (segment.header.bytes == segment_bytes).then(|| new_spare(self.dir, spares));
+            let segment = self.segments.pop().expect("a later segment exists");
+            let spare =
+                (segment.header.bytes == segment_bytes).then(|| new_spare(self.dir, spares));
             retire(self.files, self.dir, &segment, spare.as_deref())?;
             spares.extend(spare);
         }
         Ok(())
     }
 
-    /// Removes the spares that take more room than the log may have.
+    /// Removes the spares that exceed the total size limit.
     fn remove_excess_spares(
         &self,
         spares: &mut Vec<PathBuf>,
@@ -252,8 +283,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Makes what was read durable. A page that once failed to reach the disk counts as clean, so that the tail is
-    /// written anew before it is synced.
+    /// Persists everything that was replayed. The bytes after the last watermark are rewritten
+    /// before the fsync, because the kernel marks pages clean after a failed fsync.
     fn persist_tail(&self) -> Result<(), StorageError> {
         let segment = self.segment();
         let file = segment.file()?;
@@ -266,8 +297,8 @@ impl Scan<'_> {
             file.write_at(at, bytes).context("write", &segment.path)?;
             at += bytes.len() as u64;
         }
-        file.sync_data().context("sync", &segment.path)?;
-        self.disk.sync_dir(self.dir).context("sync", self.dir)
+        file.sync_data().context("fsync", &segment.path)?;
+        self.disk.sync_dir(self.dir).context("fsync", self.dir)
     }
 
     fn corruption_error(&self, offset: u64, reason: impl Into<String>) -> StorageError {
@@ -276,7 +307,7 @@ impl Scan<'_> {
     }
 }
 
-/// A log may have a file system of its own, whose root has this directory.
+/// Exists if the log directory is the root of a dedicated file system.
 const LOST_AND_FOUND: &str = "lost+found";
-/// Earlier versions filled a new segment under this name.
+/// Earlier versions preallocated a segment under this name.
 const LEGACY_SPARE_NAME: &str = "next.new";

@@ -1,4 +1,4 @@
-//! The state of the groups after the records that were read so far.
+//! Rebuilds each group's index and log summary from the records read during recovery.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,21 +13,20 @@ use super::index::GroupIndex;
 use super::record::{Kind, Record};
 use super::segment::Segment;
 
-/// All groups of a log.
 #[derive(Default)]
 pub(super) struct Replay {
     pub(super) groups: BTreeMap<u32, ReplayedGroup>,
 }
 
-/// A group.
 pub(super) struct ReplayedGroup {
     pub(super) name: String,
     pub(super) index: GroupIndex,
-    /// What a node needs to know of its log without reading it again, except first and last index: `index` has them.
+    /// Terms and configurations, so that the node need not read the log again. The first and last
+    /// index are tracked by `index` instead.
     summary: Recovered,
 }
 
-/// A record as it stands in a segment.
+/// A verified record and its location.
 pub(super) struct ScannedRecord<'a> {
     pub(super) segment: &'a Arc<Segment>,
     pub(super) offset: u64,
@@ -36,25 +35,26 @@ pub(super) struct ScannedRecord<'a> {
 }
 
 impl Replay {
-    /// Takes in the next record. An error is damage: a record that verified, but cannot stand here.
+    /// Applies the next record. An error means corruption: the record has a valid checksum but is
+    /// inconsistent with the records before it.
     pub(super) fn apply(&mut self, scanned: &ScannedRecord<'_>) -> Result<(), String> {
         let record = scanned.record;
         if record.kind == Kind::Link {
-            return Ok(()); // checked where segments are joined
+            return Ok(()); // Checked by `Scan::check_link`.
         }
         if record.kind == Kind::State {
             return self.state(scanned);
         }
-        let unknown = || format!("group {} was never named", record.group);
+        let unknown = || format!("record refers to unregistered group {}", record.group);
         self.groups.get_mut(&record.group).ok_or_else(unknown)?.apply(scanned)
     }
 
     fn state(&mut self, scanned: &ScannedRecord<'_>) -> Result<(), String> {
         let Record { group, index: first, term: next, .. } = *scanned.record;
         let name = str::from_utf8(scanned.record.payload(scanned.bytes))
-            .map_err(|_| "the name of a group is not text".to_owned())?;
+            .map_err(|_| "group name is not UTF-8".to_owned())?;
         if first == 0 || first > next {
-            return Err(format!("an impossible log: first index {first}, next index {next}"));
+            return Err(format!("invalid log range: first index {first}, next index {next}"));
         }
         let Some(known) = self.groups.get(&group) else {
             let name = name.to_owned();
@@ -66,10 +66,13 @@ impl Replay {
         if here == (name, first, next) {
             return Ok(());
         }
-        Err(format!("{here:?} was replayed, and here it is {:?}", (name, first, next)))
+        Err(format!(
+            "group state mismatch: replayed {here:?}, but the record has {:?}",
+            (name, first, next)
+        ))
     }
 
-    /// The only group, for messages: name and the next index.
+    /// Returns the name and next index of the only group, for error messages.
     pub(super) fn describe(&self) -> (&str, u64) {
         let only = self.groups.values().next();
         only.map_or(("", 0), |group| (group.name.as_str(), group.index.next()))
@@ -92,7 +95,7 @@ impl ReplayedGroup {
             Kind::Reset if index != 0 => {
                 self.index.reset(index);
             }
-            _ => return Err("a record that cannot stand here".to_owned()),
+            _ => return Err("invalid control record".to_owned()),
         }
         if self.index.is_empty() {
             self.summary = Recovered::empty();
@@ -103,7 +106,10 @@ impl ReplayedGroup {
     fn entry(&mut self, kind: EntryType, scanned: &ScannedRecord<'_>) -> Result<(), String> {
         let Record { index, term, length, .. } = *scanned.record;
         if !self.index.accepts(index) {
-            return Err(format!("entry {index} where {} is next", self.index.next()));
+            return Err(format!(
+                "non-contiguous entries: expected index {}, got {index}",
+                self.index.next()
+            ));
         }
         self.index.push(scanned.segment, index, scanned.offset, scanned.offset + length as u64);
         if self.summary.terms.last().is_none_or(|&(_, known)| known.0 != term) {
@@ -116,7 +122,7 @@ impl ReplayedGroup {
         Ok(())
     }
 
-    /// What the log holds.
+    /// Returns the summary of the recovered log.
     pub(super) fn recovered(&self) -> Recovered {
         let mut recovered = self.summary.clone();
         recovered.first = LogIndex(self.index.first());
@@ -140,7 +146,7 @@ fn truncate_prefix(summary: &mut Recovered, first: LogIndex) {
     summary.configurations.retain(|entry| entry.id.index >= first);
 }
 
-/// The record that joins a segment to the one before: where that ended, and with which checksum.
+/// Decodes a link record into the previous segment's end position and last checksum.
 pub(super) fn link(record: &Record, bytes: &[u8]) -> Option<(Position, u32)> {
     if record.kind != Kind::Link {
         return None;

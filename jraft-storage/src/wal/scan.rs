@@ -1,4 +1,5 @@
-//! Reads the groups of a segment at recovery, and looks for groups behind a place where the log stops.
+//! Reads and verifies a segment's batches during recovery, and searches for batch headers after the
+//! point where replay stopped.
 
 use std::sync::Arc;
 
@@ -6,34 +7,34 @@ use jraft_spi::storage::StorageError;
 
 use super::format::{ALIGN, BATCH_HEADER, BATCH_MAGIC, BatchHeader, Position};
 use super::pool::ZEROS;
-use super::record::{RecordError, Record};
+use super::record::{Record, RecordError};
 use super::segment::Segment;
 use crate::disk::Context;
 
-/// A sliding view of a segment's bytes.
+/// A sliding read buffer over a segment.
 pub(super) struct Window {
     segment: Arc<Segment>,
     start: u64,
     bytes: Vec<u8>,
 }
 
-/// A group that verified.
+/// A verified batch.
 pub(super) struct Batch {
     pub(super) header: BatchHeader,
-    /// Its records, each with its offset in the segment.
+    /// The records and their offsets in the segment.
     pub(super) records: Vec<(u64, Record)>,
-    /// The checksum of the last one.
+    /// Checksum of the last record.
     pub(super) chain: u32,
 }
 
-/// What was found behind the place where the log stops.
+/// The result of scanning the rest of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TailScan {
-    /// The latest place any group there says was durable.
+    /// The highest durable watermark in any valid batch header.
     pub(super) durable: Option<Position>,
-    /// Where the last of these groups ends, or the place itself.
+    /// End of the last batch found, or the start of the scan.
     pub(super) batches_end: u64,
-    /// Where the last byte that is not zero ends, or the place itself.
+    /// End of the last non-zero byte, or the start of the scan.
     pub(super) bytes_end: u64,
 }
 
@@ -42,14 +43,14 @@ impl Window {
         Self { segment, start: 0, bytes: Vec::new() }
     }
 
-    /// The bytes from `at` on: `length` of them, or fewer at the end of the segment.
+    /// Returns `length` bytes at offset `at`, or fewer at the end of the segment.
     pub(super) fn slice(&mut self, at: u64, length: u64) -> Result<&[u8], StorageError> {
         let size = self.segment.header.bytes;
         let end = at.saturating_add(length).min(size);
         let held = self.start..self.start + self.bytes.len() as u64;
         if at < held.start || end > held.end {
             let wanted = (end.saturating_sub(at)).max(WINDOW).min(size.saturating_sub(at));
-            let wanted = usize::try_from(wanted).expect("within a segment");
+            let wanted = usize::try_from(wanted).expect("range is within one segment");
             if self.bytes.len() < wanted {
                 self.bytes = vec![0; wanted];
             }
@@ -63,7 +64,10 @@ impl Window {
         Ok(&self.bytes[inside(at)..inside(end.max(at))])
     }
 
-    /// The group at `at`, all of it verified, if it goes on from `chain`; else what is wrong.
+    /// Reads and verifies the batch at `at`, which must continue the checksum `chain`.
+    ///
+    /// The inner error is a failed verification, which may just be the end of the log. The outer
+    /// error is fatal.
     pub(super) fn batch(
         &mut self,
         at: u64,
@@ -72,32 +76,33 @@ impl Window {
         let seed = self.segment.seed;
         let head = self.slice(at, BATCH_HEADER as u64)?;
         let Some(header) = BatchHeader::decode(head, at, seed) else {
-            return Ok(Err("there is no valid group"));
+            return Ok(Err("no valid batch header"));
         };
         if header.end() > self.segment.header.bytes {
-            return Ok(Err("a group that goes beyond its segment"));
+            return Ok(Err("batch extends past the end of the segment"));
         }
         if header.chain != chain {
-            return Ok(Err("a group that does not follow the one before"));
+            return Ok(Err("batch does not continue the checksum chain"));
         }
         let body = self.slice(at + BATCH_HEADER as u64, header.end() - at - BATCH_HEADER as u64)?;
         match verify(&header, body) {
             Ok(batch) => Ok(Ok(batch)),
             Err(RecordError::Corrupt(reason)) => Ok(Err(reason)),
-            // This is not the end of the log, where it would be cut: the record may have been acknowledged.
+            // Do not treat this as a torn tail: the record may have been acknowledged.
             Err(RecordError::Unsupported(reason)) => Err(StorageError::Other(format!(
-                "{} holds {reason} in the group at byte {at}: a later version of this program wrote it; use that version",
+                "{}: {reason} in the batch at byte {at}; the log was written by a newer \
+                 version of jraft, use that version",
                 self.segment.path.display()
             ))),
         }
     }
 
-    /// The bytes of a record of a group that verified.
+    /// Returns the bytes of a record in a verified batch.
     pub(super) fn record(&mut self, at: u64, record: &Record) -> Result<&[u8], StorageError> {
         self.slice(at, record.length as u64)
     }
 
-    /// Looks at all places from `from` on where a group could begin.
+    /// Searches every aligned offset at or after `from` for valid batch headers.
     pub(super) fn scan_tail(&mut self, from: u64) -> Result<TailScan, StorageError> {
         let size = self.segment.header.bytes;
         let seed = self.segment.seed;
@@ -112,7 +117,7 @@ impl Window {
             if bytes != &ZEROS[..bytes.len()] {
                 found.scan_chunk(bytes, at, seed);
             }
-            // The next step begins early enough to see a header that this step saw only in part.
+            // Chunks overlap, so that a header that spans a boundary is still found.
             at += (step as u64).next_multiple_of(ALIGN);
         }
         found.batches_end = found.batches_end.min(size);
@@ -138,9 +143,9 @@ impl TailScan {
 
 fn verify(header: &BatchHeader, body: &[u8]) -> Result<Batch, RecordError> {
     let length = header.length as usize;
-    let (mut rest, padding) = body.split_at_checked(length).ok_or("a group that is cut off")?;
+    let (mut rest, padding) = body.split_at_checked(length).ok_or("truncated batch")?;
     if padding.iter().any(|&byte| byte != 0) {
-        return Err(RecordError::Corrupt("a group whose padding is not zero"));
+        return Err(RecordError::Corrupt("non-zero batch padding"));
     }
     let mut chain = header.chain;
     let mut records = Vec::new();
@@ -152,12 +157,12 @@ fn verify(header: &BatchHeader, body: &[u8]) -> Result<Batch, RecordError> {
         records.push((at, record));
     }
     if records.len() as u64 != u64::from(header.records) {
-        return Err(RecordError::Corrupt("a group of another number of records"));
+        return Err(RecordError::Corrupt("record count does not match the batch header"));
     }
     Ok(Batch { header: *header, records, chain })
 }
 
-/// How much is read at once: several groups of the usual size at most.
+/// Minimum read size. Covers several typical batches.
 const WINDOW: u64 = 4 << 20;
-/// How much is looked at at once.
+/// Bytes examined per step of `scan_tail`.
 const CHUNK: u64 = ZEROS.len() as u64;

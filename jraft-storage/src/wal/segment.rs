@@ -1,4 +1,4 @@
-//! A segment file: its name, its header, its place in the sequence.
+//! Segment files: naming, header validation and file access.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,25 +9,24 @@ use jraft_spi::storage::StorageError;
 
 use super::files::OpenFiles;
 use super::format::{
-    ALIGN, DATA_START, BATCH_HEADER, HeaderError, SEGMENT_HEADER, SegmentHeader, VERSION,
+    ALIGN, BATCH_HEADER, DATA_START, HeaderError, SEGMENT_HEADER, SegmentHeader, VERSION,
 };
 use crate::disk::{Context, DiskFile, check_exists};
 
-/// A segment of the log.
 pub(super) struct Segment {
     pub(super) header: SegmentHeader,
-    /// What its checksums start from.
+    /// Initial value for the segment's checksums.
     pub(super) seed: u32,
     pub(super) path: PathBuf,
     files: Arc<OpenFiles>,
-    /// Its file, for as long as that is among the newest.
+    /// Valid while [`OpenFiles`] holds this segment among the newest.
     file: Weak<dyn DiskFile>,
-    /// The segment was retired: its file is not kept open any more.
+    /// Set when the segment is retired, so that its file is not cached again.
     is_retired: AtomicBool,
 }
 
 impl Segment {
-    /// A segment whose header is on the disk already.
+    /// Creates a segment whose header is already on disk.
     pub(super) fn new(
         header: SegmentHeader,
         path: PathBuf,
@@ -58,34 +57,40 @@ impl Segment {
         let file = files.disk.open(&path).context("open", &path)?;
         let mut bytes = [0; SEGMENT_HEADER];
         let read = file.read_at(0, &mut bytes).context("read", &path)?;
-        let size = file.size().context("ask the size of", &path)?;
+        let size = file.size().context("stat", &path)?;
         let corrupt = |reason: &str| corruption_error(&path, 0, "", 0, reason);
         if read < SEGMENT_HEADER {
-            return Err(corrupt("the file is shorter than its header"));
+            return Err(corrupt("file is shorter than the segment header"));
         }
         let header = SegmentHeader::decode(&bytes).map_err(|error| match error {
-            HeaderError::Magic => corrupt("this is not a log segment"),
-            HeaderError::Checksum => corrupt("the header's checksum is wrong"),
+            HeaderError::Magic => corrupt("not a log segment"),
+            HeaderError::Checksum => corrupt("segment header checksum mismatch"),
             HeaderError::Version(version) => StorageError::Other(format!(
-                "{} has format version {version}; this program reads version {VERSION}",
+                "{} has unsupported format version {version}, expected {VERSION}",
                 path.display()
             )),
         })?;
         if header.sequence != sequence {
-            return Err(corrupt(&format!("the header says it is segment {}", header.sequence)));
+            return Err(corrupt(&format!(
+                "expected segment {sequence}, but the header has {}",
+                header.sequence
+            )));
         }
         if header.directory_id != directory_id {
             return Err(corrupt(
-                "the segment belongs to another data directory: put it back if files were mixed up",
+                "segment belongs to another data directory; if files were mixed up, move it back",
             ));
         }
         if size < header.bytes || !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&header.bytes) {
-            return Err(corrupt(&format!("the file has {size} bytes, not {}", header.bytes)));
+            return Err(corrupt(&format!(
+                "size mismatch: expected {} bytes, found {size}",
+                header.bytes
+            )));
         }
         Ok(Self::new(header, path, file, files))
     }
 
-    /// Its file, opened again if it is an old one.
+    /// Returns the segment's file, reopening it if necessary.
     pub(super) fn file(&self) -> Result<Arc<dyn DiskFile>, StorageError> {
         match self.file.upgrade() {
             Some(file) => Ok(file),
@@ -93,51 +98,50 @@ impl Segment {
         }
     }
 
-    /// Fails if somebody has removed its file.
+    /// Fails if the file was removed.
     pub(super) fn check_exists(&self) -> Result<(), StorageError> {
         check_exists(&*self.files.disk, &self.path)
     }
 
-    /// Drops its file: the segment is not part of the log any more.
+    /// Marks the segment as no longer part of the log, and drops its cached file.
     pub(super) fn retire(&self) {
         self.is_retired.store(true, Ordering::SeqCst);
         self.files.evict(self.sequence());
     }
 
-    /// Its number.
     pub(super) fn sequence(&self) -> u64 {
         self.header.sequence
     }
 
-    /// Where records must end; behind it is room for one group that only says what is durable.
+    /// Returns the offset at which records must end. The rest is reserved for the empty batch that
+    /// `close` writes.
     pub(super) fn limit(&self) -> u64 {
         self.header.bytes - Self::RESERVE
     }
 
-    /// The name of segment `sequence`.
+    /// Returns the file name of segment `sequence`.
     pub(super) fn name(sequence: u64) -> String {
         format!("{sequence:020}.wal")
     }
 
-    /// The number in the name of a segment.
+    /// Parses the sequence number from a segment's file name.
     pub(super) fn parse_name(name: &str) -> Option<u64> {
         let sequence = name.strip_suffix(".wal")?.parse().ok()?;
         (Self::name(sequence) == name).then_some(sequence)
     }
 
-    /// The size a segment needs so that `records` bytes fit into its first group.
+    /// Returns the segment size needed to fit `records` bytes in the first batch.
     pub(super) fn bytes_for(records: u64) -> u64 {
         DATA_START + BATCH_HEADER as u64 + records + Self::RESERVE
     }
 
     const RESERVE: u64 = BATCH_HEADER as u64 + ALIGN;
-    /// The smallest size: the header's page and another one.
+    /// Minimum size: the header page and one data page.
     pub(super) const MIN_BYTES: u64 = 2 * DATA_START;
-    /// The largest: places in a segment are kept in four bytes.
+    /// Maximum size: offsets are stored as `u32`.
     const MAX_BYTES: u64 = 1 << 32;
 }
 
-/// Says that the bytes of a file are not what was written.
 pub(super) fn corruption_error(
     path: &Path,
     offset: u64,

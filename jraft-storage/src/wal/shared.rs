@@ -1,4 +1,4 @@
-//! What the writer and the readers share: the places of the entries, and the bytes that are not written yet.
+//! State shared by the writer and the readers: the entry index and the unwritten batches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,33 +12,33 @@ use super::index::GroupIndex;
 use super::record::{self, Kind};
 use super::segment::Segment;
 
-/// Behind one lock, which is never held across a call to the disk.
+/// The shared state. Its lock is never held during I/O.
 pub(super) struct Shared {
     state: Mutex<State>,
 }
 
 pub(super) struct State {
-    /// The groups by their number.
+    /// Each group's index, by group number.
     pub(super) groups: BTreeMap<u32, GroupIndex>,
     pub(super) tail: Tail,
-    /// Set once the engine failed or was closed: the first failure. Nothing is tried again after it: a second sync may succeed
-    /// without having written anything.
+    /// The first failure, or a "closed" error. Once set, all operations return it. Nothing is
+    /// retried, because a second fsync can succeed without having written the data.
     pub(super) failed: Option<StorageError>,
 }
 
-/// The group that is being filled, and where it will stand.
+/// The pending batch at the end of the log.
 pub(super) struct Tail {
     pub(super) segment: Arc<Segment>,
-    /// Where the pending group begins.
+    /// Offset of the pending batch.
     at: u64,
-    /// The group, with room for its header; empty if nothing is pending.
+    /// The pending batch, including space for its header. Empty if nothing is pending.
     bytes: Vec<u8>,
     records: u32,
-    /// The checksum the group goes on from.
+    /// Checksum of the last record before the pending batch.
     initial_chain: u32,
-    /// The checksum of the last record.
+    /// Checksum of the last record.
     chain: u32,
-    /// The group that is on its way to the file.
+    /// Offset and bytes of the batch that is being written to the file.
     in_flight: Option<(u64, Arc<Vec<u8>>)>,
 }
 
@@ -53,14 +53,15 @@ impl Shared {
 }
 
 impl State {
-    /// Takes in entries until one does not fit into the segment, or enough is pending; says how many.
+    /// Encodes entries until the segment is full or `max_pending` bytes are pending. Returns how
+    /// many were encoded.
     pub(super) fn encode(
         &mut self,
         group: u32,
         entries: &[LogEntry],
         max_pending: usize,
     ) -> Result<usize, StorageError> {
-        let index = self.groups.get_mut(&group).expect("a writer's group is known");
+        let index = self.groups.get_mut(&group).expect("writer's group is registered");
         let tail = &mut self.tail;
         let limit = tail.segment.limit();
         for (done, entry) in entries.iter().enumerate() {
@@ -80,57 +81,64 @@ impl State {
 }
 
 impl Tail {
-    /// A tail at `place` of `segment`, going on from `chain`.
+    /// Creates an empty tail at offset `at` of `segment` that continues the checksum `chain`.
     pub(super) fn new(segment: Arc<Segment>, at: u64, chain: u32) -> Self {
         let bytes = Vec::new();
         Self { segment, at, bytes, records: 0, initial_chain: chain, chain, in_flight: None }
     }
 
-    /// Where the next record stands.
+    /// Returns the offset of the next record.
     pub(super) fn end(&self) -> u64 {
         let pending = self.bytes.len().max(BATCH_HEADER);
         self.at + pending as u64
     }
 
-    /// Bytes that wait to be written.
+    /// Returns the number of pending bytes.
     pub(super) fn pending(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Begins a group, if none is pending.
+    /// Starts a batch if none is pending.
     pub(super) fn open(&mut self) {
         if self.bytes.is_empty() {
             self.bytes.resize(BATCH_HEADER, 0);
-            // The last field of the header, which a reader of the first record needs for its checksum.
+            // Set the header's last field now: readers need it to verify the first record.
             self.bytes[BATCH_HEADER - 4..].copy_from_slice(&self.chain.to_le_bytes());
             (self.initial_chain, self.records) = (self.chain, 0);
         }
     }
 
-    /// Takes in a record that is no entry.
-    pub(super) fn push_control(&mut self, header: (Kind, u32), numbers: (u64, u64), rest: (&[u8], &[u8])) {
+    /// Appends a control record to the pending batch.
+    pub(super) fn push_control(
+        &mut self,
+        header: (Kind, u32),
+        numbers: (u64, u64),
+        rest: (&[u8], &[u8]),
+    ) {
         self.open();
         self.chain = record::encode_control(&mut self.bytes, self.chain, header, numbers, rest);
         self.records += 1;
     }
 
-    /// Goes on in another segment; returns the last checksum of the one before.
+    /// Moves to `segment`, and returns the last checksum of the previous one.
     pub(super) fn switch_segment(&mut self, segment: Arc<Segment>, at: u64) -> u32 {
-        assert!(self.bytes.is_empty(), "what was pending belongs to the segment before");
+        assert!(self.bytes.is_empty(), "pending batch must be written before switching segments");
         self.at = at;
         let seed = segment.seed;
         self.segment = segment;
         std::mem::replace(&mut self.chain, seed)
     }
 
-    /// Completes the pending group and hands it out to be written; readers go on seeing it.
+    /// Finalizes the pending batch and returns its offset and bytes for writing. It remains
+    /// readable while the write is in flight.
     pub(super) fn seal(&mut self, durable: Position) -> Option<(u64, Arc<Vec<u8>>)> {
         if self.bytes.is_empty() {
             return None;
         }
         let offset = self.at;
         let chain = self.initial_chain;
-        let length = u32::try_from(self.bytes.len() - BATCH_HEADER).expect("fits a segment");
+        let length =
+            u32::try_from(self.bytes.len() - BATCH_HEADER).expect("batch fits in a segment");
         let header = BatchHeader { offset, length, records: self.records, durable, chain };
         self.bytes[..BATCH_HEADER].copy_from_slice(&header.encode(self.segment.seed));
         self.bytes.resize(self.bytes.len().next_multiple_of(ALIGN as usize), 0);
@@ -140,7 +148,7 @@ impl Tail {
         Some(batch)
     }
 
-    /// The group is in the file: readers find it there, its memory is used again.
+    /// Completes the in-flight write. Readers now use the file, so the buffer can be reused.
     pub(super) fn finish_write(&mut self, batch: Arc<Vec<u8>>) {
         self.in_flight = None;
         if let Ok(mut bytes) = Arc::try_unwrap(batch)
@@ -152,7 +160,8 @@ impl Tail {
         }
     }
 
-    /// The bytes `from..to` of `segment` if they are not in the file yet; else the place up to which the file has them.
+    /// Determines where the bytes `from..to` of `segment` can be read. The result may cover only a
+    /// prefix of the range.
     pub(super) fn locate(&self, segment: &Arc<Segment>, from: u64, to: u64) -> Location {
         if !Arc::ptr_eq(segment, &self.segment) {
             return Location::InFile(to);
@@ -171,7 +180,8 @@ impl Tail {
     }
 }
 
-/// See [`Tail::unwritten`].
+/// Where a byte range can be read: from a copy of the unwritten bytes, or from the file up to the
+/// given offset.
 pub(super) enum Location {
     InMemory(Vec<u8>),
     InFile(u64),
@@ -182,5 +192,5 @@ fn copy_range(bytes: &[u8], at: u64, from: u64, to: u64) -> Vec<u8> {
     bytes[inside(from)..inside(to)].to_vec()
 }
 
-/// How much memory is kept for the next group: that of a usual one, not of a huge entry.
+/// Maximum capacity of a buffer that is reused, so that a huge entry does not pin its memory.
 const MAX_REUSED_BUFFER_BYTES: usize = 8 << 20;

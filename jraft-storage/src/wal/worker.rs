@@ -1,5 +1,9 @@
-//! The lane that makes segment files and takes them back, so that no write waits for that. It has a thread only while there is
-//! something to do.
+//! The file worker, which preallocates and recycles segments in the background. Its thread exists
+//! only while there is work.
+//!
+//! Zero-filling competes with the log for disk bandwidth. While entries are being appended, the
+//! worker therefore fills only the next segment, and only as fast as the log will need it. A write
+//! waits for a file only if entries arrive faster than the disk can fill files.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -10,15 +14,15 @@ use std::time::Duration;
 use jraft_spi::env::Env;
 use jraft_spi::storage::StorageError;
 
-use super::pool::{FILL_RATIO, Urgency, FILL_CHUNK_BYTES, Pool};
+use super::pool::{FILL_CHUNK_BYTES, FILL_RATIO, Pool, Urgency};
 
-/// Where the work of a [`Pool`] is done.
+/// Runs [`Pool::work`] on a worker thread.
 pub(super) struct FileWorker {
     env: Env,
     is_busy: Arc<AtomicBool>,
 }
 
-/// Says that the lane has ended, even if it never began or panicked.
+/// Clears the busy flag when the task ends, even if it panics or never starts.
 struct BusyGuard(Arc<AtomicBool>);
 
 impl Drop for BusyGuard {
@@ -32,9 +36,9 @@ impl FileWorker {
         Self { env, is_busy: Arc::default() }
     }
 
-    /// Starts the lane, if it does not run. `failed` hears of an error.
+    /// Starts the worker unless it is running. `on_error` is called if a step fails.
     ///
-    /// What comes up while it ends waits for the next call.
+    /// Work that arrives while the worker is exiting waits for the next call.
     pub(super) fn start(
         &self,
         pool: &Arc<Pool>,
@@ -56,7 +60,7 @@ impl FileWorker {
     }
 }
 
-/// Works until nothing is left to do.
+/// Runs pool steps until no work is left.
 async fn work(pool: &Pool, env: &Env) -> Result<(), StorageError> {
     let mut throttle = Throttle { written: pool.progress().written, idle: IDLE_THRESHOLD };
     while pool.work()? {
@@ -65,15 +69,16 @@ async fn work(pool: &Pool, env: &Env) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// What the lane sees of the log.
+/// Limits the worker's rate according to the log's write rate.
 struct Throttle {
     written: u64,
-    /// How long it has written nothing.
+    /// Time since the log was last written.
     idle: Duration,
 }
 
 impl Throttle {
-    /// Leaves the disk to the log while entries come in, as far as the next segment permits: the lane fills in proportion to what the log writes.
+    /// Waits until the next step is due: the log is idle, the next segment is late, or the log has
+    /// written enough to keep filling proportional.
     async fn wait(&mut self, pool: &Pool, env: &Env) {
         let before = self.written;
         loop {
@@ -91,14 +96,16 @@ impl Throttle {
             if is_due || self.idle >= IDLE_THRESHOLD {
                 return;
             }
-            let pause = if progress.urgency == Urgency::Relaxed { IDLE_THRESHOLD } else { POLL_INTERVAL };
+            let pause =
+                if progress.urgency == Urgency::Relaxed { IDLE_THRESHOLD } else { POLL_INTERVAL };
             env.clock.sleep_blocking(pause);
             self.idle += pause;
         }
     }
 }
 
-/// On a thread of its own this is nothing. A simulator may run other tasks here.
+/// Yields to the executor. This has no effect on a dedicated thread, but lets a simulator run other
+/// tasks.
 async fn yield_now() {
     let mut is_first = true;
     poll_fn(|context| {
@@ -111,6 +118,6 @@ async fn yield_now() {
     .await;
 }
 
-/// A log that has written nothing for so long leaves the disk to others.
+/// Time without writes after which the log counts as idle, and the worker runs unthrottled.
 const IDLE_THRESHOLD: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -1,4 +1,4 @@
-//! The one writer of a log: takes in records, writes groups, syncs, goes on to the next segment.
+//! The write path: buffers records, writes and fsyncs batches, and rolls over to the next segment.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -7,35 +7,35 @@ use jraft_spi::entity::LogEntry;
 use jraft_spi::storage::StorageError;
 use slog::{Logger, debug};
 
-use super::format::{ALIGN, DATA_START, BATCH_HEADER, Position};
+use super::format::{ALIGN, BATCH_HEADER, DATA_START, Position};
 use super::index::GroupIndex;
 use super::pool::Pool;
-use super::record::{Kind, entry_length, control_length};
+use super::record::{Kind, control_length, entry_length};
 use super::segment::Segment;
 use super::shared::Shared;
 use crate::disk::Context;
 
-/// Everything but the opening and the reading of a log.
+/// The single writer of a log.
 pub(super) struct Writer {
     pool: Arc<Pool>,
     shared: Arc<Shared>,
-    /// The segments in use, oldest first; the last one is written to.
+    /// Segments in use, oldest first. The last one is active.
     segments: VecDeque<Arc<Segment>>,
-    /// Names of the groups by their number.
+    /// Group names by group number.
     names: BTreeMap<u32, String>,
-    /// Up to here everything is in the files.
+    /// Everything before this position has been written to the files.
     written: Position,
-    /// Up to here everything is durable.
+    /// Everything before this position has been fsynced.
     durable: Position,
-    /// Where the segment before ended, and with which checksum.
+    /// End position and last checksum of the previous segment.
     link: (Position, u32),
-    /// Bytes written since the last housekeeping.
+    /// Bytes written since the last `run_maintenance`.
     unreported_bytes: u64,
     syncs: u64,
     log: Logger,
 }
 
-/// A change of a group's log that is no entry.
+/// A truncation or reset of a group's log.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
     Prefix(u64),
@@ -44,7 +44,8 @@ pub(super) enum Change {
 }
 
 impl Writer {
-    /// A writer that goes on at the end of the last of `segments`, where all is durable.
+    /// Creates a writer that continues at `end`, in the last of `segments`. Everything before `end`
+    /// must be durable.
     pub(super) fn new(
         pool: Arc<Pool>,
         shared: Arc<Shared>,
@@ -73,7 +74,7 @@ impl Writer {
             this.names.insert(number, name.to_owned());
             this.shared.lock().groups.insert(number, GroupIndex::new(1, 1));
             if this.begin_segment() {
-                return Ok(()); // which names all groups
+                return Ok(()); // The preamble already registers every group.
             }
             this.reserve(control_length(0, name.len()))?;
             let mut state = this.shared.lock();
@@ -82,7 +83,7 @@ impl Writer {
         })
     }
 
-    /// Takes entries in.
+    /// Buffers `entries`. They are not durable until the next `sync`.
     pub(super) fn append(&mut self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
         self.check_not_failed()?;
         self.check(group, entries)?;
@@ -107,19 +108,19 @@ impl Writer {
         })
     }
 
-    /// Forgets entries.
+    /// Applies a truncation or reset, and buffers its record unless it has no effect.
     pub(super) fn change(&mut self, group: u32, change: Change) -> Result<(), StorageError> {
         self.check_not_failed()?;
         if let Change::Reset(0 | u64::MAX) = change {
             return Err(StorageError::Other(
-                "a log cannot start at index 0 or at the largest index".into(),
+                "cannot reset the log to index 0 or the maximum index".into(),
             ));
         }
         self.unless_failed(|this| {
             this.begin_segment();
             this.reserve(control_length(0, 0))?;
             let state = &mut *this.shared.lock();
-            let index = state.groups.get_mut(&group).expect("a writer's group is known");
+            let index = state.groups.get_mut(&group).expect("writer's group is registered");
             let (changed, kind, number) = match change {
                 Change::Prefix(first) => {
                     (index.truncate_prefix(first), Kind::TruncatePrefix, first)
@@ -137,7 +138,7 @@ impl Writer {
         })
     }
 
-    /// Makes everything that was taken in durable.
+    /// Writes and fsyncs all buffered records.
     pub(super) fn sync(&mut self) -> Result<(), StorageError> {
         self.unless_failed(|this| {
             this.write()?;
@@ -145,26 +146,29 @@ impl Writer {
         })
     }
 
-    /// Hands everything that was taken in to the operating system.
+    /// Writes all buffered records without an fsync.
     pub(super) fn flush(&mut self) -> Result<(), StorageError> {
         self.unless_failed(Self::write)
     }
 
-    /// What can wait until a sync is reported: tells the pool which segments are not needed any more, and how much was written.
+    /// Releases compacted segments and reports progress to the pool. Runs after a sync has been
+    /// reported, to keep it out of the commit latency.
     pub(super) fn run_maintenance(&mut self) -> Result<(), StorageError> {
         self.unless_failed(|this| {
             this.release_segments()?;
-            this.pool.record_progress(this.written.offset, std::mem::take(&mut this.unreported_bytes));
+            this.pool
+                .record_progress(this.written.offset, std::mem::take(&mut this.unreported_bytes));
             Ok(())
         })
     }
 
-    /// Writes a last group that says that all before it is durable: damage in it is then never taken for a torn tail.
+    /// Syncs, then writes an empty batch whose watermark covers the entire log. Corruption in the
+    /// last entries then cannot be mistaken for a torn tail.
     pub(super) fn close(&mut self) -> Result<(), StorageError> {
         self.sync()?;
         self.unless_failed(|this| {
             this.sync_written()?;
-            let segment = this.segments.back().expect("there is always a segment");
+            let segment = this.segments.back().expect("the log has an active segment");
             let end = this.written.offset + BATCH_HEADER as u64;
             if this.written.offset > DATA_START && end <= segment.header.bytes {
                 this.shared.lock().tail.open();
@@ -188,14 +192,14 @@ impl Writer {
 
     fn check(&self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
         let state = self.shared.lock();
-        let index = state.groups.get(&group).expect("a writer's group is known");
+        let index = state.groups.get(&group).expect("writer's group is registered");
         let mut expected = None;
         for entry in entries {
             let found = entry.id.index.0;
             if !expected.map_or_else(|| index.accepts(found), |expected| expected == found) {
                 let expected = expected.unwrap_or_else(|| index.next());
                 return Err(StorageError::Other(format!(
-                    "entry {found} cannot follow: {expected} is next"
+                    "non-contiguous entries: expected index {expected}, got {found}"
                 )));
             }
             entry_length(entry)?;
@@ -208,8 +212,8 @@ impl Writer {
         self.shared.lock().failed.clone().map_or(Ok(()), Err)
     }
 
-    /// Runs `call` unless an earlier one failed, and remembers if it fails. A full disk is not remembered: the call may
-    /// be tried again.
+    /// Runs `call` unless an earlier call failed. All errors are permanent except a full disk,
+    /// after which the call can be retried.
     fn unless_failed<T>(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
@@ -224,11 +228,11 @@ impl Writer {
         result
     }
 
-    /// Writes what is pending, as one group.
+    /// Writes the pending records as one batch.
     fn write(&mut self) -> Result<(), StorageError> {
         let sealed = self.shared.lock().tail.seal(self.durable);
         let Some((at, bytes)) = sealed else { return Ok(()) };
-        let segment = self.segments.back().expect("there is always a segment");
+        let segment = self.segments.back().expect("the log has an active segment");
         segment.file()?.write_at(at, &bytes).context("write", &segment.path)?;
         self.written.offset = at + bytes.len() as u64;
         self.unreported_bytes += bytes.len() as u64;
@@ -238,42 +242,43 @@ impl Writer {
 
     fn sync_written(&mut self) -> Result<(), StorageError> {
         if self.durable < self.written {
-            let segment = self.segments.back().expect("there is always a segment");
-            segment.file()?.sync_data().context("sync", &segment.path)?;
+            let segment = self.segments.back().expect("the log has an active segment");
+            segment.file()?.sync_data().context("fsync", &segment.path)?;
             self.syncs += 1;
             self.durable = self.written;
         }
         Ok(())
     }
 
-    /// Gives back old segments, once the record that says that they are not needed is durable.
+    /// Releases segments without live entries to the pool, after persisting the truncation that
+    /// freed them.
     fn release_segments(&mut self) -> Result<(), StorageError> {
         let needed = self.oldest_needed();
         while let Some(front) = self.segments.pop_front_if(|front| front.sequence() < needed) {
-            // The truncation that frees it may have been taken in after the last sync.
+            // The truncation may have been buffered after the last sync.
             self.write()?;
             self.sync_written()?;
-            debug!(self.log, "log segment is free"; "segment" => front.sequence());
+            debug!(self.log, "released log segment"; "segment" => front.sequence());
             self.pool.release(front);
         }
         Ok(())
     }
 
-    /// Goes on in the next segment until a record of `length` bytes fits.
+    /// Rolls over to the next segment until a record of `length` bytes fits.
     fn reserve(&mut self, length: usize) -> Result<(), StorageError> {
         loop {
             let end = self.shared.lock().tail.end() + length as u64;
-            let current = Arc::clone(self.segments.back().expect("there is always a segment"));
+            let current = Arc::clone(self.segments.back().expect("the log has an active segment"));
             if end <= current.limit() {
                 return Ok(());
             }
             self.write()?;
-            // Nothing of a segment may reach the disk before all of the one before it.
+            // Recovery requires a segment to be durable before the next one is written.
             self.sync_written()?;
             let needed = self.preamble_length() + length as u64;
             let bytes = Segment::bytes_for(needed).next_multiple_of(DATA_START);
             let next = self.pool.take(bytes)?;
-            debug!(self.log, "next log segment"; "segment" => next.sequence());
+            debug!(self.log, "switched to next log segment"; "segment" => next.sequence());
             self.written = Position::new(next.sequence(), DATA_START);
             self.segments.push_back(Arc::clone(&next));
             let chain = self.shared.lock().tail.switch_segment(next, DATA_START);
@@ -282,7 +287,8 @@ impl Writer {
         }
     }
 
-    /// At the beginning of a segment: says where the one before ended, and how the groups' logs are here.
+    /// If the active segment is empty, buffers its preamble: a link to the previous segment and the
+    /// state of each group. Returns whether it did.
     fn begin_segment(&mut self) -> bool {
         let state = &mut *self.shared.lock();
         if self.written.offset != DATA_START || state.tail.pending() > 0 {
@@ -305,7 +311,7 @@ impl Writer {
         (control_length(8, 0) + states.sum::<usize>()) as u64 + ALIGN
     }
 
-    /// The oldest segment that holds something needed.
+    /// Returns the sequence number of the oldest segment that is active or has live entries.
     fn oldest_needed(&self) -> u64 {
         let state = self.shared.lock();
         let held = state.groups.values().filter_map(GroupIndex::oldest_segment).min();
@@ -313,7 +319,7 @@ impl Writer {
     }
 }
 
-/// The disk was full after so many entries.
+/// Records in a disk-full error how many entries were appended before it.
 fn with_appended_count(entries: usize, error: StorageError) -> StorageError {
     match error {
         StorageError::Full { dir, source, .. } => {
@@ -323,5 +329,5 @@ fn with_appended_count(entries: usize, error: StorageError) -> StorageError {
     }
 }
 
-/// When so many bytes are pending, they are written without waiting for a sync.
+/// Number of pending bytes that triggers a write without waiting for a sync.
 const MAX_PENDING_BYTES: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! What could still be lost, and the count of calls.
+//! Tests for operation numbers and the unsynced floor.
 
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
@@ -19,13 +19,13 @@ fn unsynced_floor_tracks_writes_and_fsyncs() {
     disk.rename(&path("f"), &path("g")).unwrap();
     open.write_at(0, b"three").unwrap();
     open.sync_data().unwrap();
-    assert_eq!(floor(&disk), 8, "a sync of the file does not sync its name");
+    assert_eq!(floor(&disk), 8, "syncing a file does not persist its name");
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(floor(&disk), u64::MAX);
     disk.remove(&path("g")).unwrap();
     assert_eq!(floor(&disk), disk.last_op());
     disk.sync_dir(Path::new("/")).unwrap();
-    assert_eq!(floor(&disk), disk.last_op() - 1, "that was another directory");
+    assert_eq!(floor(&disk), disk.last_op() - 1, "a different directory was synced");
 }
 
 #[test]
@@ -51,11 +51,11 @@ fn unsynced_floor_covers_subdirectories() {
     assert_eq!((at("/"), at("/d"), at("/d/a"), at("/d-x"), at("/e")), (1, 1, 3, 2, u64::MAX));
     disk.sync_dir(Path::new("/d/b")).unwrap();
     assert_eq!((at("/"), at("/d"), at("/d/b")), (2, 3, u64::MAX));
-    // The name of a directory stands in the one above, and what is in it depends on it.
+    // A directory's entry is stored in its parent, and its contents depend on that entry.
     disk.create_dir_all(Path::new("/e/f")).unwrap();
     assert_eq!((at("/e"), at("/e/f"), at("/e/f/g"), at("/d/b")), (5, 5, 5, u64::MAX));
     disk.sync_dir(Path::new("/e")).unwrap();
-    assert_eq!(at("/e/f"), 5, "its name is durable, but not that of the one above");
+    assert_eq!(at("/e/f"), 5, "the parent's entry is not durable yet");
     disk.sync_dir(Path::new("/")).unwrap();
     assert_eq!(at("/e/f"), u64::MAX);
 }
@@ -67,7 +67,7 @@ fn dropped_pages_stay_unsynced_until_rewritten() {
     open.write_at(0, b"two").unwrap();
     let lost = disk.last_op();
     disk.lose_next_sync();
-    assert!(open.sync_data().unwrap_err().to_string().contains("lose"));
+    assert!(open.sync_data().unwrap_err().to_string().contains("pages dropped"));
     open.write_at(3, b"...").unwrap();
     open.sync_data().unwrap();
     assert_eq!((read(&*open), floor(&disk)), (b"two...".to_vec(), lost));
@@ -87,7 +87,7 @@ fn dropped_pages_stay_unsynced_until_rewritten() {
     assert_eq!((disk.bytes(&path("f")), floor(&disk)), (b"two...".to_vec(), u64::MAX));
 }
 
-/// The disk updates its record of unsynced calls with each call. Here it is compared with one made from all files and names.
+/// Compares the incrementally maintained floor with one computed from all files and names.
 #[test]
 fn unsynced_floor_matches_naive_computation() {
     for seed in 0..300 {
@@ -120,7 +120,7 @@ fn naive_floor(disk: &SimDisk, dir: &Path) -> u64 {
     files.chain(numbers).min().unwrap_or(u64::MAX)
 }
 
-/// Makes a random call.
+/// Runs a random operation.
 fn step(disk: &mut SimDisk, random: &mut Xoshiro256PlusPlus) {
     let dir = ["/d", "/d/a", "/d/b"][(random.next_u64() % 3) as usize];
     let name = |random: &mut Xoshiro256PlusPlus| {

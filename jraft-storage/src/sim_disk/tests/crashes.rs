@@ -1,4 +1,4 @@
-//! What a crash leaves, and what handles of a dead process still do.
+//! Tests for crashes and for the handles of a dead process.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ fn unsynced_writes_survive_kill_but_not_power_loss() {
 fn torn_write_keeps_any_subset_of_sectors() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", &[1; 1000]);
-    // Begins and ends within a sector: four pieces.
+    // The write starts and ends inside a sector, and touches four sectors.
     open.write_at(400, &[2; 1500]).unwrap();
     let mut seen = BTreeSet::new();
     for seed in 0..600 {
@@ -34,7 +34,11 @@ fn torn_write_keeps_any_subset_of_sectors() {
         for (piece, kept) in kept.into_iter().enumerate() {
             let end = ends[piece + 1].min(torn.len());
             let new = torn[ends[piece].min(end)..end].iter().filter(|&&byte| byte == 2).count();
-            assert_eq!(new, if kept { end - ends[piece] } else { 0 }, "half a sector");
+            assert_eq!(
+                new,
+                if kept { end - ends[piece] } else { 0 },
+                "a sector was partially written"
+            );
         }
         assert!(torn[..400].iter().all(|&byte| byte == 1) && torn.len() >= 1000);
         seen.insert(kept);
@@ -65,7 +69,7 @@ fn tear_keeps_any_subset_of_metadata_changes() {
     assert_eq!(seen.len(), 8);
 }
 
-/// Old bytes never get a new name, whichever changes of names are lost.
+/// The old content must never appear under the new name, whichever name changes are lost.
 #[test]
 fn recreated_file_is_distinct_from_old_file() {
     let disk = SimDisk::new(1);
@@ -104,7 +108,7 @@ fn losing_directory_loses_its_contents() {
     disk.sync_dir(&path("sub")).unwrap();
     assert_eq!(durable(&disk, "sub/f"), None);
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!(durable(&disk, "sub/f"), None, "nor is that of the one above");
+    assert_eq!(durable(&disk, "sub/f"), None, "the parent's entry is not durable yet");
     disk.sync_dir(Path::new("/")).unwrap();
     assert_eq!(durable(&disk, "sub/f").unwrap(), b"one");
 }
@@ -139,7 +143,7 @@ fn rejects_and_counts_operations_of_dead_process() {
     ];
     assert!(reads.iter().all(rejected));
     assert!(dead.lock(&path("LOCK")).err().unwrap().to_string().contains("dead"));
-    assert_eq!(dead.unique_id(), unique, "it draws nothing any more");
+    assert_eq!(dead.unique_id(), unique, "a dead process must not advance the generator");
     drop(open);
     assert_eq!((disk.dead_process_ops(), disk.last_op()), (dead_process_ops, before));
     assert_eq!(disk.bytes(&path("f")), content);
@@ -155,7 +159,7 @@ fn crash_releases_lock_and_stale_guard_is_inert() {
     let next = disk.crash(Crash::Kill);
     let second = next.lock(&lock).unwrap();
     drop(first);
-    assert!(next.lock(&lock).is_err(), "the dead one released the lock of the living one");
+    assert!(next.lock(&lock).is_err(), "a stale guard released the new process's lock");
     drop(second);
     drop(next.lock(&lock).unwrap());
     assert_eq!(next.dead_process_ops(), 0);

@@ -1,10 +1,10 @@
-//! Directories that are renamed and removed.
+//! Tests for renaming and removing directories.
 
 use std::collections::BTreeSet;
 
 use super::*;
 
-/// A directory with two files, durable.
+/// Returns a disk with a durable directory that contains two files.
 fn with_dir(name: &str) -> SimDisk {
     let disk = SimDisk::new(1);
     disk.create_dir_all(&path(name)).unwrap();
@@ -16,7 +16,7 @@ fn with_dir(name: &str) -> SimDisk {
     disk
 }
 
-/// The files that different power losses leave.
+/// Returns the distinct sets of files left by many random power losses.
 fn torn(disk: &SimDisk) -> BTreeSet<Vec<String>> {
     let short = |(path, _): (PathBuf, u64)| path.to_str().unwrap()[3..].to_owned();
     let after =
@@ -39,7 +39,7 @@ fn directory_rename_is_atomic_under_power_loss() {
     assert_eq!(floor(&disk), disk.last_op());
     assert_eq!(disk.unsynced_floor(&path("a")), disk.last_op());
     assert_eq!(torn(&disk), sets(&[&["a/f", "a/g"], &["b/f", "b/g"]]));
-    // What comes later goes the same way.
+    // A file created after the rename follows the directory.
     disk.create(&path("b/h")).unwrap();
     disk.sync_dir(&path("b")).unwrap();
     assert_eq!(torn(&disk), sets(&[&["a/f", "a/g", "a/h"], &["b/f", "b/g", "b/h"]]));
@@ -76,7 +76,7 @@ fn removed_directory_may_reappear_until_parent_fsync() {
     assert!(!disk.exists(&path("a")).unwrap() && disk.list(Path::new("/d")).unwrap().is_empty());
     assert_eq!((floor(&disk), disk.unsynced_floor(&path("a"))), (first, first));
     assert_eq!(torn(&disk), sets(&[&[], &["a/f"], &["a/g"], &["a/f", "a/g"]]));
-    // A new directory of the same name has nothing of the old one.
+    // A new directory with the same name never contains files of the old one.
     disk.create_dir_all(&path("a")).unwrap();
     disk.create(&path("a/new")).unwrap();
     disk.sync_dir(&path("a")).unwrap();

@@ -1,8 +1,8 @@
-//! The faults that a test can order.
+//! Tests for fault injection.
 
 use super::*;
 
-/// A hook that says `verdict` to the calls that `which` names.
+/// Installs a hook that returns `action` for the operations that match `which`.
 fn inject(disk: &SimDisk, which: fn(&Op, When) -> bool, action: HookAction) {
     disk.set_hook(Some(Arc::new(
         move |op, when| {
@@ -58,7 +58,7 @@ fn hook_can_crash_during_fsync() {
             HookAction::Proceed
         })));
         assert!(open.sync_data().unwrap_err().to_string().contains("dead"));
-        assert_eq!(disk.dead_process_ops(), 0, "it was alive when it asked");
+        assert_eq!(disk.dead_process_ops(), 0, "the process was alive when the sync started");
         open.write_at(0, b"six").unwrap_err();
         assert_eq!(disk.dead_process_ops(), 1);
         disk.set_hook(None);
@@ -90,7 +90,11 @@ fn kill_action_takes_effect_immediately() {
 fn fail_action_applies_before_or_after_operation() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
-    inject(&disk, |_, when| when == When::Before, HookAction::Fail(io::ErrorKind::PermissionDenied));
+    inject(
+        &disk,
+        |_, when| when == When::Before,
+        HookAction::Fail(io::ErrorKind::PermissionDenied),
+    );
     let before = disk.last_op();
     let error = open.write_at(0, b"two").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
@@ -108,7 +112,11 @@ fn failed_fsync_drops_dirty_pages() {
     let disk = SimDisk::new(1);
     let open = file(&disk, "f", b"one");
     open.write_at(0, b"two").unwrap();
-    inject(&disk, |_, when| when == When::Before, HookAction::FailAndDropPages(io::ErrorKind::Other));
+    inject(
+        &disk,
+        |_, when| when == When::Before,
+        HookAction::FailAndDropPages(io::ErrorKind::Other),
+    );
     open.set_len(1).unwrap_err();
     open.sync_data().unwrap_err();
     disk.set_hook(None);

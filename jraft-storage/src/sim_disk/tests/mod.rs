@@ -1,4 +1,4 @@
-//! The simulated disk: each thing it keeps, loses or refuses, once.
+//! Tests for the simulated disk.
 
 mod account;
 mod crashes;
@@ -13,7 +13,7 @@ fn path(name: &str) -> PathBuf {
     Path::new("/d").join(name)
 }
 
-/// A file of these bytes, durable, and its name too.
+/// Creates a file whose content and name are durable.
 fn file(disk: &SimDisk, name: &str, bytes: &[u8]) -> Arc<dyn DiskFile> {
     let file = disk.create(&path(name)).unwrap();
     file.write_at(0, bytes).unwrap();
@@ -28,7 +28,7 @@ fn read(file: &dyn DiskFile) -> Vec<u8> {
     bytes
 }
 
-/// What a power loss would leave of a file now.
+/// Returns the content that a file would have after a power loss.
 fn durable(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
     let disk = disk.fork().crash(Crash::Lose);
     disk.exists(&path(name)).unwrap().then(|| disk.bytes(&path(name)))
@@ -66,7 +66,7 @@ fn pages_behave_like_byte_vector() {
                 }
             }
             assert_eq!(pages.to_vec(), bytes);
-            assert_eq!(copy.0.to_vec(), copy.1, "a copy was changed");
+            assert_eq!(copy.0.to_vec(), copy.1, "a write changed a clone");
             let mut some = vec![7; end - at];
             let read = pages.read(at as u64, &mut some);
             assert_eq!(some[..read], bytes[at.min(bytes.len())..end.min(bytes.len())]);
@@ -113,12 +113,12 @@ fn removed_file_exists_while_open_or_removal_unsynced() {
     disk.sync_dir(Path::new("/d")).unwrap();
     open.write_at(3, b" more").unwrap();
     assert_eq!(read(&*open), b"one more");
-    assert_eq!(floor(&disk), u64::MAX, "no crash can take what no name leads to");
+    assert_eq!(floor(&disk), u64::MAX, "a durably unlinked file has nothing to lose");
     assert_eq!(files(&disk), 1);
     drop(open);
     assert_eq!(files(&disk), 0);
     for _ in 0..20 {
-        // As the metadata are saved.
+        // The same sequence as a `raft_meta` save.
         drop(file(&disk, "tmp", b"x"));
         disk.rename(&path("tmp"), &path("x")).unwrap();
         disk.sync_dir(Path::new("/d")).unwrap();

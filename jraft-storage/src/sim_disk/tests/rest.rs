@@ -1,4 +1,4 @@
-//! Damage at rest: in what is read, and in what a power loss leaves.
+//! Tests that corruption affects both the cached and the durable content.
 
 use super::*;
 

@@ -1,17 +1,18 @@
-//! A crash between any two calls to the disk leaves the old snapshot or the new one, whole.
+//! Tests that a crash at any disk operation leaves either the old or the new snapshot intact.
 
 use super::*;
 use crate::testing::sample_size;
 
-/// Kills, power losses that take all, and such that take a part.
+/// Returns a kill, a total power loss, and several partial power losses.
 fn crashes() -> impl Iterator<Item = Crash> {
     [Crash::Kill, Crash::Lose].into_iter().chain((0..sample_size(12) as u64).map(Crash::Tear))
 }
 
-/// What a process does with the opened storage until the disk fails.
+/// A workload to run on the opened storage until the disk fails.
 type Work<'a> = &'a dyn Fn(&mut FileSnapshotStorage) -> Result<(), StorageError>;
 
-/// Crashes at each call to a copy of `disk` in turn, and checks what is found; the flag tells that `work` was done.
+/// Crashes a copy of `disk` at each operation in turn. `check` receives the recovered snapshot
+/// (index, installed) and whether `work` completed.
 fn crash_everywhere(disk: &SimDisk, work: Work<'_>, check: impl Fn((u64, bool), bool)) {
     for max_snapshots in 1..3 {
         let mut at = 0;
@@ -45,7 +46,7 @@ fn crash_at(
     assert_eq!(
         found(&mut storage),
         first,
-        "what was found after call {at}, {mode:?}, was not durable"
+        "the snapshot recovered after operation {at} ({mode:?}) was not durable"
     );
     save(&mut storage, 99, false).unwrap();
     assert_eq!(found(&mut storage_on(&disk.crash(Crash::Lose))), (99, false));
@@ -89,9 +90,11 @@ pub(super) fn crash_while_clearing_install_marker_keeps_snapshot() {
 #[test]
 pub(super) fn crash_during_cleanup_keeps_newest_snapshot() {
     // Opening removes all but the newest.
-    crash_everywhere(&disk_with(&[5, 10, 20], 3), &|storage| storage.prune(&|_| Ok(())), |found, _| {
-        assert_eq!(found, (20, false))
-    });
+    crash_everywhere(
+        &disk_with(&[5, 10, 20], 3),
+        &|storage| storage.prune(&|_| Ok(())),
+        |found, _| assert_eq!(found, (20, false)),
+    );
 }
 
 #[test]

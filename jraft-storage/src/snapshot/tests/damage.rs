@@ -1,4 +1,4 @@
-//! Snapshots that are not what was written.
+//! Tests for corrupt snapshots.
 
 use std::io::ErrorKind;
 
@@ -7,34 +7,34 @@ use crate::proto_file;
 
 type Corruption = fn(&SimDisk, &Path);
 
-/// Each kind of damage, and what the error must say of it.
+/// Each kind of corruption, with the text expected in its error.
 const CORRUPTIONS: &[(&str, Corruption)] = &[
-    ("data: its checksum is", |disk, dir| disk.flip_bit(&dir.join("data"), 1234, 3)),
-    ("data: it has 2999 bytes, not 3000", |disk, dir| disk.truncate(&dir.join("data"), 2999)),
-    ("empty: it has 1 bytes, not 0", |disk, dir| disk.extend_zeros(&dir.join("empty"), 1)),
-    ("a/b/more: the file is missing", |disk, dir| disk.remove_file(&dir.join("a/b/more"))),
-    ("meta: the file is missing", |disk, dir| disk.remove_file(&dir.join("__raft_snapshot_meta"))),
-    ("meta: it ends within the name", |disk, dir| {
-        disk.truncate(&dir.join("__raft_snapshot_meta"), 0)
+    ("data: checksum mismatch", |disk, dir| disk.flip_bit(&dir.join("data"), 1234, 3)),
+    ("data: size mismatch: expected 3000 bytes, found 2999", |disk, dir| {
+        disk.truncate(&dir.join("data"), 2999)
     }),
-    ("meta: it ends within the message", |disk, dir| {
-        disk.truncate(&dir.join("__raft_snapshot_meta"), 60)
+    ("empty: size mismatch: expected 0 bytes, found 1", |disk, dir| {
+        disk.extend_zeros(&dir.join("empty"), 1)
     }),
-    ("meta: it ends within the name", |disk, dir| {
+    ("a/b/more: file is missing", |disk, dir| disk.remove_file(&dir.join("a/b/more"))),
+    ("meta: file is missing", |disk, dir| disk.remove_file(&dir.join("__raft_snapshot_meta"))),
+    ("meta: truncated name", |disk, dir| disk.truncate(&dir.join("__raft_snapshot_meta"), 0)),
+    ("meta: truncated message", |disk, dir| disk.truncate(&dir.join("__raft_snapshot_meta"), 60)),
+    ("meta: truncated name", |disk, dir| {
         // A name of 2^31 - 1 bytes.
         disk.edit(&dir.join("__raft_snapshot_meta"), |bytes| {
             bytes[..4].copy_from_slice(&i32::MAX.to_be_bytes())
         });
     }),
-    ("meta: length -2147483648 of the message", |disk, dir| {
+    ("meta: invalid message length -2147483648", |disk, dir| {
         disk.edit(&dir.join("__raft_snapshot_meta"), |bytes| {
             bytes[29..33].copy_from_slice(&i32::MIN.to_be_bytes())
         });
     }),
-    ("meta: 2147483648 bytes are too many", |disk, dir| {
+    ("meta: table is too large: 2147483648 bytes", |disk, dir| {
         disk.open(&dir.join("__raft_snapshot_meta")).unwrap().set_len(1 << 31).unwrap();
     }),
-    ("meta: it is the table of a snapshot of entry 7", |disk, dir| put_table(disk, dir, &table(7))),
+    ("meta: expected snapshot index 20, found 7", |disk, dir| put_table(disk, dir, &table(7))),
     ("\"../x\": has a . or .. component", |disk, dir| {
         let mut bad = table(20);
         bad.files[0].name = "../x".into();
@@ -60,7 +60,7 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
         assert_eq!(found(&mut storage_retaining(&disk, 2)), (10, false), "{expected}");
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_20", "snapshot_10"]);
         assert_eq!(disk.list(&Path::new(ROOT).join("damaged_20")).unwrap(), before);
-        // The node applies the log again, up to the same entry, and the disk fails again.
+        // The node replays the log and snapshots the same index again. Then corruption recurs.
         let mut storage = storage_retaining(&disk, 2);
         storage.open().unwrap();
         for index in [20, 30] {
@@ -121,7 +121,7 @@ fn install_marker_applies_only_to_its_index() {
     }
 }
 
-/// A sector that cannot be read is damage. A file that cannot be opened now may be whole, and stays where it is.
+/// An unreadable sector is corruption. A file that cannot be opened may be intact, so it stays.
 #[test]
 fn quarantines_on_read_error_but_not_on_open_error() {
     let disk = disk_with(&[10, 20], 2);
@@ -131,14 +131,20 @@ fn quarantines_on_read_error_but_not_on_open_error() {
     assert_eq!(found(&mut storage_on(&disk.fork())), (20, false), "a fork has no faults");
     assert_eq!(found(&mut storage_on(&disk)), (10, false));
     let dir = tempfile::tempdir().unwrap();
-    let real =
-        |max_snapshots| FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), max_snapshots, null_logger());
+    let real = |max_snapshots| {
+        FileSnapshotStorage::new(
+            Arc::new(RealDisk::new()),
+            dir.path(),
+            max_snapshots,
+            null_logger(),
+        )
+    };
     let mut storage = real(2);
     storage.open().unwrap();
     for index in [10, 20] {
         save(&mut storage, index, false).unwrap();
     }
-    // Nobody can open a link to itself.
+    // A symbolic link to itself cannot be opened, even by root.
     let path = dir.path().join("snapshot_20/data");
     std::fs::remove_file(&path).unwrap();
     std::os::unix::fs::symlink(&path, &path).unwrap();

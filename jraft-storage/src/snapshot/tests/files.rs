@@ -1,4 +1,4 @@
-//! What is on the disk, and when it is written and removed.
+//! Tests for the order in which snapshot files are written, and for their retention and removal.
 
 use std::io::{ErrorKind, Write as _};
 
@@ -8,7 +8,7 @@ use super::*;
 use crate::sim_disk::HookAction;
 use crate::testing::Op;
 
-/// The names in the directory of the snapshots.
+/// Lists the snapshot directory.
 fn names(disk: &SimDisk) -> Vec<String> {
     let names = disk.list(Path::new(ROOT)).unwrap().into_iter();
     names.map(|name| name.into_string().unwrap()).collect()
@@ -61,7 +61,7 @@ fn retains_newest_and_open_snapshots() {
     storage.prune(&|_| Ok(())).unwrap();
     assert_eq!(names(&disk), ["snapshot_50", "snapshot_60"]);
     storage_on(&disk).open().unwrap();
-    assert_eq!(names(&disk), ["snapshot_60"], "another process was told to keep one");
+    assert_eq!(names(&disk), ["snapshot_60"], "reopened with a retention of one snapshot");
 }
 
 #[test]
@@ -105,14 +105,14 @@ fn seal_rejects_size_mismatch_and_invalid_name() {
         draft.create(name).unwrap().write_all(b"x").unwrap();
     }
     let error = draft.seal(&table(20)).unwrap_err().to_string();
-    assert!(error.contains("temp/data has 1 bytes, not 3000"), "{error}");
+    assert!(error.contains("temp/data: expected 3000 bytes, found 1"), "{error}");
     let mut nameless = table(20);
     nameless.files[0].name = "../data".into();
     let error = storage.create().unwrap().seal(&nameless).unwrap_err().to_string();
     assert!(error.contains("\"../data\": has a . or .. component"), "{error}");
 }
 
-/// After a failed sync another one can succeed, although bytes were lost.
+/// After a failed fsync, a retry can succeed although data was lost.
 #[test]
 fn never_publishes_draft_after_failed_fsync() {
     let disk = disk_with(&[10], 1);
@@ -125,13 +125,13 @@ fn never_publishes_draft_after_failed_fsync() {
     disk.lose_next_sync();
     draft.seal(&table(20)).unwrap_err();
     let error = draft.seal(&table(20)).unwrap_err().to_string();
-    assert!(error.contains("begin another one"), "{error}");
+    assert!(error.contains("create a new draft"), "{error}");
     storage.publish(draft, false).map(drop).unwrap_err();
     save(&mut storage, 20, false).unwrap();
     assert_eq!(found(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
 }
 
-/// The new name may be lost with the power, so that the older snapshot is still needed.
+/// A power loss could undo the rename, so the older snapshot is still needed.
 #[test]
 fn keeps_old_snapshot_if_directory_fsync_fails() {
     let disk = disk_with(&[10], 1);
@@ -152,7 +152,7 @@ fn keeps_old_snapshot_if_directory_fsync_fails() {
     assert_eq!(found(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
 }
 
-/// An installation that failed after its mark was made says nothing about a later snapshot of the same entry.
+/// The marker of a failed installation must not apply to a later local snapshot at the same index.
 #[test]
 fn local_snapshot_clears_stale_install_marker() {
     let disk = disk_with(&[10], 1);
@@ -164,7 +164,7 @@ fn local_snapshot_clears_stale_install_marker() {
     let disk = disk.fork();
     assert!(names(&disk).contains(&"installing".to_owned()));
     let mut storage = storage_on(&disk);
-    // Without `open`, as the same process would go on.
+    // Skip `open`, to continue as the same process would.
     save(&mut storage, 20, false).unwrap();
     assert_eq!(found(&mut storage_on(&disk)), (20, false));
 }
@@ -172,7 +172,8 @@ fn local_snapshot_clears_stale_install_marker() {
 #[test]
 fn state_machine_can_write_draft_directory_directly() {
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger());
+    let mut storage =
+        FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger());
     storage.open().unwrap();
     let mut draft = storage.create().unwrap();
     for (name, bytes) in files(20) {
@@ -180,7 +181,7 @@ fn state_machine_can_write_draft_directory_directly() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, bytes).unwrap();
     }
-    // It must not lead the removal of a draft elsewhere.
+    // Removing the snapshot must not follow this symbolic link.
     let elsewhere = tempfile::tempdir().unwrap();
     std::fs::write(elsewhere.path().join("keep"), "").unwrap();
     std::os::unix::fs::symlink(elsewhere.path(), draft.dir().unwrap().join("link")).unwrap();
@@ -195,7 +196,7 @@ fn state_machine_can_write_draft_directory_directly() {
     assert!(storage_on(&new_disk()).create().unwrap().dir().is_none());
 }
 
-/// A fetch that was interrupted leaves its files to the next one.
+/// An interrupted download leaves its files for the next attempt.
 #[test]
 fn resume_keeps_only_intact_required_files() {
     let disk = disk_with(&[10], 1);
@@ -221,13 +222,13 @@ fn resume_keeps_only_intact_required_files() {
     draft.seal(&table(20)).unwrap();
     storage.publish(draft, true).unwrap();
     assert_eq!(found(&mut storage_on(&disk.fork().crash(Crash::Lose))), (20, true));
-    // An own snapshot needs the room.
+    // A local snapshot removes the partial download to free its space.
     drop(storage.resume(&[]).unwrap());
     save(&mut storage, 30, false).unwrap();
     assert_eq!(names(&disk), ["installing", "snapshot_30"]);
 }
 
-/// All files that end with their own CRC-32 have the same one.
+/// All files that end with their own CRC-32 have the same CRC-32.
 #[test]
 fn resume_discards_file_with_crc_collision() {
     let disk = disk_with(&[10], 1);
@@ -254,13 +255,14 @@ fn resume_discards_file_with_crc_collision() {
     draft.read("data").map(drop).unwrap_err();
 }
 
-/// Only the file system of the machine has such names.
+/// Needs a real file system that permits non-UTF-8 names.
 #[cfg(target_os = "linux")]
 #[test]
 fn non_utf8_file_name_fails_only_that_snapshot() {
     use std::os::unix::ffi::OsStrExt;
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger());
+    let mut storage =
+        FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger());
     storage.open().unwrap();
     let leave = |draft: &Path| {
         std::fs::create_dir_all(draft.join("below")).unwrap();
@@ -273,13 +275,13 @@ fn non_utf8_file_name_fails_only_that_snapshot() {
     assert!(error.contains(r"below/caf\xE9") && error.contains("is not UTF-8"), "{error}");
     drop(draft);
     save(&mut storage, 20, false).unwrap();
-    // The process was killed before it could clean up.
+    // Simulate a process that was killed before it could clean up.
     leave(&dir.path().join("temp"));
     assert_eq!(found(&mut storage), (20, false));
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }
 
-/// As a state machine does that links all files of its last snapshot into the next one.
+/// Simulates a state machine that hard-links all files of its last snapshot into the next one.
 #[test]
 fn seal_does_not_overwrite_hard_linked_table() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! A full disk: the old snapshot stays what it was, and a new one is written once there is room.
+//! Tests that a full disk leaves the old snapshot intact, and that saving works again once space is
+//! available.
 
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,7 +8,7 @@ use super::*;
 use crate::sim_disk::{HookAction, When};
 use crate::testing::Op;
 
-/// Fails the `at`-th call to the disk as if it were full. Returns whether there was such a call.
+/// Fails disk operation number `at` with a full disk. Returns whether that operation was reached.
 fn full_at(at: usize, installed: bool) -> bool {
     let disk = disk_with(&[10], 1);
     let mut storage = storage_on(&disk);
@@ -23,7 +24,8 @@ fn full_at(at: usize, installed: bool) -> bool {
     contract::assert_is(&*held, 10);
     let (newest, _) = found(&mut storage_on(&disk.fork().crash(Crash::Lose)));
     assert!(newest == 20 || (newest == 10 && !saved), "call {at}: {newest}");
-    save(&mut storage, 30, false).unwrap_or_else(|error| panic!("after no room at {at}: {error}"));
+    save(&mut storage, 30, false)
+        .unwrap_or_else(|error| panic!("after a full disk at {at}: {error}"));
     assert_eq!(found(&mut storage_on(&disk.crash(Crash::Lose))), (30, false));
     count.load(Ordering::Relaxed) > at
 }
@@ -47,8 +49,8 @@ fn failed_draft_frees_its_space() {
     for free_bytes in (0..before).step_by(100) {
         disk.set_capacity(Some(before + free_bytes));
         let error = save(&mut storage, 20, false).map(drop).unwrap_err();
-        assert!(error.to_string().contains("told to fail"), "{error}");
-        // Behind the 3002 bytes of the files comes the table, which the draft itself writes.
+        assert!(error.to_string().contains("injected"), "{error}");
+        // The files take 3002 bytes. Only the table, written by `seal`, yields `Full`.
         assert_eq!(error.is_full(), free_bytes > 3002, "{error}");
         assert_eq!(used(&disk), before);
         assert_eq!(found(&mut storage_on(&disk.fork())), (10, false));

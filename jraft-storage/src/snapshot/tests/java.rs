@@ -1,8 +1,8 @@
-//! Snapshots that SOFAJRaft has written: `tests/vectors`.
+//! Tests with snapshots written by SOFAJRaft, from `tests/vectors`.
 
 use super::*;
 
-/// A directory with a copy of a recorded snapshot.
+/// Copies a recorded snapshot to a temporary directory.
 fn recorded(index: u64) -> tempfile::TempDir {
     let from =
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/vectors/snapshot_{index}"));
@@ -62,8 +62,8 @@ fn saves_snapshot_after_sofajraft_snapshot() {
 fn detects_missing_file_in_sofajraft_snapshot() {
     let dir = recorded(300);
     std::fs::write(dir.path().join("snapshot_300/data"), "another length").unwrap();
-    assert!(storage(&dir).open().is_ok(), "Java's table does not tell the content");
+    assert!(storage(&dir).open().is_ok(), "SOFAJRaft's table has no sizes or checksums");
     std::fs::remove_file(dir.path().join("snapshot_300/empty")).unwrap();
     let error = storage(&dir).open().map(drop).unwrap_err().to_string();
-    assert!(error.contains("snapshot_300/empty: the file is missing"), "{error}");
+    assert!(error.contains("snapshot_300/empty: file is missing"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Tests of the snapshots, on the real disk and on a simulated one.
+//! Tests for snapshot storage, on the real disk and the simulated one.
 
 #[path = "../../../../jraft-core/spi/tests/contract/snapshot.rs"]
 mod contract;
@@ -27,7 +27,7 @@ fn storage_retaining(disk: &SimDisk, max_snapshots: usize) -> FileSnapshotStorag
     FileSnapshotStorage::new(Arc::new(disk.clone()), ROOT, max_snapshots, null_logger())
 }
 
-/// A disk with these snapshots.
+/// Returns a disk with snapshots at `indexes`.
 fn disk_with(indexes: &[u64], max_snapshots: usize) -> SimDisk {
     let disk = new_disk();
     let mut storage = storage_retaining(&disk, max_snapshots);
@@ -49,7 +49,8 @@ fn contract_on_real_disk() {
 
 #[test]
 fn contract_on_simulated_disk() {
-    for (case, max_snapshots) in contract::CASES.into_iter().flat_map(|case| [(case, 1), (case, 2)]) {
+    for (case, max_snapshots) in contract::CASES.into_iter().flat_map(|case| [(case, 1), (case, 2)])
+    {
         let disk = RefCell::new(new_disk());
         case(&|| {
             let next = disk.borrow().crash(Crash::Lose);

@@ -1,4 +1,4 @@
-//! Readers on other threads while the writer appends, truncates and uses segments again.
+//! Tests for reads that run concurrently with appends, truncation and segment recycling.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::scope;
@@ -60,7 +60,7 @@ fn concurrent_readers_see_exactly_the_appended_entries() {
     });
 }
 
-/// A reader that looked up where entries stand, and finds the file used anew when it gets there.
+/// The segment is recycled after the reader has located its entries, but before it reads them.
 #[test]
 fn truncation_during_read_is_not_corruption() {
     for reset in [false, true] {
@@ -79,7 +79,7 @@ fn truncation_during_read_is_not_corruption() {
                 log.storage.truncate_prefix(LogIndex(10)).unwrap();
             }
             log.sync().unwrap();
-            // Of the same size, so that they stand where the old ones stood.
+            // Equal sizes put the new entries at the offsets of the old ones.
             for index in new..new + 12 {
                 log.storage.append(&[sized_entry(index, 2, 3000)]).unwrap();
                 log.sync().unwrap();

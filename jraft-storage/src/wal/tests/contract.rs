@@ -1,4 +1,4 @@
-//! The contract of the port, against any storage: to be moved beside the port, and run against every implementation.
+//! Tests the `LogEngine` contract on the real disk and the simulated one.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,13 +8,15 @@ use jraft_spi::storage::{LogEngine, OpenedLog, ReadLimit};
 
 use super::model::configuration;
 use super::{SMALL, WalEngine, WalOptions};
-use crate::testing::{Crash, SimDisk, entries, entry, new_disk, read, shared, null_logger, sized_entry, sync};
+use crate::testing::{
+    Crash, SimDisk, entries, entry, new_disk, null_logger, read, shared, sized_entry, sync,
+};
 
-/// A storage under test.
+/// The storage under test.
 trait Backend {
-    /// Opens what is there.
+    /// Opens an engine on the existing files.
     fn open(&self) -> Box<dyn LogEngine>;
-    /// Ends all that is open, as a power failure does; false if this storage cannot be crashed in a test.
+    /// Simulates a power loss. Returns `false` if this backend cannot.
     fn crash(&mut self) -> bool;
 }
 
@@ -46,18 +48,18 @@ fn group() -> GroupId {
 fn contract(make: &dyn Fn() -> Box<dyn Backend>) {
     type Case = (&'static str, fn(&mut dyn Backend));
     let cases: &[Case] = &[
-        ("T-STO-1", new_log_is_empty),
-        ("T-STO-3", recovers_configuration_entries),
-        ("T-STO-4", recovers_many_entries),
-        ("T-STO-5", reset_discards_all_entries),
-        ("T-STO-7", recovers_many_large_entries),
-        ("opened again", reopens_group_on_same_engine),
-        ("T-STO-6", truncates_log_prefix),
-        ("T-STO-8 and 9", truncates_log_suffix),
-        ("limits", read_respects_limits),
-        ("written is readable", unsynced_entries_are_readable),
-        ("synced survives", synced_entries_survive_crash),
-        ("order of calls", preserves_order_of_appends_and_truncations),
+        ("empty log", new_log_is_empty),
+        ("configurations", recovers_configuration_entries),
+        ("many entries", recovers_many_entries),
+        ("reset", reset_discards_all_entries),
+        ("large entries", recovers_many_large_entries),
+        ("reopen group", reopens_group_on_same_engine),
+        ("truncate prefix", truncates_log_prefix),
+        ("truncate suffix", truncates_log_suffix),
+        ("read limits", read_respects_limits),
+        ("read unsynced", unsynced_entries_are_readable),
+        ("crash", synced_entries_survive_crash),
+        ("operation order", preserves_order_of_appends_and_truncations),
     ];
     for (name, case) in cases {
         println!("{name}");
@@ -131,7 +133,7 @@ fn reset_discards_all_entries(backend: &mut dyn Backend) {
     assert_eq!(read(&*opened.log.reader, 5, 9), entries(5..=6, 2));
 }
 
-/// The engine lives on, as it does when several services share it, one after the other.
+/// The engine stays open, as when successive services share it.
 fn reopens_group_on_same_engine(backend: &mut dyn Backend) {
     let TestLog { mut engine, mut log } = TestLog::at(backend);
     drop(log);
@@ -143,7 +145,7 @@ fn reopens_group_on_same_engine(backend: &mut dyn Backend) {
     log.storage.truncate_prefix(LogIndex(2)).unwrap();
     log.storage.truncate_suffix(LogIndex(400)).unwrap();
     log.storage.append(&[configuration(401, 3)]).unwrap();
-    // Not synced: what is found is durable all the same.
+    // No sync: reopening the group must persist these changes.
     drop(log);
     log = engine.open(&group()).unwrap();
     let found = log.recovered;
@@ -174,7 +176,7 @@ fn truncates_log_prefix(backend: &mut dyn Backend) {
     let mut opened = TestLog::at(backend);
     assert_eq!(opened.extent(), (6, 10));
     assert_eq!(opened.log.recovered.terms, [(6.into(), 1.into())]);
-    // Beyond the end: nothing is left, and any entry may come next.
+    // Truncating past the end empties the log, which then accepts any index.
     opened.log.storage.truncate_prefix(LogIndex(20)).unwrap();
     assert!(read(&*opened.log.reader, 6, 99).is_empty());
     opened.log.storage.append(&[entry(20, 4)]).unwrap();
@@ -194,7 +196,7 @@ fn truncates_log_suffix(backend: &mut dyn Backend) {
     let mut opened = TestLog::at(backend);
     assert_eq!(opened.extent(), (1, 7));
     assert_eq!(opened.log.recovered.terms, [(1.into(), 1.into()), (6.into(), 2.into())]);
-    // One that leaves nothing.
+    // Truncate the entire log.
     opened.log.storage.truncate_suffix(LogIndex(0)).unwrap();
     assert!(read(&*opened.log.reader, 1, 99).is_empty());
     opened.log.storage.append(&entries(1..=2, 3)).unwrap();

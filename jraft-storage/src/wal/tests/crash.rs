@@ -1,4 +1,5 @@
-//! A crash between any two calls to the disk leaves what some prefix of the calls left, no shorter than the last sync.
+//! Tests that a crash at any disk operation recovers a prefix of the log's history that includes
+//! the last sync.
 
 use proptest::prelude::*;
 
@@ -6,7 +7,7 @@ use super::model::{Call, Crash, Runner};
 use super::*;
 use crate::testing::{sample_size, stride};
 
-/// Does a bit of everything, over several segments.
+/// Returns a workload that uses every kind of call and spans several segments.
 fn script() -> Vec<Call> {
     use Call::*;
     vec![
@@ -44,13 +45,14 @@ fn script() -> Vec<Call> {
     ]
 }
 
-/// A simulated crash makes a call to the disk fail with this text. Any other failure of the log is a bug.
+/// Asserts that `error` was injected. Any other failure is a bug.
 fn assert_injected(error: &StorageError) {
     let text = error.to_string();
-    assert!(text.contains("told to fail"), "the log failed by itself: {text}");
+    assert!(text.contains("injected"), "unexpected error: {text}");
 }
 
-/// Crashes at the `at`-th call to the disk, then once more while it recovers, then goes on.
+/// Crashes at disk operation `at`, optionally again during recovery, and then appends more entries.
+/// Returns `false` if the script finished first.
 fn crash_at(script: &[Call], at: usize, mode: Crash, again: Option<(usize, Crash)>) -> bool {
     crash_of(Runner::new(), script, at, mode, again)
 }
@@ -123,11 +125,12 @@ pub(super) fn recovers_from_crash_during_recovery() {
     }
 }
 
-/// The lane makes files and takes them back beside the writes: less than is wanted, or all.
+/// Varies the worker's speed, so that it sometimes keeps up with the writer and sometimes lags.
 #[test]
 pub(super) fn recovers_from_crash_with_file_worker() {
     for steps in [2, 1, 9].into_iter().take(sample_size(3)) {
-        let crash = |at, mode, again| crash_of(Runner::with_worker(steps), &script(), at, mode, again);
+        let crash =
+            |at, mode, again| crash_of(Runner::with_worker(steps), &script(), at, mode, again);
         let mut at = 0;
         while crash(at, Crash::Kill, None) {
             crash(at, Crash::Lose, None);
@@ -162,7 +165,7 @@ fn crash() -> impl Strategy<Value = Crash> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: sample_size(400) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Several lives, each of them ended by a crash at a random call.
+    /// Several process runs, each ending in a crash at a random operation.
     #[test]
     fn survives_random_truncations_and_crashes(
         runs in prop::collection::vec((prop::collection::vec(call(), 1..40), 0..60_usize, crash()), 1..6)

@@ -1,4 +1,5 @@
-//! Bytes that are not what was written: refused, or a tail that was never durable; never a wrong entry.
+//! Tests that corrupt bytes are either rejected or discarded as a torn tail, and never returned as
+//! an entry.
 
 use std::sync::Mutex;
 
@@ -8,14 +9,14 @@ use super::*;
 use crate::Disk;
 use crate::testing::{entries, entry, new_disk, sample_size, sized_entry};
 
-/// A header and a page of records.
+/// The minimum segment size: the header page and one data page.
 const TINY: u64 = 8 * 1024;
 
 fn open(disk: &SimDisk) -> Result<Log, StorageError> {
     open_at(crate::testing::shared(disk.clone()), &dir(), TINY)
 }
 
-/// The places worth a change: those that were written, or a part of them ([`sample_size`]), and some behind.
+/// Returns the header offsets, a sample ([`sample_size`]) of the written offsets, and a few others.
 fn offsets_to_corrupt(disk: &SimDisk, path: &Path) -> Vec<usize> {
     let bytes = disk.bytes(path);
     let end = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
@@ -25,7 +26,8 @@ fn offsets_to_corrupt(disk: &SimDisk, path: &Path) -> Vec<usize> {
         .collect()
 }
 
-/// A log of three segments, not closed: four groups and more. The last one is synced, but no mark says so yet.
+/// Returns an unclosed log of three segments, its entries, and the last index covered by a
+/// watermark. The last batch is synced but not covered.
 fn crashed_log() -> (SimDisk, Vec<LogEntry>, u64) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
@@ -58,7 +60,8 @@ fn is_corrupt(error: &StorageError) -> bool {
     matches!(error, StorageError::Corrupt { .. })
 }
 
-/// Opens a changed copy: refused, or the first `least` entries or more of what was written.
+/// Opens a modified copy, which must either be rejected or recover a prefix of `written` with at
+/// least `min` entries. Returns whether it opened.
 fn check(
     disk: &SimDisk,
     path: &Path,
@@ -80,7 +83,11 @@ fn check(
         }
     };
     let found = log.all();
-    assert!(found.len() as u64 >= min, "{} of {min} are left", found.len());
+    assert!(
+        found.len() as u64 >= min,
+        "recovered {} entries, expected at least {min}",
+        found.len()
+    );
     assert_eq!(found, written[..found.len()]);
     true
 }
@@ -115,7 +122,7 @@ pub(super) fn bit_flip_after_close_never_drops_last_batch() {
 
 #[test]
 pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
-    // Perhaps no mark is left that tells how long the log was. Even then all entries found are entries that were written.
+    // Zeroing can erase every watermark. Even then, all recovered entries must be correct.
     let (crashed, written, _) = crashed_log();
     let (closed, all) = closed_log();
     for (disk, written) in [(&crashed, &written), (&closed, &all)] {
@@ -144,7 +151,7 @@ fn ignores_duplicated_tail() {
     for path in segments(&disk) {
         for length in [8, 48, 100, 512, 1000, 4096] {
             let size = disk.bytes(&path).len();
-            // Behind the file, and behind what was written to it.
+            // Duplicate the tail past the end of the file, then past the end of the data.
             assert!(check(&disk, &path, &written, 8, &|bytes| bytes
                 .extend_from_within(size - length..)));
             let end = disk.bytes(&path).iter().rposition(|&byte| byte != 0).unwrap() + 1;
@@ -163,7 +170,8 @@ fn zeroed_or_misdirected_sector_is_corruption_or_torn_tail() {
     let (disk, written, _) = crashed_log();
     for path in segments(&disk) {
         for at in (0..disk.bytes(&path).len() - 512).step_by(512) {
-            // One sector can hold two groups: its loss takes the mark of the second one, too, which covers the first.
+            // A sector can hold two batches. Losing it also loses the watermark that covers the
+            // first.
             check(&disk, &path, &written, 6, &|bytes| bytes[at..at + 512].fill(0));
             let from = (at + 4096) % (TINY as usize - 512);
             check(&disk, &path, &written, 6, &|bytes| bytes.copy_within(from..from + 512, at));
@@ -177,21 +185,27 @@ fn rejects_missing_unknown_or_swapped_file() {
     let assert_rejected = |change: &dyn Fn(&SimDisk), part: &str| {
         let disk = disk.fork();
         change(&disk);
-        let text = open(&disk).err().expect("refused").to_string();
+        let text = open(&disk).err().expect("open must fail").to_string();
         assert!(text.contains(part), "{text}");
     };
-    assert_rejected(&|disk| disk.remove(&segment(2)).unwrap(), "the segment is missing");
+    assert_rejected(&|disk| disk.remove(&segment(2)).unwrap(), "segment is missing");
     assert_rejected(&|disk| disk.remove(&segment(1)).unwrap(), "entries 1 to ");
-    assert_rejected(&|disk| drop(disk.create(&dir().join("strange")).unwrap()), "not a log file");
-    assert_rejected(&|disk| disk.rename(&segment(3), &segment(2)).unwrap(), "it is segment 3");
-    assert_rejected(&|disk| drop(disk.create(&segment(3)).unwrap()), "shorter than its header");
+    assert_rejected(&|disk| drop(disk.create(&dir().join("strange")).unwrap()), "unexpected file");
+    assert_rejected(
+        &|disk| disk.rename(&segment(3), &segment(2)).unwrap(),
+        "expected segment 2, but the header has 3",
+    );
+    assert_rejected(
+        &|disk| drop(disk.create(&segment(3)).unwrap()),
+        "shorter than the segment header",
+    );
     assert_rejected(&|disk| disk.edit(&segment(1), |bytes| bytes[8] = 9), "format version 9");
     assert_rejected(&|disk| disk.edit(&segment(1), |bytes| bytes[0] = 9), "not a log segment");
-    // The last segment can be lost without a trace only if nothing else knows of it.
+    // A watermark in the next segment proves that this batch was durable.
     assert_rejected(&|disk| disk.edit(&segment(2), |bytes| bytes[6000] ^= 1), "durable up to");
 }
 
-/// A log may lie on a file system of its own.
+/// The log directory may be the root of a dedicated file system.
 #[test]
 fn ignores_lost_and_found() {
     let (disk, written, _) = crashed_log();
@@ -199,7 +213,7 @@ fn ignores_lost_and_found() {
     assert_eq!(open(&disk).unwrap().all(), written);
 }
 
-/// Such a record verifies, so it was written and may have been acknowledged. It must not be cut like a torn tail.
+/// The record's checksum is valid, so it may have been acknowledged and is not a torn tail.
 #[test]
 fn rejects_newer_record_without_truncating() {
     for (byte, value) in [(4, 2), (5, 21), (5, 9)] {
@@ -219,8 +233,8 @@ fn rejects_newer_record_without_truncating() {
             bytes[end..end + 4].copy_from_slice(&crc.to_le_bytes());
         });
         let before = disk.bytes(&segment(1));
-        let error = open(&disk).err().expect("refused").to_string();
-        assert!(error.contains("later version") && error.contains("00001.wal"), "{error}");
+        let error = open(&disk).err().expect("open must fail").to_string();
+        assert!(error.contains("newer version") && error.contains("00001.wal"), "{error}");
         assert_eq!(disk.bytes(&segment(1)), before);
     }
 }
@@ -235,7 +249,7 @@ fn rejects_oldest_segment_without_first_batch() {
     log.storage.truncate_prefix(3.into()).unwrap();
     log.sync().unwrap();
     assert!(!disk.paths().contains(&segment(2)) && disk.paths().contains(&segment(3)));
-    // No mark is left, but the segments before this one are removed only when it holds durable records.
+    // No watermark remains, but retiring the earlier segments implies that this one was durable.
     disk.edit(&segment(3), |bytes| bytes[4096..].fill(0));
     let error = open(&disk).err().unwrap();
     assert!(is_corrupt(&error) && error.to_string().contains("in the oldest segment"), "{error}");
@@ -248,7 +262,7 @@ fn ignores_batch_from_other_checksum_chain() {
         log.sync().unwrap();
         disk.bytes(&segment(1)).iter().rposition(|&byte| byte != 0).unwrap() + 1
     };
-    // Two histories of one file: 1, 2, 3 of term 1, and 1 of term 1, 2 and 3 of term 2, all at the same places.
+    // Two versions of one file with the same offsets: terms 1, 1, 1 and terms 1, 2, 2.
     let ours = new_disk();
     let mut log = open(&ours).unwrap();
     append(&ours, &mut log, 1, 1);
@@ -269,7 +283,7 @@ fn rejects_nonzero_padding() {
     let (disk, _) = closed_log();
     let bytes = disk.bytes(&segment(1));
     let length = u32::from_le_bytes(bytes[4096 + 12..][..4].try_into().unwrap()) as usize;
-    assert!(!length.is_multiple_of(8), "this group has padding");
+    assert!(!length.is_multiple_of(8), "the batch must have padding");
     disk.edit(&segment(1), |bytes| bytes[4096 + 48 + length] = 1);
     let error = open(&disk).err().unwrap();
     assert!(is_corrupt(&error) && error.to_string().contains("padding"), "{error}");
@@ -296,7 +310,7 @@ fn corruption_error_names_location_and_remedy() {
         panic!("{error}")
     };
     assert_eq!((file, *offset), (&segment(1), 4096));
-    assert_eq!((group.as_str(), index.0), ("", 0), "nothing is known before the first group");
+    assert_eq!((group.as_str(), index.0), ("", 0), "no group is known before the first batch");
     assert!(error.to_string().contains(" is corrupt at byte 4096: "), "{error}");
     let (disk, _, _) = crashed_log();
     let second = {
@@ -344,7 +358,7 @@ fn appends_after_torn_batch() {
     log.storage.append(&[sized_entry(3, 1, 2000)]).unwrap();
     disk.fail(0, |op| matches!(op, crate::testing::Op::Sync(_)));
     log.sync().unwrap_err();
-    // The first sector of the group is lost, a later one stays.
+    // Depending on the seed, the unsynced batch is torn or survives intact.
     let mut seen = (false, false);
     for seed in 0..64 {
         let disk = disk.fork().crash(Crash::Tear(seed));
@@ -400,7 +414,7 @@ fn torn_tail_is_zeroed_and_logged_once() {
     let (disk, _, _) = crashed_log();
     let (path, page) = (segment(3), 4096);
     let end = disk.bytes(&path).iter().rposition(|&byte| byte != 0).unwrap() + 1;
-    // The last record is torn: its group goes, and with it all its bytes.
+    // Tear the last record. Its entire batch must be zeroed.
     disk.edit(&path, |bytes| bytes[end - 10] ^= 1);
     let mut lines = [Vec::new(), Vec::new()];
     for lines in &mut lines {
@@ -408,7 +422,9 @@ fn torn_tail_is_zeroed_and_logged_once() {
         let log = slog::Logger::root(Lines(Arc::clone(&captured)), slog::o!());
         let options = WalOptions { segment_bytes: TINY, ..WalOptions::default() };
         drop(WalEngine::open(crate::testing::shared(disk.clone()), dir(), options, log).unwrap());
-        lines.extend(captured.lock().unwrap().iter().filter(|line| line.contains("cut")).cloned());
+        lines.extend(
+            captured.lock().unwrap().iter().filter(|line| line.contains("torn tail")).cloned(),
+        );
     }
     assert_eq!(lines[0].len(), 1, "{lines:?}");
     let offset: usize =
@@ -416,12 +432,12 @@ fn torn_tail_is_zeroed_and_logged_once() {
     assert!(offset > page && offset < end, "{offset}");
     assert!(lines[0][0].contains(&format!("bytes={}", end - offset)), "{lines:?}");
     assert!(disk.bytes(&path)[offset..].iter().all(|&byte| byte == 0));
-    assert_eq!(lines[1], Vec::<String>::new(), "it was cut already");
+    assert_eq!(lines[1], Vec::<String>::new(), "the tail was already discarded");
 }
 
 #[test]
 fn recovery_rewrites_pages_dropped_by_failed_fsync() {
-    // The sync failed, and the process ended. The page cache counts the lost pages as clean ("fsyncgate").
+    // The fsync failed and the process exited, leaving lost pages marked clean ("fsyncgate").
     let mut runner = Runner::new();
     runner.run(&[Call::Append(2, 0), Call::Sync, Call::Append(2, 0)]).unwrap();
     runner.disk.lose_next_sync();
@@ -429,5 +445,9 @@ fn recovery_rewrites_pages_dropped_by_failed_fsync() {
     runner.crash(Crash::Kill).unwrap();
     let found = runner.log.as_ref().unwrap().all().len();
     runner.crash(Crash::Lose).unwrap();
-    assert_eq!(runner.log.as_ref().unwrap().all().len(), found, "what was read was not durable");
+    assert_eq!(
+        runner.log.as_ref().unwrap().all().len(),
+        found,
+        "recovered entries were not durable"
+    );
 }

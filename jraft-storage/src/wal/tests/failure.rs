@@ -1,4 +1,4 @@
-//! After a failed call to the disk nothing is tried again.
+//! Tests that I/O errors are permanent and that invalid calls are rejected.
 
 use jraft_spi::entity::LogIndex;
 
@@ -29,7 +29,7 @@ fn every_call_fails(log: &mut Log) {
         log.reader.read(LogIndex(1), limit, &mut out),
     ] {
         let error = result.unwrap_err().to_string();
-        assert!(error.contains("told to"), "{error}");
+        assert!(error.contains("injected"), "{error}");
     }
 }
 
@@ -40,15 +40,15 @@ fn check(kind: fn(&Op) -> bool, pages_lost: bool) {
     log.sync().unwrap();
     log.storage.append(&entries(4..=6, 1)).unwrap();
     if pages_lost {
-        disk.lose_next_sync(); // fails once, the next one would succeed
+        disk.lose_next_sync(); // Only this fsync fails; a retry would succeed.
     } else {
         disk.fail(0, kind);
     }
     let error = log.sync().unwrap_err().to_string();
-    assert!(error.contains("told to") && error.contains("00001.wal"), "{error}");
+    assert!(error.contains("injected") && error.contains("00001.wal"), "{error}");
     let before = disk.ops().len();
     every_call_fails(&mut log);
-    assert_eq!(disk.ops().len(), before, "the disk was asked again");
+    assert_eq!(disk.ops().len(), before, "the log accessed the disk after failing");
     assert_eq!(log.engine.sync_count(), 1);
     let log = open(&disk.crash(Crash::Lose)).unwrap();
     assert_eq!(log.all(), entries(1..=3, 1));
@@ -91,15 +91,15 @@ fn rejected_call_leaves_log_unchanged() {
         let text = result.unwrap_err().to_string();
         assert!(text.contains(part), "{text}");
     };
-    assert_rejected(log.storage.append(&[entry(5, 1)]), "entry 5 cannot follow: 4 is next");
-    assert_rejected(log.storage.append(&[entry(4, 1), entry(6, 1)]), "entry 6 cannot follow: 5 is next");
-    assert_rejected(log.storage.append(&[entry(3, 1)]), "entry 3 cannot follow: 4 is next");
-    assert_rejected(log.storage.reset(LogIndex(0)), "cannot start");
+    assert_rejected(log.storage.append(&[entry(5, 1)]), "expected index 4, got 5");
+    assert_rejected(log.storage.append(&[entry(4, 1), entry(6, 1)]), "expected index 5, got 6");
+    assert_rejected(log.storage.append(&[entry(3, 1)]), "expected index 4, got 3");
+    assert_rejected(log.storage.reset(LogIndex(0)), "cannot reset");
     log.storage.append(&[entry(4, 1)]).unwrap();
     log.sync().unwrap();
     assert_eq!(read(&*log.reader, 1, 9), entries(1..=4, 1));
     log.storage.reset(LogIndex(50)).unwrap();
-    assert_rejected(log.storage.append(&[entry(0, 1)]), "entry 0 cannot follow: 50 is next");
+    assert_rejected(log.storage.append(&[entry(0, 1)]), "expected index 50, got 0");
 }
 
 #[test]
@@ -110,8 +110,8 @@ fn rejects_second_group_and_double_open() {
         let error = log.engine.open(&name.parse().unwrap()).err().unwrap().to_string();
         assert!(error.contains(part), "{error}");
     };
-    assert_rejected("g", "open already");
-    assert_rejected("h", "holds the log of group g; group h needs a data directory of its own");
+    assert_rejected("g", "already open");
+    assert_rejected("h", "holds the log of group g; group h needs its own data directory");
     log.storage.append(&entries(1..=3, 1)).unwrap();
     log.sync().unwrap();
     let disk = disk.crash(Crash::Lose);

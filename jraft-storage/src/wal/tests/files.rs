@@ -1,4 +1,4 @@
-//! How many files a long log holds open.
+//! Tests for the cache of open segment files.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,14 +12,14 @@ use super::*;
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::testing::{new_disk, sized_entry};
 
-/// A disk that counts the files that are open.
+/// A disk that counts open files.
 #[derive(Clone)]
 struct CountingDisk {
     disk: SimDisk,
     counts: Arc<Counts>,
-    /// Runs once, before the next opening.
+    /// Runs once, before the next file is opened.
     on_open: Arc<Mutex<Option<Hook>>>,
-    /// Runs once, after a file was opened and before the caller gets it.
+    /// Runs once, after the next file is opened and before it is returned.
     on_opened: Arc<Mutex<Option<Hook>>>,
 }
 
@@ -55,7 +55,7 @@ impl CountingDisk {
         Arc::new(CountedFile { file, counts })
     }
 
-    /// The most files that were open at a time since the last question, and how often one was opened.
+    /// Returns and resets the peak number of open files and the number of opens.
     fn take(&self) -> (usize, usize) {
         let open = self.counts.open.load(Ordering::Relaxed);
         let max = self.counts.max.swap(open, Ordering::Relaxed);
@@ -66,7 +66,7 @@ impl CountingDisk {
         open_at(Arc::new(self.clone()), &dir(), SMALL).unwrap()
     }
 
-    /// With 120 entries.
+    /// Returns a log with 120 entries, two per segment.
     fn log_of_many_segments(&self) -> Log {
         let mut log = self.log();
         for index in 1..=120 {
@@ -76,7 +76,7 @@ impl CountingDisk {
         log
     }
 
-    /// Truncates such a log, and lets it give back its files.
+    /// Compacts such a log and waits until its old segments are retired.
     fn compact(&self, log: &mut Log) {
         log.storage.truncate_prefix(LogIndex(119)).unwrap();
         while self.segments() > 3 {
@@ -164,7 +164,7 @@ impl Disk for CountingDisk {
     }
 }
 
-/// The limits, one file that is being opened, and one that is being filled.
+/// Both cache limits, plus one file being opened and one being filled.
 const MAX_OPEN: usize = MAX_NEWEST + MAX_OLDER + 2;
 
 #[test]
@@ -180,7 +180,7 @@ fn open_files_are_bounded() {
     }
     assert!(disk.segments() > 2 * MAX_OPEN, "{} segments", disk.segments());
     assert!(disk.take().0 <= MAX_OPEN);
-    // Forwards and backwards through all that is there.
+    // Read the entire log forwards, then backwards.
     assert_eq!(read(&*log.reader, 1, 200), written);
     for index in (1..=120).rev() {
         assert_eq!(read(&*log.reader, index, 1), written[index as usize - 1..][..1]);
@@ -195,7 +195,7 @@ fn open_files_are_bounded() {
     assert!(max <= MAX_OPEN, "{max} files were open during recovery");
     assert!(opened <= 2 * disk.segments() + 2, "{opened} files were opened");
     assert_eq!(log.all(), written);
-    // Segments that are given back are closed: else the disk could not free their room.
+    // Retired segments must be closed, or their space is not freed.
     log.storage.truncate_prefix(LogIndex(119)).unwrap();
     while disk.segments() > 3 {
         log.sync().unwrap();
@@ -213,7 +213,7 @@ fn caches_newest_and_recently_read_files() {
     log.sync().unwrap();
     disk.take();
     for _ in 0..3 {
-        // Two entries a segment, and one of the files is that of the segment to come.
+        // Each segment has two entries, and one cache slot holds the prepared segment.
         for index in (121 - 2 * (MAX_NEWEST as u64 - 1))..=120 {
             assert_eq!(read(&*log.reader, index, 1).len(), 1);
         }
@@ -227,7 +227,7 @@ fn caches_newest_and_recently_read_files() {
     assert_eq!(disk.take().1, MAX_OLDER);
 }
 
-/// A reader that looked up where entries stand, and finds no such file when it gets there.
+/// The segment is retired after the reader has located its entries, but before it opens the file.
 #[test]
 fn read_tolerates_segment_retired_before_open() {
     let disk = CountingDisk::new();
@@ -242,7 +242,7 @@ fn read_tolerates_segment_retired_before_open() {
     assert_eq!(read(&*reader, 119, 9).len(), 2);
 }
 
-/// The disk frees the room of a removed file only when the file is closed.
+/// The space of a removed file is freed only when the file is closed.
 #[test]
 fn closes_segment_retired_during_open() {
     let disk = CountingDisk::new();

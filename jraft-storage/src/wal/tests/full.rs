@@ -1,4 +1,4 @@
-//! A full disk: what it stops, and that the log goes on once there is room.
+//! Tests for a full disk, and for resuming once space is available.
 
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,7 +8,7 @@ use super::*;
 use crate::sim_disk::{HookAction, When};
 use crate::testing::{Op, new_disk, sized_entry};
 
-/// Appends entries of 900 bytes, a sync after each, until one finds no room.
+/// Appends and syncs entries of 900 bytes until an append fails.
 fn fill_up(log: &mut Log, written: &mut Vec<LogEntry>) -> StorageError {
     loop {
         let entry = sized_entry(written.len() as u64 + 1, 1, 900);
@@ -30,17 +30,17 @@ fn full_disk_blocks_appends_at_segment_end_until_space_is_freed() {
     assert!(error.is_full(), "{error}");
     let text = error.to_string();
     assert!(text.contains("no space left for /data/log") && text.contains("free some"), "{text}");
-    assert!(text.contains(&format!("the next file of the log takes {SMALL} bytes")), "{text}");
-    assert_eq!(written.len(), 12, "as many as a segment takes");
+    assert!(text.contains(&format!("the next log segment needs {SMALL} bytes")), "{text}");
+    assert_eq!(written.len(), 12, "the entries fill one segment");
     let left: u64 = disk.files().iter().map(|(_, length)| length).sum();
-    assert_eq!(left, used, "the unfinished segment takes no room away from others");
+    assert_eq!(left, used, "the partial file must be truncated");
     for _ in 0..3 {
         assert!(fill_up(&mut log, &mut written).is_full());
         log.sync().unwrap();
         assert_eq!(read(&*log.reader, 1, 99), written);
     }
     let copy = disk.fork();
-    assert_eq!(open(&copy).unwrap().all(), written, "it also starts");
+    assert_eq!(open(&copy).unwrap().all(), written, "the log opens on a full disk");
     disk.set_capacity(Some(used + 2 * SMALL));
     let before = written.len();
     assert!(fill_up(&mut log, &mut written).is_full());
@@ -48,7 +48,7 @@ fn full_disk_blocks_appends_at_segment_end_until_space_is_freed() {
     assert_eq!(open(&disk.crash(Crash::Lose)).unwrap().all(), written);
 }
 
-/// If the disk gets full within a batch that needs several segments, the log may hold the first entries of the batch.
+/// If the disk fills up during an append that spans segments, a prefix of the entries is appended.
 #[test]
 fn resumes_partial_append_after_full_disk() {
     for free_bytes in (0..8 * SMALL).step_by(3000) {
@@ -57,12 +57,13 @@ fn resumes_partial_append_after_full_disk() {
         let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
         disk.set_capacity(Some(used + free_bytes));
         let sizes = [900, 9000, 9000, 50_000, 10, 9000];
-        let batch: Vec<_> = (1..).zip(sizes).map(|(index, size)| sized_entry(index, 1, size)).collect();
+        let batch: Vec<_> =
+            (1..).zip(sizes).map(|(index, size)| sized_entry(index, 1, size)).collect();
         let Err(StorageError::Full { appended: taken, .. }) = log.storage.append(&batch) else {
             assert!(free_bytes > 5 * SMALL);
             continue;
         };
-        assert_eq!(read(&*log.reader, 1, 99), batch[..taken], "with room for {free_bytes}");
+        assert_eq!(read(&*log.reader, 1, 99), batch[..taken], "{free_bytes} bytes free");
         disk.set_capacity(None);
         log.storage.append(&batch[taken..]).unwrap();
         log.sync().unwrap();
@@ -93,12 +94,13 @@ fn script() -> Vec<Call> {
         Suffix(1),
         Append(9, 2000),
         Sync,
-        // Reports what failed after the one before.
+        // Reports any maintenance failure after the previous sync.
         Sync,
     ]
 }
 
-/// Fails the `at`-th call to the disk as if it were full. Returns whether there was such a call, and whether the log went on.
+/// Fails disk operation number `at` with a full disk. Returns whether that operation was reached,
+/// and whether the script completed.
 fn full_at(at: usize, quota: bool) -> (bool, bool) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
@@ -117,11 +119,11 @@ fn full_at(at: usize, quota: bool) -> (bool, bool) {
     }
     drop(log);
     let log = open(&disk.crash(Crash::Lose)).unwrap();
-    model.crashed(&log).unwrap_or_else(|reason| panic!("no room at {at}: {reason}"));
+    model.crashed(&log).unwrap_or_else(|reason| panic!("full disk at {at}: {reason}"));
     (count.load(Ordering::Relaxed) > at, result.is_ok())
 }
 
-/// Whichever call finds the disk full: either the log goes on, complete, or it has failed, and keeps what was synced.
+/// The log either continues without loss, or fails and retains everything that was synced.
 #[test]
 fn full_disk_at_any_operation_loses_no_synced_entries() {
     let (mut at, mut survived) = (0, 0);

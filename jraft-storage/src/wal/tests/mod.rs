@@ -1,4 +1,4 @@
-//! Tests of the log: through its ports, on the real disk and on a simulated one that loses what was not synced.
+//! Tests for the WAL through its public traits, on the real disk and the simulated one.
 
 mod concurrent;
 mod contract;
@@ -18,9 +18,9 @@ use jraft_spi::entity::LogEntry;
 use jraft_spi::storage::{LogEngine, LogReader, LogStorage, Recovered, StorageError};
 
 use super::{WalEngine, WalOptions};
-use crate::testing::{SimDisk, read, null_logger, sync};
+use crate::testing::{SimDisk, null_logger, read, sync};
 
-/// Two pages of header and 12 KiB of records: a few dozen small entries.
+/// A segment with a header page and 12 KiB for records.
 const SMALL: u64 = 16 * 1024;
 
 /// An engine with its one group open.
@@ -43,7 +43,7 @@ fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|kind| kind == "wal")
 }
 
-/// The files of the log itself, without those for later.
+/// Returns the segment files, excluding spares.
 fn segments(disk: &SimDisk) -> Vec<PathBuf> {
     disk.paths().into_iter().filter(|path| is_segment(path)).collect()
 }
@@ -76,7 +76,8 @@ impl Log {
         sync(&mut self.engine)
     }
 
-    /// All that the log held when it was opened.
+    /// Returns the entries from the recovered first index, which must end at the recovered last
+    /// index.
     fn all(&self) -> Vec<LogEntry> {
         let (first, last) = (self.recovered.first.0, self.recovered.last.0);
         let all = read(&*self.reader, first, usize::MAX);

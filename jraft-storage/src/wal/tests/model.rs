@@ -1,4 +1,5 @@
-//! A log in memory that remembers every state it went through, to say whether what a crash left is one of them.
+//! A reference model that records every state of the log since the last sync. Recovery must produce
+//! one of them.
 
 use jraft_spi::conf::ConfigurationEntry;
 use jraft_spi::entity::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, Term};
@@ -7,21 +8,21 @@ use jraft_spi::storage::StorageError;
 use super::*;
 use crate::testing::{ManualExecutor, entry, new_disk, sized_entry};
 
-/// One call to a log.
+/// An operation on the log.
 #[derive(Clone, Debug)]
 pub(super) enum Call {
-    /// So many entries of so many bytes.
+    /// Appends entries: count and payload size.
     Append(u64, usize),
-    /// A configuration.
+    /// Appends a configuration entry.
     Configure,
-    /// Truncates so many of the first entries, or even more than there are.
+    /// Removes this many entries from the start, possibly more than exist.
     Prefix(u64),
-    /// Drops so many of the last entries.
+    /// Removes this many entries from the end.
     Suffix(u64),
-    /// Resets the log to an index so far behind the last entry.
+    /// Resets the log, skipping this many indexes.
     Reset(u64),
     Sync,
-    /// Closes and opens again.
+    /// Closes and reopens the log.
     Reopen,
 }
 
@@ -31,7 +32,7 @@ pub(super) struct Content {
     entries: Vec<LogEntry>,
 }
 
-/// The states since the last finished sync; the first one is durable.
+/// The states since the last completed sync. The first one is durable.
 pub(super) struct Model {
     states: Vec<Content>,
     term: u64,
@@ -43,15 +44,13 @@ impl Model {
     }
 
     pub(super) fn now(&self) -> &Content {
-        self.states.last().expect("there is always one")
+        self.states.last().expect("the model has at least one state")
     }
 
-    /// How many entries there are.
     pub(super) fn len(&self) -> usize {
         self.now().entries.len()
     }
 
-    /// The first index.
     pub(super) fn first(&self) -> u64 {
         self.now().first
     }
@@ -76,7 +75,7 @@ impl Model {
         }
     }
 
-    /// What a log holds after a crash must be one of the states; it is then the only one.
+    /// Checks that the recovered log matches one of the states, and makes that the only state.
     pub(super) fn crashed(&mut self, log: &Log) -> Result<(), String> {
         let found = Content { first: log.recovered.first.0, entries: log.all() };
         if !self.states.contains(&found) {
@@ -91,14 +90,16 @@ impl Model {
         self.states.iter().map(brief).collect::<Vec<_>>().join("\n      ")
     }
 
-    /// Runs a call on both. The model takes the change in first: a call that fails may have done it.
+    /// Runs `call` on the model and then on the log. The model goes first, because a failed call
+    /// may still have taken effect.
     pub(super) fn run(&mut self, log: &mut Log, call: &Call) -> Result<(), StorageError> {
         self.term += 1;
         let (next, first, term) = (self.next(), self.now().first, self.term);
         match *call {
             Call::Append(count, bytes) => {
-                let make =
-                    |index| if bytes == 0 { entry(index, term) } else { sized_entry(index, term, bytes) };
+                let make = |index| {
+                    if bytes == 0 { entry(index, term) } else { sized_entry(index, term, bytes) }
+                };
                 let batch: Vec<LogEntry> = (next..next + count).map(make).collect();
                 self.appended(&batch);
                 append(log, &batch)
@@ -131,7 +132,7 @@ impl Model {
     }
 }
 
-/// Appends. If the disk is full, appends the rest once more.
+/// Appends `batch`, retrying the remainder once if the disk is full.
 fn append(log: &mut Log, batch: &[LogEntry]) -> Result<(), StorageError> {
     match log.storage.append(batch) {
         Err(StorageError::Full { appended: taken, .. }) => log.storage.append(&batch[taken..]),
@@ -148,7 +149,7 @@ fn brief(state: &Content) -> String {
     format!("{} + {terms:?}", state.first)
 }
 
-/// A configuration entry that has everything an entry can have.
+/// Returns a configuration entry with all optional fields set.
 pub(super) fn configuration(index: u64, term: u64) -> LogEntry {
     let peer = |text: String| text.parse().expect("a peer");
     let peers = EntryPeers {
@@ -165,7 +166,7 @@ fn check_recovered(recovered: &Recovered, found: &Content) -> Result<(), String>
     let mut expected = Recovered::empty();
     (expected.first, expected.last) = (LogIndex(found.first), LogIndex(found.first - 1));
     found.entries.iter().for_each(|entry| expected.push(entry));
-    // An estimate, of which a log that is opened again knows nothing.
+    // The size is an estimate, so it is not compared.
     expected.bytes = recovered.bytes;
     if *recovered != expected {
         return Err(format!("recovered {recovered:?}\nexpected  {expected:?}"));
@@ -178,12 +179,12 @@ fn check_recovered(recovered: &Recovered, found: &Content) -> Result<(), String>
     Ok(())
 }
 
-/// Runs a script; on `Reopen` and after a failure the disk crashes as told and the log is opened again.
+/// Runs scripts against both the log and the model, reopening the log as needed.
 pub(super) struct Runner {
     pub(super) disk: SimDisk,
     pub(super) model: Model,
     pub(super) log: Option<Log>,
-    /// The lane of the log, and how many pieces of work it does after each call.
+    /// The file worker's executor, and the number of steps it runs after each call.
     executor: Option<(ManualExecutor, usize)>,
 }
 
@@ -226,7 +227,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Ends the process.
+    /// Stops the simulated process.
     pub(super) fn end(&mut self) {
         if let Some((executor, _)) = &self.executor {
             executor.kill();
@@ -234,14 +235,14 @@ impl Runner {
         self.log = None;
     }
 
-    /// Crashes and opens again.
+    /// Crashes and reopens the log.
     pub(super) fn crash(&mut self, mode: Crash) -> Result<(), StorageError> {
         self.end();
         self.disk = self.disk.crash(mode);
         self.open()
     }
 
-    /// The log must hold the same entries as the model.
+    /// Asserts that the log matches the model's current state.
     pub(super) fn check_now(&self) {
         let log = self.log.as_ref().expect("open");
         let now = self.model.now();

@@ -1,4 +1,5 @@
-//! Segments: made ready ahead, left behind, used again; entries that need one of their own; order of calls to the disk.
+//! Tests for segment preallocation, retirement and recycling, for oversized entries, and for the
+//! order of disk operations.
 
 use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::Durable;
@@ -16,7 +17,7 @@ fn is_spare(path: &Path) -> bool {
     path.extension().is_some_and(|kind| kind == "spare")
 }
 
-/// Calls to the disk that one call to the log makes.
+/// Returns the disk operations that `run` performs.
 fn calls(disk: &SimDisk, run: impl FnOnce()) -> Vec<Op> {
     let before = disk.ops().len();
     run();
@@ -42,7 +43,7 @@ fn sync_issues_one_write_and_one_fsync() {
     );
     assert_eq!(log.engine.sync_count(), 2);
     let ops = calls(&disk, || log.sync().unwrap());
-    assert_eq!(ops, [], "nothing was to be done");
+    assert_eq!(ops, [], "nothing was pending");
 }
 
 #[test]
@@ -89,10 +90,10 @@ fn preallocates_incrementally_without_worker() {
         max = max.max(ops.iter().filter(spare).count());
     }
     assert!(disk.paths().contains(&segment(2)));
-    assert!(max <= 4, "pieces of a megabyte, or the header, but {max} writes");
+    assert!(max <= 4, "expected at most 4 writes to spares per sync, got {max}");
 }
 
-/// A log whose files take at most five segments, unless its entries need more.
+/// Opens a log whose files are limited to five segments, unless live entries need more.
 fn open_with_small_target(disk: &SimDisk) -> Log {
     let options =
         WalOptions { segment_bytes: SMALL, target_bytes: 2 * SMALL, ..WalOptions::default() };
@@ -116,7 +117,7 @@ fn recycles_segments_within_target_size() {
             first = created();
         }
     }
-    assert_eq!((first, created()), (5, 5), "new files for 50 segments");
+    assert_eq!((first, created()), (5, 5), "files created for 50 segments");
     let log = open(&disk.crash(Crash::Lose)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (196, 200));
     assert_eq!(log.all().len(), 5);
@@ -135,14 +136,18 @@ fn shrinks_to_target_size_after_compaction() {
         log.sync().unwrap();
         files.push(disk.paths().len());
     }
-    // A few at a time, so that the next sync does not wait for all of them.
+    // Files are removed a few at a time, to bound the delay of the next sync.
     assert!(files.windows(2).all(|two| two[0].saturating_sub(two[1]) <= 4), "{files:?}");
     let paths = disk.paths();
-    assert_eq!((paths.len(), segments(&disk).len()), (5, 2), "one in use, the next: {paths:?}");
+    assert_eq!(
+        (paths.len(), segments(&disk).len()),
+        (5, 2),
+        "one active and one prepared: {paths:?}"
+    );
     let copy = disk.fork();
     drop(open(&copy).unwrap());
-    assert_eq!(copy.paths().len(), 5, "they are still there after a start: {:?}", copy.paths());
-    // Whoever lowers the option gets room back.
+    assert_eq!(copy.paths().len(), 5, "spares survive a restart: {:?}", copy.paths());
+    // Lowering the target frees space.
     let options = WalOptions { segment_bytes: SMALL, target_bytes: 0, ..WalOptions::default() };
     let log = open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (61, 60));
@@ -183,8 +188,13 @@ fn first_index_survives_crash_after_compaction() {
 fn oversized_entry_gets_dedicated_segment() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
-    let written =
-        [entry(1, 1), sized_entry(2, 1, 100_000), sized_entry(3, 1, 50), sized_entry(4, 1, 300_000), entry(5, 1)];
+    let written = [
+        entry(1, 1),
+        sized_entry(2, 1, 100_000),
+        sized_entry(3, 1, 50),
+        sized_entry(4, 1, 300_000),
+        entry(5, 1),
+    ];
     log.storage.append(&written[..3]).unwrap();
     assert_eq!(read(&*log.reader, 1, 9), written[..3]);
     log.sync().unwrap();
@@ -194,7 +204,7 @@ fn oversized_entry_gets_dedicated_segment() {
     let disk = disk.crash(Crash::Lose);
     let mut log = open(&disk).unwrap();
     assert_eq!(log.all(), written);
-    // Such files are not of a size to be used again.
+    // Oversized segments are removed, not recycled.
     log.storage.truncate_prefix(LogIndex(6)).unwrap();
     for index in 6..12 {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
@@ -229,7 +239,7 @@ fn recycled_segment_never_exposes_stale_records() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     let mut next = 1;
-    // Equal sizes, so that new records stand exactly where old ones stood.
+    // Equal sizes put new records at the offsets of old ones.
     for round in 1..=30 {
         for _ in 0..5 {
             log.storage.append(&[sized_entry(next, round, 2000)]).unwrap();
@@ -240,7 +250,7 @@ fn recycled_segment_never_exposes_stale_records() {
         if round % 3 == 0 {
             log = open(&disk.crash(Crash::Kill)).map(|log| (log.engine.is_new(), log)).unwrap().1;
             assert_single_entry(&log, next - 1);
-            // Handles of before the crash are dead; go on with the new ones.
+            // Continue on a copy, because the crash invalidated the handle.
             let reopened = disk.fork();
             log = open(&reopened).unwrap();
             assert_eq!(log.all(), [sized_entry(next - 1, round, 2000)]);
@@ -282,12 +292,12 @@ fn reused_sequence_number_gets_new_salt() {
     let first = salt(&disk);
     let disk = disk.crash(Crash::Lose);
     let mut log = open(&disk).unwrap();
-    assert!(!disk.paths().contains(&segment(2)), "it held nothing");
+    assert!(!disk.paths().contains(&segment(2)), "recovery retires the empty segment");
     fill(&mut log, &disk);
     assert_ne!(salt(&disk), first);
 }
 
-/// Adds entries to a log that holds `written`, until the next segment lies ready and holds nothing yet.
+/// Appends entries, adding them to `written`, until the next segment is prepared.
 fn fill_until_ready(disk: &SimDisk, log: &mut Log, written: &mut Vec<LogEntry>) {
     let segments = || disk.paths().iter().filter(|path| is_segment(path)).count();
     let before = segments();
@@ -304,7 +314,7 @@ fn segment_size_can_change_between_restarts() {
     let (disk, mut written) = (new_disk(), Vec::new());
     for times in [1, 2, 4, 1, 2] {
         let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), times * SMALL).unwrap();
-        assert_eq!(log.all(), written, "segments of {times} times the usual size");
+        assert_eq!(log.all(), written, "segment size multiplied by {times}");
         fill_until_ready(&disk, &mut log, &mut written);
     }
     assert_eq!(open(&disk).unwrap().all(), written);
@@ -316,7 +326,7 @@ fn tolerates_spare_with_number_of_next_segment() {
     let mut log = open(&disk).unwrap();
     fill_until_ready(&disk, &mut log, &mut written);
     drop(log);
-    // A power loss can leave this: the next segment beside a spare of its number.
+    // A power loss can leave both the next segment and a spare with the same number.
     let next = disk.paths().into_iter().filter(|path| is_segment(path)).max().unwrap();
     let bytes = disk.open(&next).unwrap().size().unwrap();
     let file = disk.create(&next.with_extension("spare")).unwrap();
@@ -329,7 +339,8 @@ fn tolerates_spare_with_number_of_next_segment() {
     assert_eq!(open(&disk).unwrap().all(), written);
 }
 
-/// Here a segment is given back whose number a spare has had since the start: its name must not be listed twice.
+/// Retires a segment whose sequence number a spare has had since recovery. The pool must not list
+/// that name twice.
 #[test]
 fn retired_segment_does_not_collide_with_spare() {
     let (disk, mut written) = (new_disk(), Vec::new());
@@ -337,7 +348,7 @@ fn retired_segment_does_not_collide_with_spare() {
     for _ in 0..3 {
         fill_until_ready(&disk, &mut log, &mut written);
     }
-    // The prepared segment becomes a spare, and a new segment gets its number.
+    // Recovery turns the prepared segment into a spare, and a new segment reuses its number.
     let mut log = open(&disk.crash(Crash::Kill)).unwrap();
     let mut next = written.len() as u64 + 1;
     log.storage.truncate_prefix(LogIndex(next - 1)).unwrap();
@@ -358,7 +369,7 @@ fn retired_segment_does_not_collide_with_spare() {
     }
 }
 
-/// A sync reports before the housekeeping: its caller may truncate in between.
+/// The sync callback runs before maintenance, so it can truncate the log in between.
 #[test]
 fn persists_truncation_from_sync_callback_before_retiring() {
     let disk = new_disk();
@@ -371,7 +382,7 @@ fn persists_truncation_from_sync_callback_before_retiring() {
         end.unwrap();
         storage.truncate_prefix(LogIndex(8)).unwrap();
     }));
-    assert!(!disk.paths().contains(&segment(1)), "given back at once");
+    assert!(!disk.paths().contains(&segment(1)), "the segment is retired in the same sync");
     let log = open(&disk.crash(Crash::Lose)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (8, 8));
 }

@@ -1,4 +1,4 @@
-//! Segment files that are made and taken back on a lane, beside the writes.
+//! Tests for the file worker, which preallocates and recycles segments concurrently with writes.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::*;
 use crate::sim_disk::{HookAction, When};
 use crate::testing::{ManualExecutor, Op, entry, new_disk, sized_entry};
 
-/// Four pieces.
+/// A segment size that takes four steps to fill.
 const LARGE: u64 = 1 << 20;
 
 fn open_large(disk: &SimDisk) -> (Log, ManualExecutor) {
@@ -25,7 +25,7 @@ fn add(log: &mut Log, index: u64, bytes: usize) {
     log.sync().unwrap();
 }
 
-/// Whether a call to the disk makes a file, or changes one that is not in use.
+/// Returns whether `op` creates, prepares or retires a file, rather than appending to a segment.
 fn is_file_management(op: &Op) -> bool {
     match op {
         Op::Write(path, ..) | Op::Sync(path) | Op::Create(path) => !is_segment(path),
@@ -82,18 +82,20 @@ fn preallocation_grows_with_write_volume() {
     assert_eq!(disk.paths(), [segment(1)]);
     (101..=110).for_each(|index| add(&mut log, index, 50 << 10));
     executor.finish();
-    assert_eq!(disk.paths().len(), 5, "much is written: {:?}", disk.paths());
+    assert_eq!(disk.paths().len(), 5, "a busy log preallocates segments: {:?}", disk.paths());
 }
 
-/// Writes from another thread, as the lane of the log does. Fails if that has to wait for this one.
+/// Appends from another thread, like the log worker. Panics if the append blocks on this thread.
 fn write_concurrently(mut log: Log, next: u64) -> Log {
     let (sender, written) = mpsc::channel();
     std::thread::scope(|threads| {
         threads.spawn(move || {
             add(&mut log, next, 100);
-            sender.send(log).expect("the test waits");
+            sender.send(log).expect("receiver is alive");
         });
-        written.recv_timeout(Duration::from_secs(20)).expect("the write waits for a file")
+        written
+            .recv_timeout(Duration::from_secs(20))
+            .expect("the write was blocked by the file worker")
     })
 }
 
@@ -201,12 +203,12 @@ fn worker_error_fails_log_unless_disk_is_full() {
     disk.set_capacity(Some(used + LARGE / 2));
     executor.finish();
     let left: u64 = disk.files().iter().map(|(_, length)| length).sum();
-    assert_eq!(left, used, "term and vote may need the room");
+    assert_eq!(left, used, "the partial file must be truncated");
     add(&mut log, 10, 75 << 10);
     disk.set_capacity(None);
     (11..=20).for_each(|index| add(&mut log, index, 75 << 10));
     disk.fail(0, |op| matches!(op, Op::Write(..)));
     executor.finish();
     let error = log.storage.append(&[entry(21, 1)]).unwrap_err().to_string();
-    assert!(error.contains("told to fail"), "{error}");
+    assert!(error.contains("injected"), "{error}");
 }
