@@ -53,7 +53,7 @@ fn a_group_that_was_shut_down_starts_again_over_the_same_engine() {
             let service = host.builder("g").start(Sum::default()).await.unwrap();
             assert_eq!(add(&service, 5).await, 5 * round, "what was there was replayed");
             let twice = host.builder("g").start(Sum::default()).await.unwrap_err();
-            assert!(twice.to_string().contains("open already"), "{twice}");
+            assert!(twice.to_string().contains("already open"), "{twice}");
             service.shutdown().await;
         }
     });
@@ -149,7 +149,7 @@ fn groups_share_a_port_and_each_needs_a_data_directory_of_its_own() {
         };
         let first = start("g", "one").await.unwrap();
         let refused = start("h", "one").await.unwrap_err().to_string();
-        assert!(refused.contains("group h needs a data directory of its own"), "{refused}");
+        assert!(refused.contains("group h needs its own data directory"), "{refused}");
         let second = start("h", "two").await.unwrap();
         assert_eq!((add(&first, 5).await, add(&second, 1).await), (5, 1));
         runtime.shutdown().await;
