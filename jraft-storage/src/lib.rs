@@ -42,7 +42,7 @@ mod data_dir;
 mod disk;
 mod meta;
 mod proto_file;
-mod records;
+mod recorder;
 #[cfg(any(test, feature = "sim"))]
 #[doc(hidden)]
 pub mod sim_disk;

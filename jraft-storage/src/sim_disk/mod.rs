@@ -21,7 +21,7 @@ mod image;
 mod op;
 mod pages;
 mod pending;
-mod rest;
+mod at_rest;
 
 use std::collections::BTreeMap;
 use std::io;

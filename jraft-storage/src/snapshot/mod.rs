@@ -31,7 +31,7 @@ use jraft_spi::storage::StorageError;
 use slog::{Logger, warn};
 
 use crate::disk::{Context, Disk, parent_dir};
-use crate::records;
+use crate::recorder;
 use draft::FileDraft;
 pub(crate) use published::FileSnapshot;
 use recover::newest_intact;

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use slog::{Logger, error};
 
 use super::WalOptions;
-use super::files::OpenFiles;
+use super::file_cache::OpenFiles;
 use super::format::{DATA_START, Position};
 use super::pool::Pool;
 use super::reader::GroupReader;

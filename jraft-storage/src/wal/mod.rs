@@ -19,7 +19,7 @@
 //! `FORMAT.md` specifies the byte layout and the recovery rules.
 
 mod engine;
-mod files;
+mod file_cache;
 mod format;
 mod index;
 mod pool;

@@ -14,7 +14,7 @@ use jraft_spi::storage::StorageError;
 use parking_lot::Mutex;
 
 use super::WalOptions;
-use super::files::OpenFiles;
+use super::file_cache::OpenFiles;
 use super::format::SegmentHeader;
 use super::segment::Segment;
 use crate::disk::{Context, Disk, DiskFile};

@@ -9,7 +9,7 @@ use jraft_spi::storage::StorageError;
 use slog::{Logger, info, warn};
 
 use super::WalOptions;
-use super::files::OpenFiles;
+use super::file_cache::OpenFiles;
 use super::format::{DATA_START, Position};
 use super::pool::{SPARE_SUFFIX, ZEROS, new_spare, retire};
 use super::replay::{Replay, ScannedRecord, link};

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::StorageError;
 
-use super::files::OpenFiles;
+use super::file_cache::OpenFiles;
 use super::format::{
     ALIGN, BATCH_HEADER, DATA_START, HeaderError, SEGMENT_HEADER, SegmentHeader, VERSION,
 };

@@ -1,10 +1,10 @@
 //! Tests for the simulated disk.
 
-mod account;
+mod unsynced;
 mod crashes;
 mod dirs;
 mod hooks;
-mod rest;
+mod at_rest;
 
 use super::*;
 use crate::disk::{Disk, DiskFile};

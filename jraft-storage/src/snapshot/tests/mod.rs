@@ -3,10 +3,10 @@
 #[path = "../../../../jraft-core/spi/tests/contract/snapshot.rs"]
 mod contract;
 mod crash;
-mod damage;
+mod corruption;
 mod files;
-mod full;
-mod java;
+mod full_disk;
+mod sofajraft;
 
 use std::cell::RefCell;
 use std::path::Path;

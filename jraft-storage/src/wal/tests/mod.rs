@@ -3,10 +3,10 @@
 mod concurrent;
 mod contract;
 mod crash;
-mod damage;
+mod corruption;
 mod failure;
-mod files;
-mod full;
+mod file_cache;
+mod full_disk;
 mod model;
 mod segments;
 mod worker;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use jraft_spi::entity::LogIndex;
 use parking_lot::Mutex;
 
-use super::super::files::{MAX_NEWEST, MAX_OLDER};
+use crate::wal::file_cache::{MAX_NEWEST, MAX_OLDER};
 use super::*;
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::testing::{new_disk, sized_entry};
