@@ -375,7 +375,7 @@ impl<T> Context<T> for io::Result<T> {
     fn context_or_full(self, operation: &str, path: &Path) -> Result<T, StorageError> {
         match self {
             Err(error) if is_full(&error) => {
-                let dir = above(path).to_path_buf();
+                let dir = parent_dir(path).to_path_buf();
                 let source = Arc::new(error);
                 Err(StorageError::Full { dir, source, appended: 0 })
             }

@@ -118,7 +118,7 @@ impl Image {
 
     /// Writes as much of `bytes` as fits, up to `limit`. Returns the number of bytes written.
     pub(super) fn write(&mut self, id: u64, at: u64, bytes: &[u8], limit: usize) -> usize {
-        let free_bytes = self.free_bytes(id).saturating_sub(at).min(bytes.len() as u64) as usize;
+        let free_bytes = self.max_len(id).saturating_sub(at).min(bytes.len() as u64) as usize;
         let number = self.last_op;
         let fits = free_bytes.min(limit);
         self.change(id, |file| file.write(number, at, &bytes[..fits]));
@@ -177,12 +177,12 @@ impl Image {
             file.handles
         });
         if handles == 0 && self.names.get(&self.file(id).name) != Some(&id) {
-            self.collect();
+            self.collect_garbage();
         }
     }
 
     /// Drops the files that are closed and that have no name, even after a crash.
-    pub(super) fn collect(&mut self) {
+    pub(super) fn collect_garbage(&mut self) {
         let names = self.names.values().chain(self.durable_names.values()).copied();
         let named: BTreeSet<u64> =
             names.chain(self.changes.iter().map(|(_, change)| change.file())).collect();

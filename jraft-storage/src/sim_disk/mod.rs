@@ -11,6 +11,7 @@
 //! durable only after `sync_dir` on its directory. A power loss undoes any subset of the unsynced
 //! changes, in sectors of 512 bytes. Unsynced writes are not ordered, even within one file.
 
+mod at_rest;
 mod changes;
 mod crash;
 mod dirs;
@@ -21,7 +22,6 @@ mod image;
 mod op;
 mod pages;
 mod pending;
-mod at_rest;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -159,7 +159,7 @@ impl SnapshotStorage for FileSnapshotStorage {
 
     fn save_records(&mut self, name: &str, lines: &str) -> Result<(), StorageError> {
         let dir = parent_dir(self.root.path()).join(RECORDER);
-        records::write(&*self.root.disk, &dir, name, lines)
+        recorder::write(&*self.root.disk, &dir, name, lines)
     }
 
     fn finish_install(&mut self) -> Result<(), StorageError> {

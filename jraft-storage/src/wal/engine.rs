@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use slog::{Logger, error};
 
 use super::WalOptions;
-use super::file_cache::OpenFiles;
+use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
 use super::pool::Pool;
 use super::reader::GroupReader;
@@ -82,7 +82,7 @@ impl WalEngine {
         let dir = dir.into();
         let options = validate_options(options)?;
         create_dir_durable(&*disk, &dir)?;
-        let files = Arc::new(OpenFiles::new(disk));
+        let files = Arc::new(FileCache::new(disk));
         let Recovery { replay, mut segments, spares, mut end, mut chain } =
             recover(&files, &dir, &options, &log)?;
         let pool = Arc::new(Pool::new(files, dir.clone(), options, &segments, spares));

@@ -15,7 +15,7 @@ use crate::disk::{Context, Disk, DiskFile};
 
 /// Owns the file handles. The newest segments reach theirs through a weak reference, without
 /// locking.
-pub(super) struct OpenFiles {
+pub(super) struct FileCache {
     pub(super) disk: Arc<dyn Disk>,
     /// Files of the most recently opened or created segments, with their sequence numbers.
     newest: Mutex<Files>,
@@ -25,7 +25,7 @@ pub(super) struct OpenFiles {
 
 type Files = VecDeque<(u64, Arc<dyn DiskFile>)>;
 
-impl OpenFiles {
+impl FileCache {
     pub(super) fn new(disk: Arc<dyn Disk>) -> Self {
         Self { disk, newest: Mutex::default(), older: Mutex::default() }
     }

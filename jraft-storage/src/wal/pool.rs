@@ -14,7 +14,7 @@ use jraft_spi::storage::StorageError;
 use parking_lot::Mutex;
 
 use super::WalOptions;
-use super::file_cache::OpenFiles;
+use super::file_cache::FileCache;
 use super::format::SegmentHeader;
 use super::segment::Segment;
 use crate::disk::{Context, Disk, DiskFile};
@@ -22,7 +22,7 @@ use crate::disk::{Context, Disk, DiskFile};
 /// Supplies one log with segments.
 pub(super) struct Pool {
     disk: Arc<dyn Disk>,
-    files: Arc<OpenFiles>,
+    files: Arc<FileCache>,
     dir: PathBuf,
     options: WalOptions,
     /// Locked only briefly, never during I/O.
@@ -76,7 +76,7 @@ struct PartialFile {
 impl Pool {
     /// Creates a pool from the segments and spares that recovery found.
     pub(super) fn new(
-        files: Arc<OpenFiles>,
+        files: Arc<FileCache>,
         dir: PathBuf,
         options: WalOptions,
         segments: &VecDeque<Arc<Segment>>,
@@ -197,7 +197,7 @@ impl Pool {
             Some(Job::Retire(segment)) => self.retire(spare_files, &segment)?,
             Some(Job::Fill) => {
                 let filled = spare_files.partial.as_ref().map_or(0, |partial| partial.filled);
-                let is_late = self.progress_of(spare_files, true).next == Urgency::Late;
+                let is_late = self.progress_of(spare_files, true).urgency == Urgency::Late;
                 let chunk = if is_late { LATE_FILL_CHUNK_BYTES } else { FILL_CHUNK_BYTES };
                 self.fill(spare_files, (filled + chunk).min(self.options.segment_bytes))?;
                 let is_complete =
@@ -243,8 +243,8 @@ impl Pool {
         }
         self.fill(spare_files, bytes.max(segment_bytes))?;
         let partial = spare_files.partial.as_mut().expect("fill created the file");
-        let named = self.activate(&partial.file, &partial.path, partial.filled, true);
-        partial.truncate_if_full(named)?;
+        let activated = self.activate(&partial.file, &partial.path, partial.filled, true);
+        partial.truncate_if_full(activated)?;
         spare_files.partial = None;
         Ok(())
     }
@@ -321,7 +321,7 @@ impl Pool {
 pub(super) struct Progress {
     /// Bytes written since the log was opened.
     pub(super) written: u64,
-    pub(super) next: Urgency,
+    pub(super) urgency: Urgency,
 }
 
 /// Whether the next segment will be ready before the active one is full.
@@ -390,7 +390,7 @@ fn with_segment_size(error: std::io::Error, bytes: u64) -> std::io::Error {
 /// The directory is fsynced after each segment. Otherwise a crash could undo only an earlier
 /// removal and leave a gap in the sequence.
 pub(super) fn retire(
-    files: &OpenFiles,
+    files: &FileCache,
     dir: &Path,
     segment: &Segment,
     spare: Option<&Path>,

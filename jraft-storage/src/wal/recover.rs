@@ -9,7 +9,7 @@ use jraft_spi::storage::StorageError;
 use slog::{Logger, info, warn};
 
 use super::WalOptions;
-use super::file_cache::OpenFiles;
+use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
 use super::pool::{SPARE_SUFFIX, ZEROS, new_spare, retire};
 use super::replay::{Replay, ScannedRecord, link};
@@ -31,7 +31,7 @@ pub(super) struct Recovery {
 
 struct Scan<'a> {
     disk: &'a dyn Disk,
-    files: &'a OpenFiles,
+    files: &'a FileCache,
     dir: &'a Path,
     segments: Vec<Arc<Segment>>,
     replay: Replay,
@@ -46,7 +46,7 @@ struct Scan<'a> {
 
 /// Recovers the log in `dir`.
 pub(super) fn recover(
-    files: &Arc<OpenFiles>,
+    files: &Arc<FileCache>,
     dir: &Path,
     options: &WalOptions,
     log: &Logger,
@@ -80,7 +80,7 @@ pub(super) fn recover(
 /// Opens all segments in order, checking for gaps, and collects the spares. Removes unusable spares
 /// and rejects unknown files.
 fn list_files(
-    files: &Arc<OpenFiles>,
+    files: &Arc<FileCache>,
     dir: &Path,
     options: &WalOptions,
 ) -> Result<(Vec<Arc<Segment>>, Vec<PathBuf>), StorageError> {
@@ -146,11 +146,11 @@ impl Scan<'_> {
             let Some(next) = self.segments.get(self.current + 1).cloned() else {
                 return Ok(reason);
             };
-            let mut following = Window::new(Arc::clone(&next));
-            let Ok(batch) = following.batch(DATA_START, next.seed)? else { return Ok(reason) };
-            self.check_link(&batch, &mut following, reason)?;
+            let mut next_window = Window::new(Arc::clone(&next));
+            let Ok(batch) = next_window.batch(DATA_START, next.seed)? else { return Ok(reason) };
+            self.check_link(&batch, &mut next_window, reason)?;
             (self.current, self.offset, self.chain) = (self.current + 1, DATA_START, next.seed);
-            window = following;
+            window = next_window;
         }
     }
 
@@ -169,7 +169,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Checks that the current segment ends where the next segment's link record records it. A
+    /// Checks the end of the current segment against the link record of the next one. A
     /// segment is started only after the previous one is durable, so a mismatch is corruption.
     fn check_link(
         &self,
@@ -195,7 +195,7 @@ impl Scan<'_> {
     /// Classifies the position where replay stopped. It is corruption if any durable watermark is
     /// past it. Otherwise it is the end of the log, and any torn tail is zeroed.
     fn check_end(&mut self, reason: &'static str) -> Result<(), StorageError> {
-        let here = self.position();
+        let position = self.position();
         let mut watermark = self.durable;
         for later in &self.segments[self.current + 1..] {
             let found = Window::new(Arc::clone(later)).scan_tail(DATA_START)?;
@@ -203,13 +203,13 @@ impl Scan<'_> {
         }
         let found = Window::new(Arc::clone(self.segment())).scan_tail(self.offset)?;
         watermark = watermark.max(found.durable.unwrap_or_default());
-        if here < watermark {
+        if position < watermark {
             return Err(self.corruption_error(
                 self.offset,
                 format!("{reason}, but the log was durable up to {watermark}"),
             ));
         }
-        if here.offset == DATA_START && here.segment != 1 {
+        if position.offset == DATA_START && position.segment != 1 {
             // Earlier segments are retired only after a record in this one is durable, so it cannot
             // be empty.
             return Err(
@@ -218,11 +218,11 @@ impl Scan<'_> {
         }
         for group in self.replay.groups.values() {
             let first = group.index.first();
-            let held = group.index.first_located();
-            if first < held {
+            let first_located = group.index.first_located();
+            if first < first_located {
                 let reason = format!(
                     "entries {first} to {} are missing because older segments were lost",
-                    held - 1
+                    first_located - 1
                 );
                 return Err(self.corruption_error(0, reason));
             }
@@ -275,8 +275,8 @@ impl Scan<'_> {
         spares: &mut Vec<PathBuf>,
         options: &WalOptions,
     ) -> Result<(), StorageError> {
-        let held: u64 = self.segments.iter().map(|segment| segment.header.bytes).sum();
-        let max_spares = options.max_total_bytes().saturating_sub(held) / options.segment_bytes;
+        let used: u64 = self.segments.iter().map(|segment| segment.header.bytes).sum();
+        let max_spares = options.max_total_bytes().saturating_sub(used) / options.segment_bytes;
         for spare in spares.drain(spares.len().min(max_spares as usize)..) {
             self.disk.remove(&spare).context("remove", &spare)?;
         }

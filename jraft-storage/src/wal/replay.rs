@@ -56,18 +56,18 @@ impl Replay {
         if first == 0 || first > next {
             return Err(format!("invalid log range: first index {first}, next index {next}"));
         }
-        let Some(known) = self.groups.get(&group) else {
+        let Some(existing) = self.groups.get(&group) else {
             let name = name.to_owned();
             let index = GroupIndex::new(first, next);
             self.groups.insert(group, ReplayedGroup { name, index, summary: Recovered::empty() });
             return Ok(());
         };
-        let here = (known.name.as_str(), known.index.first(), known.index.next());
-        if here == (name, first, next) {
+        let replayed = (existing.name.as_str(), existing.index.first(), existing.index.next());
+        if replayed == (name, first, next) {
             return Ok(());
         }
         Err(format!(
-            "group state mismatch: replayed {here:?}, but the record has {:?}",
+            "group state mismatch: replayed {replayed:?}, but the record has {:?}",
             (name, first, next)
         ))
     }

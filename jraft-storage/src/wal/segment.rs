@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::StorageError;
 
-use super::file_cache::OpenFiles;
+use super::file_cache::FileCache;
 use super::format::{
     ALIGN, BATCH_HEADER, DATA_START, HeaderError, SEGMENT_HEADER, SegmentHeader, VERSION,
 };
@@ -18,8 +18,8 @@ pub(super) struct Segment {
     /// Initial value for the segment's checksums.
     pub(super) seed: u32,
     pub(super) path: PathBuf,
-    files: Arc<OpenFiles>,
-    /// Valid while [`OpenFiles`] holds this segment among the newest.
+    files: Arc<FileCache>,
+    /// Valid while [`FileCache`] holds this segment among the newest.
     file: Weak<dyn DiskFile>,
     /// Set when the segment is retired, so that its file is not cached again.
     is_retired: AtomicBool,
@@ -31,7 +31,7 @@ impl Segment {
         header: SegmentHeader,
         path: PathBuf,
         file: Arc<dyn DiskFile>,
-        files: &Arc<OpenFiles>,
+        files: &Arc<FileCache>,
     ) -> Self {
         let seed = header.seed();
         let weak = Arc::downgrade(&file);
@@ -48,7 +48,7 @@ impl Segment {
 
     /// Opens the segment `sequence` and verifies its header.
     pub(super) fn open(
-        files: &Arc<OpenFiles>,
+        files: &Arc<FileCache>,
         dir: &Path,
         sequence: u64,
         directory_id: u64,

@@ -1,10 +1,10 @@
 //! Tests for the simulated disk.
 
-mod unsynced;
+mod at_rest;
 mod crashes;
 mod dirs;
 mod hooks;
-mod at_rest;
+mod unsynced;
 
 use super::*;
 use crate::disk::{Disk, DiskFile};

@@ -2,8 +2,8 @@
 
 #[path = "../../../../jraft-core/spi/tests/contract/snapshot.rs"]
 mod contract;
-mod crash;
 mod corruption;
+mod crash;
 mod files;
 mod full_disk;
 mod sofajraft;

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use jraft_spi::entity::LogIndex;
 use parking_lot::Mutex;
 
-use crate::wal::file_cache::{MAX_NEWEST, MAX_OLDER};
 use super::*;
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::testing::{new_disk, sized_entry};
+use crate::wal::file_cache::{MAX_NEWEST, MAX_OLDER};
 
 /// A disk that counts open files.
 #[derive(Clone)]

@@ -2,8 +2,8 @@
 
 mod concurrent;
 mod contract;
-mod crash;
 mod corruption;
+mod crash;
 mod failure;
 mod file_cache;
 mod full_disk;
@@ -93,9 +93,9 @@ fn exhaustive_crashes_and_corruption() {
         crash::recovers_from_crash_at_any_operation,
         crash::recovers_from_crash_during_recovery,
         crash::recovers_from_crash_with_file_worker,
-        damage::bit_flip_is_corruption_or_torn_tail,
-        damage::bit_flip_after_close_never_drops_last_batch,
-        damage::zeroed_suffix_is_corruption_or_torn_tail,
-        damage::rejects_truncated_segment,
+        corruption::bit_flip_is_corruption_or_torn_tail,
+        corruption::bit_flip_after_close_never_drops_last_batch,
+        corruption::zeroed_suffix_is_corruption_or_torn_tail,
+        corruption::rejects_truncated_segment,
     ]);
 }
