@@ -142,8 +142,7 @@ impl SnapshotStorage for FileSnapshotStorage {
         let newest = self.newest;
         if index <= newest {
             return Err(StorageError::Other(format!(
-                "cannot publish snapshot at index {index}: the newest snapshot is at index \
-                 {newest}"
+                "cannot publish a snapshot that ends at entry {index}: the newest ends at {newest}"
             )));
         }
         self.update_install_marker(index, installed)?;

@@ -109,7 +109,7 @@ fuzz_target!(|input: Input<'_>| {
 
 fn open(disk: &SimDisk) -> Result<(WalEngine, OpenedLog), StorageError> {
     let segment_bytes = SEGMENT_BYTES as u64;
-    let options = WalOptions { segment_bytes, target_bytes: segment_bytes, directory: 1 };
+    let options = WalOptions { segment_bytes, target_bytes: segment_bytes, directory_id: 1 };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let mut engine = WalEngine::open(Arc::new(disk.clone()), "/log", options, logger)?;
     let log = engine.open(&"group".parse().unwrap())?;

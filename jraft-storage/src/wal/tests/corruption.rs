@@ -107,7 +107,7 @@ pub(super) fn bit_flip_is_corruption_or_torn_tail() {
         }
     }
     let all = rejected > sample_size(6_000) && opened > sample_size(200);
-    assert!(all, "{rejected} refused, {opened} opened");
+    assert!(all, "{rejected} rejected, {opened} opened");
 }
 
 #[test]
