@@ -1,4 +1,5 @@
-//! Term and vote in the reference's file `raft_meta` (`LocalRaftMetaStorage`), always synced, file and directory.
+//! Persists the term, vote and other Raft metadata in the file `raft_meta`. Corresponds to
+//! SOFAJRaft's `LocalRaftMetaStorage`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,10 +7,13 @@ use std::sync::Arc;
 use jraft_spi::entity::Term;
 use jraft_spi::storage::{DecodeMetaError, Durable, RaftMeta, RaftMetaStorage, StorageError};
 
-use crate::disk::{Context, Disk, make_dir, read_small, replace_small};
+use crate::disk::{Context, Disk, create_dir_durable, read_small_file, replace_atomically};
 use crate::proto_file;
 
-/// Keeps a [`RaftMeta`] in `<dir>/raft_meta`, byte for byte as Java does.
+/// A [`RaftMetaStorage`] that persists [`RaftMeta`] in `<dir>/raft_meta`, in SOFAJRaft's format.
+///
+/// Each save replaces the file atomically and fsyncs both the file and its directory. After any
+/// error except [`StorageError::Full`], all later loads and saves fail with the same error.
 pub struct FileMetaStorage {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -18,29 +22,29 @@ pub struct FileMetaStorage {
 }
 
 impl FileMetaStorage {
-    /// The metadata in `dir`, which is made when it is needed.
+    /// Creates a store in `dir`. Performs no I/O; the first load creates the directory.
     pub fn new(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Self {
         let dir = dir.into();
         let path = dir.join(FILE_NAME);
         Self { disk, dir, path, failed: None }
     }
 
-    /// Where it is kept.
-    pub fn path(&self) -> &Path {
+    /// Returns the path of the `raft_meta` file.
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether anything was ever saved.
-    pub fn exists(&self) -> Result<bool, StorageError> {
-        self.disk.exists(&self.path).context("look for", &self.path)
+    /// Returns whether metadata has ever been saved.
+    pub(crate) fn exists(&self) -> Result<bool, StorageError> {
+        self.disk.exists(&self.path).context("stat", &self.path)
     }
 
     fn try_load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
-        make_dir(&*self.disk, &self.dir)?;
+        create_dir_durable(&*self.disk, &self.dir)?;
         if !self.exists()? {
             return Ok(None);
         }
-        let bytes = read_small(&*self.disk, &self.path, MAX_BYTES)?;
+        let bytes = read_small_file(&*self.disk, &self.path, MAX_BYTES)?;
         let decoded = decode(&bytes);
         if let Err(DecodeMetaError::SkippedEntry(index)) = decoded {
             return Err(StorageError::Other(format!(
@@ -53,10 +57,11 @@ impl FileMetaStorage {
                 self.path.display()
             )));
         }
-        let meta = decoded.map_err(|error| self.damaged(error.to_string()))?;
-        // A vote that a killed process wrote but did not sync would be believed here and lost at a later power
-        // cut; and a page that failed to reach the disk once counts as clean. So it is written and synced anew.
-        replace_small(&*self.disk, &self.path, &bytes)?;
+        let meta = decoded.map_err(|error| self.corruption_error(error.to_string()))?;
+        // Rewrite the file before using it. A killed process may have left a vote that is readable
+        // but not durable, and a power loss would then undo it. An fsync alone is not enough,
+        // because the kernel marks pages clean after a failed fsync.
+        replace_atomically(&*self.disk, &self.path, &bytes)?;
         Ok(Some(meta))
     }
 
@@ -64,18 +69,18 @@ impl FileMetaStorage {
         if meta.term > Term::MAX {
             return Err(StorageError::Other(DecodeMetaError::TermTooLarge(meta.term).to_string()));
         }
-        replace_small(&*self.disk, &self.path, &encode(meta))
+        replace_atomically(&*self.disk, &self.path, &encode(meta))
     }
 
-    fn damaged(&self, what: String) -> StorageError {
+    fn corruption_error(&self, reason: String) -> StorageError {
         let file = self.path.clone();
         let group = String::new();
         let index = 0.into();
-        StorageError::Corrupt { file, offset: 0, group, index, reason: what }
+        StorageError::Corrupt { file, offset: 0, group, index, reason }
     }
 
-    /// Runs `call` unless an earlier one failed: after a failure the storage is not used again. A full disk is no such failure.
-    fn guarded<T>(
+    /// Runs `call` unless an earlier call failed. All errors except a full disk are permanent.
+    fn unless_failed<T>(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
@@ -90,11 +95,11 @@ impl FileMetaStorage {
 
 impl RaftMetaStorage for FileMetaStorage {
     fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
-        self.guarded(Self::try_load)
+        self.unless_failed(Self::try_load)
     }
 
     fn save(&mut self, meta: &RaftMeta, done: Durable) {
-        let result = self.guarded(|this| this.try_save(meta));
+        let result = self.unless_failed(|this| this.try_save(meta));
         done.finish(result);
     }
 }
@@ -109,7 +114,7 @@ fn decode(bytes: &[u8]) -> Result<RaftMeta, DecodeMetaError> {
 
 const FILE_NAME: &str = "raft_meta";
 const MESSAGE_NAME: &str = "jraft.StablePBMeta";
-/// Far above the longest text of a peer.
+/// Maximum file size. Far larger than any valid message.
 const MAX_BYTES: u64 = 64 * 1024;
 
 #[cfg(test)]

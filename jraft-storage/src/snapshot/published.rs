@@ -140,7 +140,8 @@ pub(super) fn check(file: Arc<dyn DiskFile>, expected: &SnapshotFile) -> Result<
     if found != size {
         return Err(format!("size mismatch: expected {size} bytes, found {found}"));
     }
-    let found = FileChecksum::from_reader(FileStream::new(file)).map_err(|error| error.to_string())?;
+    let found =
+        FileChecksum::from_reader(FileStream::new(file)).map_err(|error| error.to_string())?;
     if found != (size, crc) {
         return Err(format!("checksum mismatch: expected {crc:08x}, found {:08x}", found.1));
     }

@@ -67,7 +67,7 @@ impl WalEngine {
     ///
     /// # Errors
     ///
-    /// - [`StorageError::Damaged`] if durable data is corrupt or missing, or if a segment belongs
+    /// - [`StorageError::Corrupt`] if durable data is corrupt or missing, or if a segment belongs
     ///   to another data directory.
     /// - [`StorageError::Other`] if `options.segment_bytes` is out of range, if `dir` contains an
     ///   unknown file, or if the log has an unsupported format version.

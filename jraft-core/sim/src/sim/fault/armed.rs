@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use jraft_storage::sim_disk::{Hook, Op, HookAction, When};
+use jraft_storage::sim_disk::{Hook, HookAction, Op, When};
 use parking_lot::Mutex;
 
 use crate::sim::plan::CrashMode;
@@ -110,9 +110,12 @@ impl ArmedFaults {
         let injection = match op {
             Op::Sync(_) => match self.fail_sync.take() {
                 Some(true) => Injection::Failure(
-                    "fsync error with data loss", HookAction::FailAndDropPages(ErrorKind::Other),
+                    "fsync error with data loss",
+                    HookAction::FailAndDropPages(ErrorKind::Other),
                 ),
-                Some(false) => Injection::Failure("fsync error", HookAction::Fail(ErrorKind::Other)),
+                Some(false) => {
+                    Injection::Failure("fsync error", HookAction::Fail(ErrorKind::Other))
+                }
                 None => Injection::None,
             },
             Op::Write(..) if std::mem::take(&mut self.fail_write) => {

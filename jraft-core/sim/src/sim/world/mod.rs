@@ -342,7 +342,7 @@ impl World {
     /// Drops the tasks and services of dead processes. Their destructors must not write to disk
     /// (I-17).
     fn drop_dead_processes(&self) {
-        let ghosts = || self.nodes.iter().map(|node| node.disk.ghost_ops()).sum::<u64>();
+        let ghosts = || self.nodes.iter().map(|node| node.disk.dead_process_ops()).sum::<u64>();
         let before = ghosts();
         let (futures, dead_services) =
             (self.executor.take_dead(), std::mem::take(&mut *self.dead_services.lock()));
