@@ -335,7 +335,8 @@ mod tests {
 
     #[test]
     fn total_size_saturates() {
-        let file = SnapshotFile { size_and_crc: Some((i64::MAX as u64, 0)), ..SnapshotFile::default() };
+        let file =
+            SnapshotFile { size_and_crc: Some((i64::MAX as u64, 0)), ..SnapshotFile::default() };
         assert_eq!(SnapshotTable { files: vec![file; 3], ..table() }.bytes(), u64::MAX);
     }
 }
