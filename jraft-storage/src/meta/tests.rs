@@ -51,11 +51,12 @@ fn vectors() -> [(&'static [u8], RaftMeta); 7] {
 #[test]
 fn matches_sofajraft_bytes() {
     for (bytes, expected) in vectors() {
-        assert_eq!(text(&decode(bytes).unwrap()), text(&expected));
         assert_eq!(encode(&expected), bytes);
         if expected.term > Term::MAX {
+            assert_eq!(decode(bytes), Err(DecodeMetaError::TermTooLarge(expected.term)));
             continue;
         }
+        assert_eq!(text(&decode(bytes).unwrap()), text(&expected));
         let disk = new_disk();
         let mut storage = storage(&disk);
         assert_eq!(storage.load().unwrap(), None);
