@@ -16,7 +16,7 @@ impl NodeState {
             Event::Shutdown => self.on_shutdown(step),
             Event::Failed(status) => self.on_error(&status, step),
             Event::Halted(halted) => self.on_halted(halted, step),
-            Event::Applied(sum) => self.applied_hashes.add(sum),
+            Event::Applied(sum) => self.health.applied_hashes.add(sum),
             Event::Timer(kind) => self.on_timer(kind, step),
             // The turn takes them itself, all at once.
             Event::Tasks => {}
@@ -55,7 +55,7 @@ impl NodeState {
                 let answer = self.on_cancel_change(step);
                 step.push(Effect::Answer { to, answer });
             }
-            Event::StatesDiffer(at) => self.differed_at = at,
+            Event::StatesDiffer(at) => self.health.state_diverged_at = at,
             Event::ResetPeers(conf, to) => {
                 let answer = self.on_reset_peers(conf, step);
                 step.push(Effect::Answer { to, answer });

@@ -79,7 +79,7 @@ impl Inspector<'_> {
 
     /// Promises that wait for a disk.
     pub fn held_promises(&self) -> usize {
-        self.0.gate.held()
+        self.0.persist.writes.held()
     }
 
     /// The peers that a leader replicates to.

@@ -46,7 +46,7 @@ impl NodeState {
             return;
         }
         self.change_role(Role::Follower, self.term, Reason::Started, step);
-        self.last_leader_contact = step.now;
+        self.election.last_leader_contact = step.now;
         self.settle_snapshot(step);
         if self.stands_aside(step) {
             return;
@@ -56,18 +56,18 @@ impl NodeState {
             return;
         }
         let known = &self.conf;
-        let initial = &self.initial_conf;
+        let initial = &self.membership.initial_conf;
         if known.id != LogId::NONE && !initial.is_empty() && !known.conf.has_same_members(initial) {
             step.note(LogEvent::OtherMembers(Arc::clone(known), initial.clone()));
         }
-        if let Some(owner) = self.directory_owner(self.me(), self.incarnation) {
+        if let Some(owner) = self.directory_owner(self.me(), self.membership.incarnation) {
             step.note(LogEvent::DirectoryOf(owner));
         }
         self.restart_election_timer(step);
         let alone = self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
         if alone {
             self.elect_self(Reason::OnlyMember, step);
-        } else if !self.has_log() && !self.priority.prefers_some() {
+        } else if !self.has_log() && !self.election.priority.prefers_some() {
             // A new group begins when its last member is up, and does not wait for a timeout. If there is a leader, the other members do not vote for this node.
             // With priorities it waits: the preferred member might be the last to start.
             step.push(Effect::StandEarly { turns: 0 });
@@ -88,10 +88,10 @@ impl NodeState {
             self.end_leadership(&why, step);
         }
         self.forget_leader(&why, step);
-        self.candidacy = None;
-        self.pre_vote = None;
+        self.election.candidacy = None;
+        self.election.pre_vote = None;
         self.change_role_with(Role::Follower, term.max(self.term), why, vitals, step);
-        self.last_leader_contact = step.now;
+        self.election.last_leader_contact = step.now;
         if term > self.term {
             self.leave_snapshot_of_old_leader(step);
             self.set_term_and_vote(term, None);
@@ -103,10 +103,10 @@ impl NodeState {
     pub(super) fn forget_leader(&mut self, why: &Reason, step: &mut Step) {
         self.refuse_readers(why, step);
         if let Some(leader) = self.leader.take().filter(|_| !self.role.is_leader_like()) {
-            self.priority = Priority::new(&self.setup, &self.conf, Some(&leader));
+            self.election.priority = Priority::new(&self.setup, &self.conf, Some(&leader));
             let term = self.term;
             let why = why.clone();
-            let silent = step.now.since(self.last_leader_contact);
+            let silent = step.now.since(self.election.last_leader_contact);
             step.note(LogEvent::Leaves { leader: leader.clone(), term, silent, why: why.clone() });
             step.tell(FsmNotice::StopFollowing { leader, term, why });
         }
@@ -117,9 +117,9 @@ impl NodeState {
         let why = Reason::NewLeader(leader.clone());
         step.note(LogEvent::Follows { leader: leader.clone(), term });
         // Votes for an election that is not needed any more.
-        self.pre_vote = None;
-        self.no_leader = NoLeader::default();
-        self.priority = Priority::new(&self.setup, &self.conf, None);
+        self.election.pre_vote = None;
+        self.election.no_leader = NoLeader::default();
+        self.election.priority = Priority::new(&self.setup, &self.conf, None);
         self.leader = Some(leader.clone());
         step.tell(FsmNotice::StartFollowing { leader, term, why });
     }
@@ -127,7 +127,7 @@ impl NodeState {
     /// Pushes the election out: an election timeout counts from the last word of a leader, or from a vote or a change of the role.
     pub(in crate::raft) fn restart_election_timer(&self, step: &mut Step) {
         if !self.conf.is_learner(self.me()) {
-            let elapsed = step.now.since(self.last_leader_contact);
+            let elapsed = step.now.since(self.election.last_leader_contact);
             step.timer(TimerKind::Election, TimerAction::RestartSince(elapsed));
         }
     }
@@ -156,14 +156,14 @@ impl NodeState {
         let why = Reason::Broken(broken.to_owned());
         let from = (self.role, self.term);
         self.role = Role::Error;
-        let mut readers = self.pending_reads.take_readers();
+        let mut readers = self.read.pending.take_readers();
         if let Some(leadership) = &mut self.leadership {
             readers.append(&mut leadership.take_readers());
         }
         self.leader = None;
         self.leadership = None;
-        self.candidacy = None;
-        self.pre_vote = None;
+        self.election.candidacy = None;
+        self.election.pre_vote = None;
         self.drop_promises(step);
         self.drop_snapshots(step);
         self.forget_unwritten();

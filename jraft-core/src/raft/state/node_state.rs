@@ -4,56 +4,27 @@
 //! pure: same state, same event, same time, same effects.
 
 use std::sync::Arc;
-
 use jraft_spi::env::MonoTime;
-use jraft_spi::storage::{ForcedConfiguration, LogDivergence, RaftMeta, Recovered};
+use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered};
 use jraft_spi::{
-    Ballot, ClusterId, Configuration, ConfigurationEntry, LogEntry, LogId, LogIndex, NodeId,
-    PeerId, Status, Term,
+    Ballot, Configuration, ConfigurationEntry, LogEntry, LogId, LogIndex, NodeId, PeerId, Status,
+    Term,
 };
 
 use super::effect::{Effect, FsmNotice, ReplyTo, Step, TimerAction, TimerKind};
-use super::election::no_leader::NoLeader;
-use super::election::pre_vote_grant::Support;
+use super::election::ElectionState;
 use super::election::priority::Priority;
-use super::election::priority_transfer::PriorityTransfer;
-use super::health::applied_hashes::AppliedHashes;
-use super::health::disk_watchdog::DiskWatchdog;
-use super::health::fsm_watchdog::FsmWatchdog;
-use super::health::halt::Halt;
-use super::ids::WriteId;
+use super::health::HealthState;
 use super::leadership::Leadership;
 use super::log::{EntrySlice, Log, Retention};
-use super::membership::cluster_version::{GroupFacts, Told};
-use super::membership::data_loss::DataLossHistory;
-use super::membership::incarnations::Incarnations;
-use super::membership::peer_reports::Reports;
-use super::read::granted_lease::GrantedLease;
-use super::read::pending_reads::PendingReads;
+use super::membership::MembershipState;
+use super::read::ReadState;
 use super::reason::Reason;
-use super::replication::after_persist::AfterPersist;
+use super::replication::PersistState;
 use super::setup::{Setup, Timing};
-use super::snapshot::{OpenedSnapshot, Snapshots};
+use super::snapshot::{InterruptedInstall, OpenedSnapshot, Snapshots};
 use crate::node_status::{Halted, Role, SnapshotProgress};
 
-/// A pre-vote under way.
-#[derive(Debug)]
-pub(in crate::raft) struct PreVoteRound {
-    pub(in crate::raft) ballot: Ballot,
-    pub(in crate::raft) round: u64,
-}
-
-/// A candidacy.
-#[derive(Debug)]
-pub(in crate::raft) struct Candidacy {
-    pub(in crate::raft) ballot: Ballot,
-    /// The own vote counts when this is durable.
-    pub(in crate::raft) own_vote: WriteId,
-    /// Those who voted for this node.
-    pub(in crate::raft) known: Incarnations,
-    /// What they said of themselves.
-    pub(in crate::raft) reports: Reports,
-}
 
 /// What a node learns from its disk before it starts.
 #[derive(Debug)]
@@ -71,150 +42,58 @@ pub(crate) struct NodeState {
     pub(in crate::raft) role: Role,
     pub(in crate::raft) term: Term,
     pub(in crate::raft) voted_for: Option<PeerId>,
-    pub(in crate::raft) longest_lease_ms: u64,
-    pub(in crate::raft) meta_changed: bool,
-    /// The node has learnt which group this is. No promise stands on that.
-    pub(in crate::raft) learnt_group: bool,
     pub(in crate::raft) leader: Option<PeerId>,
-    /// Followers: the last word of a leader, or a vote granted.
-    pub(in crate::raft) last_leader_contact: MonoTime,
-    /// When the last request of a leader arrived. Its decision may be later.
-    pub(in crate::raft) leader_heard: MonoTime,
-    /// What was committed when this node first heard a leader. Only reports ask for it.
-    pub(in crate::raft) first_committed: Option<LogIndex>,
-    pub(in crate::raft) lease: GrantedLease,
     pub(in crate::raft) log: Log,
-    /// The number of the data directory; 0 if there is none.
-    pub(in crate::raft) directory: u64,
-    /// The same, unless the directory was an old copy.
-    pub(in crate::raft) incarnation: u64,
-    /// The node says nothing before this is durable: its incarnation is new.
-    pub(in crate::raft) new_life: WriteId,
-    /// Which group this is, as far as that is committed.
-    pub(in crate::raft) cluster_id: ClusterId,
-    /// Which group the leader belongs to that this node has followed last.
-    pub(in crate::raft) leader_cluster_id: ClusterId,
-    /// Members that an operator has named by hand, until the log names them.
-    pub(in crate::raft) reset: Option<ForcedConfiguration>,
-    /// This group has two histories, and a person must choose one.
-    pub(in crate::raft) divergence: Option<LogDivergence>,
-    /// How many requests of other groups were refused.
-    pub(in crate::raft) refused_strangers: u64,
-    /// The configuration in force: the newest in the log, or the initial one.
+    /// The active configuration: the latest one in the log, a forced one, or the initial one.
     pub(in crate::raft) conf: Arc<ConfigurationEntry>,
-    pub(in crate::raft) initial_conf: Configuration,
-    pub(in crate::raft) gate: AfterPersist,
-    pub(in crate::raft) disk: DiskWatchdog,
-    pub(in crate::raft) machine: FsmWatchdog,
-    pub(in crate::raft) pre_vote: Option<PreVoteRound>,
-    pub(in crate::raft) rounds: u64,
-    pub(in crate::raft) support: Support,
-    pub(in crate::raft) candidacy: Option<Candidacy>,
-    pub(in crate::raft) no_leader: NoLeader,
-    pub(in crate::raft) losses: DataLossHistory,
-    /// When a candidate with a log was last heard of. Then there is a group, and a node without data must not help to found another one.
-    pub(in crate::raft) heard_of_log: Option<MonoTime>,
-    /// What the state machine has applied, for comparisons with other members.
-    pub(in crate::raft) applied_hashes: AppliedHashes,
-    /// What all members can read, as the last leader said.
-    pub(in crate::raft) told: Told,
-    /// What follows from heartbeats for the whole group.
-    pub(in crate::raft) facts: Arc<GroupFacts>,
-    pub(in crate::raft) priority: Priority,
-    pub(in crate::raft) hand_back: PriorityTransfer,
-    /// What readers wait for that the leader is asked.
-    pub(in crate::raft) pending_reads: PendingReads,
-    /// All that only a leader has.
+    /// Leader-only state. `Some` exactly while the role is `Leader` or `Transferring`.
     pub(in crate::raft) leadership: Option<Box<Leadership>>,
+    /// The fatal error that stopped this node.
     pub(in crate::raft) error: Option<Status>,
-    /// The state machine has halted.
-    pub(in crate::raft) halt: Option<Halt>,
-    /// Where members were found to have different states.
-    pub(in crate::raft) differed_at: LogIndex,
+    pub(in crate::raft) election: ElectionState,
+    pub(in crate::raft) persist: PersistState,
+    pub(in crate::raft) membership: MembershipState,
+    pub(in crate::raft) read: ReadState,
     pub(in crate::raft) snapshots: Snapshots,
-    pub(in crate::raft) retention: Retention,
-    /// When to look next whether the log is too long.
-    pub(in crate::raft) next_look: MonoTime,
-    /// The log on the disk must begin anew behind a snapshot that was installed before the last end of the process.
-    pub(in crate::raft) unsettled: Option<Unsettled>,
-}
-
-/// An install that the end of the process has interrupted between the snapshot and the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::raft) enum Unsettled {
-    /// The log fits already.
-    LogFits,
-    /// The log ends before the snapshot, or contradicts it.
-    LogMustGo,
+    pub(in crate::raft) health: HealthState,
 }
 
 impl NodeState {
     /// A node before its start.
     pub(crate) fn new(setup: Setup, opened: Opened, now: MonoTime) -> Self {
-        let mut recovered = opened.recovered;
-        let snapshot = opened.snapshot;
-        let mut unsettled = None;
-        let directory = recovered.incarnation;
-        let incarnation =
-            Some(opened.meta.incarnation).filter(|own| *own != 0).unwrap_or(directory);
+        let Opened { meta, mut recovered, initial_conf, snapshot } = opened;
+        let directory_id = recovered.incarnation;
+        let mut interrupted_install = None;
         if snapshot.installed {
-            unsettled = Some(Unsettled::LogFits);
+            interrupted_install = Some(InterruptedInstall::LogMatches);
             if !recovered.continues(snapshot.last.id) {
-                unsettled = Some(Unsettled::LogMustGo);
+                interrupted_install = Some(InterruptedInstall::LogNeedsReset);
                 recovered = Recovered::empty_after(snapshot.last.id.index);
             }
         }
         let log = Log::new(&recovered, &snapshot.last);
-        let reset = opened.meta.forced_conf.as_ref();
-        let conf = Self::conf_of(&log, &opened.initial_conf, reset);
+        let retention =
+ Retention::new
+(&recovered, now);
+        let conf = Self::conf_of(&log, &initial_conf, meta.forced_conf.as_ref());
         Self {
-            priority: Priority::new(&setup, &conf, None),
-            hand_back: PriorityTransfer::new(now),
-            support: Support::new(setup.timing.election_timeout),
-            snapshots: Snapshots::new(snapshot, now),
-            retention: Retention::new(&recovered, now),
-            next_look: now,
-            unsettled,
+            election: ElectionState::new(&setup, &conf, now),
+            persist: PersistState::default(),
+            membership: MembershipState::new(&meta, directory_id, initial_conf),
+            read: ReadState::new(meta.longest_lease_ms, now),
+            snapshots: Snapshots::new(snapshot, retention, interrupted_install, now),
+            health: HealthState::default(),
             setup: Arc::new(setup),
             role: Role::Uninitialized,
-            term: opened.meta.term,
-            voted_for: opened.meta.voted_for,
-            longest_lease_ms: opened.meta.longest_lease_ms,
-            meta_changed: false,
-            learnt_group: false,
+            term: meta.term,
+            voted_for: meta.voted_for,
             leader: None,
-            last_leader_contact: now,
-            leader_heard: now,
-            first_committed: None,
-            lease: GrantedLease::new(opened.meta.longest_lease_ms, now),
-            directory,
-            incarnation,
-            new_life: WriteId::default(),
-            cluster_id: opened.meta.cluster_id,
-            leader_cluster_id: ClusterId::UNKNOWN,
-            reset: opened.meta.forced_conf,
-            divergence: opened.meta.divergence,
-            differed_at: LogIndex::ZERO,
-            refused_strangers: 0,
-            conf: Arc::new(conf),
-            initial_conf: opened.initial_conf,
+
+
             log,
-            gate: AfterPersist::default(),
-            disk: DiskWatchdog::default(),
-            machine: FsmWatchdog::default(),
-            pre_vote: None,
-            rounds: 0,
-            candidacy: None,
-            no_leader: NoLeader::default(),
-            losses: DataLossHistory::default(),
-            heard_of_log: None,
-            applied_hashes: AppliedHashes::default(),
-            told: Told::default(),
-            facts: Arc::default(),
-            pending_reads: PendingReads::default(),
+            conf: Arc::new(conf),
             leadership: None,
             error: None,
-            halt: None,
         }
     }
 
@@ -244,7 +123,7 @@ impl NodeState {
     }
 
     fn take_conf(&mut self, step: &mut Step) {
-        let conf = Self::conf_of(&self.log, &self.initial_conf, self.reset.as_ref());
+        let conf = Self::conf_of(&self.log, &self.membership.initial_conf, self.membership.forced_conf.as_ref());
         let old = std::mem::replace(&mut self.conf, Arc::new(conf));
         self.conf_changed(&old, step);
     }
@@ -257,7 +136,7 @@ impl NodeState {
             (false, true) => step.timer(TimerKind::Election, TimerAction::Stop),
             _ => {}
         }
-        self.priority = Priority::new(&self.setup, &self.conf, None);
+        self.election.priority = Priority::new(&self.setup, &self.conf, None);
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
             leadership.follow_conf(&self.conf, last, step.now);
@@ -268,7 +147,7 @@ impl NodeState {
     /// Puts a configuration in force that is not in the log.
     pub(in crate::raft) fn force_conf(&mut self, members: Configuration, step: &mut Step) {
         self.change_meta();
-        self.reset = Some(ForcedConfiguration { members, up_to_term: self.term });
+        self.membership.forced_conf = Some(ForcedConfiguration { members, up_to_term: self.term });
         self.take_conf(step);
     }
 
@@ -325,7 +204,7 @@ impl NodeState {
 
     /// What a member needs at the moment to stand for election.
     pub(crate) fn target_priority(&self) -> i32 {
-        self.priority.target()
+        self.election.priority.target()
     }
 
     /// The last entry of the newest snapshot.
@@ -339,7 +218,7 @@ impl NodeState {
 
     /// The entry at which the state machine has halted.
     pub(crate) fn halted(&self) -> Option<&Halted> {
-        self.halt.as_ref().map(|halt| &halt.halted)
+        self.health.halt.as_ref().map(|halt| &halt.halted)
     }
 
     /// Why this node cannot serve its callers, though it takes part.
@@ -354,7 +233,7 @@ impl NodeState {
 
     /// Why there has been no leader for some time.
     pub(crate) const fn no_leader(&self) -> Option<&Status> {
-        self.no_leader.told()
+        self.election.no_leader.told()
     }
 
     /// Whether this node has entries or a snapshot. One without could only found a new group.
@@ -365,12 +244,12 @@ impl NodeState {
     /// Whether a candidate that has a log asked for a vote not long ago.
     pub(in crate::raft) fn knows_of_log(&self, now: MonoTime) -> bool {
         let patience = self.timing().election_timeout * 10;
-        self.heard_of_log.is_some_and(|heard| now.since(heard) < patience)
+        self.election.nonempty_log_seen_at.is_some_and(|heard| now.since(heard) < patience)
     }
 
     /// Whether the members in force are named by hand, and not in the log yet.
     pub(in crate::raft) fn is_reset(&self) -> bool {
-        self.reset.as_ref().is_some_and(|reset| is_in_force(reset, &self.log))
+        self.membership.forced_conf.as_ref().is_some_and(|reset| is_in_force(reset, &self.log))
     }
 
     /// A node without a log would found a group, and needs the votes of all. Each of them proves that the voter's log is empty, too. So

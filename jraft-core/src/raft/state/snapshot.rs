@@ -9,6 +9,7 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 use super::effect::{ReplyTo, SnapshotCaller};
 use super::ids::JobNumber;
 use crate::node_status::SnapshotProgress;
+use super::log::Retention;
 
 /// What a node learns of its snapshots before it starts.
 #[derive(Debug, Default)]
@@ -59,6 +60,21 @@ pub(crate) struct Snapshots {
     pub(crate) save_took: Option<Duration>,
     /// How long it took to fetch and load the last one of a leader.
     pub(crate) install_took: Option<Duration>,
+    /// Size and age of the log, which determine what compaction may remove.
+    pub(crate) retention: Retention,
+    /// When to check next whether a snapshot or a compaction is due.
+    pub(crate) next_check: MonoTime,
+    /// An install that must be completed at startup.
+    pub(crate) interrupted_install: Option<InterruptedInstall>,
+}
+
+/// An install whose snapshot was published, but whose marker was not removed before a crash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InterruptedInstall {
+    /// The log already continues the snapshot.
+    LogMatches,
+    /// The log ends before the snapshot, or conflicts with it.
+    LogNeedsReset,
 }
 
 /// What is under way.
@@ -90,7 +106,7 @@ pub(crate) struct Install {
 
 impl Snapshots {
     /// What a node knows at its start.
-    pub(crate) fn new(opened: OpenedSnapshot, now: MonoTime) -> Self {
+    pub(crate) fn new(opened: OpenedSnapshot, retention: Retention, interrupted_install: Option<InterruptedInstall>, now: MonoTime) -> Self {
         Self {
             last: opened.last.id,
             bytes: opened.bytes,
@@ -103,6 +119,9 @@ impl Snapshots {
             since: now,
             save_took: None,
             install_took: None,
+            retention,
+            next_check: now,
+            interrupted_install,
         }
     }
 

@@ -249,7 +249,7 @@ fn s4_16_the_own_vote_counts_when_it_is_durable() {
     group.slow(0);
     group.pass(2000);
     group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
-    group.step(0, |state, _step| assert!(!state.candidacy.as_ref().unwrap().ballot.is_granted()));
+    group.step(0, |state, _step| assert!(!state.election.candidacy.as_ref().unwrap().ballot.is_granted()));
     group.save(0);
     group.deliver_if(Packet::is_request);
     group.deliver_if(|packet| packet.from == 1);

@@ -168,9 +168,9 @@ fn a_diverged_member_is_repaired_with_a_snapshot_that_includes_the_difference() 
         group.state(0).leadership.as_ref().and_then(|leader| leader.agreement.differences())
     };
     group.step(0, |state, _| {
-        state.applied_hashes.add(sum(1));
+        state.health.applied_hashes.add(sum(1));
         let leadership = state.leadership.as_mut().unwrap();
-        leadership.agreement.hear(&sent.peer, sum(2), &state.applied_hashes);
+        leadership.agreement.hear(&sent.peer, sum(2), &state.health.applied_hashes);
     });
     assert!(differences(&group).is_some());
     let answer = InstallSnapshotResponse { term: group.state(0).term(), success: true };

@@ -20,9 +20,9 @@ impl NodeState {
     pub(in crate::raft) fn become_leader(&mut self, step: &mut Step) {
         assert_eq!(self.role, Role::Candidate, "only candidates become leaders");
         step.timer(TimerKind::Vote, TimerAction::Stop);
-        let candidacy = self.candidacy.take().expect("candidates have a candidacy");
+        let candidacy = self.election.candidacy.take().expect("candidates have a candidacy");
         self.leader = Some(self.me().clone());
-        self.no_leader = NoLeader::default();
+        self.election.no_leader = NoLeader::default();
         self.change_role(Role::Leader, self.term, Reason::Elected, step);
         let last = self.log.last().index;
         let conf = Arc::clone(&self.conf);
@@ -111,7 +111,7 @@ impl NodeState {
     /// what peers lack: one of them may be down for long.
     fn release_memory(&mut self, applied: LogIndex) {
         // A halted state machine wants no entries.
-        let applied = if self.halt.is_some() { self.committed() } else { applied };
+        let applied = if self.health.halt.is_some() { self.committed() } else { applied };
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
         let budget = usize::try_from(budget).unwrap_or(usize::MAX);
         let generous = self.log.bytes_in_memory() < (budget / 4).min(MOST_FOR_PEERS);

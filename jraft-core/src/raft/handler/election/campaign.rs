@@ -12,9 +12,10 @@ use crate::raft::state::election::no_leader::{Heard, Obstacle, Seeker};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::membership::incarnations::Incarnations;
 use crate::raft::state::membership::peer_reports::Reports;
-use crate::raft::state::node_state::{Candidacy, NodeState, PreVoteRound};
+use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
+use crate::raft::state::election::{Candidacy, PreVoteRound};
 
 impl NodeState {
     /// Followers: nothing was heard of a leader for an election timeout.
@@ -28,18 +29,18 @@ impl NodeState {
         if let Some(leader) = self.leader.clone() {
             self.forget_leader(&Reason::LeaderLost(leader), step);
         }
-        self.no_leader.miss();
-        if self.no_leader.lasts() {
+        self.election.no_leader.miss();
+        if self.election.no_leader.lasts() {
             self.tell_why_no_leader(step);
         }
-        if self.priority.allows_election() {
+        if self.election.priority.allows_election() {
             self.start_pre_vote(step);
         }
     }
 
     fn tell_why_no_leader(&mut self, step: &mut Step) {
-        let defers = self.priority.defers() && !self.no_leader.has_asked();
-        let directory_owner = self.directory_owner(self.me(), self.incarnation);
+        let defers = self.election.priority.defers() && !self.election.no_leader.has_asked();
+        let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
         let seeker = Seeker {
             me: self.me().clone(),
@@ -50,15 +51,15 @@ impl NodeState {
             is_reset: self.is_reset(),
             directory_owner,
         };
-        let why = self.no_leader.tell(&seeker);
-        if self.no_leader.is_worth_a_line() {
-            step.note(LogEvent::NoLeader(why, self.no_leader.cause(&seeker)));
+        let why = self.election.no_leader.tell(&seeker);
+        if self.election.no_leader.is_worth_a_line() {
+            step.note(LogEvent::NoLeader(why, self.election.no_leader.cause(&seeker)));
         }
     }
 
     /// Whether a leader was heard of within an election timeout.
     pub(in crate::raft) fn is_leader_alive(&self, now: MonoTime) -> bool {
-        now.since(self.last_leader_contact) < self.timing().election_timeout
+        now.since(self.election.last_leader_contact) < self.timing().election_timeout
     }
 
     /// Whether this node may stand at all.
@@ -71,14 +72,14 @@ impl NodeState {
     pub(in crate::raft) fn obstacle(&self, now: MonoTime) -> Option<Obstacle> {
         let obstacles = [
             (!self.has_a_say(), Obstacle::NoVoter),
-            (self.divergence.is_some(), Obstacle::TwoHistories),
+            (self.membership.divergence.is_some(), Obstacle::TwoHistories),
             // Others would not count what this node says.
-            (!self.conf.matches_incarnation(self.me(), self.incarnation), Obstacle::LostData),
-            (self.disk.hangs(), Obstacle::DiskHangs),
+            (!self.conf.matches_incarnation(self.me(), self.membership.incarnation), Obstacle::LostData),
+            (self.health.disk.hangs(), Obstacle::DiskHangs),
             (self.disk_is_full().is_some(), Obstacle::DiskFull),
             (!self.has_log() && self.knows_of_log(now), Obstacle::KnowsOfLog),
-            (self.halt.is_some() && !self.no_leader.needs_anybody(), Obstacle::Halted),
-            (self.lease.binds(now), Obstacle::Bound),
+            (self.health.halt.is_some() && !self.election.no_leader.needs_anybody(), Obstacle::Halted),
+            (self.read.lease.binds(now), Obstacle::Bound),
         ];
         obstacles.into_iter().find_map(|(hinders, obstacle)| hinders.then_some(obstacle))
     }
@@ -95,12 +96,12 @@ impl NodeState {
         if !self.may_stand(step.now) {
             return;
         }
-        self.rounds += 1;
-        let round = self.rounds;
+        self.election.pre_vote_round += 1;
+        let round = self.election.pre_vote_round;
         let mut ballot = self.ballot();
         let won = ballot.grant(self.me());
-        self.pre_vote = Some(PreVoteRound { ballot, round });
-        self.support.give(self.setup.me(), step.now);
+        self.election.pre_vote = Some(PreVoteRound { ballot, round });
+        self.election.pre_vote_grant.give(self.setup.me(), step.now);
         if won {
             return self.elect_self(Reason::OnlyMember, step);
         }
@@ -141,7 +142,7 @@ impl NodeState {
             return self.step_down(answer.term, why, step);
         }
         let admitted = self.conf.matches_incarnation(&sent.peer, answer.incarnation);
-        self.no_leader.hear(
+        self.election.no_leader.hear(
             &sent.peer,
             match answer.granted {
                 false => Heard::Refuses(answer.rejection),
@@ -152,12 +153,12 @@ impl NodeState {
                 },
             },
         );
-        let Some(pre_vote) = self.pre_vote.as_mut().filter(|current| current.round == round) else {
+        let Some(pre_vote) = self.election.pre_vote.as_mut().filter(|current| current.round == round) else {
             return;
         };
         if !answer.granted {
             // Perhaps another candidate can win.
-            self.support.withdraw();
+            self.election.pre_vote_grant.withdraw();
         } else if admitted && pre_vote.ballot.grant(&sent.peer) {
             self.elect_self(Reason::WouldWin, step);
         }
@@ -172,17 +173,17 @@ impl NodeState {
             step.timer(TimerKind::Election, TimerAction::Stop);
         }
         self.forget_leader(&Reason::Stands, step);
-        self.pre_vote = None;
+        self.election.pre_vote = None;
         let term = self.next_term(step.now);
         self.change_role(Role::Candidate, term, why, step);
         self.set_term_and_vote(term, Some(self.me().clone()));
-        self.support.give(self.setup.me(), step.now);
+        self.election.pre_vote_grant.give(self.setup.me(), step.now);
         step.timer(TimerKind::Vote, TimerAction::Restart);
-        let own_vote = self.gate.meta_ticket();
+        let own_vote = self.persist.writes.meta_ticket();
         let ballot = self.ballot();
         let known = Incarnations::default();
         let reports = Reports::default();
-        self.candidacy = Some(Candidacy { ballot, own_vote, known, reports });
+        self.election.candidacy = Some(Candidacy { ballot, own_vote, known, reports });
         let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
         self.promise(own_vote, request_votes, step);
     }
@@ -193,7 +194,7 @@ impl NodeState {
             return;
         }
         let setup = Arc::clone(&self.setup);
-        let Some(candidacy) = &mut self.candidacy else { return };
+        let Some(candidacy) = &mut self.election.candidacy else { return };
         if candidacy.ballot.grant(setup.me()) {
             self.become_leader(step);
         }
@@ -201,7 +202,7 @@ impl NodeState {
 
     /// No RequestVote has left yet. With a disk that is slower than the vote timeout, standing again would raise the term for ever.
     fn is_own_vote_pending(&self) -> bool {
-        self.candidacy.as_ref().is_some_and(|mine| !self.gate.is_durable(mine.own_vote))
+        self.election.candidacy.as_ref().is_some_and(|mine| !self.persist.writes.is_durable(mine.own_vote))
     }
 
     /// The RequestVotes of a candidacy may leave, if it still is one.
@@ -226,9 +227,9 @@ impl NodeState {
             return self.step_down(answer.term, why, step);
         }
         if !answer.granted {
-            return self.no_leader.hear(&sent.peer, Heard::Refuses(answer.rejection));
+            return self.election.no_leader.hear(&sent.peer, Heard::Refuses(answer.rejection));
         }
-        let Some(candidacy) = &mut self.candidacy else { return };
+        let Some(candidacy) = &mut self.election.candidacy else { return };
         if !self.conf.matches_incarnation(&sent.peer, answer.incarnation) {
             return step.note(LogEvent::LostData(sent.peer.clone()));
         }
@@ -244,7 +245,7 @@ impl NodeState {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;
         }
-        let comes_last = self.priority.comes_last();
+        let comes_last = self.election.priority.comes_last();
         if self.setup.options.raft.step_down_when_vote_timedout || comes_last {
             self.step_down(self.term, Reason::NoVotes, step);
             if !comes_last {

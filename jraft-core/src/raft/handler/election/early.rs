@@ -18,22 +18,22 @@ impl NodeState {
         step: &mut Step,
     ) -> Option<u32> {
         let leader = self.leader.clone().filter(|leader| leader.endpoint() == at)?;
-        if self.role != Role::Follower || self.leader_heard > tried {
+        if self.role != Role::Follower || self.election.last_leader_request > tried {
             return None;
         }
         self.forget_leader(&Reason::LeaderGone(leader), step);
-        self.support.withdraw();
-        Some(self.priority.turns_before())
+        self.election.pre_vote_grant.withdraw();
+        Some(self.election.priority.turns_before())
     }
 
     /// Some milliseconds after [`Self::on_leader_gone`], or after the start of a new group, and again: stands unless another member does, or there was
     /// a leader since that time.
     pub(in crate::raft) fn on_early_turn(&mut self, since: MonoTime, step: &mut Step) {
         let is_free =
-            self.support.candidate(step.now).is_none_or(|candidate| candidate == self.me());
-        let leaves_it_to_others = self.priority.comes_last() && self.priority.defers();
+            self.election.pre_vote_grant.candidate(step.now).is_none_or(|candidate| candidate == self.me());
+        let leaves_it_to_others = self.election.priority.comes_last() && self.election.priority.defers();
         let is_due =
-            self.role == Role::Follower && self.leader.is_none() && self.leader_heard <= since;
+            self.role == Role::Follower && self.leader.is_none() && self.election.last_leader_request <= since;
         if is_due && is_free && !leaves_it_to_others {
             self.start_pre_vote(step);
         }

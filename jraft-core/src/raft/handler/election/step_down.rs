@@ -39,7 +39,7 @@ impl NodeState {
 
     fn note_what_is_late(&mut self, step: &mut Step) {
         let limit = self.timing().leader_lease / 2;
-        if let Some(waits) = self.disk.waits(limit, step.now) {
+        if let Some(waits) = self.health.disk.waits(limit, step.now) {
             step.note(LogEvent::DiskWaits(waits));
         }
         let Some(leadership) = &mut self.leadership else { return };
@@ -66,7 +66,7 @@ impl NodeState {
     /// A leader hands over with the second line. If others are stuck in the same entry, they have noticed by then, and refuse. Then this
     /// leader goes on, and tries again with the next line.
     pub(crate) fn on_long_call(&mut self, lasting: Duration, step: &mut Step) -> bool {
-        let lines = self.machine.look(lasting);
+        let lines = self.health.fsm.look(lasting);
         if lines > 1
             && let Ok(successor) = self.successor(None, step.now)
         {
@@ -79,13 +79,13 @@ impl NodeState {
     /// The state machine has halted. It stays halted until the node restarts.
     pub(crate) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
         step.note(LogEvent::Halted(halted.clone()));
-        self.halt = Some(Halt::new(halted, step.now));
+        self.health.halt = Some(Halt::new(halted, step.now));
         self.leave_if_halted(step);
     }
 
     /// A leader without its state machine cannot tell how commands end. It leads on only if no other member can lead.
     fn leave_if_halted(&mut self, step: &mut Step) {
-        if self.halt.as_mut().is_some_and(|halt| halt.is_due(step.now)) {
+        if self.health.halt.as_mut().is_some_and(|halt| halt.is_due(step.now)) {
             self.leave_while_halted(step);
         }
     }
@@ -93,14 +93,14 @@ impl NodeState {
     fn leave_while_halted(&mut self, step: &mut Step) {
         let Ok(successor) = self.successor(None, step.now) else { return };
         let timeout = self.timing().election_timeout;
-        let Some(halt) = &mut self.halt else { return };
+        let Some(halt) = &mut self.health.halt else { return };
         halt.tries(step.now, timeout);
         self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
     }
 
     /// A member that was asked to lead refuses. Most likely its state machine has halted, too: the next one is asked.
     pub(super) fn successor_refuses(&mut self, peer: PeerId, step: &mut Step) {
-        if let Some(halt) = &mut self.halt {
+        if let Some(halt) = &mut self.health.halt {
             halt.refuses(peer);
             self.leave_while_halted(step);
         }
@@ -122,25 +122,25 @@ impl NodeState {
     /// entries that only the hung disk holds, and get them from that follower once it leads.
     fn is_held_up_by_disk(&self, now: MonoTime) -> bool {
         let timeout = self.timing().election_timeout;
-        let missed = self.disk.missed(now);
+        let missed = self.health.disk.missed(now);
         if missed < timeout {
             return false;
         }
         let last = self.log.last().index;
         if self.committed() == last {
-            return self.is_log_full() || self.disk.went_on_without() >= timeout;
+            return self.is_log_full() || self.health.disk.went_on_without() >= timeout;
         }
         let successor_has_all =
             self.best_successor(now).is_some_and(|successor| successor.matched() == last);
-        self.disk.went_on_without() >= timeout
+        self.health.disk.went_on_without() >= timeout
             || missed >= timeout * STANDSTILL && successor_has_all
     }
 
     /// The disk hangs: followers can do better. The candidacy of this node would have to wait for the disk.
     fn leave_to_others(&mut self, step: &mut Step) {
-        let missed = self.disk.missed(step.now);
+        let missed = self.health.disk.missed(step.now);
         let full = self.disk_is_full().cloned();
-        self.disk.hold_back();
+        self.health.disk.hold_back();
         self.step_down(self.term, Reason::DiskHangs { missed, full }, step);
     }
 }

@@ -36,16 +36,16 @@ impl NodeState {
     fn is_halted(&self, peer: &Replicator) -> bool {
         let reports = self.leadership.as_ref().map(|mine| &mine.reports);
         let says_so = reports.is_some_and(|reports| reports.halted_at(&peer.peer).is_some());
-        says_so || self.halt.as_ref().is_some_and(|halt| halt.has_refused(&peer.peer))
+        says_so || self.health.halt.as_ref().is_some_and(|halt| halt.has_refused(&peer.peer))
     }
 
     /// Hands over to the member of the highest priority once it has everything, if the option asks for that, or if this node leads only
     /// because no other did.
     pub(super) fn prefer_higher_priority(&mut self, step: &mut Step) {
-        let prefers = self.setup.options.raft.prefer_higher_priority || self.priority.comes_last();
+        let prefers = self.setup.options.raft.prefer_higher_priority || self.election.priority.comes_last();
         let timeout = self.timing().election_timeout;
         let Some(leadership) = &self.leadership else { return };
-        if !prefers || !self.hand_back.is_due(step.now, timeout) {
+        if !prefers || !self.election.priority_transfer.is_due(step.now, timeout) {
             return;
         }
         let last = self.log.last().index;
@@ -56,10 +56,10 @@ impl NodeState {
         };
         let ready = self.conf.conf.peers().iter().filter(is_ready);
         let best = ready.max_by_key(|peer| rank(peer.priority()));
-        let own = rank(self.priority.own());
+        let own = rank(self.election.priority.own());
         let Some(to) = best.filter(|best| rank(best.priority()) > own).cloned() else { return };
         if self.successor(Some(to.clone()), step.now).is_ok() {
-            self.hand_back.tries(step.now, timeout);
+            self.election.priority_transfer.tries(step.now, timeout);
             self.start_transfer(to, timeout, Cause::Priority, None, step);
         }
     }

@@ -25,13 +25,13 @@ impl NodeState {
         let sender = (&request.server, request.cluster_id);
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
         if request.last_log != LogId::NONE {
-            self.heard_of_log = Some(step.now);
+            self.election.nonempty_log_seen_at = Some(step.now);
         }
         if request.pre_vote {
             let refusal = self.refuses_pre_vote(request, step.now);
             match refusal {
                 None => self.help(&request.server, step.now),
-                Some(VoteRejection::NewerLog) => self.priority.need(),
+                Some(VoteRejection::NewerLog) => self.election.priority.need(),
                 Some(_) => {}
             }
             return match refusal {
@@ -56,7 +56,7 @@ impl NodeState {
 
     fn answer_vote(&self, reply: ReplyTo, refusal: Option<VoteRejection>, step: &mut Step) {
         let term = self.term;
-        let incarnation = self.incarnation;
+        let incarnation = self.membership.incarnation;
         let granted = refusal.is_none();
         // The wall clock follows when the answer leaves.
         let report = self.report();
@@ -78,7 +78,7 @@ impl NodeState {
         if self.role.is_leader_like() || (self.leader.is_some() && self.is_leader_alive(now)) {
             return Some(VoteRejection::HasLeader);
         }
-        if self.lease.binds(now) {
+        if self.read.lease.binds(now) {
             return Some(VoteRejection::LeaseActive);
         }
         if request.term < self.term {
@@ -90,15 +90,15 @@ impl NodeState {
 
     /// Leaves the election to another candidate for a moment.
     fn help(&mut self, candidate: &PeerId, now: MonoTime) {
-        self.support.give(candidate, now);
-        self.pre_vote = None;
+        self.election.pre_vote_grant.give(candidate, now);
+        self.election.pre_vote = None;
     }
 
     /// Whether this node helps another candidate than the one that asks, or is one. Of two that ask each other, the one with the smaller
     /// address goes on.
     fn helps_other(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
         let candidate = &request.server;
-        self.support.candidate(now).is_some_and(|helped| {
+        self.election.pre_vote_grant.candidate(now).is_some_and(|helped| {
             let goes_on = self.role == Role::Candidate
                 || (request.last_log == self.log.last() && helped < candidate);
             helped != candidate && (helped != self.me() || goes_on)
@@ -123,7 +123,7 @@ impl NodeState {
         if request.term < self.term {
             return self.refuse_vote(request, VoteRejection::AlreadyVoted, reply, step);
         }
-        if self.lease.binds(step.now) {
+        if self.read.lease.binds(step.now) {
             return self.refuse_vote(request, VoteRejection::LeaseActive, reply, step);
         }
         if request.term > self.term {
@@ -138,14 +138,14 @@ impl NodeState {
             let candidate = request.server.clone();
             self.step_down(self.term, Reason::VotesFor(candidate.clone()), step);
             self.set_term_and_vote(self.term, Some(candidate.clone()));
-            self.support.give(&candidate, step.now);
+            self.election.pre_vote_grant.give(&candidate, step.now);
             step.note(LogEvent::Votes { candidate, term: self.term });
         }
         if self.voted_for.as_ref() != Some(&request.server) {
             return self.refuse_vote(request, VoteRejection::AlreadyVoted, reply, step);
         }
         let grant = Deferred::Vote { term: self.term, candidate: request.server.clone(), reply };
-        self.promise(self.gate.meta_ticket(), grant, step);
+        self.promise(self.persist.writes.meta_ticket(), grant, step);
     }
 
     /// A grant may leave, if it is still one.
@@ -179,14 +179,14 @@ impl NodeState {
         // Without data it would found a group. Members that run SOFAJRaft repeat a vote without a look at their logs.
         let may = self.role == Role::Follower
             && self.has_log()
-            && !self.machine.is_stuck()
+            && !self.health.fsm.is_stuck()
             && self.may_stand(step.now);
         if request.term < self.term || !may {
             return answer_timeout_now(reply, self.term, false, step);
         }
         answer_timeout_now(reply, self.term.next(), true, step);
         step.note(LogEvent::AskedToLead { leader: request.server.clone(), cause: request.cause });
-        self.hand_back.chosen(step.now);
+        self.election.priority_transfer.chosen(step.now);
         self.elect_self(Reason::LeaderHandsOver, step);
     }
 }

@@ -17,30 +17,30 @@ use crate::raft::state::reason::Reason;
 impl NodeState {
     /// There was no room on the disk for what has this ticket. It is tried again, with all behind it.
     pub(crate) fn on_full_disk(&mut self, waits: WriteId, why: &str, step: &mut Step) {
-        if !self.role.is_active() || self.gate.is_durable(waits) {
+        if !self.role.is_active() || self.persist.writes.is_durable(waits) {
             return;
         }
-        if let Some(full) = &mut self.disk.full {
+        if let Some(full) = &mut self.health.disk.full {
             full.waits = full.waits.max(waits);
             return;
         }
         let text = format!("{why}; until then this node takes no new entries");
         let why = Status::new(RaftError::EBUSY, text);
         step.note(LogEvent::DiskFull(why.clone()));
-        self.disk.full = Some(FullDisk { waits, why });
+        self.health.disk.full = Some(FullDisk { waits, why });
     }
 
     /// Something became durable: perhaps what waited for room.
     pub(in crate::raft) fn look_for_room(&mut self, step: &mut Step) {
-        if self.disk.full.as_ref().is_some_and(|full| self.gate.is_durable(full.waits)) {
-            self.disk.full = None;
+        if self.health.disk.full.as_ref().is_some_and(|full| self.persist.writes.is_durable(full.waits)) {
+            self.health.disk.full = None;
             step.note(LogEvent::RoomAgain);
         }
     }
 
     /// Why the disk takes nothing at the moment.
     pub(crate) fn disk_is_full(&self) -> Option<&Status> {
-        self.disk.full.as_ref().map(|full| &full.why)
+        self.health.disk.full.as_ref().map(|full| &full.why)
     }
 
     /// What is refused while the log is full, on the disk or in memory, hears this.

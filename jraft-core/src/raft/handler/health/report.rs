@@ -14,7 +14,7 @@ impl NodeState {
     pub(crate) fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
         report.app_version = self.setup.app_version;
         if self.leader.is_some() && self.leadership.is_none() {
-            report.leader_last_contact_ms = Some(millis(now, self.last_leader_contact));
+            report.leader_last_contact_ms = Some(millis(now, self.election.last_leader_contact));
         }
         let halted = self.halted().map(|halted| &halted.reason);
         let troubles = [self.error(), halted, self.disk_is_full(), self.no_leader()];
@@ -41,8 +41,8 @@ impl NodeState {
         report.snapshot_save_ms = self.snapshots.save_took.map(in_millis);
         report.snapshot_install_ms = self.snapshots.install_took.map(in_millis);
         report.memory_bytes = self.log.bytes_in_memory() as u64;
-        report.disk_bytes = self.retention.bytes_after(self.log.first().prev());
-        report.oldest_entry_age_ms = millis(now, self.retention.oldest().unwrap_or(now));
+        report.disk_bytes = self.snapshots.retention.bytes_after(self.log.first().prev());
+        report.oldest_entry_age_ms = millis(now, self.snapshots.retention.oldest().unwrap_or(now));
     }
 
     /// So many of the voters that answer and count may fail before no majority is left. While members change, both groups of voters need one.
@@ -71,7 +71,7 @@ impl NodeState {
             () if !self.role.is_active() => Some(format!("it is {}", self.role)),
             () if !is_member => Some("it waits until a group adds it".to_owned()),
             // Others would not count it: were one of them restarted now, the group might stop.
-            () if !self.conf.matches_incarnation(self.me(), self.incarnation) => Some(
+            () if !self.conf.matches_incarnation(self.me(), self.membership.incarnation) => Some(
                 "it lost its data, and does not count until the leader has restored it".to_owned(),
             ),
             () => self.halted().map(|halted| halted.reason.message().to_owned()),
@@ -79,16 +79,16 @@ impl NodeState {
         let has_leader = match &self.leader {
             None => Some("it knows no leader".to_owned()),
             Some(leader) if self.leadership.is_none() => {
-                let silent = now.since(self.last_leader_contact);
+                let silent = now.since(self.election.last_leader_contact);
                 (silent > self.timing().election_timeout)
                     .then(|| format!("{leader} has been silent for {} ms", silent.as_millis()))
             }
             Some(_) => None,
         };
-        let goal = self.first_committed.unwrap_or(LogIndex::ZERO);
+        let goal = self.health.initial_commit_index.unwrap_or(LogIndex::ZERO);
         let behind = goal.0.saturating_sub(applied.0);
         let is_behind = (behind > 0).then(|| format!("{behind} entries behind"));
-        let is_bound = self.lease.binds_from_before(now) && !self.conf.is_learner(self.me());
+        let is_bound = self.read.lease.binds_from_before(now) && !self.conf.is_learner(self.me());
         let may_vote = is_bound.then(|| "it has just started, and may not vote yet".to_owned());
         vec![
             Check::new("member", takes_part),

@@ -269,11 +269,11 @@ impl NodeState {
         match self.living_leader(step.now) {
             Some(leader) if !is_same => return Err(Reason::GroupLives(leader)),
             Some(_) => return Ok(()),
-            None if is_same && self.is_reset() && self.divergence.is_none() => return Ok(()),
+            None if is_same && self.is_reset() && self.membership.divergence.is_none() => return Ok(()),
             // Also if these are the members: some may have other data directories than the log says.
             None => {}
         }
-        self.divergence = None;
+        self.membership.divergence = None;
         self.force_conf(conf, step);
         self.begin_new_history(step);
         Ok(())

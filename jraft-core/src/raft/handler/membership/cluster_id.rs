@@ -28,15 +28,15 @@ impl NodeState {
     ) -> Option<ReplyTo> {
         let reply = self.if_active(reply, step)?;
         let reply = self.if_undisputed(reply, step)?;
-        if !self.gate.is_durable(self.new_life) {
+        if !self.persist.writes.is_durable(self.membership.incarnation_write) {
             step.refuse(reply, Reason::BeginsNewLife);
             return None;
         }
         if self.cluster_id().accepts(theirs) {
             return Some(reply);
         }
-        self.refused_strangers += 1;
-        if self.refused_strangers.is_power_of_two() {
+        self.membership.cluster_id_mismatches += 1;
+        if self.membership.cluster_id_mismatches.is_power_of_two() {
             step.note(LogEvent::OtherGroup(sender.clone()));
         }
         step.refuse(reply, Reason::OtherGroup(self.id().clone()));
@@ -47,22 +47,22 @@ impl NodeState {
     /// still give the new one another number.
     pub(in crate::raft) fn cluster_id(&self) -> ClusterId {
         let in_log = self.conf.cluster_id;
-        if in_log.parent != 0 && in_log.parent == self.cluster_id.current {
-            return self.cluster_id.child();
+        if in_log.parent != 0 && in_log.parent == self.membership.cluster_id.current {
+            return self.membership.cluster_id.child();
         }
-        self.cluster_id
+        self.membership.cluster_id
     }
 
     /// What a new leader writes into its log: the number that it knows, or one that it draws. No other directory and no other term give the
     /// same.
     pub(in crate::raft) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
-        let known = [self.conf.cluster_id, self.cluster_id];
+        let known = [self.conf.cluster_id, self.membership.cluster_id];
         // In any other log a leader that runs SOFAJRaft may have left out the number that other members know.
         let is_first = self.log.last() == LogId::NONE || self.begins_history();
         // Without a data directory the group ends with its processes.
-        let drawn = if is_first && self.incarnation != 0 { self.draw(now) } else { 0 };
-        let is_ours = |known: &ClusterId| known.current != 0 && self.cluster_id.accepts(*known);
-        let new = ClusterId { current: drawn, parent: self.cluster_id.parent };
+        let drawn = if is_first && self.membership.incarnation != 0 { self.draw(now) } else { 0 };
+        let is_ours = |known: &ClusterId| known.current != 0 && self.membership.cluster_id.accepts(*known);
+        let new = ClusterId { current: drawn, parent: self.membership.cluster_id.parent };
         known.into_iter().find(is_ours).unwrap_or(new)
     }
 
@@ -71,17 +71,17 @@ impl NodeState {
         let committed = self.log.conf_at(self.committed());
         let named = committed.cluster_id;
         let term = committed.id.term;
-        if self.reset.take_if(|reset| reset.up_to_term < term).is_some() {
-            self.learnt_group = true;
+        if self.membership.forced_conf.take_if(|reset| reset.up_to_term < term).is_some() {
+            self.persist.membership_changed = true;
         }
         // A member that catches up reads of histories that have ended. With the number of such a one it would refuse its leader.
-        let has_ended = self.leadership.is_none() && !named.accepts(self.leader_cluster_id);
+        let has_ended = self.leadership.is_none() && !named.accepts(self.membership.leader_cluster_id);
         // Never back to the history before.
         let is_new =
-            named.current != 0 && named != self.cluster_id && self.cluster_id.accepts(named);
+            named.current != 0 && named != self.membership.cluster_id && self.membership.cluster_id.accepts(named);
         if is_new && !has_ended {
-            self.learnt_group = true;
-            self.cluster_id = named;
+            self.persist.membership_changed = true;
+            self.membership.cluster_id = named;
         }
     }
 
@@ -89,9 +89,9 @@ impl NodeState {
     pub(super) fn begin_new_history(&mut self, step: &mut Step) {
         // What the log says may not be known to be committed yet.
         let in_log = self.log.last_conf().cluster_id;
-        let known = if in_log.current == 0 { self.cluster_id } else { in_log };
+        let known = if in_log.current == 0 { self.membership.cluster_id } else { in_log };
         self.change_meta();
-        self.cluster_id = known.child();
+        self.membership.cluster_id = known.child();
         self.step_down(self.next_term(step.now), Reason::ResetPeers, step);
     }
 
@@ -104,12 +104,12 @@ impl NodeState {
 
     /// Whether no leader has given the new history its number yet.
     const fn begins_history(&self) -> bool {
-        self.cluster_id.current == 0 && self.cluster_id.parent != 0
+        self.membership.cluster_id.current == 0 && self.membership.cluster_id.parent != 0
     }
 
     /// A number that no other data directory draws, nor this one at another time.
     pub(in crate::raft) fn draw(&self, now: MonoTime) -> u64 {
-        mix(self.incarnation ^ mix(self.term.0 ^ mix(now.as_nanos()))).max(1)
+        mix(self.membership.incarnation ^ mix(self.term.0 ^ mix(now.as_nanos()))).max(1)
     }
 }
 

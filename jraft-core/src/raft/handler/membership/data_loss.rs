@@ -72,7 +72,7 @@ impl NodeState {
         leadership.next_healing = step.now + self.setup.timing.election_timeout;
         leadership.known.learn(&peer, incarnation);
         leadership.agreement.forget(&peer);
-        self.losses.restored(&peer, step.now);
+        self.membership.data_losses.restored(&peer, step.now);
         let conf = self.conf.conf.clone();
         let learners = self.conf.conf.learners().to_vec();
         let others = conf.peers().iter().filter(|other| **other != peer).cloned().collect();
@@ -100,7 +100,7 @@ impl NodeState {
             to.new_directory() != 0
                 && to.contact.has_answered_within(timing.leader_lease, now)
                 && to.has_reached(goal)
-                && (is_asked || self.losses.allow(&to.peer, now, timing.election_timeout))
+                && (is_asked || self.membership.data_losses.allow(&to.peer, now, timing.election_timeout))
         };
         leadership.replicators.values().find(is_ready).map(|to| to.peer.clone())
     }
@@ -112,7 +112,7 @@ impl NodeState {
 
     /// The members in force are committed: those that were restored count now.
     pub(super) fn note_restored(&mut self, step: &mut Step) {
-        self.losses.keep(|peer| self.conf.contains(peer));
+        self.membership.data_losses.keep(|peer| self.conf.contains(peer));
         let Some(leadership) = &mut self.leadership else { return };
         let replicators = &leadership.replicators;
         leadership
@@ -128,7 +128,7 @@ impl NodeState {
     /// Writes down which group this is and who the voters are, as far as this leader knows.
     pub(super) fn name_incarnations(&self, entry: &mut ConfigurationEntry) {
         entry.inherit_incarnations(&self.conf);
-        entry.record_incarnation(self.me(), self.incarnation);
+        entry.record_incarnation(self.me(), self.membership.incarnation);
         let Some(leadership) = &self.leadership else { return };
         entry.cluster_id = leadership.sender.cluster_id;
         for peer in entry.list_peers() {

@@ -23,14 +23,14 @@ impl NodeState {
     ) {
         let found = LogDivergence { leader: leader.clone(), index };
         self.change_meta();
-        self.divergence = Some(found.clone());
-        self.promise(self.gate.meta_ticket(), Deferred::Fail(found.clone()), step);
+        self.membership.divergence = Some(found.clone());
+        self.promise(self.persist.writes.meta_ticket(), Deferred::Fail(found.clone()), step);
         step.refuse(reply, Reason::Contradicts(found));
     }
 
     /// Where the answer to a request goes; nothing if this node waits for a decision about its data.
     pub(super) fn if_undisputed(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
-        if self.divergence.is_none() {
+        if self.membership.divergence.is_none() {
             return Some(reply);
         }
         step.refuse(reply, Reason::TwoHistories(self.id().clone()));
@@ -39,9 +39,9 @@ impl NodeState {
 
     /// Says at the start that this node takes no part. False if it does.
     pub(in crate::raft) fn stands_aside(&mut self, step: &mut Step) -> bool {
-        let Some(found) = &self.divergence else { return false };
+        let Some(found) = &self.membership.divergence else { return false };
         let why = Reason::Contradicts(found.clone()).status();
-        self.no_leader.say(why.clone());
+        self.election.no_leader.say(why.clone());
         step.note(LogEvent::NoLeader(why, Cause::Unknown));
         true
     }

@@ -21,7 +21,7 @@ impl NodeState {
     pub(in crate::raft) fn lacks_acknowledged(&self, request: &AppendEntriesRequest) -> bool {
         request.kind == AppendKind::Heartbeat
             && request.cluster_id.current != 0
-            && self.conf.incarnation_of(self.me()) == Some(self.incarnation)
+            && self.conf.incarnation_of(self.me()) == Some(self.membership.incarnation)
             && self.setup.options.raft.sync
             && !self.log.holds(request.prev)
     }
@@ -30,8 +30,8 @@ impl NodeState {
     /// nothing before that number is on the disk.
     pub(in crate::raft) fn begin_new_life(&mut self, step: &mut Step) {
         self.change_meta();
-        self.incarnation = self.draw(step.now);
-        self.new_life = self.gate.meta_ticket();
+        self.membership.incarnation = self.draw(step.now);
+        self.membership.incarnation_write = self.persist.writes.meta_ticket();
         step.note(LogEvent::OldCopy);
     }
 }

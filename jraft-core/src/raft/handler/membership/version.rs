@@ -32,7 +32,7 @@ impl NodeState {
         if !is_heartbeat {
             return step.reply(to, RaftResponse::AppendEntries(answer));
         }
-        answer.report = MemberReport { applied: self.applied_hashes.newest(), ..self.report() };
+        answer.report = MemberReport { applied: self.health.applied_hashes.newest(), ..self.report() };
         step.push(Effect::AnswerHeartbeat { to, answer });
     }
 
@@ -56,15 +56,15 @@ impl NodeState {
         heartbeat: &AppendEntriesRequest,
         now: MonoTime,
     ) {
-        self.told = Told { readable: heartbeat.versions, committed: heartbeat.committed };
+        self.membership.announced_version = Told { readable: heartbeat.versions, committed: heartbeat.committed };
         self.sum_up(now);
     }
 
     /// What a new leader knows of the members before they answer.
     pub(in crate::raft) fn reports_to_lead(&self) -> Reports {
-        let counted = self.log.conf_at(self.told.committed);
+        let counted = self.log.conf_at(self.membership.announced_version.committed);
         let members = [counted.list_peers(), counted.list_learners()].concat();
-        Reports::told(members, self.told.readable)
+        Reports::told(members, self.membership.announced_version.readable)
     }
 
     /// Leaders: a member has answered a heartbeat.
@@ -78,7 +78,7 @@ impl NodeState {
         let Some(leadership) = self.leadership.as_mut().filter(|_| is_heartbeat) else { return };
         if let Some(applied) = said.report.applied
             && let Some(range) =
-                leadership.agreement.hear(&sent.peer, applied, &self.applied_hashes)
+                leadership.agreement.hear(&sent.peer, applied, &self.health.applied_hashes)
         {
             step.note(LogEvent::Disagrees(sent.peer.clone(), range));
         }
@@ -88,7 +88,7 @@ impl NodeState {
 
     /// This node leads no longer. Until the next leader says more, what it has heard itself is the newest that it knows.
     pub(in crate::raft) fn remember_members(&mut self, now: MonoTime) {
-        self.told = Told { readable: self.facts.common.readable(), committed: self.committed() };
+        self.membership.announced_version = Told { readable: self.membership.group_info.common.readable(), committed: self.committed() };
         self.sum_up(now);
     }
 
@@ -96,7 +96,7 @@ impl NodeState {
     pub(in crate::raft) fn sum_up(&mut self, now: MonoTime) {
         let own = self.own_readable();
         let mut facts = GroupFacts {
-            common: ClusterVersion::new(self.told.readable.min(own), None),
+            common: ClusterVersion::new(self.membership.announced_version.readable.min(own), None),
             clock: None,
         };
         if let Some(leadership) = &mut self.leadership {
@@ -108,13 +108,13 @@ impl NodeState {
             facts.clock = leadership.reports.clock(&voters, me, now, patience);
             leadership.sender.readable = facts.common.readable();
         }
-        if *self.facts != facts {
-            self.facts = Arc::new(facts);
+        if *self.membership.group_info != facts {
+            self.membership.group_info = Arc::new(facts);
         }
     }
 
     /// What this node knows of its group from heartbeats.
     pub(crate) const fn facts(&self) -> &Arc<GroupFacts> {
-        &self.facts
+        &self.membership.group_info
     }
 }

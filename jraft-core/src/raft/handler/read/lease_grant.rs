@@ -27,14 +27,14 @@ impl NodeState {
         let Some(asked) = request.lease else { return 0 };
         let length = Duration::from_millis(asked.ms);
         let newest = (request.term, asked.number);
-        if length > self.timing().election_timeout || newest < self.lease.newest {
+        if length > self.timing().election_timeout || newest < self.read.lease.newest {
             return 0;
         }
-        self.lease.newest = newest;
-        self.lease.until = now + length;
-        self.lease.longest_ms = self.lease.longest_ms.max(asked.ms);
+        self.read.lease.newest = newest;
+        self.read.lease.until = now + length;
+        self.read.lease.longest_ms = self.read.lease.longest_ms.max(asked.ms);
         self.remember_lease(asked.ms);
         // This node stays bound by what it granted before its start, even if the leader gives the lease back. The answer 0 says so.
-        if self.lease.binds_from_before(now) { 0 } else { asked.number }
+        if self.read.lease.binds_from_before(now) { 0 } else { asked.number }
     }
 }

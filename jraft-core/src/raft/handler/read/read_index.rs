@@ -29,7 +29,7 @@ impl NodeState {
         if self.role != Role::Follower || self.leader.is_none() {
             return step.push(Effect::AnswerReads { to, answer: Err(self.no_reads()) });
         }
-        self.pending_reads.waiting.extend(to);
+        self.read.pending.waiting.extend(to);
         self.ask_leader(step);
     }
 
@@ -44,14 +44,14 @@ impl NodeState {
 
     fn ask_leader(&mut self, step: &mut Step) {
         let Some(leader) = self.leader.clone() else { return };
-        let questions = &mut self.pending_reads;
+        let questions = &mut self.read.pending;
         if questions.waiting.is_empty() || questions.asked.len() >= MOST_QUESTIONS {
             return;
         }
         questions.last += 1;
         let waiting = std::mem::take(&mut questions.waiting);
         // The lease of a leader that has asked nobody for one is only assumed.
-        let by_lease = self.lease.is_wanted_in(self.term)
+        let by_lease = self.read.lease.is_wanted_in(self.term)
             && waiting.iter().all(|caller| caller.option() == ReadOnlyOption::LeaseBased);
         questions.asked.insert(questions.last, waiting);
         let what = SentWhat::ReadIndex { number: questions.last };
@@ -73,7 +73,7 @@ impl NodeState {
         answer: Result<RaftResponse, RpcError>,
         step: &mut Step,
     ) {
-        let Some(to) = self.pending_reads.asked.remove(&number) else { return };
+        let Some(to) = self.read.pending.asked.remove(&number) else { return };
         let answer = match answer {
             Ok(RaftResponse::ReadIndex(answer)) if answer.success => Ok(answer.index),
             Ok(_) => Err(Reason::NotConfirmed),
@@ -118,7 +118,7 @@ impl NodeState {
 
     /// The answer of the old leader does not count any more. A read may be repeated at any time.
     pub(in crate::raft) fn refuse_readers(&mut self, why: &Reason, step: &mut Step) {
-        let mut to = self.pending_reads.take_readers();
+        let mut to = self.read.pending.take_readers();
         if let Some(leadership) = &mut self.leadership {
             to.append(&mut leadership.take_readers());
         }

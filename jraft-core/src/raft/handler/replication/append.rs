@@ -50,10 +50,10 @@ impl NodeState {
         if request.term < self.term || !self.obey(request.term, &request.server, step) {
             return self.refuse_append(request, reply, None, step);
         }
-        self.leader_cluster_id = request.cluster_id;
-        self.last_leader_contact = step.now;
-        self.leader_heard = arrived;
-        self.first_committed.get_or_insert(request.committed);
+        self.membership.leader_cluster_id = request.cluster_id;
+        self.election.last_leader_contact = step.now;
+        self.election.last_leader_request = arrived;
+        self.health.initial_commit_index.get_or_insert(request.committed);
         if request.kind == AppendKind::Heartbeat {
             self.hear_of_members(request, step.now);
         }
@@ -82,7 +82,7 @@ impl NodeState {
             term: self.term,
             success: false,
             last_log_index,
-            incarnation: self.incarnation,
+            incarnation: self.membership.incarnation,
             lease: 0,
             report: MemberReport::default(),
         };
@@ -116,7 +116,7 @@ impl NodeState {
             lease: self.grant_lease(request, step.now),
             reply,
         };
-        self.promise(self.gate.meta_ticket(), Deferred::Accept(accept), step);
+        self.promise(self.persist.writes.meta_ticket(), Deferred::Accept(accept), step);
     }
 
     fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
@@ -136,7 +136,7 @@ impl NodeState {
             reply,
         };
         // Also for entries that were there already: the original may still be on its way to the disk.
-        self.promise(self.gate.newest_ticket(), Deferred::Accept(accept), step);
+        self.promise(self.persist.writes.newest_ticket(), Deferred::Accept(accept), step);
     }
 
     /// Drops what is there, truncates what contradicts it, appends the rest. An entry that contradicts what is committed is an

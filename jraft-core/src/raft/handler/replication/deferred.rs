@@ -15,28 +15,28 @@ const SLOW: u32 = 10;
 impl NodeState {
     /// Lets a promise leave now or when its ticket is durable. When nothing is pending this is one comparison.
     pub(in crate::raft) fn promise(&mut self, after: WriteId, promise: Deferred, step: &mut Step) {
-        if self.gate.is_durable(after) {
+        if self.persist.writes.is_durable(after) {
             return self.fulfil(promise, step);
         }
-        if let Some(oldest) = self.gate.hold(after, promise) {
+        if let Some(oldest) = self.persist.writes.hold(after, promise) {
             give_up(oldest, Reason::TooManyPromises, step);
         }
     }
 
     /// Everything up to `ticket` is on the disk.
     pub(crate) fn on_durable(&mut self, ticket: WriteId, step: &mut Step) {
-        if !self.role.is_active() || !self.gate.reach(ticket) {
+        if !self.role.is_active() || !self.persist.writes.reach(ticket) {
             return;
         }
-        self.disk.answered();
+        self.health.disk.answered();
         let slow = self.timing().election_timeout / SLOW;
-        if let Some(took) = self.disk.wrote(ticket, step.now).filter(|took| *took > slow) {
+        if let Some(took) = self.health.disk.wrote(ticket, step.now).filter(|took| *took > slow) {
             step.note(LogEvent::SlowDisk(took));
         }
         self.log.on_durable(ticket);
         self.acknowledge_own(step);
         self.count_own_vote(step);
-        while let Some(promise) = self.gate.release() {
+        while let Some(promise) = self.persist.writes.release() {
             self.fulfil(promise, step);
         }
         self.look_for_room(step);
@@ -69,7 +69,7 @@ impl NodeState {
             term: self.term,
             success,
             last_log_index: accept.last_log_index.filter(|_| success),
-            incarnation: self.incarnation,
+            incarnation: self.membership.incarnation,
             lease: accept.lease,
             report: MemberReport::default(),
         };
@@ -78,7 +78,7 @@ impl NodeState {
 
     /// The node failed or goes down: nothing held may leave any more.
     pub(in crate::raft) fn drop_promises(&mut self, step: &mut Step) {
-        for promise in self.gate.drain() {
+        for promise in self.persist.writes.drain() {
             give_up(promise, Reason::PromiseDropped, step);
         }
     }

@@ -5,7 +5,8 @@ use jraft_spi::{LogIndex, PeerId, Term};
 
 use crate::raft::state::effect::{Effect, LogChange, Step, Write};
 use crate::raft::state::ids::JobNumber;
-use crate::raft::state::node_state::{NodeState, Unsettled};
+use crate::raft::state::node_state::NodeState;
+use crate::raft::state::snapshot::InterruptedInstall;
 use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
@@ -21,47 +22,47 @@ impl NodeState {
 
     /// What this node promises next waits until the length of the lease is durable.
     pub(in crate::raft) fn remember_lease(&mut self, ms: u64) {
-        if ms > self.longest_lease_ms {
+        if ms > self.read.persisted_lease_ms {
             self.change_meta();
-            self.longest_lease_ms = ms;
+            self.read.persisted_lease_ms = ms;
         }
     }
 
     pub(in crate::raft) fn change_meta(&mut self) {
-        if !self.meta_changed {
-            self.meta_changed = true;
-            self.gate.issue_meta();
+        if !self.persist.meta_changed {
+            self.persist.meta_changed = true;
+            self.persist.writes.issue_meta();
         }
     }
 
     pub(in crate::raft) fn save_meta(&mut self, step: &mut Step) {
-        let learnt_group = std::mem::take(&mut self.learnt_group);
-        let ticket = match std::mem::take(&mut self.meta_changed) {
-            true => self.gate.meta_ticket(),
-            false if learnt_group => self.gate.issue(),
+        let membership_changed = std::mem::take(&mut self.persist.membership_changed);
+        let ticket = match std::mem::take(&mut self.persist.meta_changed) {
+            true => self.persist.writes.meta_ticket(),
+            false if membership_changed => self.persist.writes.issue(),
             false => return,
         };
-        if !self.lease.binds_from_before(step.now) {
-            self.longest_lease_ms = self.lease.longest_ms;
+        if !self.read.lease.binds_from_before(step.now) {
+            self.read.persisted_lease_ms = self.read.lease.longest_ms;
         }
-        let is_directory = self.incarnation == self.directory;
-        let incarnation = if is_directory { 0 } else { self.incarnation };
+        let is_directory = self.membership.incarnation == self.membership.directory_id;
+        let incarnation = if is_directory { 0 } else { self.membership.incarnation };
         let mut meta = RaftMeta::new(self.term, self.voted_for.clone());
-        meta.longest_lease_ms = self.longest_lease_ms;
-        meta.cluster_id = self.cluster_id;
-        meta.forced_conf = self.reset.clone();
+        meta.longest_lease_ms = self.read.persisted_lease_ms;
+        meta.cluster_id = self.membership.cluster_id;
+        meta.forced_conf = self.membership.forced_conf.clone();
         meta.incarnation = incarnation;
-        meta.divergence = self.divergence.clone();
-        self.disk.writes(ticket, step.now);
+        meta.divergence = self.membership.divergence.clone();
+        self.health.disk.writes(ticket, step.now);
         step.push(Effect::Write { write: Write::Meta(meta), ticket });
     }
 
     /// Hands a change of the log to the disk, after which the log ends at `last`.
     pub(in crate::raft) fn write_log(&mut self, write: Write, last: LogIndex, step: &mut Step) {
         self.save_meta(step);
-        let ticket = self.gate.issue();
+        let ticket = self.persist.writes.issue();
         self.log.hand_over(ticket, last);
-        self.disk.writes(ticket, step.now);
+        self.health.disk.writes(ticket, step.now);
         step.push(Effect::Write { write, ticket });
     }
 
@@ -75,18 +76,18 @@ impl NodeState {
 
     /// Finishes an install that the end of the process has interrupted.
     pub(in crate::raft) fn settle_snapshot(&mut self, step: &mut Step) {
-        let Some(unsettled) = self.unsettled.take() else { return };
-        if unsettled == Unsettled::LogMustGo {
+        let Some(install) = self.snapshots.interrupted_install.take() else { return };
+        if install == InterruptedInstall::LogNeedsReset {
             let end = self.log.last().index;
             self.write_log(Write::Log(LogChange::Reset(end.next())), end, step);
         }
         let promise = Deferred::Settle(JobNumber::default());
-        self.promise(self.gate.newest_ticket(), promise, step);
+        self.promise(self.persist.writes.newest_ticket(), promise, step);
     }
 
     /// What was decided and not handed to the disk yet never gets there.
     pub(in crate::raft) fn forget_unwritten(&mut self) {
-        (self.meta_changed, self.learnt_group) = (false, false);
+        (self.persist.meta_changed, self.persist.membership_changed) = (false, false);
         self.log.forget_unwritten();
     }
 }

@@ -53,7 +53,7 @@ impl NodeState {
     /// Why no task can be taken at the moment.
     fn refusal(&self) -> Option<Reason> {
         match self.role {
-            Role::Leader if self.halt.is_some() => self.why_halted(),
+            Role::Leader if self.health.halt.is_some() => self.why_halted(),
             Role::Leader if self.is_log_full() => Some(self.log_is_full()),
             Role::Leader => None,
             Role::Transferring => Some(Reason::HandingOver),

@@ -190,7 +190,7 @@ impl NodeState {
                     Err(error) => Heard::Silent(error.to_string()),
                     Ok(_) => Heard::Fails("a strange answer".to_owned()),
                 };
-                self.no_leader.hear(&sent.peer, heard);
+                self.election.no_leader.hear(&sent.peer, heard);
             }
             (_, Ok(RaftResponse::AppendEntries(answer))) => {
                 self.on_append_answer(sent, Ok(answer), step);
@@ -246,11 +246,11 @@ impl NodeState {
     fn acknowledge(&mut self, last: LogIndex, peer: &PeerId, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         if last > self.log.durable() && self.conf.contains(peer) {
-            self.disk.peer_ahead_of_own_disk(step.now);
+            self.health.disk.peer_ahead_of_own_disk(step.now);
         }
         if let Some(committed) = leadership.ballot_box.commit_at(last, peer) {
             if committed > self.log.durable() {
-                self.disk.committed_without_own_disk(step.now);
+                self.health.disk.committed_without_own_disk(step.now);
             }
             self.commit(committed, step);
         }

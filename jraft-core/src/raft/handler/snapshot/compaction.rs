@@ -12,13 +12,13 @@ use crate::raft::state::node_state::NodeState;
 impl NodeState {
     /// Looks from time to time whether a snapshot is due, and whether the log is longer than it has to be.
     pub(in crate::raft) fn keep_log_short(&mut self, applied: LogIndex, step: &mut Step) {
-        if !self.snapshots.possible || !self.role.is_active() || step.now < self.next_look {
+        if !self.snapshots.possible || !self.role.is_active() || step.now < self.snapshots.next_check {
             return;
         }
-        self.next_look = step.now + PERIOD;
+        self.snapshots.next_check = step.now + PERIOD;
         let last = self.log.last().index;
         let total = self.log.appended_bytes();
-        self.retention.note(last, total, self.tail(), step.now);
+        self.snapshots.retention.note(last, total, self.tail(), step.now);
         if self.may_save(applied, step)
             && (self.must_save_for_newcomers(applied, step) || self.is_snapshot_due(applied, step))
         {
@@ -43,9 +43,9 @@ impl NodeState {
     /// Where members were found to have different states; zero if they were not, or if this node
     /// cannot save a snapshot that includes that index.
     pub(in crate::raft) fn last_difference(&self) -> LogIndex {
-        let has_state = self.snapshots.possible && self.halt.is_none();
-        if has_state && self.differed_at <= self.committed() {
-            self.differed_at
+        let has_state = self.snapshots.possible && self.health.halt.is_none();
+        if has_state && self.health.state_diverged_at <= self.committed() {
+            self.health.state_diverged_at
         } else {
             LogIndex::ZERO
         }
@@ -53,7 +53,7 @@ impl NodeState {
 
     /// False without snapshot support, after a halt, and for a while after a snapshot has failed.
     pub(in crate::raft) fn can_save(&self, now: MonoTime) -> bool {
-        self.snapshots.possible && self.halt.is_none() && now >= self.snapshots.not_before
+        self.snapshots.possible && self.health.halt.is_none() && now >= self.snapshots.not_before
     }
 
     fn may_save(&self, applied: LogIndex, step: &Step) -> bool {
@@ -72,7 +72,7 @@ impl NodeState {
         let by_time = interval > Duration::ZERO && step.now.since(snapshots.since) >= interval;
         let bytes = options.raft.snapshot_log_bytes;
         let limit = bytes.max(snapshots.bytes) / 100 * u64::from(share);
-        let grown = self.retention.bytes_after(snapshots.last.index);
+        let grown = self.snapshots.retention.bytes_after(snapshots.last.index);
         by_time || (bytes > 0 && grown >= limit)
     }
 
@@ -90,18 +90,18 @@ impl NodeState {
     /// Forgets entries that a snapshot holds. It keeps a tail for followers that are slightly behind, and what a follower needs that
     /// catches up. Entries that the state machine has still to read stay, too: an installed snapshot may hold some of them.
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
-        let behind = self.retention.behind(self.tail(), step.now);
+        let behind = self.snapshots.retention.behind(self.tail(), step.now);
         let mut upto = behind.min(self.snapshots.oldest()).min(applied);
         let needed = self.leadership.as_ref().and_then(|leader| leader.needed(step.now));
         if let Some(needed) = needed.filter(|needed| *needed < upto) {
             let limit = self.setup.options.raft.log_retention_for_peer_bytes;
-            if self.retention.bytes_after(needed) <= limit {
+            if self.snapshots.retention.bytes_after(needed) <= limit {
                 upto = needed;
             }
         }
         if upto >= self.log.first() {
             self.log.compact(upto);
-            self.retention.forget(upto);
+            self.snapshots.retention.forget(upto);
             if let Some(leadership) = &mut self.leadership {
                 leadership.give_up_installs(upto, step.now);
             }

@@ -88,7 +88,7 @@ impl NodeState {
                 }
                 // Not for later writes: on a full disk they may wait for the room that this snapshot makes.
                 let after =
-                    if installed { self.gate.meta_ticket() } else { self.log.ticket_of(end) };
+                    if installed { self.persist.writes.meta_ticket() } else { self.log.ticket_of(end) };
                 self.promise(after, Deferred::Publish { number, installed }, step);
             }
             SnapshotNews::Published { last, bytes } => self.on_published(last, bytes, step),
@@ -115,7 +115,7 @@ impl NodeState {
         job.stage = Stage::Loading;
         let is_new = self.lacks(id.index);
         self.follow_snapshot(last, step);
-        self.promise(self.gate.newest_ticket(), Deferred::Settle(number), step);
+        self.promise(self.persist.writes.newest_ticket(), Deferred::Settle(number), step);
         if is_new {
             step.push(Effect::LoadState(number));
         } else {
@@ -166,9 +166,9 @@ impl NodeState {
         if request.term < self.term || !self.obey(request.term, &request.server, step) {
             return self.answer_install(reply, false, step);
         }
-        self.leader_cluster_id = request.cluster_id;
-        self.last_leader_contact = step.now;
-        self.leader_heard = arrived;
+        self.membership.leader_cluster_id = request.cluster_id;
+        self.election.last_leader_contact = step.now;
+        self.election.last_leader_request = arrived;
         let last = request.last.id;
         if last.index <= self.committed()
             && self.log.term_of(last.index).is_some_and(|ours| ours != last.term)
@@ -177,7 +177,7 @@ impl NodeState {
         }
         if !self.lacks(last.index) {
             let promise = Deferred::Installed { term: self.term, reply };
-            return self.promise(self.gate.newest_ticket(), promise, step);
+            return self.promise(self.persist.writes.newest_ticket(), promise, step);
         }
         if !self.snapshots.possible {
             return step.refuse(reply, Reason::NoSnapshots);
@@ -227,7 +227,7 @@ impl NodeState {
         let Some(Install { last, reply }) = self.snapshots.finish(step.now) else { return };
         step.note(LogEvent::Installed(last));
         let promise = Deferred::Installed { term: self.term, reply };
-        self.promise(self.gate.newest_ticket(), promise, step);
+        self.promise(self.persist.writes.newest_ticket(), promise, step);
     }
 
     pub(in crate::raft) fn release_install(&self, term: Term, reply: ReplyTo, step: &mut Step) {

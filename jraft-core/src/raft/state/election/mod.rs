@@ -1,6 +1,76 @@
-//! TODO
+//! Election state: campaigns in progress, priorities, and why there is no leader.
+//!
+//! The protocol is described in `raft::handler::election`.
 
 pub(crate) mod no_leader;
 pub(crate) mod pre_vote_grant;
 pub(crate) mod priority;
 pub(crate) mod priority_transfer;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{Ballot, ConfigurationEntry};
+
+use super::ids::WriteId;
+use super::membership::incarnations::Incarnations;
+use super::membership::peer_reports::Reports;
+use super::setup::Setup;
+use no_leader::NoLeader;
+use pre_vote_grant::Support;
+use priority::Priority;
+use priority_transfer::PriorityTransfer;
+
+/// The volatile election state of a node.
+#[derive(Debug)]
+pub(in crate::raft) struct ElectionState {
+    /// When the election timeout began: at the last leader request, granted vote or step down.
+    pub(in crate::raft) last_leader_contact: MonoTime,
+    /// When the last leader request arrived. It may have been processed later.
+    pub(in crate::raft) last_leader_request: MonoTime,
+    pub(in crate::raft) pre_vote: Option<PreVoteRound>,
+    /// The number of the latest pre-vote round.
+    pub(in crate::raft) pre_vote_round: u64,
+    pub(in crate::raft) pre_vote_grant: Support,
+    pub(in crate::raft) candidacy: Option<Candidacy>,
+    pub(in crate::raft) no_leader: NoLeader,
+    /// When a candidate with a non-empty log last requested a vote. That proves that the group
+    /// exists, so a node without data must not help to bootstrap another one.
+    pub(in crate::raft) nonempty_log_seen_at: Option<MonoTime>,
+    pub(in crate::raft) priority: Priority,
+    pub(in crate::raft) priority_transfer: PriorityTransfer,
+}
+
+impl ElectionState {
+    pub(in crate::raft) fn new(setup: &Setup, conf: &ConfigurationEntry, now: MonoTime) -> Self {
+        Self {
+            last_leader_contact: now,
+            last_leader_request: now,
+            pre_vote: None,
+            pre_vote_round: 0,
+            pre_vote_grant: Support::new(setup.timing.election_timeout),
+            candidacy: None,
+            no_leader: NoLeader::default(),
+            nonempty_log_seen_at: None,
+            priority: Priority::new(setup, conf, None),
+            priority_transfer: PriorityTransfer::new(now),
+        }
+    }
+}
+
+/// A pre-vote in progress.
+#[derive(Debug)]
+pub(in crate::raft) struct PreVoteRound {
+    pub(in crate::raft) ballot: Ballot,
+    pub(in crate::raft) round: u64,
+}
+
+/// An election in progress.
+#[derive(Debug)]
+pub(in crate::raft) struct Candidacy {
+    pub(in crate::raft) ballot: Ballot,
+    /// The candidate's own vote counts once this write is durable.
+    pub(in crate::raft) own_vote: WriteId,
+    /// The incarnations of the voters that granted their vote.
+    pub(in crate::raft) known: Incarnations,
+    /// The versions and clocks that those voters reported.
+    pub(in crate::raft) reports: Reports,
+}

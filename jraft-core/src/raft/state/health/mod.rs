@@ -1,4 +1,6 @@
-//! TODO
+//! Health state: watchdogs for the disk and the state machine, and the log hash check.
+//!
+//! Failure detection is described in `raft::handler::health`.
 
 pub(crate) mod applied_hashes;
 pub(crate) mod disk_watchdog;
@@ -6,3 +8,25 @@ pub(crate) mod fsm_watchdog;
 pub(crate) mod halt;
 pub(crate) mod log_hash_check;
 pub(crate) mod peer_health;
+
+use jraft_spi::LogIndex;
+
+use applied_hashes::AppliedHashes;
+use disk_watchdog::DiskWatchdog;
+use fsm_watchdog::FsmWatchdog;
+use halt::Halt;
+
+/// The health of the local disk and state machine.
+#[derive(Debug, Default)]
+pub(in crate::raft) struct HealthState {
+    pub(in crate::raft) disk: DiskWatchdog,
+    pub(in crate::raft) fsm: FsmWatchdog,
+    /// Set when the state machine has halted.
+    pub(in crate::raft) halt: Option<Halt>,
+    pub(in crate::raft) applied_hashes: AppliedHashes,
+    /// The index at which the state hash check found a mismatch, or zero.
+    pub(in crate::raft) state_diverged_at: LogIndex,
+    /// The commit index in the first leader request after startup. The node reports itself ready
+    /// once it has applied this index.
+    pub(in crate::raft) initial_commit_index: Option<LogIndex>,
+}

@@ -1,7 +1,63 @@
-//! TODO
+//! Membership state: the identity of the node and its cluster, and what members report.
+//!
+//! The protocol is described in `raft::handler::membership`.
 
 pub(crate) mod cluster_version;
 pub(crate) mod data_loss;
 pub(crate) mod group_clock;
 pub(crate) mod incarnations;
 pub(crate) mod peer_reports;
+
+use std::sync::Arc;
+
+use jraft_spi::storage::{ForcedConfiguration, LogDivergence, RaftMeta};
+use jraft_spi::{ClusterId, Configuration};
+
+use super::ids::WriteId;
+use cluster_version::{GroupFacts, Told};
+use data_loss::DataLossHistory;
+
+/// The membership state of a node, apart from the active configuration.
+#[derive(Debug)]
+pub(in crate::raft) struct MembershipState {
+    /// The configuration to use while the log contains none.
+    pub(in crate::raft) initial_conf: Configuration,
+    /// A configuration set by `reset_peers`, until a later leader commits one.
+    pub(in crate::raft) forced_conf: Option<ForcedConfiguration>,
+    /// The random ID of the data directory, or 0 if the node has none.
+    pub(in crate::raft) directory_id: u64,
+    /// Equals `directory_id`, unless the directory turned out to be a stale copy.
+    pub(in crate::raft) incarnation: u64,
+    /// The write that persists a renewed incarnation. Requests are rejected until it is durable.
+    pub(in crate::raft) incarnation_write: WriteId,
+    /// The committed cluster ID.
+    pub(in crate::raft) cluster_id: ClusterId,
+    /// The cluster ID of the last leader that this node followed.
+    pub(in crate::raft) leader_cluster_id: ClusterId,
+    /// The number of requests rejected because of their cluster ID.
+    pub(in crate::raft) cluster_id_mismatches: u64,
+    /// A conflict with a committed entry, which the operator must resolve.
+    pub(in crate::raft) divergence: Option<LogDivergence>,
+    pub(in crate::raft) data_losses: DataLossHistory,
+    pub(in crate::raft) announced_version: Told,
+    pub(in crate::raft) group_info: Arc<GroupFacts>,
+}
+
+impl MembershipState {
+    pub(in crate::raft) fn new(meta: &RaftMeta, directory_id: u64, initial_conf: Configuration) -> Self {
+        Self {
+            initial_conf,
+            forced_conf: meta.forced_conf.clone(),
+            directory_id,
+            incarnation: if meta.incarnation == 0 { directory_id } else { meta.incarnation },
+            incarnation_write: WriteId::default(),
+            cluster_id: meta.cluster_id,
+            leader_cluster_id: ClusterId::UNKNOWN,
+            cluster_id_mismatches: 0,
+            divergence: meta.divergence.clone(),
+            data_losses: DataLossHistory::default(),
+            announced_version: Told::default(),
+            group_info: Arc::default(),
+        }
+    }
+}

@@ -1,4 +1,27 @@
-//! TODO
+//! Read state of a follower: the lease that it granted, and its ReadIndex requests.
+//!
+//! The protocol is described in `raft::handler::read`.
 
 pub(crate) mod granted_lease;
 pub(crate) mod pending_reads;
+
+use jraft_spi::env::MonoTime;
+
+use granted_lease::GrantedLease;
+use pending_reads::PendingReads;
+
+/// The read state that is independent of a leadership.
+#[derive(Debug)]
+pub(in crate::raft) struct ReadState {
+    pub(in crate::raft) lease: GrantedLease,
+    /// The maximum lease duration recorded in `RaftMeta`, which a restarted node waits out.
+    pub(in crate::raft) persisted_lease_ms: u64,
+    pub(in crate::raft) pending: PendingReads,
+}
+
+impl ReadState {
+    pub(in crate::raft) fn new(persisted_lease_ms: u64, now: MonoTime) -> Self {
+        let lease = GrantedLease::new(persisted_lease_ms, now);
+        Self { lease, persisted_lease_ms, pending: PendingReads::default() }
+    }
+}

@@ -1,4 +1,6 @@
-//! What exists only while a node leads. Becoming leader makes a [`Leadership`](leadership::Leadership), stepping down drops it.
+//! Replication state: per-peer progress, flow control, the commit quorum, and pending writes.
+//!
+//! The protocol is described in `raft::handler::replication`.
 
 pub(crate) mod after_persist;
 pub(crate) mod ballot_box;
@@ -6,3 +8,16 @@ pub(crate) mod contact;
 pub(crate) mod flow_control;
 pub(crate) mod replicator;
 pub(crate) mod sender;
+
+use after_persist::AfterPersist;
+
+/// Tracks what must still be persisted, and the messages that wait for it.
+#[derive(Debug, Default)]
+pub(in crate::raft) struct PersistState {
+    pub(in crate::raft) writes: AfterPersist,
+    /// `RaftMeta` changed in this step. Its write ID is already issued, and messages wait for it.
+    pub(in crate::raft) meta_changed: bool,
+    /// A commit changed the cluster ID or ended a forced configuration. This is persisted too, but
+    /// no message waits for it.
+    pub(in crate::raft) membership_changed: bool,
+}
