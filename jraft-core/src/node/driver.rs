@@ -96,7 +96,7 @@ impl NodeDriver {
             if !tasks.is_empty() {
                 decide(state, step, |state, step| state.on_apply(&mut tasks, step));
             }
-            decide(state, step, |state, step| state.on_turn_end(applied, step));
+            decide(state, step, |state, step| state.on_iteration_end(applied, step));
         });
         // Only a broken decision leaves tasks behind. Dropped here, they tell their callers.
         tasks.clear();
@@ -105,7 +105,7 @@ impl NodeDriver {
             // What was decided and not carried out is lost, whatever it was: the node must not go on as if it had happened.
             self.decide(|state, step| {
                 if state.role().is_active() {
-                    state.break_down(&panic_text(&*panic), step);
+                    state.on_invariant_violation(&panic_text(&*panic), step);
                 }
             });
         }
@@ -165,7 +165,7 @@ impl NodeDriver {
 
     fn carry_out(&mut self, effect: Effect) {
         match effect {
-            Effect::Write { write, ticket } => self.writes.push((write, ticket)),
+            Effect::Write { write, write_id: ticket } => self.writes.push((write, ticket)),
             Effect::ReadLog { peer, version, from, limit } => {
                 let disks = &self.node.disks;
                 let node = Arc::clone(&self.node.inbox);
@@ -176,7 +176,7 @@ impl NodeDriver {
             Effect::Send { to, request, timeout, sent } => {
                 let answer = self.node.client.call(to.endpoint(), request, timeout);
                 let node = Arc::clone(&self.node.inbox);
-                let task = async move { node.offer(Event::Answer(sent, answer.await)) };
+                let task = async move { node.offer(Event::Response(sent, answer.await)) };
                 self.node.env.spawn_on_loop("rpc answer", task);
             }
             Effect::SendSnapshot { to, timeout, sent, cluster_id } => {
@@ -189,24 +189,24 @@ impl NodeDriver {
             }
             Effect::StopFetch(number) => self.snapshots().interrupt(number),
             // The caller may have given up.
-            Effect::AnswerSnapshot { to, answer } => {
+            Effect::RespondSnapshot { to, result: answer } => {
                 drop(to.0.send(answer.map_err(|why| why.status())));
             }
-            Effect::Answer { to, answer } => {
+            Effect::Respond { to, result: answer } => {
                 drop(to.0.send(answer.map_err(|why| why.status())));
             }
-            Effect::AnswerChange { to, answer } => drop(to.0.send(answer)),
-            Effect::AnswerReads { to, answer } => self.node.answer_reads(to, answer),
+            Effect::RespondChange { to, result: answer } => drop(to.0.send(answer)),
+            Effect::RespondReads { to, result: answer } => self.node.answer_reads(to, answer),
             Effect::Compact { first_kept } => {
                 self.node.disks.lane.compact(self.node.disks.slot, first_kept);
             }
-            Effect::Reply { to, mut answer } => {
+            Effect::Reply { to, result: mut answer } => {
                 if let Ok(RaftResponse::RequestVote(vote)) = &mut answer {
                     vote.report.wall_ms = self.node.env.wall_ms();
                 }
                 to.send(answer.map_err(|why| why.status()));
             }
-            Effect::AnswerHeartbeat { to, mut answer } => {
+            Effect::ReplyHeartbeat { to, response: mut answer } => {
                 answer.report.wall_ms = self.node.env.wall_ms();
                 to.send(Ok(RaftResponse::AppendEntries(answer)));
             }
@@ -217,15 +217,15 @@ impl NodeDriver {
             }
             Effect::Fsm(notice) => self.tell(FsmCommand::Notice(notice)),
             Effect::Accepted(tasks) => self.accept(tasks),
-            Effect::Refused { task, why } => {
+            Effect::Rejected { task, reason: why } => {
                 self.node.meters.turn.refuse(&why);
                 let refusal = self.node.refusal(why.status());
                 self.end(task.done, task.context, Outcome::Refused(refusal));
             }
-            Effect::GiveUpPending { why } => self.orphan_pending(why.status()),
+            Effect::OrphanPending { reason: why } => self.orphan_pending(why.status()),
             Effect::Abandoned(effects) => drop(effects),
-            Effect::StandEarly { turns } => self.node.stand_early(turns),
-            Effect::TryDiskAgain => self.try_disk_again(),
+            Effect::CampaignEarly { rank: turns } => self.node.stand_early(turns),
+            Effect::RetryDisk => self.try_disk_again(),
             Effect::Timer(kind, action) => self.node.timers.apply(kind, action),
             Effect::LogEvent(at, note) => {
                 self.write_note(&note);
@@ -305,7 +305,7 @@ impl NodeDriver {
         let log = &self.node.env.log;
         match (note.level(), note) {
             (Level::Recorder, _) => {}
-            (Level::Info, LogEvent::Role { why, .. }) => {
+            (Level::Info, LogEvent::Role { reason: why, .. }) => {
                 slog::info!(log, "{}", note; "why" => %why)
             }
             (Level::Info, _) => slog::info!(log, "{}", note),
@@ -326,7 +326,7 @@ fn decide(
         state.finish_step(step);
     }));
     if let Err(panic) = decided {
-        state.break_down(&panic_text(&*panic), step);
+        state.on_invariant_violation(&panic_text(&*panic), step);
     }
 }
 

@@ -40,7 +40,7 @@ impl Inquiries {
             while inquiries.is_due(&leader) {
                 if let Some(tried) = client.probe_port_closed(&leader).await {
                     for node in &followers {
-                        node.inner().inbox.offer(Event::LeaderGone(leader.clone(), tried));
+                        node.inner().inbox.offer(Event::LeaderExited(leader.clone(), tried));
                     }
                 }
             }
@@ -73,7 +73,7 @@ impl NodeImpl {
                 if view.leader().is_some() || !view.role().is_active() {
                     return;
                 }
-                inbox.offer(Event::EarlyTurn(since));
+                inbox.offer(Event::EarlyCampaign(since));
                 pause = random_in(PAUSE, PAUSE * (1 << attempt), &mut chance);
             }
         });

@@ -21,9 +21,9 @@ use crate::closure::Rejection;
 use crate::fsm::StateMachine;
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::event::Event;
-use crate::raft::state::ids::JobNumber;
+use crate::raft::state::ids::JobId;
 use crate::raft::state::log_event::LogEvent;
-use crate::raft::state::node_state::{NodeState, Opened};
+use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
 use crate::sync::atomic::Ordering;
@@ -99,7 +99,7 @@ impl NodeImpl {
             files: parts.files,
         };
         let has_snapshot = snapshot.last.id.index > LogIndex::ZERO;
-        let state = Opened { meta, recovered: opened.recovered, initial_conf, snapshot };
+        let state = RecoveredState { meta, recovered: opened.recovered, initial_conf, snapshot };
         let app_version = parts.app_version;
         let setup = Setup { app_version, ..Setup::new(id, Arc::clone(&options)) };
         let state = NodeState::new(setup, state, env.clock.now());
@@ -131,7 +131,7 @@ impl NodeImpl {
 
     /// Nothing can be applied before the state machine has the state that the snapshot holds.
     async fn load_first_snapshot(&self) -> Result<(), Status> {
-        self.fsm.push(FsmCommand::LoadSnapshot(JobNumber::default()));
+        self.fsm.push(FsmCommand::LoadSnapshot(JobId::default()));
         let (sender, loaded) = oneshot::channel();
         // The caller waits below, unless it has given up the start.
         let tell = move |result| drop(sender.send(result));

@@ -22,7 +22,6 @@ use super::timers::NodeTimers;
 use super::view::ViewCell;
 use crate::closure::{DoneQueue, ENDED, RejectedTask, Rejection, Task};
 use crate::node_status::NodeStatus;
-use crate::raft::state::effect::Caller;
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::sync::RwLock;
@@ -32,6 +31,7 @@ use crate::worker::fsm::queue::FsmThread;
 use crate::worker::log::LogThread;
 use crate::worker::log::reader::ReadThread;
 use crate::worker::snapshot::SnapshotThread;
+use crate::raft::state::effect::Responder;
 
 /// Extracts the application's command from the payload of a data entry. Returns `None` for an
 /// internal entry, and an error message for a payload that cannot be decoded.
@@ -173,9 +173,12 @@ impl NodeImpl {
     }
 
     /// Asks the node for something, and resolves when that is done or refused.
-    pub(super) async fn ask(&self, event: impl FnOnce(Caller) -> Event) -> Result<(), Rejection> {
+    pub(super) async fn ask(
+        &self,
+        event: impl FnOnce(Responder) -> Event,
+    ) -> Result<(), Rejection> {
         let (sender, answer) = oneshot::channel();
-        self.inbox.offer(event(Caller(sender)));
+        self.inbox.offer(event(Responder(sender)));
         let gone = |_| Err(Status::new(RaftError::ENODESHUTDOWN, ENDED));
         answer.await.unwrap_or_else(gone).map_err(|status| self.refusal(status))
     }

@@ -14,7 +14,7 @@ use super::driver::NodeDriver;
 use super::file_service::OpenReader;
 use super::node_impl::NodeImpl;
 use crate::closure::ENDED;
-use crate::raft::state::effect::{Sent, SentWhat, SnapshotCaller};
+use crate::raft::state::effect::{RequestKind, SentRequest, SnapshotResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL;
 use crate::worker::snapshot::SnapshotCommand;
@@ -24,7 +24,7 @@ impl NodeImpl {
     pub(super) async fn snapshot(&self) -> Result<LogId, Status> {
         let (sender, answer) = oneshot::channel();
         let applied = self.view.applied();
-        self.inbox.offer(Event::SaveSnapshot(SnapshotCaller(sender), applied));
+        self.inbox.offer(Event::SaveSnapshot(SnapshotResponder(sender), applied));
         let gone = |_| Err(Status::new(RaftError::ESHUTDOWN, ENDED));
         answer.await.unwrap_or_else(gone)
     }
@@ -47,17 +47,17 @@ impl NodeDriver {
         &self,
         to: &PeerId,
         timeout: Duration,
-        mut sent: Sent,
+        mut sent: SentRequest,
         cluster_id: ClusterId,
     ) {
         let node = Arc::clone(&self.node);
         let Some(lane) = node.disks.snapshots.clone() else { return };
         let Some(files) = lane.newest() else {
             let status = Status::new(RaftError::ENOENT, "there is no snapshot");
-            return node.inbox.offer(Event::Answer(sent, Err(RpcError::Remote(status))));
+            return node.inbox.offer(Event::Response(sent, Err(RpcError::Remote(status))));
         };
         let last = files.table().last.clone();
-        if let SentWhat::Snapshot { last: end, .. } = &mut sent.what {
+        if let RequestKind::Snapshot { last: end, .. } = &mut sent.kind {
             *end = last.id.index;
         }
         let reader = node.disks.files.open(files, Arc::clone(&node.disks.read_lane), &node.env);
@@ -77,7 +77,7 @@ impl NodeDriver {
             let answer = ask_to_install(&node, &to, (request, &sent), &reader, timeout).await;
             drop(reader);
             lane.lane.push(SnapshotCommand::Tidy);
-            node.inbox.offer(Event::Answer(sent, answer));
+            node.inbox.offer(Event::Response(sent, answer));
         };
         env.spawn_on_loop("install answer", task);
     }
@@ -88,7 +88,7 @@ impl NodeDriver {
 async fn ask_to_install(
     node: &NodeImpl,
     to: &Endpoint,
-    (request, sent): (InstallSnapshotRequest, &Sent),
+    (request, sent): (InstallSnapshotRequest, &SentRequest),
     reader: &OpenReader,
     timeout: Duration,
 ) -> Result<RaftResponse, RpcError> {
@@ -115,7 +115,7 @@ async fn ask_to_install(
             }
             _ => return answer,
         }
-        if !node.peek(|state| state.awaits_install(sent)) {
+        if !node.peek(|state| state.is_install_in_flight(sent)) {
             return answer;
         }
     }

@@ -34,7 +34,7 @@ impl NodeTimers {
                 TimerKind::Vote => ("vote", timing.election_timeout),
                 TimerKind::StepDown => ("step-down", timing.election_timeout / 2),
                 TimerKind::Heartbeat => ("heartbeat", timing.heartbeat),
-                TimerKind::News => ("news", timing.news),
+                TimerKind::CommitBroadcast => ("news", timing.commit_broadcast),
             };
             let node = Arc::clone(node);
             let name = format!("{name} {id}");
@@ -69,7 +69,7 @@ fn adjust(kind: TimerKind, id: &NodeId, options: &NodeOptions, env: &Env) -> Adj
     let purpose = match kind {
         TimerKind::Election => "election timeout",
         TimerKind::Vote => "vote timeout",
-        TimerKind::StepDown | TimerKind::Heartbeat | TimerKind::News => {
+        TimerKind::StepDown | TimerKind::Heartbeat | TimerKind::CommitBroadcast => {
             return Box::new(|period| period);
         }
     };

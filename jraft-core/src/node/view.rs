@@ -11,10 +11,10 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status, Term};
 
 use crate::node_status::{NodeStatus, Role};
-use crate::raft::state::membership::cluster_version::GroupFacts;
 use crate::raft::state::node_state::NodeState;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use crate::raft::state::membership::cluster_version::GroupInfo;
 
 /// The newest view.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ struct Cell {
     status: NodeStatus,
     /// The configuration that `status` was told last.
     conf: Arc<ConfigurationEntry>,
-    facts: Arc<GroupFacts>,
+    facts: Arc<GroupInfo>,
     /// The last leader that this node knew, how often that was another one than before, and since when it knows the present one, or none.
     last_leader: Option<PeerId>,
     leader_changes: u64,
@@ -105,7 +105,7 @@ impl ViewCell {
             | set(&mut view.snapshot_progress, state.snapshot_progress())
             | copy(&mut view.error, state.error())
             | copy(&mut view.halted, state.halted())
-            | copy(&mut view.disk_full, state.disk_is_full())
+            | copy(&mut view.disk_full, state.disk_full_status())
             | copy(&mut view.no_leader, state.no_leader());
         if view.awaiting_readmission != state.restoring() {
             view.awaiting_readmission = state.restoring().to_vec();
@@ -123,8 +123,8 @@ impl ViewCell {
             cell.status.cluster_id = cell.conf.cluster_id;
             changed = true;
         }
-        if !Arc::ptr_eq(&cell.facts, state.facts()) {
-            cell.facts = Arc::clone(state.facts());
+        if !Arc::ptr_eq(&cell.facts, state.group_info()) {
+            cell.facts = Arc::clone(state.group_info());
             let common = &cell.facts.common;
             self.common_level.store(common.level, Ordering::Relaxed);
             self.common_app_version.store(common.app_version, Ordering::Relaxed);
@@ -154,7 +154,7 @@ impl ViewCell {
         LogIndex(self.applied.load(Ordering::SeqCst))
     }
 
-    pub(crate) fn facts(&self) -> Arc<GroupFacts> {
+    pub(crate) fn facts(&self) -> Arc<GroupInfo> {
         Arc::clone(&self.cell.lock().facts)
     }
 

@@ -39,7 +39,7 @@ impl Check for Bounds {
 }
 
 fn within(inside: &dyn Look, options: &NodeOptions, largest: usize) -> Verdict {
-    let (held, bytes) = (inside.held_promises(), inside.bytes_in_memory());
+    let (held, bytes) = (inside.deferred_messages(), inside.bytes_in_memory());
     if held > PROMISES {
         return Err(format!("{held} promises wait for a disk"));
     }

@@ -77,7 +77,7 @@ counters! {
     /// Starts that found less than all that had been written.
     torn_starts,
     /// Times that promises began to wait for a disk.
-    held_promises,
+    deferred_messages,
     /// Those that waited for term and vote.
     meta_waits,
     /// Nodes that failed.
@@ -208,9 +208,9 @@ impl Scout {
             (trail.seen, trail.written) = (true, inside.last_log().index);
             self.coverage.torn_starts += u64::from(before.record.lock().torn());
         }
-        let held = std::mem::replace(&mut trail.held, inside.held_promises());
+        let held = std::mem::replace(&mut trail.held, inside.deferred_messages());
         if held == 0 && trail.held > 0 {
-            self.coverage.held_promises += 1;
+            self.coverage.deferred_messages += 1;
             let waits = before.record.lock().durable_meta_term() < inside.term();
             self.coverage.meta_waits += u64::from(waits);
         }
@@ -465,7 +465,7 @@ mod tests {
         world.look(0, &waits).unwrap();
         let counted = &world.check.coverage;
         assert_eq!((counted.truncations, counted.long_truncations), (2, 1));
-        assert_eq!((counted.held_promises, counted.meta_waits, counted.restarts), (2, 2, 1));
+        assert_eq!((counted.deferred_messages, counted.meta_waits, counted.restarts), (2, 2, 1));
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub trait Look {
     /// Estimated bytes of entries in memory.
     fn bytes_in_memory(&self) -> usize;
     /// Promises that wait for a disk.
-    fn held_promises(&self) -> usize;
+    fn deferred_messages(&self) -> usize;
     /// Shows each peer that a leader replicates to, always in the same order.
     fn each_peer(&self, show: &mut dyn FnMut(PeerProgress<'_>));
 }
@@ -82,8 +82,8 @@ impl Look for Inspector<'_> {
         Inspector::bytes_in_memory(self)
     }
 
-    fn held_promises(&self) -> usize {
-        Inspector::held_promises(self)
+    fn deferred_messages(&self) -> usize {
+        Inspector::deferred_messages(self)
     }
 
     fn each_peer(&self, show: &mut dyn FnMut(PeerProgress<'_>)) {

@@ -142,7 +142,7 @@ impl Look for Fake {
         self.bytes
     }
 
-    fn held_promises(&self) -> usize {
+    fn deferred_messages(&self) -> usize {
         self.held
     }
 

@@ -63,7 +63,7 @@ impl Node {
     fn note_wish(&self, by: String, wish: String, ends: Option<Cause>) {
         let node = self.inner();
         let by = if by.is_empty() { "a tool".to_owned() } else { by };
-        let note = LogEvent::Asked { by, wish, ends };
+        let note = LogEvent::AdminRequest { by, request: wish, ends };
         slog::info!(node.env.log, "{}", note);
         node.recorder.add(node.env.clock.now(), note);
     }

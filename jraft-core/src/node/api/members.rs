@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use super::handle::Node;
 use super::proposal::ProposeError;
 use crate::closure::{ENDED, Rejection};
-use crate::raft::state::effect::{ChangeCaller, Unchanged};
+use crate::raft::state::effect::{ChangeError, ChangeResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
@@ -40,11 +40,13 @@ impl Node {
     ) -> Result<Configuration, ProposeError> {
         self.wait_until_settled().await;
         let (sender, answer) = oneshot::channel();
-        self.inner().inbox.offer(Event::ChangeMembers(change, ChangeCaller(sender)));
+        self.inner().inbox.offer(Event::ChangeMembers(change, ChangeResponder(sender)));
         match answer.await {
             Ok(Ok(conf)) => Ok(conf),
-            Ok(Err(Unchanged::Refused(why))) => Err(ProposeError::Refused(self.refusal(&why))),
-            Ok(Err(Unchanged::Unknown(why))) => Err(ProposeError::Unknown { status: why.status() }),
+            Ok(Err(ChangeError::Rejected(why))) => Err(ProposeError::Refused(self.refusal(&why))),
+            Ok(Err(ChangeError::Unknown(why))) => {
+                Err(ProposeError::Unknown { status: why.status() })
+            }
             Err(_) => {
                 let status = Status::new(RaftError::ESHUTDOWN, ENDED);
                 Err(ProposeError::Unknown { status })
@@ -54,14 +56,14 @@ impl Node {
 
     /// A leader changes no members before its first entry is committed. Callers who have just moved the leadership need not know that.
     async fn wait_until_settled(&self) {
-        if !self.inner().peek(NodeState::settles) {
+        if !self.inner().peek(NodeState::is_conf_settling) {
             return;
         }
         let node = Arc::clone(self.inner());
         let patience = Duration::from_millis(node.options.election_timeout_ms);
         let settled = self.inner().wait_on_loop(async move {
             let end = node.env.clock.now() + patience;
-            while node.env.clock.now() < end && node.peek(NodeState::settles) {
+            while node.env.clock.now() < end && node.peek(NodeState::is_conf_settling) {
                 node.env.sleep(LOOK).await;
             }
             Ok(())
@@ -110,7 +112,7 @@ impl Node {
     pub async fn reset_peers(&self, conf: Configuration) -> Result<(), Rejection> {
         let conf = conf
             .validate_ports()
-            .map_err(|why| self.refusal(&Reason::BadChange(why.to_string())))?;
+            .map_err(|why| self.refusal(&Reason::InvalidChange(why.to_string())))?;
         self.inner().ask(|caller| Event::ResetPeers(conf, caller)).await
     }
 

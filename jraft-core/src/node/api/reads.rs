@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use crate::closure::{ENDED, ReadAnswer, Reader, Rejection};
 use crate::node::node_impl::NodeImpl;
 use crate::node::readers::Batch;
-use crate::raft::state::effect::ReadCaller;
+use crate::raft::state::effect::ReadResponder;
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
@@ -46,7 +46,7 @@ impl ReadIndex {
         let (sender, answer) = oneshot::channel();
         match Reader::new(sender, option, &node.readers.waiting, node.readers.most) {
             Ok(reader) => {
-                let reads = Event::Reads(vec![ReadCaller::Here(reader)]);
+                let reads = Event::Reads(vec![ReadResponder::Local(reader)]);
                 // Reads that come together are answered together.
                 drop(node.inbox.push_or_join(reads, Event::join));
             }
@@ -99,15 +99,15 @@ impl NodeImpl {
     /// Tells readers what was found out. Those of this node wait until it has applied that.
     pub(in crate::node) fn answer_reads(
         self: &Arc<Self>,
-        to: Vec<ReadCaller>,
+        to: Vec<ReadResponder>,
         answer: Result<LogIndex, Reason>,
     ) {
         let answer = answer.map_err(|why| why.status());
         let mut here = Vec::with_capacity(to.len());
         for caller in to {
             match caller {
-                ReadCaller::Here(reader) => here.push(reader),
-                ReadCaller::There(reply) => {
+                ReadResponder::Local(reader) => here.push(reader),
+                ReadResponder::Remote(reply) => {
                     let answer = answer.clone().map(|index| {
                         RaftResponse::ReadIndex(ReadIndexResponse { index, success: true })
                     });
@@ -123,8 +123,9 @@ impl NodeImpl {
         let answer = self.view.why_halted().map_or(answer, Err);
         match answer {
             Ok(index) if index > applied && !here.is_empty() => {
-                if NodeState::lags_too_far(self.options.raft.max_read_index_lag, index, applied) {
-                    return tell(here, &Err(Reason::LagsTooFar.status()));
+                if NodeState::exceeds_read_lag(self.options.raft.max_read_index_lag, index, applied)
+                {
+                    return tell(here, &Err(Reason::ReadLagExceeded.status()));
                 }
                 self.park(index, here);
             }
@@ -170,7 +171,7 @@ impl NodeImpl {
         drop(parked);
         let applied = self.view.applied();
         for (batch, needed) in late {
-            take(&batch, &Err(Reason::Behind(needed, applied).status()));
+            take(&batch, &Err(Reason::ApplyTimedOut(needed, applied).status()));
         }
         are_left
     }

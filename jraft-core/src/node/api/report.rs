@@ -11,7 +11,7 @@ impl NodeImpl {
     /// The members were compared: where they have different states, and which of them, in words.
     pub(crate) fn compared(&self, difference: Option<(LogIndex, String)>) {
         if let Some((at, _)) = difference {
-            self.inbox.offer(Event::StatesDiffer(at));
+            self.inbox.offer(Event::StateDiverged(at));
         }
         self.meters.compared(difference.map(|(_, text)| text));
     }

@@ -42,7 +42,7 @@ impl NodeImpl {
         cause: Cause,
     ) -> Result<PeerId, Rejection> {
         let wanted = to.clone();
-        self.ask(|caller| Event::Transfer { to: wanted, within, cause, caller }).await?;
+        self.ask(|caller| Event::Transfer { to: wanted, within, cause, responder: caller }).await?;
         // This node leads no longer. The successor says so when it is elected.
         let leader = self.wait_for_leader(within).await?;
         match to.filter(|to| *to != leader) {

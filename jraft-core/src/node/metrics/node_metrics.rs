@@ -188,13 +188,13 @@ impl IterationMetrics {
         match note {
             LogEvent::Role { from: (_, _), to: (Role::Leader, _), .. } => self.won.add(1),
             LogEvent::Role { from: (Role::Candidate, _), .. } => self.lost.add(1),
-            LogEvent::Role { from, to, why, .. }
+            LogEvent::Role { from, to, reason: why, .. }
                 if from.0.is_leader_like() && !to.0.is_leader_like() =>
             {
                 *self.ended.lock().entry(why.cause().word()).or_default() += 1;
             }
-            LogEvent::Saved(_) | LogEvent::Installed(_) => self.snapshots.add(1),
-            LogEvent::NoSnapshot(_) => self.snapshots_failed.add(1),
+            LogEvent::SnapshotSaved(_) | LogEvent::SnapshotInstalled(_) => self.snapshots.add(1),
+            LogEvent::SnapshotFailed(_) => self.snapshots_failed.add(1),
             _ => {}
         }
     }
@@ -204,11 +204,11 @@ impl IterationMetrics {
 const fn refusal(why: &Reason) -> &'static str {
     match why {
         Reason::NotLeader | Reason::NotActive(..) => "not_leader",
-        Reason::HandingOver => "handing_over",
+        Reason::TransferInProgress => "handing_over",
         Reason::LogFull(_) => "log_full",
         Reason::DiskFull(_) => "disk_full",
-        Reason::OtherTerm { .. } => "other_term",
-        Reason::ShuttingDown(_) | Reason::ShutsDown => "shutting_down",
+        Reason::TermMismatch { .. } => "other_term",
+        Reason::ShuttingDown(_) | Reason::Shutdown => "shutting_down",
         _ => "other",
     }
 }

@@ -82,14 +82,17 @@ impl Recorder {
 }
 
 fn is_repeated(notes: &VecDeque<Known>, now: MonoTime, note: &LogEvent) -> bool {
-    if !matches!(note, LogEvent::Refuses { .. } | LogEvent::SlowDisk(_) | LogEvent::SlowCall(..)) {
+    if !matches!(
+        note,
+        LogEvent::VoteRejected { .. } | LogEvent::SlowDisk(_) | LogEvent::SlowCall(..)
+    ) {
         return false;
     }
     let recent = notes.iter().rev().take_while(|known| now.since(known.0) < AGAIN);
     recent.map(|known| &known.1).any(|known| match (known, note) {
         (
-            LogEvent::Refuses { candidate, why, .. },
-            LogEvent::Refuses { candidate: other, why: reason, .. },
+            LogEvent::VoteRejected { candidate, reason: why, .. },
+            LogEvent::VoteRejected { candidate: other, reason, .. },
         ) => candidate == other && why == reason,
         (LogEvent::SlowDisk(_), LogEvent::SlowDisk(_))
         | (LogEvent::SlowCall(..), LogEvent::SlowCall(..)) => true,
@@ -108,8 +111,8 @@ pub(super) fn shorten(mut text: String) -> String {
 /// For people.
 pub(super) fn text(note: &LogEvent) -> String {
     match note {
-        LogEvent::Role { why, vitals, .. } => {
-            let peers = vitals.iter().flat_map(|vitals| vitals.silent());
+        LogEvent::Role { reason: why, peer_health, .. } => {
+            let peers = peer_health.iter().flat_map(|peer_health| peer_health.silent());
             let silent = peers.map(|peer| {
                 let PeerHealth { peer, silent, lag, .. } = peer;
                 let lacked =
@@ -125,7 +128,7 @@ pub(super) fn text(note: &LogEvent) -> String {
 /// What a note says about who leads.
 pub(super) fn fact(note: &LogEvent) -> Fact {
     match note {
-        LogEvent::Role { from, to, why, vitals } => {
+        LogEvent::Role { from, to, reason: why, peer_health } => {
             let term = to.1.0;
             match (from.0, to.0) {
                 (Role::Uninitialized, _) => Fact::Begins,
@@ -133,7 +136,7 @@ pub(super) fn fact(note: &LogEvent) -> Fact {
                 (_, Role::Leader) => Fact::Leads { term },
                 (_, Role::Transferring) => Fact::HandsOver { term, cause: why.cause() },
                 (old, _) if old.is_leader_like() => {
-                    let peers = vitals.iter().flat_map(|vitals| &vitals.peers);
+                    let peers = peer_health.iter().flat_map(|peer_health| &peer_health.peers);
                     let silent = peers.map(|peer| {
                         let error = peer.error.as_ref().map(|error| shorten(error.to_string()));
                         (peer.peer.clone(), in_millis(peer.silent), error)
@@ -146,7 +149,9 @@ pub(super) fn fact(note: &LogEvent) -> Fact {
                         term: from.1.0,
                         cause: why.cause(),
                         why: shorten(why.to_string()),
-                        limit: vitals.as_ref().map_or(0, |vitals| in_millis(vitals.limit)),
+                        limit: peer_health
+                            .as_ref()
+                            .map_or(0, |peer_health| in_millis(peer_health.limit)),
                         silent: silent.collect(),
                         certificate_error: certificate_error
                             .map(|error| shorten(error.to_string())),
@@ -155,23 +160,23 @@ pub(super) fn fact(note: &LogEvent) -> Fact {
                 _ => Fact::Other,
             }
         }
-        LogEvent::Follows { leader, term } => {
+        LogEvent::StartFollowing { leader, term } => {
             Fact::Follows { leader: leader.clone(), term: term.0 }
         }
-        LogEvent::Leaves { leader, term, silent, why } => Fact::Leaves {
+        LogEvent::StopFollowing { leader, term, silent, reason: why } => Fact::Leaves {
             leader: leader.clone(),
             term: term.0,
             silent: in_millis(*silent),
             cause: why.cause(),
         },
-        LogEvent::Votes { candidate, term } => {
+        LogEvent::VoteGranted { candidate, term } => {
             Fact::Votes { candidate: candidate.clone(), term: term.0 }
         }
-        LogEvent::Refuses { candidate, .. } => Fact::Refuses { candidate: candidate.clone() },
-        LogEvent::AskedToLead { leader, cause } => {
+        LogEvent::VoteRejected { candidate, .. } => Fact::Refuses { candidate: candidate.clone() },
+        LogEvent::TimeoutNowReceived { leader, cause } => {
             Fact::AskedToLead { leader: leader.clone(), cause: *cause }
         }
-        LogEvent::PeerSilent { peer, silent, .. } => {
+        LogEvent::PeerUnresponsive { peer, silent, .. } => {
             Fact::PeerSilent { peer: peer.clone(), silent: in_millis(*silent) }
         }
         LogEvent::Halted(halted) => {
@@ -179,8 +184,10 @@ pub(super) fn fact(note: &LogEvent) -> Fact {
         }
         LogEvent::NoLeader(_, code) => Fact::NoLeader { code: *code },
         LogEvent::LongCall(..) => Fact::MachineFails { why: note.to_string() },
-        LogEvent::Asked { by, ends, .. } => Fact::Asked { by: shorten(by.clone()), ends: *ends },
-        LogEvent::SlowDisk(_) | LogEvent::DiskWaits(_) | LogEvent::SlowCall(..) => Fact::Trouble,
+        LogEvent::AdminRequest { by, ends, .. } => {
+            Fact::Asked { by: shorten(by.clone()), ends: *ends }
+        }
+        LogEvent::SlowDisk(_) | LogEvent::DiskStalled(_) | LogEvent::SlowCall(..) => Fact::Trouble,
         note if note.level() >= Level::Warning => Fact::Trouble,
         _ => Fact::Other,
     }
@@ -202,7 +209,7 @@ mod tests {
         let recorder = Recorder::default();
         let mut files = 0;
         for number in 0..10_000 {
-            recorder.add(at(number / 100), LogEvent::RoomAgain);
+            recorder.add(at(number / 100), LogEvent::DiskSpaceAvailable);
             files += u32::from(recorder.may_keep(at(number / 100)));
         }
         let notes = recorder.newest(usize::MAX);
@@ -215,7 +222,8 @@ mod tests {
         let recorder = Recorder::default();
         let refuse = |second: u64, name: &str, why| {
             let candidate = name.parse().unwrap();
-            recorder.add(at(second), LogEvent::Refuses { candidate, term: Term(1), why });
+            recorder
+                .add(at(second), LogEvent::VoteRejected { candidate, term: Term(1), reason: why });
             recorder.newest(usize::MAX).len()
         };
         assert_eq!(refuse(0, "a:1", VoteRejection::HasLeader), 1);

@@ -89,7 +89,7 @@ impl NodeImpl {
 /// Why this node fails, or leads no longer though it wanted to.
 fn worth_a_file(note: &LogEvent) -> Option<Cause> {
     const WANTED: [Cause; 3] = [Cause::ShutDown, Cause::Removed, Cause::ResetPeers];
-    let LogEvent::Role { from, to, why, .. } = note else { return None };
+    let LogEvent::Role { from, to, reason: why, .. } = note else { return None };
     let ends = from.0 == Role::Leader && to.0 != Role::Transferring || to.0 == Role::Error;
     Some(why.cause()).filter(|cause| ends && !WANTED.contains(cause))
 }

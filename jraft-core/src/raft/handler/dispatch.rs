@@ -23,42 +23,48 @@ impl NodeState {
             Event::Request { request, reply, arrived } => {
                 self.on_request(request, reply, arrived, step);
             }
-            Event::Answer(sent, answer) => self.on_answer(&sent, answer, step),
-            Event::LeaderGone(leader, tried) => {
-                if let Some(turns) = self.on_leader_gone(&leader, tried, step) {
-                    step.push(Effect::StandEarly { turns });
+            Event::Response(sent, result) => self.on_response(&sent, result, step),
+            Event::LeaderExited(leader, tried) => {
+                if let Some(rank) = self.on_leader_exited(&leader, tried, step) {
+                    step.push(Effect::CampaignEarly { rank });
                 }
             }
-            Event::EarlyTurn(since) => self.on_early_turn(since, step),
-            Event::Durable(ticket) => self.on_durable(ticket, step),
-            Event::DiskFull(waits, why) => {
-                self.on_full_disk(waits, &why, step);
-                step.push(Effect::TryDiskAgain);
+            Event::EarlyCampaign(since) => self.on_early_campaign(since, step),
+            Event::Durable(write_id) => self.on_durable(write_id, step),
+            Event::DiskFull(blocked_write, reason) => {
+                self.on_full_disk(blocked_write, &reason, step);
+                step.push(Effect::RetryDisk);
             }
             Event::LogRead { peer, version, entries } => match entries {
                 Ok(entries) => self.on_log_read(&peer, version, entries, step),
                 Err(status) => self.on_error(&status, step),
             },
-            Event::Snapshot(number, news) => self.on_snapshot_news(number, news, step),
-            Event::LongCall(method, lasting) => {
-                if self.on_long_call(lasting, step) {
-                    step.note(LogEvent::LongCall(method, lasting));
+            Event::Snapshot(number, snapshot_event) => {
+                self.on_snapshot_event(number, snapshot_event, step)
+            }
+            Event::LongCall(method, elapsed) => {
+                if self.on_long_call(elapsed, step) {
+                    step.record(LogEvent::LongCall(method, elapsed));
                 }
             }
-            Event::Reads(callers) => self.on_read_index(callers, step),
-            Event::SaveSnapshot(caller, applied) => self.on_snapshot_asked(caller, applied, step),
-            Event::Transfer { to, within, cause, caller } => {
-                self.on_transfer(to, within, cause, caller, step);
+            Event::Reads(responders) => self.on_read_index(responders, step),
+            Event::SaveSnapshot(responder, applied) => {
+                self.on_snapshot_request(responder, applied, step)
             }
-            Event::ChangeMembers(change, caller) => self.on_change_members(&change, caller, step),
+            Event::Transfer { to, within, cause, responder } => {
+                self.on_transfer(to, within, cause, responder, step);
+            }
+            Event::ChangeMembers(change, responder) => {
+                self.on_change_members(&change, responder, step)
+            }
             Event::CancelChange(to) => {
-                let answer = self.on_cancel_change(step);
-                step.push(Effect::Answer { to, answer });
+                let result = self.on_cancel_change(step);
+                step.push(Effect::Respond { to, result });
             }
-            Event::StatesDiffer(at) => self.health.state_diverged_at = at,
+            Event::StateDiverged(at) => self.health.state_diverged_at = at,
             Event::ResetPeers(conf, to) => {
-                let answer = self.on_reset_peers(conf, step);
-                step.push(Effect::Answer { to, answer });
+                let result = self.on_reset_peers(conf, step);
+                step.push(Effect::Respond { to, result });
             }
         }
     }
@@ -69,7 +75,7 @@ impl NodeState {
             TimerKind::Vote => self.on_vote_timeout(step),
             TimerKind::StepDown => self.on_step_down_tick(step),
             TimerKind::Heartbeat => self.on_heartbeat_tick(step),
-            TimerKind::News => self.on_news_tick(step),
+            TimerKind::CommitBroadcast => self.on_commit_broadcast_tick(step),
         }
     }
 

@@ -78,7 +78,7 @@ impl Inspector<'_> {
     }
 
     /// Promises that wait for a disk.
-    pub fn held_promises(&self) -> usize {
+    pub fn deferred_messages(&self) -> usize {
         self.0.persist.writes.held()
     }
 

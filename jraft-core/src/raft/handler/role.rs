@@ -18,25 +18,25 @@ impl NodeState {
         &mut self,
         role: Role,
         term: Term,
-        why: Reason,
+        reason: Reason,
         step: &mut Step,
     ) {
-        self.change_role_with(role, term, why, None, step);
+        self.change_role_with(role, term, reason, None, step);
     }
 
     fn change_role_with(
         &mut self,
         role: Role,
         term: Term,
-        why: Reason,
-        vitals: Option<Box<PeerHealthSummary>>,
+        reason: Reason,
+        peer_health: Option<Box<PeerHealthSummary>>,
         step: &mut Step,
     ) {
         let from = (self.role, self.term);
         let to = (role, term);
         self.role = role;
         if from != to {
-            step.note(LogEvent::Role { from, to, why, vitals });
+            step.record(LogEvent::Role { from, to, reason, peer_health });
         }
     }
 
@@ -47,35 +47,35 @@ impl NodeState {
         }
         self.change_role(Role::Follower, self.term, Reason::Started, step);
         self.election.last_leader_contact = step.now;
-        self.settle_snapshot(step);
-        if self.stands_aside(step) {
+        self.finish_interrupted_install(step);
+        if self.report_divergence(step) {
             return;
         }
         if self.conf.conf.is_empty() {
-            step.note(LogEvent::WaitsToBeAdded);
+            step.record(LogEvent::AwaitingMembership);
             return;
         }
         let known = &self.conf;
         let initial = &self.membership.initial_conf;
         if known.id != LogId::NONE && !initial.is_empty() && !known.conf.has_same_members(initial) {
-            step.note(LogEvent::OtherMembers(Arc::clone(known), initial.clone()));
+            step.record(LogEvent::InitialConfIgnored(Arc::clone(known), initial.clone()));
         }
         if let Some(owner) = self.directory_owner(self.me(), self.membership.incarnation) {
-            step.note(LogEvent::DirectoryOf(owner));
+            step.record(LogEvent::ForeignDirectory(owner));
         }
         self.restart_election_timer(step);
         let alone = self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
         if alone {
-            self.elect_self(Reason::OnlyMember, step);
-        } else if !self.has_log() && !self.election.priority.prefers_some() {
+            self.elect_self(Reason::SingleVoter, step);
+        } else if !self.has_log() && !self.election.priority.has_mixed_priorities() {
             // A new group begins when its last member is up, and does not wait for a timeout. If there is a leader, the other members do not vote for this node.
             // With priorities it waits: the preferred member might be the last to start.
-            step.push(Effect::StandEarly { turns: 0 });
+            step.push(Effect::CampaignEarly { rank: 0 });
         }
     }
 
     /// Makes this node a follower in `term`, from any active role.
-    pub(crate) fn step_down(&mut self, term: Term, why: Reason, step: &mut Step) {
+    pub(crate) fn step_down(&mut self, term: Term, reason: Reason, step: &mut Step) {
         if !self.role.is_active() {
             return;
         }
@@ -83,45 +83,51 @@ impl NodeState {
             step.timer(TimerKind::Vote, TimerAction::Stop);
         }
         let last = self.log.last().index;
-        let vitals = self.leadership.as_ref().map(|mine| Box::new(mine.vitals(last, step.now)));
+        let peer_health =
+            self.leadership.as_ref().map(|mine| Box::new(mine.peer_health(last, step.now)));
         if self.role.is_leader_like() {
-            self.end_leadership(&why, step);
+            self.end_leadership(&reason, step);
         }
-        self.forget_leader(&why, step);
+        self.forget_leader(&reason, step);
         self.election.candidacy = None;
         self.election.pre_vote = None;
-        self.change_role_with(Role::Follower, term.max(self.term), why, vitals, step);
+        self.change_role_with(Role::Follower, term.max(self.term), reason, peer_health, step);
         self.election.last_leader_contact = step.now;
         if term > self.term {
-            self.leave_snapshot_of_old_leader(step);
+            self.cancel_snapshot_fetch(step);
             self.set_term_and_vote(term, None);
         }
         self.restart_election_timer(step);
     }
 
     /// Forgets the leader; the state machine hears of it if this node followed one.
-    pub(super) fn forget_leader(&mut self, why: &Reason, step: &mut Step) {
-        self.refuse_readers(why, step);
+    pub(super) fn forget_leader(&mut self, reason: &Reason, step: &mut Step) {
+        self.reject_reads(reason, step);
         if let Some(leader) = self.leader.take().filter(|_| !self.role.is_leader_like()) {
             self.election.priority = Priority::new(&self.setup, &self.conf, Some(&leader));
             let term = self.term;
-            let why = why.clone();
+            let reason = reason.clone();
             let silent = step.now.since(self.election.last_leader_contact);
-            step.note(LogEvent::Leaves { leader: leader.clone(), term, silent, why: why.clone() });
-            step.tell(FsmNotice::StopFollowing { leader, term, why });
+            step.record(LogEvent::StopFollowing {
+                leader: leader.clone(),
+                term,
+                silent,
+                reason: reason.clone(),
+            });
+            step.notify_fsm(FsmNotice::StopFollowing { leader, term, reason });
         }
     }
 
     pub(super) fn follow_leader(&mut self, leader: PeerId, step: &mut Step) {
         let term = self.term;
-        let why = Reason::NewLeader(leader.clone());
-        step.note(LogEvent::Follows { leader: leader.clone(), term });
+        let reason = Reason::NewLeader(leader.clone());
+        step.record(LogEvent::StartFollowing { leader: leader.clone(), term });
         // Votes for an election that is not needed any more.
         self.election.pre_vote = None;
         self.election.no_leader = NoLeader::default();
         self.election.priority = Priority::new(&self.setup, &self.conf, None);
         self.leader = Some(leader.clone());
-        step.tell(FsmNotice::StartFollowing { leader, term, why });
+        step.notify_fsm(FsmNotice::StartFollowing { leader, term, reason });
     }
 
     /// Pushes the election out: an election timeout counts from the last word of a leader, or from a vote or a change of the role.
@@ -138,22 +144,22 @@ impl NodeState {
         if !self.role.is_active() && self.role != Role::Uninitialized {
             return;
         }
-        step.note(LogEvent::Fails(error.clone()));
+        step.record(LogEvent::NodeFailed(error.clone()));
         if self.role.is_active() {
             self.step_down(self.term, Reason::Failed(error.clone()), step);
             step.timer(TimerKind::Election, TimerAction::Stop);
-            self.drop_promises(step);
+            self.drop_deferred(step);
             self.drop_snapshots(step);
         }
         self.change_role(Role::Error, self.term, Reason::Failed(error.clone()), step);
         self.error = Some(error.clone());
-        step.tell(FsmNotice::Error(error.clone()));
+        step.notify_fsm(FsmNotice::Error(error.clone()));
     }
 
     /// A decision broke an invariant: what this node believes cannot be trusted, so it ends here, without a word to its
     /// peers.
-    pub(crate) fn break_down(&mut self, broken: &str, step: &mut Step) {
-        let why = Reason::Broken(broken.to_owned());
+    pub(crate) fn on_invariant_violation(&mut self, broken: &str, step: &mut Step) {
+        let reason = Reason::InvariantViolated(broken.to_owned());
         let from = (self.role, self.term);
         self.role = Role::Error;
         let mut readers = self.read.pending.take_readers();
@@ -164,32 +170,32 @@ impl NodeState {
         self.leadership = None;
         self.election.candidacy = None;
         self.election.pre_vote = None;
-        self.drop_promises(step);
+        self.drop_deferred(step);
         self.drop_snapshots(step);
-        self.forget_unwritten();
+        self.discard_unwritten();
         let abandoned = std::mem::take(&mut step.effects);
         step.push(Effect::Abandoned(abandoned));
-        step.push(Effect::AnswerReads { to: readers, answer: Err(why.clone()) });
-        let status = why.status();
+        step.push(Effect::RespondReads { to: readers, result: Err(reason.clone()) });
+        let status = reason.status();
         let to = (self.role, self.term);
-        step.note(LogEvent::Role { from, to, why: why.clone(), vitals: None });
-        step.note(LogEvent::Fails(status.clone()));
+        step.record(LogEvent::Role { from, to, reason: reason.clone(), peer_health: None });
+        step.record(LogEvent::NodeFailed(status.clone()));
         for timer in TimerKind::ALL {
             step.timer(timer, TimerAction::Stop);
         }
-        step.push(Effect::GiveUpPending { why });
-        step.tell(FsmNotice::Error(status.clone()));
+        step.push(Effect::OrphanPending { reason });
+        step.notify_fsm(FsmNotice::Error(status.clone()));
         self.error = Some(status);
     }
 
     /// Stops taking part.
     pub(crate) fn on_shutdown(&mut self, step: &mut Step) {
-        self.step_down(self.term, Reason::ShutsDown, step);
+        self.step_down(self.term, Reason::Shutdown, step);
         step.timer(TimerKind::Election, TimerAction::Stop);
-        self.drop_promises(step);
+        self.drop_deferred(step);
         self.drop_snapshots(step);
         if self.role < Role::Shutting {
-            self.change_role(Role::Shutting, self.term, Reason::ShutsDown, step);
+            self.change_role(Role::Shutting, self.term, Reason::Shutdown, step);
         }
     }
 

@@ -13,7 +13,7 @@ use jraft_spi::{
 };
 use tokio::sync::oneshot;
 
-use super::ids::{JobNumber, Version, WriteId};
+use super::ids::{JobId, Version, WriteId};
 use super::log_event::LogEvent;
 use super::reason::Reason;
 use crate::closure::{AcceptedTask, Reader, Task};
@@ -38,20 +38,20 @@ impl Step {
         self.push(Effect::Timer(kind, action));
     }
 
-    pub(crate) fn tell(&mut self, notice: FsmNotice) {
+    pub(crate) fn notify_fsm(&mut self, notice: FsmNotice) {
         self.push(Effect::Fsm(notice));
     }
 
     pub(crate) fn reply(&mut self, to: ReplyTo, response: RaftResponse) {
-        self.push(Effect::Reply { to, answer: Ok(response) });
+        self.push(Effect::Reply { to, result: Ok(response) });
     }
 
-    pub(crate) fn refuse(&mut self, to: ReplyTo, why: Reason) {
-        self.push(Effect::Reply { to, answer: Err(why) });
+    pub(crate) fn reject(&mut self, to: ReplyTo, reason: Reason) {
+        self.push(Effect::Reply { to, result: Err(reason) });
     }
 
-    pub(crate) fn note(&mut self, note: LogEvent) {
-        self.push(Effect::LogEvent(self.now, note));
+    pub(crate) fn record(&mut self, event: LogEvent) {
+        self.push(Effect::LogEvent(self.now, event));
     }
 }
 
@@ -60,35 +60,35 @@ impl Step {
 #[must_use]
 pub(crate) enum Effect {
     /// Write to the disk behind all that was handed over before; then say `on_durable(ticket)`.
-    Write { write: Write, ticket: WriteId },
+    Write { write: Write, write_id: WriteId },
     /// Read entries for a peer that is far behind; then say `on_log_read`.
     ReadLog { peer: PeerId, version: Version, from: LogIndex, limit: ReadLimit },
     /// Send a request; then say how it ended.
-    Send { to: PeerId, request: RaftRequest, timeout: Duration, sent: Sent },
+    Send { to: PeerId, request: RaftRequest, timeout: Duration, sent: SentRequest },
     /// Ask a peer to fetch the newest snapshot; then say how that ended.
-    SendSnapshot { to: PeerId, timeout: Duration, sent: Sent, cluster_id: ClusterId },
-    /// Let the state machine save its state; then say `on_snapshot_news` with the same number.
-    SaveState(JobNumber),
-    /// Let the state machine load the newest snapshot; then say `on_snapshot_news` with the same number.
-    LoadState(JobNumber),
+    SendSnapshot { to: PeerId, timeout: Duration, sent: SentRequest, cluster_id: ClusterId },
+    /// Let the state machine save its state; then say `on_snapshot_event` with the same number.
+    SaveState(JobId),
+    /// Let the state machine load the newest snapshot; then say `on_snapshot_event` with the same number.
+    LoadState(JobId),
     /// Fetch no more of a snapshot.
-    StopFetch(JobNumber),
-    /// Do something about snapshots; then say `on_snapshot_news` with the same number.
-    Snapshot(JobNumber, SnapshotWork),
+    StopFetch(JobId),
+    /// Do something about snapshots; then say `on_snapshot_event` with the same number.
+    Snapshot(JobId, SnapshotWork),
     /// Tell a caller which snapshot it has asked for, or why there is none.
-    AnswerSnapshot { to: SnapshotCaller, answer: Result<LogId, Reason> },
+    RespondSnapshot { to: SnapshotResponder, result: Result<LogId, Reason> },
     /// Tell a caller that this node has done what it was asked for, or why it has not.
-    Answer { to: Caller, answer: Result<(), Reason> },
+    Respond { to: Responder, result: Result<(), Reason> },
     /// Tell a caller what the members are now, or why they have not changed.
-    AnswerChange { to: ChangeCaller, answer: Result<Configuration, Unchanged> },
+    RespondChange { to: ChangeResponder, result: Result<Configuration, ChangeError> },
     /// Tell readers what they must have applied, or why nobody can tell.
-    AnswerReads { to: Vec<ReadCaller>, answer: Result<LogIndex, Reason> },
+    RespondReads { to: Vec<ReadResponder>, result: Result<LogIndex, Reason> },
     /// Forget the entries before this one on the disk. A snapshot holds what they did.
     Compact { first_kept: LogIndex },
     /// Answer a request.
-    Reply { to: ReplyTo, answer: Result<RaftResponse, Reason> },
+    Reply { to: ReplyTo, result: Result<RaftResponse, Reason> },
     /// Answer a heartbeat, and add what the wall clock shows then. Decisions do not know that.
-    AnswerHeartbeat { to: ReplyTo, answer: AppendEntriesResponse },
+    ReplyHeartbeat { to: ReplyTo, response: AppendEntriesResponse },
     /// Apply entries that are committed: first those on the disk, then those in memory.
     Commit { from_disk: Option<(LogIndex, LogIndex)>, slices: Vec<EntrySlice>, upto: LogIndex },
     /// Tell the state machine.
@@ -96,16 +96,16 @@ pub(crate) enum Effect {
     /// Remember whom to tell of entries.
     Accepted(Vec<AcceptedTask>),
     /// Tell that a task was not written.
-    Refused { task: Task, why: Reason },
+    Rejected { task: Task, reason: Reason },
     /// Tell everybody whose entry is not known to be committed that its outcome is unknown.
-    GiveUpPending { why: Reason },
+    OrphanPending { reason: Reason },
     /// Drop what will never be carried out. An effect, since that runs destructors of the application, which must not run
     /// under the node's lock.
     Abandoned(Vec<Self>),
     /// The process of the leader has ended: stand for election soon, after so many turns of others.
-    StandEarly { turns: u32 },
+    CampaignEarly { rank: u32 },
     /// The disk is full: ask it again after a while.
-    TryDiskAgain,
+    RetryDisk,
     /// Start, stop or restart a timer.
     Timer(TimerKind, TimerAction),
     /// Remember what was decided at this time, and perhaps log it.
@@ -124,20 +124,20 @@ impl Effect {
             Self::SaveState(_) | Self::LoadState(_) | Self::StopFetch(_) | Self::Snapshot(..) => {
                 ("before snapshot work", "after snapshot work")
             }
-            Self::AnswerSnapshot { .. } => ("before answer snapshot", "after answer snapshot"),
-            Self::Answer { .. } => ("before answer", "after answer"),
-            Self::AnswerChange { .. } => ("before answer change", "after answer change"),
-            Self::AnswerReads { .. } => ("before answer reads", "after answer reads"),
+            Self::RespondSnapshot { .. } => ("before answer snapshot", "after answer snapshot"),
+            Self::Respond { .. } => ("before answer", "after answer"),
+            Self::RespondChange { .. } => ("before answer change", "after answer change"),
+            Self::RespondReads { .. } => ("before answer reads", "after answer reads"),
             Self::Compact { .. } => ("before compact", "after compact"),
-            Self::Reply { .. } | Self::AnswerHeartbeat { .. } => ("before reply", "after reply"),
+            Self::Reply { .. } | Self::ReplyHeartbeat { .. } => ("before reply", "after reply"),
             Self::Commit { .. } => ("before commit", "after commit"),
             Self::Fsm(_) => ("before notice", "after notice"),
             Self::Accepted(_) => ("before accepted", "after accepted"),
-            Self::Refused { .. } => ("before refused", "after refused"),
-            Self::GiveUpPending { .. } => ("before give up", "after give up"),
+            Self::Rejected { .. } => ("before refused", "after refused"),
+            Self::OrphanPending { .. } => ("before give up", "after give up"),
             Self::Abandoned(_) => ("before abandoned", "after abandoned"),
-            Self::StandEarly { .. } => ("before early election", "after early election"),
-            Self::TryDiskAgain => ("before pause of disk", "after pause of disk"),
+            Self::CampaignEarly { .. } => ("before early election", "after early election"),
+            Self::RetryDisk => ("before pause of disk", "after pause of disk"),
             Self::Timer(..) => ("before timer", "after timer"),
             Self::LogEvent(..) => ("before note", "after note"),
         }
@@ -149,8 +149,8 @@ impl Effect {
 pub(crate) enum FsmNotice {
     LeaderStart(Term),
     LeaderStop(Reason),
-    StartFollowing { leader: PeerId, term: Term, why: Reason },
-    StopFollowing { leader: PeerId, term: Term, why: Reason },
+    StartFollowing { leader: PeerId, term: Term, reason: Reason },
+    StopFollowing { leader: PeerId, term: Term, reason: Reason },
     Error(Status),
 }
 
@@ -215,12 +215,12 @@ pub(crate) enum SnapshotWork {
     /// The draft is not wanted any more.
     Discard,
     /// The log on the disk goes on behind the newest snapshot.
-    Settle,
+    ClearMarker,
 }
 
 /// What came of it.
 #[derive(Debug)]
-pub(crate) enum SnapshotNews {
+pub(crate) enum SnapshotEvent {
     /// The state machine has no snapshots.
     NotSupported,
     /// All files of the draft are on the disk. The snapshot ends here.
@@ -235,56 +235,56 @@ pub(crate) enum SnapshotNews {
 
 /// Who asked what a read must have seen.
 #[derive(Debug)]
-pub(crate) enum ReadCaller {
+pub(crate) enum ReadResponder {
     /// A reader of this node, who waits until that is applied here.
-    Here(Reader),
+    Local(Reader),
     /// Another member, for its own readers.
-    There(ReplyTo),
+    Remote(ReplyTo),
 }
 
-impl ReadCaller {
+impl ReadResponder {
     /// How the reader wants to know that this is the newest state. Other members say so in their requests.
     pub(crate) const fn option(&self) -> ReadOnlyOption {
         match self {
-            Self::Here(reader) => reader.option(),
-            Self::There(_) => ReadOnlyOption::Safe,
+            Self::Local(reader) => reader.option(),
+            Self::Remote(_) => ReadOnlyOption::Safe,
         }
     }
 }
 
 /// Who asked for a snapshot.
 #[derive(Debug)]
-pub(crate) struct SnapshotCaller(pub(crate) oneshot::Sender<Result<LogId, Status>>);
+pub(crate) struct SnapshotResponder(pub(crate) oneshot::Sender<Result<LogId, Status>>);
 
 /// Who asked for something that is done or refused.
 #[derive(Debug)]
-pub(crate) struct Caller(pub(crate) oneshot::Sender<Result<(), Status>>);
+pub(crate) struct Responder(pub(crate) oneshot::Sender<Result<(), Status>>);
 
 /// Who asked for a change of members.
 #[derive(Debug)]
-pub(crate) struct ChangeCaller(pub(crate) oneshot::Sender<Result<Configuration, Unchanged>>);
+pub(crate) struct ChangeResponder(pub(crate) oneshot::Sender<Result<Configuration, ChangeError>>);
 
 /// Why members have not changed.
 #[derive(Debug)]
-pub(crate) enum Unchanged {
+pub(crate) enum ChangeError {
     /// And they will not.
-    Refused(Reason),
+    Rejected(Reason),
     /// They may change nevertheless.
     Unknown(Reason),
 }
 
 /// What was sent, to recognise its answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Sent {
+pub(crate) struct SentRequest {
     pub(crate) peer: PeerId,
     pub(crate) term: Term,
     pub(crate) at: MonoTime,
-    pub(crate) what: SentWhat,
+    pub(crate) kind: RequestKind,
 }
 
-/// See [`Sent`].
+/// See [`SentRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SentWhat {
+pub(crate) enum RequestKind {
     PreVote {
         round: u64,
     },
@@ -320,12 +320,12 @@ pub(crate) enum TimerKind {
     /// Leaders: say that they live.
     Heartbeat,
     /// Leaders: tell idle followers what is committed.
-    News,
+    CommitBroadcast,
 }
 
 impl TimerKind {
     pub(crate) const ALL: [Self; 5] =
-        [Self::Election, Self::Vote, Self::StepDown, Self::Heartbeat, Self::News];
+        [Self::Election, Self::Vote, Self::StepDown, Self::Heartbeat, Self::CommitBroadcast];
 }
 
 /// See [`Effect::Timer`].

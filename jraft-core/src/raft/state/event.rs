@@ -9,10 +9,8 @@ use jraft_spi::{
     Cause, Configuration, ConfigurationChange, Endpoint, LogEntry, LogIndex, PeerId, Status,
 };
 
-use super::effect::{
-    Caller, ChangeCaller, ReadCaller, ReplyTo, Sent, SnapshotCaller, SnapshotNews, TimerKind,
-};
-use super::ids::{JobNumber, Version, WriteId};
+use super::effect::{ReplyTo, TimerKind, ChangeResponder, ReadResponder, Responder, SentRequest, SnapshotEvent, SnapshotResponder};
+use super::ids::{Version, WriteId, JobId};
 use crate::node_status::Halted;
 
 /// See the [module](self).
@@ -36,11 +34,11 @@ pub(crate) enum Event {
     /// Another member asks for something. The request arrived at this time, and may have waited for the turn since.
     Request { request: RaftRequest, reply: ReplyTo, arrived: MonoTime },
     /// How a request of this node ended.
-    Answer(Sent, Result<RaftResponse, RpcError>),
+    Response(SentRequest, Result<RaftResponse, RpcError>),
     /// The machine of the leader has refused a connection at this time: its process has ended.
-    LeaderGone(Endpoint, MonoTime),
+    LeaderExited(Endpoint, MonoTime),
     /// There was no leader at this time, and it is this node's turn to stand for election.
-    EarlyTurn(MonoTime),
+    EarlyCampaign(MonoTime),
 
     /// Everything up to here is on the disk.
     Durable(WriteId),
@@ -49,32 +47,32 @@ pub(crate) enum Event {
     /// Entries for a peer that is far behind.
     LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },
     /// What came of work on a snapshot.
-    Snapshot(JobNumber, SnapshotNews),
+    Snapshot(JobId, SnapshotEvent),
     /// The application has been in this method for so long; zero if it has returned.
     LongCall(&'static str, Duration),
 
     /// Readers of this node want to know what they must have seen.
-    Reads(Vec<ReadCaller>),
+    Reads(Vec<ReadResponder>),
     /// Somebody wants a snapshot of what is applied, which is everything up to here.
-    SaveSnapshot(SnapshotCaller, LogIndex),
+    SaveSnapshot(SnapshotResponder, LogIndex),
     /// Somebody wants another leader: this one, or the best one.
-    Transfer { to: Option<PeerId>, within: Duration, cause: Cause, caller: Caller },
+    Transfer { to: Option<PeerId>, within: Duration, cause: Cause, responder: Responder },
     /// Somebody wants other members.
-    ChangeMembers(ConfigurationChange, ChangeCaller),
+    ChangeMembers(ConfigurationChange, ChangeResponder),
     /// Somebody does not want them any more.
-    CancelChange(Caller),
+    CancelChange(Responder),
     /// Somebody names the members by hand.
-    ResetPeers(Configuration, Caller),
+    ResetPeers(Configuration, Responder),
     /// The members have different states at this entry.
-    StatesDiffer(LogIndex),
+    StateDiverged(LogIndex),
 }
 
 impl Event {
     /// Takes the readers of `next` in, if both are reads.
     pub(crate) fn join(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
-            (Self::Reads(callers), Self::Reads(more)) => {
-                callers.extend(more);
+            (Self::Reads(responders), Self::Reads(more)) => {
+                responders.extend(more);
                 None
             }
             (_, next) => Some(next),

@@ -1,5 +1,5 @@
 //! Numbers by which a node recognises what it hears late: finished writes by their `WriteId`, answers of peers by their `Version`, and
-//! what came of a snapshot by its `JobNumber`.
+//! what came of a snapshot by its `JobId`.
 
 use jraft_spi::Term;
 
@@ -16,4 +16,4 @@ pub(crate) struct Version {
 
 /// A piece of work about snapshots. A node has one at a time, and ignores what it hears of earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct JobNumber(pub(crate) u64);
+pub(crate) struct JobId(pub(crate) u64);

@@ -4,6 +4,7 @@
 //! pure: same state, same event, same time, same effects.
 
 use std::sync::Arc;
+
 use jraft_spi::env::MonoTime;
 use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered};
 use jraft_spi::{
@@ -28,7 +29,7 @@ use crate::node_status::{Halted, Role, SnapshotProgress};
 
 /// What a node learns from its disk before it starts.
 #[derive(Debug)]
-pub(crate) struct Opened {
+pub(crate) struct RecoveredState {
     pub(crate) meta: RaftMeta,
     pub(crate) recovered: Recovered,
     pub(crate) initial_conf: Configuration,
@@ -60,8 +61,8 @@ pub(crate) struct NodeState {
 
 impl NodeState {
     /// A node before its start.
-    pub(crate) fn new(setup: Setup, opened: Opened, now: MonoTime) -> Self {
-        let Opened { meta, mut recovered, initial_conf, snapshot } = opened;
+    pub(crate) fn new(setup: Setup, opened: RecoveredState, now: MonoTime) -> Self {
+        let RecoveredState { meta, mut recovered, initial_conf, snapshot } = opened;
         let directory_id = recovered.incarnation;
         let mut interrupted_install = None;
         if snapshot.installed {
@@ -75,7 +76,7 @@ impl NodeState {
         let retention =
  Retention::new
 (&recovered, now);
-        let conf = Self::conf_of(&log, &initial_conf, meta.forced_conf.as_ref());
+        let conf = Self::active_conf(&log, &initial_conf, meta.forced_conf.as_ref());
         Self {
             election: ElectionState::new(&setup, &conf, now),
             persist: PersistState::default(),
@@ -88,8 +89,6 @@ impl NodeState {
             term: meta.term,
             voted_for: meta.voted_for,
             leader: None,
-
-
             log,
             conf: Arc::new(conf),
             leadership: None,
@@ -97,14 +96,14 @@ impl NodeState {
         }
     }
 
-    fn conf_of(
+    fn active_conf(
         log: &Log,
         initial: &Configuration,
         reset: Option<&ForcedConfiguration>,
     ) -> ConfigurationEntry {
         let newest = log.last_conf();
         // Whom people name is a member with the directory that it has now.
-        if let Some(reset) = reset.filter(|reset| is_in_force(reset, log)) {
+        if let Some(reset) = reset.filter(|reset| is_forced_conf_active(reset, log)) {
             let conf = reset.members.clone();
             let old = Configuration::default();
             return ConfigurationEntry::new(newest.id, conf, old);
@@ -116,14 +115,18 @@ impl NodeState {
     }
 
     /// The configuration follows the log: taken over when appended, given back when truncated.
-    pub(in crate::raft) fn follow_conf(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn sync_conf(&mut self, step: &mut Step) {
         if self.log.last_conf().id != self.conf.id {
-            self.take_conf(step);
+            self.reload_conf(step);
         }
     }
 
-    fn take_conf(&mut self, step: &mut Step) {
-        let conf = Self::conf_of(&self.log, &self.membership.initial_conf, self.membership.forced_conf.as_ref());
+    fn reload_conf(&mut self, step: &mut Step) {
+        let conf = Self::active_conf(
+            &self.log,
+            &self.membership.initial_conf,
+            self.membership.forced_conf.as_ref(),
+        );
         let old = std::mem::replace(&mut self.conf, Arc::new(conf));
         self.conf_changed(&old, step);
     }
@@ -139,16 +142,16 @@ impl NodeState {
         self.election.priority = Priority::new(&self.setup, &self.conf, None);
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
-            leadership.follow_conf(&self.conf, last, step.now);
-            self.sum_up(step.now);
+            leadership.sync_conf(&self.conf, last, step.now);
+            self.update_group_info(step.now);
         }
     }
 
     /// Puts a configuration in force that is not in the log.
     pub(in crate::raft) fn force_conf(&mut self, members: Configuration, step: &mut Step) {
-        self.change_meta();
+        self.mark_meta_changed();
         self.membership.forced_conf = Some(ForcedConfiguration { members, up_to_term: self.term });
-        self.take_conf(step);
+        self.reload_conf(step);
     }
 
     pub(crate) const fn role(&self) -> Role {
@@ -222,7 +225,7 @@ impl NodeState {
     }
 
     /// Why this node cannot serve its callers, though it takes part.
-    pub(in crate::raft) fn why_halted(&self) -> Option<Reason> {
+    pub(in crate::raft) fn halt_reason(&self) -> Option<Reason> {
         self.halted().map(|halted| Reason::Halted(halted.reason.clone()))
     }
 
@@ -233,7 +236,7 @@ impl NodeState {
 
     /// Why there has been no leader for some time.
     pub(crate) const fn no_leader(&self) -> Option<&Status> {
-        self.election.no_leader.told()
+        self.election.no_leader.diagnosis()
     }
 
     /// Whether this node has entries or a snapshot. One without could only found a new group.
@@ -242,14 +245,17 @@ impl NodeState {
     }
 
     /// Whether a candidate that has a log asked for a vote not long ago.
-    pub(in crate::raft) fn knows_of_log(&self, now: MonoTime) -> bool {
-        let patience = self.timing().election_timeout * 10;
-        self.election.nonempty_log_seen_at.is_some_and(|heard| now.since(heard) < patience)
+    pub(in crate::raft) fn has_seen_nonempty_log(&self, now: MonoTime) -> bool {
+        let max_age = self.timing().election_timeout * 10;
+        self.election.nonempty_log_seen_at.is_some_and(|seen_at| now.since(seen_at) < max_age)
     }
 
     /// Whether the members in force are named by hand, and not in the log yet.
-    pub(in crate::raft) fn is_reset(&self) -> bool {
-        self.membership.forced_conf.as_ref().is_some_and(|reset| is_in_force(reset, &self.log))
+    pub(in crate::raft) fn has_forced_conf(&self) -> bool {
+        self.membership
+            .forced_conf
+            .as_ref()
+            .is_some_and(|reset| is_forced_conf_active(reset, &self.log))
     }
 
     /// A node without a log would found a group, and needs the votes of all. Each of them proves that the voter's log is empty, too. So
@@ -259,7 +265,7 @@ impl NodeState {
     /// which: the log may name other data directories than they have. But only the most complete log gets all votes.
     pub(in crate::raft) fn ballot(&self) -> Ballot {
         let old = (!self.conf.is_stable()).then_some(&self.conf.old_conf);
-        if !self.has_log() || self.is_reset() {
+        if !self.has_log() || self.has_forced_conf() {
             return Ballot::unanimous(&self.conf.conf, old);
         }
         Ballot::new(&self.conf.conf, old)
@@ -267,7 +273,7 @@ impl NodeState {
 
     /// Ends every step: saves term and vote if they changed, checks what must always hold.
     pub(crate) fn finish_step(&mut self, step: &mut Step) {
-        self.save_meta(step);
+        self.persist_meta(step);
         self.check_invariants();
     }
 
@@ -290,11 +296,11 @@ impl NodeState {
     }
 
     /// Where the answer to a request goes; nothing if this node takes no part any more: then that is the answer.
-    pub(in crate::raft) fn if_active(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
+    pub(in crate::raft) fn check_active(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
         if self.role.is_active() {
             return Some(reply);
         }
-        step.refuse(reply, Reason::NotActive(self.id().clone(), self.role));
+        step.reject(reply, Reason::NotActive(self.id().clone(), self.role));
         None
     }
 
@@ -304,15 +310,16 @@ impl NodeState {
         self.log.commit(upto);
         let conf_index = self.conf.id.index;
         let has_conf = from <= conf_index && conf_index <= upto;
-        let start = self.leadership.as_mut().and_then(|leadership| leadership.starts(upto));
+        let start =
+            self.leadership.as_mut().and_then(|leadership| leadership.take_start_index(upto));
         if let Some(start) = start {
             self.commit_range(from, start, step);
-            step.tell(FsmNotice::LeaderStart(self.term));
+            step.notify_fsm(FsmNotice::LeaderStart(self.term));
             from = start.next();
         }
         self.commit_range(from, upto, step);
         if has_conf {
-            self.follow_group();
+            self.adopt_committed_cluster_id();
             self.conf_committed(step);
         }
     }
@@ -329,6 +336,6 @@ impl NodeState {
 }
 
 /// Members that were named by hand count until a later leader has written down who they are.
-fn is_in_force(reset: &ForcedConfiguration, log: &Log) -> bool {
+fn is_forced_conf_active(reset: &ForcedConfiguration, log: &Log) -> bool {
     log.last_conf().id.term <= reset.up_to_term
 }

@@ -23,13 +23,13 @@ pub(crate) enum Reason {
     #[error("started")]
     Started,
     #[error("it is the only member")]
-    OnlyMember,
+    SingleVoter,
     #[error("a majority would vote for it")]
-    WouldWin,
+    PreVoteWon,
     #[error("the leader hands over")]
-    LeaderHandsOver,
+    TimeoutNow,
     #[error("its last candidacy found no majority")]
-    StandsAgain,
+    ElectionRetry,
     #[error("a majority voted for it")]
     Elected,
 
@@ -37,66 +37,66 @@ pub(crate) enum Reason {
     #[error("Lost connection from leader {0}.")]
     LeaderLost(PeerId),
     #[error("the process of the leader {0} has ended")]
-    LeaderGone(PeerId),
+    LeaderExited(PeerId),
     #[error("A follower's leader_id is reset to NULL as it begins to request_vote.")]
-    Stands,
+    Campaigning,
     #[error("votes for {0}")]
-    VotesFor(PeerId),
+    VotedFor(PeerId),
     #[error("Vote timeout: fail to get quorum vote-granted.")]
-    NoVotes,
+    VoteTimeout,
     #[error("{0} requests votes in a higher term")]
     HigherTermVote(PeerId),
     #[error("a request of {0} has a higher term")]
-    HigherTermAsked(PeerId),
+    HigherTermRequest(PeerId),
     #[error("{0} answered with a higher term")]
-    HigherTermAnswered(PeerId),
+    HigherTermResponse(PeerId),
     #[error("{0} leads")]
     NewLeader(PeerId),
     #[error("{0} and {1} lead the same term")]
-    TwoLeaders(PeerId, PeerId),
+    LeaderConflict(PeerId, PeerId),
 
     // It leads no longer.
     #[error("Leader stepped down")]
     SteppedDown,
     /// What was proposed to this leader may or may not be committed.
     #[error("Leader stepped down: {0}")]
-    SteppedDownSince(Box<Self>),
+    SteppedDownBecause(Box<Self>),
     #[error("Majority of the group dies: {dead}/{of}")]
-    MajorityGone { dead: usize, of: usize },
-    #[error("its disk has finished no write for {} ms, while others went on{}", missed.as_millis(), causes(full))]
-    DiskHangs { missed: Duration, full: Option<Status> },
+    QuorumLost { dead: usize, of: usize },
+    #[error("its disk has finished no write for {} ms, while others went on{}", stalled_for.as_millis(), error_suffix(full))]
+    DiskStalled { stalled_for: Duration, full: Option<Status> },
     #[error("Raft leader is transferring leadership to {0}")]
-    HandsOverTo(PeerId, Cause),
+    TransferringTo(PeerId, Cause),
 
     // It goes on leading: a transfer failed.
-    #[error("{to} has not taken over within {} ms{}", after.as_millis(), causes(error))]
-    NotTakenOver {
+    #[error("{to} has not taken over within {} ms{}", after.as_millis(), error_suffix(error))]
+    TransferTimedOut {
         to: PeerId,
         after: Duration,
         error: Option<RpcError>,
         /// It was asked to stand for election, and may still win.
-        asked: bool,
+        timeout_now_sent: bool,
     },
-    #[error("{} will not stand for election{}", .0, causes(.1))]
-    WillNotStand(PeerId, Option<RpcError>),
+    #[error("{} will not stand for election{}", .0, error_suffix(.1))]
+    TimeoutNowRejected(PeerId, Option<RpcError>),
     #[error("Candidate not found for any peer")]
     NoSuccessor,
     #[error("{0} is not in the current configuration")]
     NotMember(PeerId),
     #[error("Changing the configuration")]
-    ChangesConf,
+    JointConf,
 
     // It changes no members, or had to go itself.
-    #[error("Doing another configuration change{}", towards(.0))]
-    ChangesMembers(Option<Configuration>),
-    #[error("the group lives: {0} leads it. {RATHER_CHANGE}")]
-    GroupLives(PeerId),
+    #[error("Doing another configuration change{}", describe_pending_change(.0))]
+    ChangeInProgress(Option<Configuration>),
+    #[error("the group lives: {0} leads it. {USE_CHANGE_ADVICE}")]
+    HasLeader(PeerId),
     #[error("{0}")]
-    BadChange(String),
-    #[error("Peer {} failed to catch up{}", .0, causes(.1))]
+    InvalidChange(String),
+    #[error("Peer {} failed to catch up{}", .0, error_suffix(.1))]
     NotCaughtUp(PeerId, Option<RpcError>),
-    #[error("only {alive} of the {of} new voters answer{}", causes(errors))]
-    NoNewMajority { alive: usize, of: usize, errors: Vec<RpcError> },
+    #[error("only {alive} of the {of} new voters answer{}", error_suffix(errors))]
+    NoNewQuorum { alive: usize, of: usize, errors: Vec<RpcError> },
     #[error("the change was cancelled")]
     Cancelled,
     #[error("This node was removed.")]
@@ -108,9 +108,9 @@ pub(crate) enum Reason {
     #[error("{0}")]
     Failed(Status),
     #[error("a bug in the library: {0}")]
-    Broken(String),
+    InvariantViolated(String),
     #[error("Raft node is going to quit.")]
-    ShutsDown,
+    Shutdown,
 
     // It refuses a request or a task.
     #[error("Node {0} is not in active state, state {1}.")]
@@ -118,7 +118,7 @@ pub(crate) enum Reason {
     #[error("Is not leader.")]
     NotLeader,
     #[error("Is transferring leadership.")]
-    HandingOver,
+    TransferInProgress,
     #[error("Node {0} is shutting down.")]
     ShuttingDown(NodeId),
     #[error("Node {0} log manager is busy.")]
@@ -126,19 +126,19 @@ pub(crate) enum Reason {
     #[error("{}", .0.message())]
     DiskFull(Status),
     #[error("expected_term={expected} doesn't match current_term={current}")]
-    OtherTerm { expected: Term, current: Term },
+    TermMismatch { expected: Term, current: Term },
     #[error("too many promises wait for the disk")]
-    TooManyPromises,
+    TooManyDeferred,
     #[error("the node has failed or shuts down")]
-    PromiseDropped,
-    #[error("{}", two_histories(.0))]
-    Contradicts(LogDivergence),
+    Stopped,
+    #[error("{}", describe_divergence(.0))]
+    CommittedConflict(LogDivergence),
     #[error("{0} takes no part, since this group has two histories: see its log")]
-    TwoHistories(NodeId),
+    LogDiverged(NodeId),
     #[error("{0} {OTHER_GROUP}")]
-    OtherGroup(NodeId),
+    ClusterIdMismatch(NodeId),
     #[error("its data directory was an old copy: it begins anew")]
-    BeginsNewLife,
+    RenewingIncarnation,
 
     /// Its state machine has.
     #[error("{0}")]
@@ -150,7 +150,7 @@ pub(crate) enum Reason {
     #[error("Invalid state for readIndex: {0}")]
     CannotRead(Role),
     #[error("Peer {} is not in current configuration: {}", .0, .1.conf)]
-    NoMemberReads(PeerId, Arc<ConfigurationEntry>),
+    ReadFromNonMember(PeerId, Arc<ConfigurationEntry>),
     #[error("the leader has found no majority that follows it")]
     NotConfirmed,
     #[error("read-index request timeout: no majority has answered the leader")]
@@ -158,27 +158,27 @@ pub(crate) enum Reason {
     #[error(
         "read-index request timeout: this member has applied entry {1}, and the read needs {0}: its state machine is slow, or it catches up"
     )]
-    Behind(LogIndex, LogIndex),
+    ApplyTimedOut(LogIndex, LogIndex),
     #[error("{0}")]
-    LeaderRefuses(Status),
+    LeaderRejected(Status),
     #[error("{0}")]
-    LeaderSilent(String),
+    LeaderUnreachable(String),
     #[error(
         "Fail to run ReadIndex task, the gap of current node's apply index between leader's commit index over maxReadIndexLag"
     )]
-    LagsTooFar,
+    ReadLagExceeded,
 
     // It saves or installs no snapshot.
     #[error("This node has no snapshots: its state machine or its storage lacks them.")]
-    NoSnapshots,
+    SnapshotsUnsupported,
     #[error("Node is saving snapshot.")]
-    SavesSnapshot,
+    SavingSnapshot,
     #[error("Is loading another snapshot.")]
-    InstallsSnapshot,
+    InstallingSnapshot,
     #[error("A newer snapshot is under installing")]
-    InstallsNewer,
+    InstallingNewer,
     #[error("Interrupted by the retry InstallSnapshotRequest")]
-    AskedAgain,
+    InstallRetried,
     #[error("{0}")]
     SnapshotFailed(Status),
 }
@@ -187,105 +187,107 @@ impl Reason {
     const fn error(&self) -> RaftError {
         match self {
             Self::Started
-            | Self::OnlyMember
-            | Self::WouldWin
-            | Self::LeaderHandsOver
-            | Self::StandsAgain
+            | Self::SingleVoter
+            | Self::PreVoteWon
+            | Self::TimeoutNow
+            | Self::ElectionRetry
             | Self::Elected => RaftError::SUCCESS,
             Self::LeaderLost(_)
-            | Self::LeaderGone(_)
-            | Self::Stands
-            | Self::MajorityGone { .. } => RaftError::ERAFTTIMEDOUT,
-            Self::VotesFor(_) => RaftError::EVOTEFORCANDIDATE,
-            Self::NoVotes => RaftError::ETIMEDOUT,
-            Self::HigherTermAsked(_) => RaftError::EHIGHERTERMREQUEST,
+            | Self::LeaderExited(_)
+            | Self::Campaigning
+            | Self::QuorumLost { .. } => RaftError::ERAFTTIMEDOUT,
+            Self::VotedFor(_) => RaftError::EVOTEFORCANDIDATE,
+            Self::VoteTimeout => RaftError::ETIMEDOUT,
+            Self::HigherTermRequest(_) => RaftError::EHIGHERTERMREQUEST,
             // The reference has the same number for vote requests.
-            Self::HigherTermAnswered(_) | Self::HigherTermVote(_) => RaftError::EHIGHERTERMRESPONSE,
+            Self::HigherTermResponse(_) | Self::HigherTermVote(_) => RaftError::EHIGHERTERMRESPONSE,
             Self::NewLeader(_) => RaftError::ENEWLEADER,
-            Self::TwoLeaders(..) => RaftError::ELEADERCONFLICT,
+            Self::LeaderConflict(..) => RaftError::ELEADERCONFLICT,
             Self::SteppedDown
-            | Self::SteppedDownSince(_)
+            | Self::SteppedDownBecause(_)
             | Self::NotLeader
-            | Self::OtherTerm { .. }
+            | Self::TermMismatch { .. }
             | Self::NoLeader(_)
             | Self::CannotRead(_)
-            | Self::NoMemberReads(..) => RaftError::EPERM,
-            Self::ReadTimedOut | Self::Behind(..) | Self::LeaderSilent(_) => RaftError::ETIMEDOUT,
+            | Self::ReadFromNonMember(..) => RaftError::EPERM,
+            Self::ReadTimedOut | Self::ApplyTimedOut(..) | Self::LeaderUnreachable(_) => {
+                RaftError::ETIMEDOUT
+            }
             Self::NotConfirmed => RaftError::EAGAIN,
-            Self::LeaderRefuses(_) => RaftError::EBADNODE,
-            Self::LagsTooFar | Self::NoSuccessor => RaftError::UNKNOWN,
-            Self::DiskHangs { .. } => RaftError::EIO,
-            Self::HandsOverTo(..) => RaftError::ETRANSFERLEADERSHIP,
-            Self::NotTakenOver { asked: true, .. } => RaftError::ETIMEDOUT,
-            Self::NotTakenOver { asked: false, .. }
+            Self::LeaderRejected(_) => RaftError::EBADNODE,
+            Self::ReadLagExceeded | Self::NoSuccessor => RaftError::UNKNOWN,
+            Self::DiskStalled { .. } => RaftError::EIO,
+            Self::TransferringTo(..) => RaftError::ETRANSFERLEADERSHIP,
+            Self::TransferTimedOut { timeout_now_sent: true, .. } => RaftError::ETIMEDOUT,
+            Self::TransferTimedOut { timeout_now_sent: false, .. }
             | Self::NotCaughtUp(..)
-            | Self::NoNewMajority { .. } => RaftError::ECATCHUP,
+            | Self::NoNewQuorum { .. } => RaftError::ECATCHUP,
             Self::Cancelled => RaftError::ECANCELED,
             Self::Removed => RaftError::ELEADERREMOVED,
             Self::ResetPeers => RaftError::ESETPEER,
             Self::Failed(_) | Self::SnapshotFailed(_) | Self::Halted(_) => RaftError::EBADNODE,
-            Self::Broken(_) => RaftError::EINTERNAL,
-            Self::ShutsDown => RaftError::ESHUTDOWN,
+            Self::InvariantViolated(_) => RaftError::EINTERNAL,
+            Self::Shutdown => RaftError::ESHUTDOWN,
             Self::ShuttingDown(_) => RaftError::ENODESHUTDOWN,
             Self::NotActive(..)
-            | Self::Contradicts(_)
-            | Self::TwoHistories(_)
-            | Self::OtherGroup(_)
-            | Self::NoSnapshots
+            | Self::CommittedConflict(_)
+            | Self::LogDiverged(_)
+            | Self::ClusterIdMismatch(_)
+            | Self::SnapshotsUnsupported
             | Self::NotMember(_)
-            | Self::GroupLives(_)
-            | Self::BadChange(_)
-            | Self::InstallsNewer => RaftError::EINVAL,
-            Self::AskedAgain => RaftError::EINTR,
-            Self::HandingOver
-            | Self::WillNotStand(..)
-            | Self::ChangesConf
-            | Self::ChangesMembers(_)
+            | Self::HasLeader(_)
+            | Self::InvalidChange(_)
+            | Self::InstallingNewer => RaftError::EINVAL,
+            Self::InstallRetried => RaftError::EINTR,
+            Self::TransferInProgress
+            | Self::TimeoutNowRejected(..)
+            | Self::JointConf
+            | Self::ChangeInProgress(_)
             | Self::LogFull(_)
             | Self::DiskFull(_)
-            | Self::TooManyPromises
-            | Self::SavesSnapshot
-            | Self::InstallsSnapshot
-            | Self::BeginsNewLife
-            | Self::PromiseDropped => RaftError::EBUSY,
+            | Self::TooManyDeferred
+            | Self::SavingSnapshot
+            | Self::InstallingSnapshot
+            | Self::RenewingIncarnation
+            | Self::Stopped => RaftError::EBUSY,
         }
     }
 
     /// The same in one word, if this is why a node leads no longer.
     pub(crate) fn cause(&self) -> Cause {
         match self {
-            Self::Broken(_) => Cause::InternalError,
+            Self::InvariantViolated(_) => Cause::InternalError,
             Self::Failed(status) | Self::Halted(status) => match status.error() {
                 RaftError::ESTATEMACHINE => Cause::StateMachineFailed,
                 _ => Cause::StorageFailed,
             },
-            Self::DiskHangs { full: Some(_), .. } => Cause::DiskFull,
-            Self::DiskHangs { full: None, .. } => Cause::DiskHung,
-            Self::HandsOverTo(_, cause) => *cause,
-            Self::ShutsDown => Cause::ShutDown,
+            Self::DiskStalled { full: Some(_), .. } => Cause::DiskFull,
+            Self::DiskStalled { full: None, .. } => Cause::DiskHung,
+            Self::TransferringTo(_, cause) => *cause,
+            Self::Shutdown => Cause::ShutDown,
             Self::Removed => Cause::Removed,
             Self::ResetPeers => Cause::ResetPeers,
-            Self::LeaderGone(_) => Cause::Killed,
+            Self::LeaderExited(_) => Cause::Killed,
             Self::LeaderLost(_) => Cause::Unresponsive,
-            Self::MajorityGone { .. } => Cause::QuorumLost,
+            Self::QuorumLost { .. } => Cause::QuorumLost,
             Self::HigherTermVote(_)
-            | Self::HigherTermAsked(_)
-            | Self::HigherTermAnswered(_)
+            | Self::HigherTermRequest(_)
+            | Self::HigherTermResponse(_)
             | Self::NewLeader(_) => Cause::HigherTerm,
-            Self::TwoLeaders(..) => Cause::TwoLeaders,
+            Self::LeaderConflict(..) => Cause::TwoLeaders,
             _ => Cause::Unknown,
         }
     }
 
     /// Whether a leader that steps down for this reason asks the best follower to stand: it is the first to know.
-    pub(crate) const fn names_successor(&self) -> bool {
-        matches!(self, Self::ShutsDown | Self::Removed | Self::Failed(_) | Self::DiskHangs { .. })
+    pub(crate) const fn sends_timeout_now(&self) -> bool {
+        matches!(self, Self::Shutdown | Self::Removed | Self::Failed(_) | Self::DiskStalled { .. })
     }
 
     /// As users and peers are told.
     pub(crate) fn status(&self) -> Status {
         match self {
-            Self::SnapshotFailed(status) | Self::LeaderRefuses(status) | Self::Halted(status) => {
+            Self::SnapshotFailed(status) | Self::LeaderRejected(status) | Self::Halted(status) => {
                 status.clone()
             }
             other => Status::new(other.error(), other.to_string()),
@@ -293,9 +295,9 @@ impl Reason {
     }
 }
 
-const RATHER_CHANGE: &str = "Change the members with `jraft-admin .. change`. Only a group without a leader needs `reset-peers`";
+const USE_CHANGE_ADVICE: &str = "Change the members with `jraft-admin .. change`. Only a group without a leader needs `reset-peers`";
 
-fn two_histories(found: &LogDivergence) -> String {
+fn describe_divergence(found: &LogDivergence) -> String {
     let LogDivergence { leader, index } = found;
     format!(
         "this group has two histories: entry {index} is committed here, and {leader} led with another one. Keep the data directories of all \
@@ -306,17 +308,17 @@ fn two_histories(found: &LogDivergence) -> String {
 }
 
 /// Something that may have caused another failure.
-pub(super) trait Origin {
+pub(super) trait ErrorText {
     fn text(&self) -> String;
 }
 
-impl Origin for Status {
+impl ErrorText for Status {
     fn text(&self) -> String {
         self.message().to_owned()
     }
 }
 
-impl Origin for RpcError {
+impl ErrorText for RpcError {
     fn text(&self) -> String {
         match self {
             // The text around it gets a code of its own.
@@ -327,13 +329,15 @@ impl Origin for RpcError {
 }
 
 /// The end of a text: what caused the failure, as far as this node knows.
-pub(super) fn causes<'a>(known: impl IntoIterator<Item = &'a (impl Origin + 'a)>) -> String {
-    let texts: Vec<String> = known.into_iter().map(Origin::text).collect();
+pub(super) fn error_suffix<'a>(
+    known: impl IntoIterator<Item = &'a (impl ErrorText + 'a)>,
+) -> String {
+    let texts: Vec<String> = known.into_iter().map(ErrorText::text).collect();
     if texts.is_empty() { String::new() } else { format!(": {}", texts.join("; ")) }
 }
 
 /// The end of a text: what the change under way leads to, and when there may be another one.
-fn towards(new: &Option<Configuration>) -> String {
+fn describe_pending_change(new: &Option<Configuration>) -> String {
     let Some(new) = new else { return ".".to_owned() };
     format!(
         ", to {new}. It ends when the new members have caught up, or do not answer: then try again"

@@ -17,15 +17,15 @@ pub(crate) struct Setup {
     /// Up to which version this member knows the commands of the application.
     pub(crate) app_version: u32,
     /// What the entries of one request may take, so that it fits into a frame.
-    pub(crate) frame_room: usize,
+    pub(crate) max_entry_bytes: usize,
 }
 
 impl Setup {
     pub(crate) fn new(id: NodeId, options: Arc<NodeOptions>) -> Self {
         let names = 2 * (id.group.as_str().len() + id.peer.to_string().len());
         let frame = options.rpc.max_frame_bytes as usize;
-        let frame_room = frame.saturating_sub(names + REQUEST_BYTES);
-        Self { frame_room, timing: Timing::new(&options), app_version: 1, id, options }
+        let max_entry_bytes = frame.saturating_sub(names + REQUEST_BYTES);
+        Self { max_entry_bytes, timing: Timing::new(&options), app_version: 1, id, options }
     }
 
     pub(crate) const fn me(&self) -> &PeerId {
@@ -45,7 +45,7 @@ pub(crate) struct Timing {
     /// How long a read waits for an answer, as in the reference.
     pub(crate) read: Duration,
     /// How long after a commit idle followers are told, if nothing else has told them.
-    pub(crate) news: Duration,
+    pub(crate) commit_broadcast: Duration,
 }
 
 impl Timing {
@@ -62,7 +62,7 @@ impl Timing {
             rpc: Duration::from_millis(options.rpc.rpc_default_timeout),
             install: Duration::from_millis(options.rpc.rpc_install_snapshot_timeout),
             read: Duration::from_secs(2),
-            news: Duration::from_millis(10),
+            commit_broadcast: Duration::from_millis(10),
         }
     }
 }

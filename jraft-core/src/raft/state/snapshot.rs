@@ -6,16 +6,16 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::snapshot::SnapshotTable;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
-use super::effect::{ReplyTo, SnapshotCaller};
-use super::ids::JobNumber;
+use super::effect::{ReplyTo, SnapshotResponder};
 use crate::node_status::SnapshotProgress;
 use super::log::Retention;
+use super::ids::JobId;
 
 /// What a node learns of its snapshots before it starts.
 #[derive(Debug, Default)]
 pub(crate) struct OpenedSnapshot {
     /// Whether there is a place for snapshots.
-    pub(crate) possible: bool,
+    pub(crate) supported: bool,
     /// The members after the last entry of the newest one, at the id of that entry.
     pub(crate) last: ConfigurationEntry,
     pub(crate) bytes: u64,
@@ -29,7 +29,7 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
     fn from(opened: jraft_spi::snapshot::OpenedSnapshot) -> Self {
         let table = opened.newest.as_ref().map(|newest| newest.table());
         Self {
-            possible: true,
+            supported: true,
             last: table.map(|table| table.last.clone()).unwrap_or_default(),
             bytes: table.map(SnapshotTable::bytes).unwrap_or_default(),
             installed: opened.installed,
@@ -48,18 +48,18 @@ pub(crate) struct Snapshots {
     /// Where older ones end that are kept, the newest first.
     older: Vec<LogIndex>,
     /// False if there is no place for snapshots, or the state machine has none.
-    pub(crate) possible: bool,
+    pub(crate) supported: bool,
     pub(crate) job: Option<Job>,
     jobs: u64,
-    pub(crate) callers: Vec<SnapshotCaller>,
+    pub(crate) responders: Vec<SnapshotResponder>,
     /// None is saved before this, unless a caller asks.
     pub(crate) not_before: MonoTime,
     /// When the last one was saved or installed, or the node started.
     pub(crate) since: MonoTime,
     /// How long it took to save the last one.
-    pub(crate) save_took: Option<Duration>,
+    pub(crate) save_duration: Option<Duration>,
     /// How long it took to fetch and load the last one of a leader.
-    pub(crate) install_took: Option<Duration>,
+    pub(crate) install_duration: Option<Duration>,
     /// Size and age of the log, which determine what compaction may remove.
     pub(crate) retention: Retention,
     /// When to check next whether a snapshot or a compaction is due.
@@ -80,7 +80,7 @@ pub(crate) enum InterruptedInstall {
 /// What is under way.
 #[derive(Debug)]
 pub(crate) struct Job {
-    pub(crate) number: JobNumber,
+    pub(crate) number: JobId,
     pub(crate) began: MonoTime,
     pub(crate) stage: Stage,
     /// Nothing if this node saves its own state.
@@ -106,19 +106,24 @@ pub(crate) struct Install {
 
 impl Snapshots {
     /// What a node knows at its start.
-    pub(crate) fn new(opened: OpenedSnapshot, retention: Retention, interrupted_install: Option<InterruptedInstall>, now: MonoTime) -> Self {
+    pub(crate) fn new(
+        opened: OpenedSnapshot,
+        retention: Retention,
+        interrupted_install: Option<InterruptedInstall>,
+        now: MonoTime,
+    ) -> Self {
         Self {
             last: opened.last.id,
             bytes: opened.bytes,
             older: opened.older,
-            possible: opened.possible,
+            supported: opened.supported,
             job: None,
             jobs: 0,
-            callers: Vec::new(),
+            responders: Vec::new(),
             not_before: now,
             since: now,
-            save_took: None,
-            install_took: None,
+            save_duration: None,
+            install_duration: None,
             retention,
             next_check: now,
             interrupted_install,
@@ -126,12 +131,12 @@ impl Snapshots {
     }
 
     /// There is a newer snapshot. So many are kept in all.
-    pub(crate) fn push(&mut self, last: LogId, bytes: u64, kept: usize) {
+    pub(crate) fn push(&mut self, last: LogId, bytes: u64, max_snapshots: usize) {
         assert!(last.index > self.last.index, "a snapshot is newer than the one before");
         if self.last.index > LogIndex::ZERO {
             self.older.insert(0, self.last.index);
         }
-        self.older.truncate(kept - 1);
+        self.older.truncate(max_snapshots - 1);
         (self.last, self.bytes) = (last, bytes);
     }
 
@@ -150,9 +155,9 @@ impl Snapshots {
         self.job.as_ref().map(|job| SnapshotProgress::new(job.install.is_some()))
     }
 
-    pub(crate) fn begin(&mut self, install: Option<Install>, now: MonoTime) -> JobNumber {
+    pub(crate) fn begin(&mut self, install: Option<Install>, now: MonoTime) -> JobId {
         self.jobs += 1;
-        let number = JobNumber(self.jobs);
+        let number = JobId(self.jobs);
         self.job = Some(Job { number, began: now, stage: Stage::Draft, install });
         number
     }
@@ -160,12 +165,16 @@ impl Snapshots {
     /// What was under way has succeeded. Gives back what was installed.
     pub(crate) fn finish(&mut self, now: MonoTime) -> Option<Install> {
         let job = self.job.take()?;
-        let took = if job.install.is_some() { &mut self.install_took } else { &mut self.save_took };
+        let took = if job.install.is_some() {
+            &mut self.install_duration
+        } else {
+            &mut self.save_duration
+        };
         *took = Some(now.since(job.began));
         job.install
     }
 
-    pub(crate) fn current(&mut self, number: JobNumber) -> Option<&mut Job> {
+    pub(crate) fn current(&mut self, number: JobId) -> Option<&mut Job> {
         self.job.as_mut().filter(|job| job.number == number)
     }
 }

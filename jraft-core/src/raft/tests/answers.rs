@@ -141,9 +141,10 @@ fn told_of(errors: &[RpcError], failures: usize) -> Vec<usize> {
         let sent = group.take(|packet| packet.kind() == "Append");
         assert_eq!(sent.len(), 1, "failure {failure}");
         let (sent, error) = (&sent[0].sent, error.clone());
-        group.step(0, |state, step| state.on_answer(sent, Err(error), step));
-        let is_warning =
-            |effect: &Effect| matches!(effect, Effect::LogEvent(_, LogEvent::Unreached { .. }));
+        group.step(0, |state, step| state.on_response(sent, Err(error), step));
+        let is_warning = |effect: &Effect| {
+            matches!(effect, Effect::LogEvent(_, LogEvent::ReplicationFailed { .. }))
+        };
         if group.members[0].outbox.iter().any(is_warning) {
             told.push(failure);
         }
@@ -170,21 +171,21 @@ fn t_rep_13_heartbeats_and_probes_are_not_waited_for_as_long_as_entries() {
     let (election, rpc) = (options.election_timeout_ms, options.rpc.rpc_default_timeout);
     let mut group = Group::with(2, options);
     group.pass(3000);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.kind() == "Vote");
     let vote = group.take(|packet| packet.kind() == "Vote").remove(0);
     let super::net::Load::Answer(Ok(answer)) = vote.load else { panic!("it votes") };
-    group.step(0, |state, step| state.on_answer(&vote.sent, Ok(answer), step));
+    group.step(0, |state, step| state.on_response(&vote.sent, Ok(answer), step));
     let applied = group.members[0].applied;
-    group.step(0, |state, step| state.on_turn_end(applied, step));
+    group.step(0, |state, step| state.on_iteration_end(applied, step));
     assert_eq!(waits_for(&group, AppendKind::Probe), [Duration::from_millis(election)]);
     group.turn(0);
     group.run_disks(0);
     group.deliver_if(Packet::is_request);
     let probe = group.take(|packet| packet.kind() == "Append").remove(0);
     let super::net::Load::Answer(Ok(answer)) = probe.load else { panic!("it matches") };
-    group.step(0, |state, step| state.on_answer(&probe.sent, Ok(answer), step));
-    group.step(0, |state, step| state.on_turn_end(applied, step));
+    group.step(0, |state, step| state.on_response(&probe.sent, Ok(answer), step));
+    group.step(0, |state, step| state.on_iteration_end(applied, step));
     assert_eq!(waits_for(&group, AppendKind::Entries), [Duration::from_millis(rpc)]);
     group.turn(0);
     group.step(0, |state, step| state.on_heartbeat_tick(step));

@@ -7,7 +7,7 @@ use super::net::{Load, Packet};
 use super::support::{Group, peer};
 use super::time::START_MS;
 use crate::raft::state::effect::TimerKind;
-use crate::raft::state::membership::cluster_version::LEVEL;
+use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -46,14 +46,14 @@ impl Group {
 
     #[track_caller]
     fn check(&self, i: usize, level: u32, app_version: u32, last: Option<usize>) {
-        let common = &self.state(i).facts().common;
+        let common = &self.state(i).group_info().common;
         assert_eq!(common.readable(), SupportedVersions { protocol_version: level, app_version });
         assert_eq!(common.last, last.map(peer));
     }
 
     /// By how much the clock of the group, as `i` knows it, differs from that of the test.
     fn clock_error(&self, i: usize) -> Option<i64> {
-        let clock = self.state(i).facts().clock?;
+        let clock = self.state(i).group_info().clock?;
         let shown = clock.at(self.now, self.members[i].wall_ms(self.now));
         let right = START_MS + self.now.as_nanos() / 1_000_000;
         Some(shown.cast_signed() - right.cast_signed())
@@ -63,22 +63,22 @@ impl Group {
 #[test]
 fn a_group_reads_what_its_oldest_member_reads() {
     let mut group = Group::versions(&[3, 3, 2]);
-    group.check(0, LEVEL, 2, Some(2));
-    group.check(1, LEVEL, 2, None);
+    group.check(0, PROTOCOL_VERSION, 2, Some(2));
+    group.check(1, PROTOCOL_VERSION, 2, None);
     group.rounds(0, &[1]);
     group.check(0, 1, 1, Some(1));
     group.check(2, 1, 1, None);
     group.upgrade(2, 3);
     group.rounds(0, &[]);
-    group.check(0, LEVEL, 3, None);
-    group.check(2, LEVEL, 3, None);
+    group.check(0, PROTOCOL_VERSION, 3, None);
+    group.check(2, PROTOCOL_VERSION, 3, None);
     // A member that has gone back to an older program knows by itself what it cannot read.
     group.upgrade(1, 2);
     group.fire(0, TimerKind::Heartbeat);
     group.deliver_if(Packet::is_request);
-    group.check(1, LEVEL, 2, None);
+    group.check(1, PROTOCOL_VERSION, 2, None);
     group.settle();
-    group.check(0, LEVEL, 2, Some(1));
+    group.check(0, PROTOCOL_VERSION, 2, Some(1));
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn nobody_knows_what_a_new_group_reads_before_all_have_answered() {
     group.check(0, 1, 1, None);
     group.heal();
     group.rounds(0, &[]);
-    group.check(0, LEVEL, 1, None);
+    group.check(0, PROTOCOL_VERSION, 1, None);
 }
 
 #[test]
@@ -99,11 +99,11 @@ fn a_new_leader_believes_the_one_before_until_a_member_answers() {
     let mut group = Group::versions(&[3, 3, 3]);
     group.isolate(0);
     group.elect(1);
-    group.check(1, LEVEL, 3, None);
+    group.check(1, PROTOCOL_VERSION, 3, None);
     group.rounds(1, &[2]);
     group.check(1, 1, 1, Some(2));
     group.rounds(1, &[]);
-    group.check(1, LEVEL, 3, None);
+    group.check(1, PROTOCOL_VERSION, 3, None);
     // What it has heard itself is newer than what a told it before.
     group.rounds(1, &[2]);
     group.isolate(1);
@@ -120,13 +120,13 @@ fn a_member_holds_the_version_back_however_long_it_is_silent() {
     let mut group = Group::versions(&[2, 2, 1]);
     group.isolate(2);
     (0..200).for_each(|_| group.rounds(0, &[]));
-    group.check(0, LEVEL, 1, Some(2));
+    group.check(0, PROTOCOL_VERSION, 1, Some(2));
     // After a restart, only the log knows what the group has reached.
     (0..2).for_each(|i| group.restart(i));
     group.elect(1);
     (0..200).for_each(|_| group.rounds(1, &[]));
     group.check(1, 1, 1, None);
-    assert_eq!(group.state(1).facts().common.silent, Some(peer(2)));
+    assert_eq!(group.state(1).group_info().common.silent, Some(peer(2)));
 }
 
 #[test]
@@ -136,10 +136,10 @@ fn a_member_counts_while_it_is_one() {
     let add = ConfigurationChange::add_learners([peer(3)]);
     group.upgrade(3, 2);
     group.rounds(0, &[]);
-    group.check(0, LEVEL, 2, Some(3));
+    group.check(0, PROTOCOL_VERSION, 2, Some(3));
     drop(group.change(0, &remove));
     group.settle();
-    group.check(0, LEVEL, 3, None);
+    group.check(0, PROTOCOL_VERSION, 3, None);
     group.rounds(0, &[]);
     // What it said before its removal is forgotten.
     group.isolate(3);
@@ -147,13 +147,13 @@ fn a_member_counts_while_it_is_one() {
     group.settle();
     group.check(0, 1, 1, None);
     // No heartbeat has told b of the new member.
-    group.check(1, LEVEL, 3, None);
+    group.check(1, PROTOCOL_VERSION, 3, None);
     group.cut.extend([(0, 1), (0, 2)]);
     group.elect(1);
     group.check(1, 1, 1, None);
     group.heal();
     group.rounds(1, &[]);
-    group.check(1, LEVEL, 2, Some(3));
+    group.check(1, PROTOCOL_VERSION, 2, Some(3));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn of_two_clocks_the_lower_one_counts() {
         assert_eq!(group.clock_error(0), Some(error));
     }
     let mut alone = Group::versions(&[1]);
-    alone.check(0, LEVEL, 1, None);
+    alone.check(0, PROTOCOL_VERSION, 1, None);
     alone.members[0].clock_ahead = HOUR_MS;
     assert_eq!(alone.clock_error(0), Some(HOUR_MS), "it has no other clock");
 }

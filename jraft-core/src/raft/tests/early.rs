@@ -23,13 +23,13 @@ impl Group {
     fn is_refused(&mut self, i: usize) -> bool {
         let tried = self.now;
         let at = peer(0).endpoint().clone();
-        self.act(i, |state, step| state.on_leader_gone(&at, tried, step)).is_some()
+        self.act(i, |state, step| state.on_leader_exited(&at, tried, step)).is_some()
     }
 
     /// Whether there is still no leader.
     fn early_turn(&mut self, i: usize) -> bool {
         let since = self.now;
-        self.act(i, |state, step| state.on_early_turn(since, step));
+        self.act(i, |state, step| state.on_early_campaign(since, step));
         self.state(i).leader().is_none()
     }
 }
@@ -91,7 +91,7 @@ fn what_was_heard_since_counts_more_than_a_refusal() {
     let (tried, at) = (group.now, peer(0).endpoint().clone());
     group.pass(1);
     group.beat();
-    assert_eq!(group.act(1, |state, step| state.on_leader_gone(&at, tried, step)), None);
+    assert_eq!(group.act(1, |state, step| state.on_leader_exited(&at, tried, step)), None);
     assert_eq!(group.state(1).leader(), Some(&peer(0)));
 }
 
@@ -110,7 +110,7 @@ fn a_request_that_waits_for_its_turn_is_no_sign_of_life() {
     group.pass(1);
     let (reply, _) = reply_to();
     group.act(1, |state, step| state.on_append_entries(&request, reply, arrived, step));
-    assert!(group.act(1, |state, step| state.on_leader_gone(&at, tried, step)).is_some());
+    assert!(group.act(1, |state, step| state.on_leader_exited(&at, tried, step)).is_some());
 }
 
 #[test]
@@ -140,8 +140,8 @@ fn nobody_stands_early_if_there_was_a_leader_meanwhile() {
     group.crash(0, 0, false);
     let gone = peer(0).endpoint().clone();
     let now = group.now;
-    assert!(group.act(1, |state, step| state.on_leader_gone(&gone, now, step)).is_some());
-    group.act(1, |state, step| state.on_early_turn(since, step));
+    assert!(group.act(1, |state, step| state.on_leader_exited(&gone, now, step)).is_some());
+    group.act(1, |state, step| state.on_early_campaign(since, step));
     assert!(group.net.is_empty(), "the turn is older than the leader");
     assert!(group.early_turn(1) && !group.net.is_empty());
 }

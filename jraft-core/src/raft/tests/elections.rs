@@ -21,7 +21,7 @@ fn impatient() -> NodeOptions {
 fn candidate(size: usize) -> (Group, Vec<Packet>) {
     let mut group = Group::founded(size, NodeOptions::default());
     group.pass(2000);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     let requests = group.take(|packet| packet.kind() == "Vote");
     assert_eq!(requests.len(), size - 1);
     (group, requests)
@@ -84,7 +84,7 @@ fn s4_q3_s0_19_candidate_term_and_vote_change_in_one_step() {
     let mut group = Group::new(3);
     group.slow(0);
     group.step(0, |state, step| {
-        state.elect_self(Reason::LeaderHandsOver, step);
+        state.elect_self(Reason::TimeoutNow, step);
         let own = state.voted_for == Some(peer(0));
         assert!(own && state.role() == Role::Candidate && state.term().0 == 1);
     });
@@ -97,7 +97,7 @@ fn s4_06_t_vote_3_no_vote_request_leaves_before_the_own_vote_is_saved() {
     let mut group = Group::new(3);
     group.slow(0);
     group.pass(2000);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert!(group.net.is_empty());
     group.save(0);
     let sent = group.take(|packet| packet.kind() == "Vote");
@@ -105,7 +105,7 @@ fn s4_06_t_vote_3_no_vote_request_leaves_before_the_own_vote_is_saved() {
     // A failed save: nothing leaves, the term of the others does not move.
     let mut group = Group::new(3);
     group.slow(0);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     let error = Status::new(RaftError::EIO, "no space");
     group.act(0, |state, step| state.on_error(&error, step));
     group.save(0);
@@ -120,7 +120,7 @@ fn s4_q4_s4_03_s4_04_what_a_vote_timeout_does() {
     {
         let mut group = Group::with(3, options);
         group.pass(2000);
-        group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+        group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         group.net.clear();
         for _ in 0..20 {
             group.pass(2000);
@@ -180,7 +180,7 @@ fn s0_10_s4_15_answers_count_for_their_term_once_and_while_standing() {
     // A grant of an older candidacy (M14).
     let (mut group, old) = candidate(3);
     group.fire(0, TimerKind::Vote);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     is(&group, 0, Role::Candidate, 2);
     for packet in &old {
         reply(&mut group, packet, 1, true);
@@ -248,8 +248,10 @@ fn s4_16_the_own_vote_counts_when_it_is_durable() {
     group = Group::founded(3, NodeOptions::default());
     group.slow(0);
     group.pass(2000);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
-    group.step(0, |state, _step| assert!(!state.election.candidacy.as_ref().unwrap().ballot.is_granted()));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
+    group.step(0, |state, _step| {
+        assert!(!state.election.candidacy.as_ref().unwrap().ballot.is_granted())
+    });
     group.save(0);
     group.deliver_if(Packet::is_request);
     group.deliver_if(|packet| packet.from == 1);
@@ -345,7 +347,7 @@ fn s0_02_two_candidates_of_one_term_wait_for_their_timers() {
     group.crash(2, 0, false);
     group.pass(2000);
     for i in [0, 1] {
-        group.act(i, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+        group.act(i, |state, step| state.elect_self(Reason::TimeoutNow, step));
     }
     group.settle();
     is(&group, 0, Role::Candidate, 1);
@@ -365,7 +367,7 @@ fn s0_08_a_wiped_node_never_leads_those_who_have_more() {
     group.wipe(2);
     group.crash(0, 0, false);
     group.pass(3000);
-    group.act(2, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle();
     assert_eq!(group.state(2).role(), Role::Candidate);
 }
@@ -390,7 +392,7 @@ fn t_vote_10_a_joint_configuration_asks_both_majorities() {
         let images = (0..5).map(|_| image()).collect();
         let mut group = Group::from(NodeOptions::default(), images, "a:1,b:1,c:1");
         group.pass(2000);
-        group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+        group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         let requests = group.take(|packet| packet.kind() == "Vote");
         assert_eq!(requests.len(), 4);
         for packet in requests.iter().filter(|packet| grants.contains(&packet.to)) {
@@ -409,7 +411,7 @@ fn a_disk_slower_than_the_vote_timeout_does_not_raise_the_term_for_ever() {
         let mut group = Group::with(3, options);
         group.slow(0);
         group.pass(3000);
-        group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+        group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         for _ in 0..5 {
             group.fire(0, TimerKind::Vote);
         }

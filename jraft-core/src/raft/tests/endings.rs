@@ -65,7 +65,7 @@ fn m36_a_step_down_leaves_the_outcome_unknown() {
     group.isolate(0);
     let task = group.propose(0, 2);
     group.settle();
-    group.act(0, |state, step| state.step_down(Term(1), Reason::NoVotes, step));
+    group.act(0, |state, step| state.step_down(Term(1), Reason::VoteTimeout, step));
     check(&group, task, "unknown", RaftError::EPERM);
     check(&group, task + 1, "unknown", RaftError::EPERM);
     // The same entries may be committed yet, and end nothing twice.
@@ -87,7 +87,7 @@ fn what_is_committed_before_a_step_down_of_the_same_turn_is_committed() {
     let ticket = group.members[0].disk.sync().unwrap();
     group.step(0, |state, step| state.on_durable(ticket, step));
     let late = group.queue(0, 1);
-    group.step(0, |state, step| state.step_down(Term(5), Reason::NoVotes, step));
+    group.step(0, |state, step| state.step_down(Term(5), Reason::VoteTimeout, step));
     group.turn(0);
     assert_eq!((group.ending(task), group.ending(other)), ("committed", "committed"));
     check(&group, late, "unknown", RaftError::EPERM);
@@ -152,7 +152,7 @@ fn an_error_while_leading_stops_everything() {
 fn a_shutdown_while_standing_ends_the_candidacy() {
     let mut group = Group::new(3);
     group.slow(0);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.act(0, |state, step| state.on_shutdown(step));
     group.save(0);
     assert!(group.net.is_empty(), "no RequestVote leaves");
@@ -171,9 +171,9 @@ fn a_broken_invariant_ends_the_node_and_not_its_shutdown() {
     state.on_apply(&mut vec![task], &mut step);
     state.set_term_and_vote(Term(9), None);
     state.term = Term(0);
-    state.break_down("test", &mut step);
+    state.on_invariant_violation("test", &mut step);
     state.finish_step(&mut step);
-    state.on_turn_end(LogIndex::ZERO, &mut step);
+    state.on_iteration_end(LogIndex::ZERO, &mut step);
     let reaches_disk = |one: &Effect| matches!(one, Effect::Write { .. });
     assert!(!step.effects.iter().any(reaches_disk), "{step:?}");
     state.on_shutdown(&mut step);
@@ -193,7 +193,7 @@ fn a_broken_invariant_runs_no_code_of_the_application_under_the_lock() {
     let mut step = Step { now: group.now, effects: Vec::new() };
     state.on_apply(&mut vec![task], &mut step);
     // The door does this under the lock.
-    state.break_down("test", &mut step);
+    state.on_invariant_violation("test", &mut step);
     assert_eq!(Arc::strong_count(&context), 2, "its destructor has run");
     drop(step);
     assert_eq!(Arc::strong_count(&context), 1);
@@ -205,7 +205,7 @@ fn a_broken_invariant_answers_peers_without_the_lock() {
     group.slow(0);
     let mut vote = group.vote(1, 0, 5, LogId::NONE);
     assert!(vote.get().is_none(), "it waits for the disk");
-    group.step(0, |state, step| state.break_down("test", step));
+    group.step(0, |state, step| state.on_invariant_violation("test", step));
     assert!(vote.get().is_none());
     group.turn(0);
     assert!(vote.get().expect("the peer need not wait for its timeout").is_err());

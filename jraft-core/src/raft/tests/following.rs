@@ -63,7 +63,7 @@ fn t_log_6_entries_are_taken_where_they_fit_and_truncate_only_what_differs() {
 fn s0_12_a_higher_term_is_obeyed_in_every_role() {
     let leader = |group: &mut Group| group.elect(0);
     let candidate = |group: &mut Group| {
-        group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+        group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     };
     let roles: [&dyn Fn(&mut Group); 3] = [&leader, &candidate, &|_| ()];
     for become_it in roles {
@@ -91,13 +91,13 @@ fn s0_13_a_lower_term_has_no_effect_on_the_timer() {
     group.pass(900);
     group.fire(0, TimerKind::Election);
     assert_eq!(group.take(|packet| packet.kind() == "PreVote").len(), 0, "no members in the test");
-    assert!(group.state(0).pre_vote.is_some(), "a dead leader suppresses no election");
+    assert!(group.state(0).election.pre_vote.is_some(), "a dead leader suppresses no election");
 }
 
 #[test]
 fn s0_13_a_candidate_steps_down_for_a_leader_of_its_term() {
     let mut group = Group::new(3);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert!(group.heartbeat(2, 0, 1).accepted().unwrap().1);
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 1));
     check_timers(&group);
@@ -168,7 +168,7 @@ fn lines(before: &[u64]) -> Vec<(String, Level)> {
     let (reply, _) = reply_to();
     group.step(0, |state, step| state.on_append_entries(&request, reply, step.now, step));
     let notes = group.members[0].outbox.iter().filter_map(|effect| match effect {
-        Effect::LogEvent(_, note @ LogEvent::CutsOff { .. }) => {
+        Effect::LogEvent(_, note @ LogEvent::LogTruncated { .. }) => {
             Some((note.to_string(), note.level()))
         }
         _ => None,
@@ -265,7 +265,7 @@ fn a_learner_that_becomes_a_voter_stands_like_one() {
     check_timers(&group);
     group.pass(10_000);
     group.fire(0, TimerKind::Election);
-    assert!(group.state(0).pre_vote.is_some(), "it stands");
+    assert!(group.state(0).election.pre_vote.is_some(), "it stands");
     group.append(append((1, 0), 1, at(2, 1), &[of(3, &[1, 2], &[0])], 0)).accepted();
     assert!(group.members[0].timers.is_empty(), "a learner again");
 }

@@ -13,7 +13,7 @@ const WHY: &str = "no space left for /data/log: free some disk space";
 
 /// The newest change of the log found no room.
 fn fill(group: &mut Group, i: usize) -> WriteId {
-    let waits = group.state(i).gate.newest_ticket();
+    let waits = group.state(i).persist.writes.last_write_id();
     group.act(i, |state, step| state.on_full_disk(waits, WHY, step));
     waits
 }
@@ -35,13 +35,13 @@ fn a_leader_refuses_tasks_with_the_reason_and_goes_on_when_there_is_room() {
     let endings = group.endings.lock().remove(&late);
     let Some([Outcome::Refused(why)]) = endings.as_deref() else { panic!("{endings:?}") };
     assert!(says_why(why.status()), "{why}");
-    assert!(group.state(0).disk_is_full().is_some_and(says_why));
+    assert!(group.state(0).disk_full_status().is_some_and(says_why));
     group.pass(100);
     group.fire(0, TimerKind::Heartbeat);
     assert_eq!(group.net.len(), 2, "heartbeats leave");
     group.settle();
     group.quick(0);
-    assert_eq!(group.state(0).disk_is_full(), None);
+    assert_eq!(group.state(0).disk_full_status(), None);
     let next = group.propose(0, 1);
     group.settle();
     assert_eq!(group.ending(next), "committed");
@@ -69,7 +69,7 @@ fn a_leader_that_alone_has_no_room_leaves_to_others() {
     assert_eq!(group.ending(task), "committed");
     group.pass(3000);
     group.fire(0, TimerKind::Election);
-    assert!(group.state(0).pre_vote.is_none(), "it does not stand without room");
+    assert!(group.state(0).election.pre_vote.is_none(), "it does not stand without room");
 }
 
 #[test]
@@ -88,12 +88,12 @@ fn a_follower_refuses_entries_and_answers_all_else() {
     assert_eq!(kept.get(), None, "nothing is promised that is not on the disk");
     group.quick(1);
     assert_eq!(kept.accepted(), Some((1, true, None)));
-    assert_eq!(group.state(1).disk_is_full(), None);
+    assert_eq!(group.state(1).disk_full_status(), None);
     let next = append((0, 1), 1, at(1, 1), &[entry(2)], 0);
     assert_eq!(group.append(next).accepted(), Some((1, true, None)));
     // News that comes too late.
     group.act(1, |state, step| state.on_full_disk(first, WHY, step));
-    assert_eq!(group.state(1).disk_is_full(), None);
+    assert_eq!(group.state(1).disk_full_status(), None);
 }
 
 /// Term and vote need room, too.
@@ -104,15 +104,15 @@ fn a_candidate_whose_vote_finds_no_room_stands_when_there_is_some() {
     group.pass(3000);
     group.fire(0, TimerKind::Election);
     group.settle();
-    let waits = group.state(0).gate.meta_ticket();
+    let waits = group.state(0).persist.writes.meta_write_id();
     group.act(0, |state, step| state.on_full_disk(waits, WHY, step));
     group.settle();
     assert_eq!(group.state(0).role(), Role::Candidate);
-    assert!(group.state(0).disk_is_full().is_some_and(says_why));
+    assert!(group.state(0).disk_full_status().is_some_and(says_why));
     group.quick(0);
     group.settle();
     assert_eq!(group.state(0).role(), Role::Leader);
-    assert_eq!(group.state(0).disk_is_full(), None);
+    assert_eq!(group.state(0).disk_full_status(), None);
 }
 
 #[test]
@@ -122,13 +122,13 @@ fn a_disk_that_is_full_again_at_once_counts_as_full_all_the_time() {
     group.slow(0);
     let [first, second] = [(); 2].map(|()| {
         group.propose(0, 1);
-        group.state(0).gate.newest_ticket()
+        group.state(0).persist.writes.last_write_id()
     });
     for waits in [first, second] {
         group.act(0, |state, step| state.on_full_disk(waits, WHY, step));
     }
     group.act(0, |state, step| state.on_durable(first, step));
-    assert!(group.state(0).disk_is_full().is_some());
+    assert!(group.state(0).disk_full_status().is_some());
     group.act(0, |state, step| state.on_durable(second, step));
-    assert!(group.state(0).disk_is_full().is_none());
+    assert!(group.state(0).disk_full_status().is_none());
 }

@@ -8,7 +8,7 @@ use jraft_spi::{LogId, LogIndex, RaftError, Status};
 use super::support::{Group, at, peer};
 use crate::closure::Outcome;
 use crate::node_status::Halted;
-use crate::raft::state::effect::{Effect, Sent, TimerKind};
+use crate::raft::state::effect::{Effect, TimerKind, SentRequest};
 use crate::raft::state::event::Event;
 
 impl Group {
@@ -106,7 +106,10 @@ fn nobody_is_asked_to_lead_who_has_told_that_it_is_halted() {
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     group.halt(0, 3);
-    assert!(!group.state(0).halt.as_ref().unwrap().has_refused(&peer(2)), "nobody was asked");
+    assert!(
+        !group.state(0).health.halt.as_ref().unwrap().has_rejected(&peer(2)),
+        "nobody was asked"
+    );
     assert_eq!(group.leader(), Some(0));
 }
 
@@ -134,17 +137,17 @@ impl Group {
     /// only the difference makes it withhold entries from an emptied member.
     fn states_differ(&mut self, at: u64) {
         self.step(0, |state, step| {
-            state.snapshots.possible = true;
+            state.snapshots.supported = true;
             state.snapshots.not_before = step.now + Duration::from_secs(3600);
-            state.on(Event::StatesDiffer(LogIndex(at)), step);
+            state.on(Event::StateDiverged(LogIndex(at)), step);
         });
     }
 
     /// Gives the leader a snapshot up to `end`, and returns the request in which it sends it.
-    fn offer_snapshot(&mut self, end: u64) -> Option<Sent> {
+    fn offer_snapshot(&mut self, end: u64) -> Option<SentRequest> {
         self.step(0, |state, step| {
             state.snapshots.push(at(end, 1), 5, 1);
-            state.on_turn_end(LogIndex::ZERO, step);
+            state.on_iteration_end(LogIndex::ZERO, step);
         });
         self.members[0].outbox.drain(..).find_map(|effect| match effect {
             Effect::SendSnapshot { sent, .. } => Some(sent),
@@ -165,16 +168,16 @@ fn a_diverged_member_is_repaired_with_a_snapshot_that_includes_the_difference() 
 
     let sum = |sum| AppliedHash { after: LogIndex(0), last: LogIndex(4096), hash: sum };
     let differences = |group: &Group| {
-        group.state(0).leadership.as_ref().and_then(|leader| leader.agreement.differences())
+        group.state(0).leadership.as_ref().and_then(|leader| leader.log_hash_check.differences())
     };
     group.step(0, |state, _| {
         state.health.applied_hashes.add(sum(1));
         let leadership = state.leadership.as_mut().unwrap();
-        leadership.agreement.hear(&sent.peer, sum(2), &state.health.applied_hashes);
+        leadership.log_hash_check.record(&sent.peer, sum(2), &state.health.applied_hashes);
     });
     assert!(differences(&group).is_some());
     let answer = InstallSnapshotResponse { term: group.state(0).term(), success: true };
     let answer = Ok(RaftResponse::InstallSnapshot(answer));
-    group.step(0, |state, step| state.on_answer(&sent, answer, step));
+    group.step(0, |state, step| state.on_response(&sent, answer, step));
     assert_eq!(differences(&group), None);
 }

@@ -9,7 +9,7 @@ use super::disk::{Image, voted};
 use super::net::{Load, Packet};
 use super::support::{Group, Read, at, data, log, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{SentWhat, TimerKind};
+use crate::raft::state::effect::{TimerKind, RequestKind};
 use crate::raft::state::reason::Reason;
 
 fn image(term: u64, terms: &[u64]) -> Image {
@@ -57,7 +57,7 @@ fn m5_entries_of_older_terms_are_not_committed_by_counting() {
     let images = vec![image(3, &[1, 2]), image(3, &[1]), image(3, &[1])];
     let mut group = Group::from(options, images, "a:1,b:1,c:1");
     group.pass(3000);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     let is_third = |packet: &Packet| packet.append_kind().is_some() && prev_of(packet) >= 2;
     group.deliver_if(|packet| packet.kind() == "Vote");
     group.deliver_if(|packet| packet.kind() == "Vote");
@@ -77,7 +77,7 @@ fn m45_probes_and_heartbeats_are_no_acknowledgement() {
     // All have entry 2 of a term before; the leader's first entry is 3, on nobody else's disk.
     let mut group = group_of(vec![image(3, &[1, 2]), image(3, &[1, 2]), image(3, &[1, 2])]);
     group.pass(3000);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.kind() == "Vote");
     group.deliver_if(|packet| packet.kind() == "Vote");
     group.take(|packet| packet.append_kind() == Some(AppendKind::Entries));
@@ -107,7 +107,7 @@ fn m17_answers_to_an_older_leadership_count_for_nothing() {
     let replaced = super::asks::append((1, 0), 2, at(1, 1), &[data(2, 2)], 1);
     group.append(replaced).accepted();
     group.pass(3000);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle_but(|packet| packet.append_kind() == Some(AppendKind::Entries));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 3));
     // Two probes and then entries are out: the entries carry the number of the old ones.
@@ -127,7 +127,7 @@ fn s0_14_t_rep_5_and_16_a_higher_term_in_any_answer_deposes() {
     for kind in [AppendKind::Heartbeat, AppendKind::Probe, AppendKind::Entries] {
         let mut group = Group::new(3);
         group.pass(3000);
-        group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+        group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         group.deliver_if(|packet| packet.kind() == "Vote");
         group.deliver_if(|packet| packet.kind() == "Vote");
         if kind == AppendKind::Entries {
@@ -151,7 +151,7 @@ fn m46_a_read_of_a_lost_term_reaches_nobody() {
     let mut group = group_of(images);
     group.slow(0);
     group.pass(3000);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.save(0);
     group.settle();
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 2));
@@ -161,9 +161,9 @@ fn m46_a_read_of_a_lost_term_reaches_nobody() {
     group.append(super::asks::append((2, 0), 3, at(1, 1), &[data(2, 3)], 0));
     group.quick(0);
     group.net.clear();
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
-    group.deliver_if(|packet| packet.sent.what == SentWhat::Vote);
-    group.deliver_if(|packet| packet.sent.what == SentWhat::Vote);
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
+    group.deliver_if(|packet| packet.sent.kind == RequestKind::Vote);
+    group.deliver_if(|packet| packet.sent.kind == RequestKind::Vote);
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 4));
     group.act(0, |state, step| state.on_log_read(&peer, version, old, step));
     group.settle();
@@ -236,7 +236,7 @@ fn a_read_that_began_before_a_reset_is_not_taken_for_the_next_one() {
     let mut group = Group::from(options, images, "a:1,b:1,c:1");
     group.slow(0);
     group.pass(3000);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.save(0);
     group.settle();
     assert!(group.read(0), "entries 1 to 8, then 9 to 16 are asked for");
@@ -364,7 +364,7 @@ fn clock_jumps_backwards_end_no_lease() {
     group.fire(0, TimerKind::StepDown);
     group.fire(1, TimerKind::Election);
     assert_eq!(group.state(0).role(), Role::Leader);
-    assert!(group.state(1).pre_vote.is_none());
+    assert!(group.state(1).election.pre_vote.is_none());
 }
 
 /// A leader of a joint configuration, {a, d, e} after {a, b, c}, and who answers.
@@ -498,7 +498,7 @@ fn a_leader_does_not_guess_what_a_silent_peer_lacks() {
     group.propose(0, 5);
     group.settle();
     let leadership = group.state(0).leadership.as_ref().expect("it leads");
-    let vitals = leadership.vitals(LogIndex(6), group.now);
+    let vitals = leadership.peer_health(LogIndex(6), group.now);
     let lags: Vec<_> = vitals.peers.iter().map(|peer| peer.lag).collect();
     assert_eq!(lags, [Some(0), None]);
 }

@@ -75,7 +75,7 @@ impl Group {
 
     /// `i` stands at once, as if it had won its pre-vote before this leader was there.
     fn stands(&mut self, i: usize) {
-        self.act(i, |state, step| state.elect_self(Reason::WouldWin, step));
+        self.act(i, |state, step| state.elect_self(Reason::PreVoteWon, step));
     }
 }
 

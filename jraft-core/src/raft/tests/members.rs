@@ -7,11 +7,11 @@ use super::disk::Image;
 use super::net::{Packet, lost};
 use super::support::{Group, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{ChangeCaller, TimerKind, Unchanged};
+use crate::raft::state::effect::{TimerKind, ChangeError, ChangeResponder};
 use crate::raft::state::reason::Reason;
 
 /// The answer to who asked for a change.
-pub(super) type Answer = oneshot::Receiver<Result<Configuration, Unchanged>>;
+pub(super) type Answer = oneshot::Receiver<Result<Configuration, ChangeError>>;
 
 type Change = ConfigurationChange;
 
@@ -24,7 +24,7 @@ impl Group {
 
     pub(super) fn change(&mut self, i: usize, change: &Change) -> Answer {
         let (sender, answer) = oneshot::channel();
-        let caller = ChangeCaller(sender);
+        let caller = ChangeResponder(sender);
         self.act(i, |state, step| state.on_change_members(change, caller, step));
         answer
     }
@@ -44,7 +44,7 @@ pub(super) fn conf(members: &[usize]) -> Configuration {
 
 pub(super) fn refusal_of(mut answer: Answer) -> Status {
     match answer.try_recv().expect("there is an answer") {
-        Err(Unchanged::Refused(why)) => why.status(),
+        Err(ChangeError::Rejected(why)) => why.status(),
         other => panic!("{other:?}"),
     }
 }
@@ -234,12 +234,12 @@ fn a_step_down_says_whether_the_change_may_still_happen() {
     group.elect(0);
     group.crash(3, 0, false);
     let waiting = group.change(0, &Change::add_peers([peer(3)]));
-    group.act(0, |state, step| state.step_down(state.term().next(), Reason::NoVotes, step));
+    group.act(0, |state, step| state.step_down(state.term().next(), Reason::VoteTimeout, step));
     assert_eq!(error_of(waiting), RaftError::EPERM, "nothing was written");
     group.elect(0);
     let mut logged = group.change(0, &Change::remove_peers([peer(2)]));
-    group.act(0, |state, step| state.step_down(state.term().next(), Reason::NoVotes, step));
-    assert!(matches!(logged.try_recv(), Ok(Err(Unchanged::Unknown(_)))));
+    group.act(0, |state, step| state.step_down(state.term().next(), Reason::VoteTimeout, step));
+    assert!(matches!(logged.try_recv(), Ok(Err(ChangeError::Unknown(_)))));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use jraft_spi::rpc::RpcError;
 
 use super::support::{Call, Group, reply_to};
 use crate::raft::handler::replication::append::check_request;
-use crate::raft::state::effect::{ReplyTo, Sent, SentWhat, Step};
+use crate::raft::state::effect::{ReplyTo, RequestKind, SentRequest, Step};
 use crate::raft::state::node_state::NodeState;
 
 /// A request or an answer under way.
@@ -16,7 +16,7 @@ pub(super) struct Packet {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) load: Load,
-    pub(super) sent: Sent,
+    pub(super) sent: SentRequest,
     /// Of the node that asked: an answer to a dead process is nobody's.
     pub(super) caller: u64,
 }
@@ -30,14 +30,14 @@ pub(super) enum Load {
 impl Packet {
     /// "PreVote", "Vote", "Heartbeat", "Append": what it is, or answers.
     pub(super) fn kind(&self) -> &'static str {
-        match self.sent.what {
-            SentWhat::PreVote { .. } => "PreVote",
-            SentWhat::Vote => "Vote",
-            SentWhat::Heartbeat { .. } => "Heartbeat",
-            SentWhat::Append { .. } => "Append",
-            SentWhat::TimeoutNow => "TimeoutNow",
-            SentWhat::ReadIndex { .. } => "ReadIndex",
-            SentWhat::Snapshot { .. } => "Snapshot",
+        match self.sent.kind {
+            RequestKind::PreVote { .. } => "PreVote",
+            RequestKind::Vote => "Vote",
+            RequestKind::Heartbeat { .. } => "Heartbeat",
+            RequestKind::Append { .. } => "Append",
+            RequestKind::TimeoutNow => "TimeoutNow",
+            RequestKind::ReadIndex { .. } => "ReadIndex",
+            RequestKind::Snapshot { .. } => "Snapshot",
         }
     }
 
@@ -88,7 +88,7 @@ impl Group {
                 let member = &self.members[to];
                 if member.state.is_some() && member.life == packet.caller {
                     let sent = packet.sent;
-                    self.act(to, |state, step| state.on_answer(&sent, answer, step));
+                    self.act(to, |state, step| state.on_response(&sent, answer, step));
                 }
             }
         }

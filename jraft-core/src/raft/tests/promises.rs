@@ -7,7 +7,7 @@ use super::disk::{Image, voted};
 use super::support::{Group, at, data, log};
 use crate::node_status::Role;
 use crate::raft::state::ids::WriteId;
-use crate::raft::state::replication::after_persist::GATE_LIMIT;
+use crate::raft::state::replication::after_persist::MAX_DEFERRED;
 
 /// A follower with slow disks, in term 1, with a log of these terms.
 fn follower(terms: &[u64]) -> Group {
@@ -149,12 +149,12 @@ fn m34_a_leader_whose_disk_fails_acknowledges_nothing_more() {
 #[test]
 fn a_full_gate_gives_up_its_oldest_promise() {
     let mut group = follower(&[]);
-    let mut asks: Vec<_> = (0..=GATE_LIMIT).map(|_| group.heartbeat(1, 0, 2)).collect();
+    let mut asks: Vec<_> = (0..=MAX_DEFERRED).map(|_| group.heartbeat(1, 0, 2)).collect();
     assert!(asks[0].get().unwrap().is_err(), "asked to come again");
     assert!(asks[1].get().is_none());
     group.save(0);
     let answered = asks[1..].iter_mut().filter_map(|ask| ask.accepted());
-    assert_eq!(answered.filter(|&(term, success, _)| success && term == 2).count(), GATE_LIMIT);
+    assert_eq!(answered.filter(|&(term, success, _)| success && term == 2).count(), MAX_DEFERRED);
 }
 
 #[test]
@@ -163,6 +163,6 @@ fn a_shutdown_answers_all_that_wait() {
     let mut vote = group.vote(1, 0, 2, LogId::NONE);
     group.act(0, |state, step| state.on_shutdown(step));
     assert!(vote.get().unwrap().is_err());
-    assert_eq!(group.state(0).gate.held(), 0);
+    assert_eq!(group.state(0).persist.writes.held(), 0);
     assert_eq!(group.state(0).term(), Term(2));
 }

@@ -12,7 +12,7 @@ use super::net::{Load, Packet};
 use super::support::{Group, NAMES, log, peer};
 use crate::closure::{ReadAnswer, Reader};
 use crate::node_status::Role;
-use crate::raft::state::effect::{ReadCaller, TimerKind};
+use crate::raft::state::effect::{TimerKind, ReadResponder};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::sync::atomic::AtomicUsize;
@@ -40,7 +40,7 @@ impl Group {
         let reader = Reader::new(sender, option, &places, 1).expect("there is room");
         let told = Told::default();
         self.members[i].readers.push(Waiting { floor, answer, told: Arc::clone(&told) });
-        self.act(i, |state, step| state.on_read_index(vec![ReadCaller::Here(reader)], step));
+        self.act(i, |state, step| state.on_read_index(vec![ReadResponder::Local(reader)], step));
         told
     }
 
@@ -48,14 +48,14 @@ impl Group {
     pub(super) fn answer_reads(
         &mut self,
         i: usize,
-        to: Vec<ReadCaller>,
+        to: Vec<ReadResponder>,
         answer: &Result<LogIndex, Reason>,
     ) {
         let answer = answer.clone().map_err(|why| why.status());
         for caller in to {
             match caller {
-                ReadCaller::Here(reader) => reader.tell(answer.clone()),
-                ReadCaller::There(reply) => {
+                ReadResponder::Local(reader) => reader.tell(answer.clone()),
+                ReadResponder::Remote(reply) => {
                     let response = answer.clone().map(|index| {
                         RaftResponse::ReadIndex(ReadIndexResponse { index, success: true })
                     });
@@ -137,7 +137,7 @@ fn m12_a_new_leader_answers_when_an_entry_of_its_own_is_committed() {
     let image = Image { meta: voted(1, None), log: log(&[1, 1]) };
     let mut group = Group::from(Default::default(), vec![image; 3], &NAMES[..3].join(","));
     group.pass(3000);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle_but(|packet| packet.append_kind().is_some());
     assert_eq!((group.state(0).role(), group.state(0).committed()), (Role::Leader, LogIndex::ZERO));
     let told = group.read_index(0);
@@ -295,7 +295,8 @@ fn t_read_11_a_node_that_fails_refuses_its_readers() {
 
 #[test]
 fn t_read_6_over_max_read_index_lag() {
-    let lags =
-        |most, index, applied| NodeState::lags_too_far(most, LogIndex(index), LogIndex(applied));
+    let lags = |most, index, applied| {
+        NodeState::exceeds_read_lag(most, LogIndex(index), LogIndex(applied))
+    };
     assert!(lags(50, 52, 1) && !lags(50, 51, 1) && !lags(-1, 1 << 40, 0) && lags(0, 1, 0));
 }

@@ -6,7 +6,7 @@ use super::disk::Image;
 use super::members::{Answer, conf, error_of, refusal_of};
 use super::support::{Group, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{TimerKind, Unchanged};
+use crate::raft::state::effect::{TimerKind, ChangeError};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
@@ -137,7 +137,7 @@ fn t_node_61_a_joint_configuration_without_a_new_quorum_waits_for_it() {
     group.crash(3, 0, false);
     let response = group.change(0, &Change::set_all(conf(&[2, 3])).force());
     let outcome = finish(&mut group, response).try_recv();
-    assert!(matches!(outcome, Ok(Err(Unchanged::Unknown(_)))), "{outcome:?}");
+    assert!(matches!(outcome, Ok(Err(ChangeError::Unknown(_)))), "{outcome:?}");
     assert!(!group.state(0).conf().is_stable());
     assert_eq!(group.leader(), None);
 

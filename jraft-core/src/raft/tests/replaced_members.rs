@@ -383,7 +383,7 @@ fn a_late_vote_of_a_lost_directory_elects_nobody_who_lacks_a_committed_entry() {
         group.tick(0);
     }
     group.cut.extend([(0, 2), (2, 0)]);
-    group.act(2, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.is_request() && packet.to == 1 && packet.from == 2);
     let votes = group.take(|packet| packet.to == 2 && packet.from == 1);
     assert_eq!(votes.len(), 1);

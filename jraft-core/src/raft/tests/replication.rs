@@ -18,9 +18,9 @@ use super::random::check_timers;
 use super::support::{Group, at, log, peer};
 use super::transfer::asks_to_stand;
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, Sent, SentWhat, Step, TimerKind};
+use crate::raft::state::effect::{Effect, Step, TimerKind, RequestKind, SentRequest};
 use crate::raft::state::ids::WriteId;
-use crate::raft::state::node_state::{NodeState, Opened};
+use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::reason::Reason;
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
@@ -30,7 +30,7 @@ fn probing(size: usize) -> Group {
     let image = Image { meta: voted(1, None), log: log(&[1; 10]) };
     let conf = super::support::NAMES[..size].join(",");
     let mut group = Group::from(NodeOptions::default(), vec![image; size], &conf);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle_but(|packet| packet.kind() == "Append");
     assert_eq!(group.state(0).role(), Role::Leader);
     group
@@ -56,7 +56,7 @@ fn t_rep_1_and_9_and_10_t_grp_6_replication_starts_with_a_probe_and_ends_with_th
     assert!(group.state(0).replicators().all(|to| to.matched() == LogIndex::ZERO));
     assert!(group.members[0].timers.contains_key(&TimerKind::Heartbeat));
 
-    group.act(0, |state, step| state.step_down(state.term(), Reason::NoVotes, step));
+    group.act(0, |state, step| state.step_down(state.term(), Reason::VoteTimeout, step));
     assert_eq!(group.state(0).replicators().count(), 0);
     check_timers(&group);
     group.settle();
@@ -195,11 +195,11 @@ impl Compacted {
     fn open() -> Self {
         let conf = "a:1,b:1".parse().unwrap();
         let last = ConfigurationEntry { conf, id: at(11, 1), ..Default::default() };
-        let opened = Opened {
+        let opened = RecoveredState {
             meta: voted(1, None),
             recovered: Recovered::empty_after(LogIndex(11)),
             initial_conf: last.conf.clone(),
-            snapshot: OpenedSnapshot { possible: true, last, ..Default::default() },
+            snapshot: OpenedSnapshot { supported: true, last, ..Default::default() },
         };
         let setup = Setup::new(NodeId::new("g".parse().unwrap(), peer(0)), Default::default());
         let now = MonoTime::from_nanos(1);
@@ -207,25 +207,25 @@ impl Compacted {
     }
 
     /// Wins the election, finds that the peer's log ends at 5, and sends it the snapshot.
-    fn installing() -> (Self, Sent) {
+    fn installing() -> (Self, SentRequest) {
         let mut node = Self::open();
         node.turn(NodeState::on_start);
-        let vote = node.turn(|state, step| state.elect_self(Reason::LeaderHandsOver, step));
+        let vote = node.turn(|state, step| state.elect_self(Reason::TimeoutNow, step));
         let mut sent = node.respond(&vote[0], Ok(vote_answer(2, true)));
-        while matches!(sent[0].what, SentWhat::Append { .. }) {
+        while matches!(sent[0].kind, RequestKind::Append { .. }) {
             sent = node.respond(&sent[0], Ok(append_answer(2, false, Some(5))));
         }
         assert!(
-            matches!(sent[..], [Sent { what: SentWhat::Snapshot { last, .. }, .. }] if last.0 == 11)
+            matches!(sent[..], [SentRequest { kind: RequestKind::Snapshot { last, .. }, .. }] if last.0 == 11)
         );
         (node, sent.remove(0))
     }
 
     /// Runs a decision and finishes its writes. Returns the requests that were sent.
-    fn turn(&mut self, decide: impl FnOnce(&mut NodeState, &mut Step)) -> Vec<Sent> {
+    fn turn(&mut self, decide: impl FnOnce(&mut NodeState, &mut Step)) -> Vec<SentRequest> {
         let mut step = Step { now: self.now, effects: Vec::new() };
         decide(&mut self.state, &mut step);
-        self.state.on_turn_end(LogIndex(11), &mut step);
+        self.state.on_iteration_end(LogIndex(11), &mut step);
         self.state.finish_step(&mut step);
         let mut requests = Vec::new();
         for effect in step.effects {
@@ -233,7 +233,7 @@ impl Compacted {
                 Effect::Send { sent, .. } | Effect::SendSnapshot { sent, .. } => {
                     requests.push(sent)
                 }
-                Effect::Write { ticket, .. } => {
+                Effect::Write { write_id: ticket, .. } => {
                     requests.extend(self.persist(ticket));
                 }
                 _ => {}
@@ -242,12 +242,16 @@ impl Compacted {
         requests
     }
 
-    fn persist(&mut self, ticket: WriteId) -> Vec<Sent> {
+    fn persist(&mut self, ticket: WriteId) -> Vec<SentRequest> {
         self.turn(|state, step| state.on_durable(ticket, step))
     }
 
-    fn respond(&mut self, sent: &Sent, response: Result<RaftResponse, RpcError>) -> Vec<Sent> {
-        self.turn(|state, step| state.on_answer(sent, response, step))
+    fn respond(
+        &mut self,
+        sent: &SentRequest,
+        response: Result<RaftResponse, RpcError>,
+    ) -> Vec<SentRequest> {
+        self.turn(|state, step| state.on_response(sent, response, step))
     }
 }
 
@@ -264,7 +268,7 @@ fn t_bal_2_the_commit_index_starts_at_the_snapshot() {
 fn t_rep_23_and_26_replication_continues_behind_an_installed_snapshot() {
     let (mut node, install) = Compacted::installing();
     let sent = node.respond(&install, installed(2, true));
-    assert!(matches!(sent[..], [Sent { what: SentWhat::Append { .. }, .. }]), "{sent:?}");
+    assert!(matches!(sent[..], [SentRequest { kind: RequestKind::Append { .. }, .. }]), "{sent:?}");
     assert_eq!(node.state.replicator(&peer(1)).matched(), LogIndex(11));
 }
 

@@ -27,7 +27,7 @@ fn led_by_0() -> Group {
 }
 
 fn campaign(group: &mut Group, i: usize) {
-    group.act(i, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(i, |state, step| state.elect_self(Reason::TimeoutNow, step));
 }
 
 #[track_caller]
@@ -249,7 +249,7 @@ fn s4_05_a_vote_timeout_reports_etimedout_and_is_ignored_after_a_failure() {
     campaign(&mut group, 0);
     group.step(0, |state, step| state.on_vote_timeout(step));
     let reason = group.members[0].outbox.iter().find_map(|effect| match effect {
-        Effect::LogEvent(_, LogEvent::Role { to: (Role::Follower, _), why, .. }) => {
+        Effect::LogEvent(_, LogEvent::Role { to: (Role::Follower, _), reason: why, .. }) => {
             Some(why.status())
         }
         _ => None,
@@ -305,7 +305,9 @@ fn stop_reason(i: usize, cause: impl FnOnce(&mut Group)) -> Status {
     let mut group = led_by_0();
     cause(&mut group);
     let reason = group.members[i].notices.iter().rev().find_map(|notice| match notice {
-        FsmNotice::LeaderStop(why) | FsmNotice::StopFollowing { why, .. } => Some(why.status()),
+        FsmNotice::LeaderStop(why) | FsmNotice::StopFollowing { reason: why, .. } => {
+            Some(why.status())
+        }
         _ => None,
     });
     reason.expect("the state machine is notified")

@@ -40,13 +40,13 @@ fn a_leader_whose_disk_hangs_leaves_to_the_follower_that_has_most() {
     group.isolate(0);
     group.pass(3000);
     group.fire(0, TimerKind::Election);
-    assert!(group.state(0).pre_vote.is_none());
+    assert!(group.state(0).election.pre_vote.is_none());
     group.heal();
     group.quick(0);
     let leader = if leaders[0] { 1 } else { 2 };
     live(&mut group, leader, 300);
     assert_eq!(group.disk(0).durable.log, group.disk(leader).durable.log);
-    assert!(group.state(0).may_stand(group.now));
+    assert!(group.state(0).can_campaign(group.now));
 }
 
 /// The third member needs entries that only disks hold, and without it nothing is committed.
@@ -184,11 +184,14 @@ fn idle_followers_hear_what_is_committed_before_the_next_heartbeat() {
     assert!(group.state(1).committed() < last && group.state(2).committed() < last);
     // It may have been started for an earlier commit.
     for _ in 0..2 {
-        group.fire(0, TimerKind::News);
+        group.fire(0, TimerKind::CommitBroadcast);
         group.settle();
     }
     assert!((1..3).all(|i| group.members[i].applied == last));
-    assert!(!group.members[0].timers.contains_key(&TimerKind::News), "there is no more to tell");
+    assert!(
+        !group.members[0].timers.contains_key(&TimerKind::CommitBroadcast),
+        "there is no more to tell"
+    );
     // A member with a reader is told at once.
     group.propose(0, 1);
     group.settle();
@@ -205,7 +208,7 @@ fn followers_that_get_entries_are_told_by_these() {
         group.propose(0, 1);
         group.settle();
         group.propose(0, 1);
-        group.fire(0, TimerKind::News);
+        group.fire(0, TimerKind::CommitBroadcast);
         assert_eq!(group.take(|packet| packet.kind() == "Heartbeat").len(), 0);
         group.settle();
     }

@@ -12,12 +12,10 @@ use tokio::sync::oneshot;
 
 use super::support::{at, data, peer, reply_to};
 use crate::node_status::{Halted, Role};
-use crate::raft::state::effect::{
-    Effect, LogChange, SnapshotCaller, SnapshotNews, SnapshotWork, Step, Write,
-};
-use crate::raft::state::ids::{JobNumber, WriteId};
+use crate::raft::state::effect::{Effect, LogChange, SnapshotWork, Step, Write, SnapshotEvent, SnapshotResponder};
+use crate::raft::state::ids::{WriteId, JobId};
 use crate::raft::state::log::EntrySlice;
-use crate::raft::state::node_state::{NodeState, Opened};
+use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
 
@@ -61,7 +59,7 @@ impl Lone {
         options.raft.log_retention_bytes = 0;
         change(&mut options);
         let meta = RaftMeta::new(Term(3), None);
-        let snapshot = OpenedSnapshot { possible: true, last, installed, ..Default::default() };
+        let snapshot = OpenedSnapshot { supported: true, last, installed, ..Default::default() };
         Self::open(meta, recovered, snapshot, options)
     }
 
@@ -72,7 +70,7 @@ impl Lone {
         options: NodeOptions,
     ) -> Self {
         let initial_conf = "a:1,b:1,c:1".parse().unwrap();
-        let opened = Opened { meta, recovered, initial_conf, snapshot };
+        let opened = RecoveredState { meta, recovered, initial_conf, snapshot };
         let (id, now) = (NodeId::new("g".parse().unwrap(), peer(0)), MonoTime::from_nanos(1));
         let state = NodeState::new(Setup::new(id, options.into()), opened, now);
         Self { state, now }
@@ -89,8 +87,8 @@ impl Lone {
     /// An entry comes and is handed to the disk.
     fn append(&mut self, index: u64) {
         self.step(|state, step| {
-            state.log.append(EntrySlice::whole(EntryBatch::new(vec![data(index, 3)])));
-            state.write_unwritten(step);
+            state.log.append(EntrySlice::new(EntryBatch::new(vec![data(index, 3)])));
+            state.persist_new_entries(step);
         });
     }
 
@@ -110,8 +108,8 @@ impl Lone {
         (effects, answer)
     }
 
-    fn news(&mut self, job: JobNumber, news: SnapshotNews) -> Vec<Effect> {
-        self.step(|state, step| state.on_snapshot_news(job, news, step))
+    fn news(&mut self, job: JobId, news: SnapshotEvent) -> Vec<Effect> {
+        self.step(|state, step| state.on_snapshot_event(job, news, step))
     }
 
     /// Everything that was handed to the disk is there.
@@ -124,10 +122,10 @@ impl Lone {
 fn answers(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
     let is_reply = |effect: &mut Effect| matches!(effect, Effect::Reply { .. });
     let replies = effects.extract_if(.., is_reply).map(|effect| match effect {
-        Effect::Reply { answer: Ok(RaftResponse::InstallSnapshot(answer)), .. } => {
+        Effect::Reply { result: Ok(RaftResponse::InstallSnapshot(answer)), .. } => {
             Ok(answer.success)
         }
-        Effect::Reply { answer: Err(why), .. } => Err(why.status().code()),
+        Effect::Reply { result: Err(why), .. } => Err(why.status().code()),
         other => panic!("{other:?}"),
     });
     replies.collect()
@@ -152,7 +150,7 @@ fn work(effects: &[Effect]) -> Vec<String> {
     works.collect()
 }
 
-fn job(effects: &[Effect]) -> JobNumber {
+fn job(effects: &[Effect]) -> JobId {
     let number = effects.iter().find_map(|effect| match effect {
         Effect::SaveState(number) | Effect::Snapshot(number, _) => Some(*number),
         _ => None,
@@ -169,35 +167,40 @@ fn t_snp_4_a_snapshot_is_published_when_the_log_is_durable_up_to_its_end() {
     }
     let (sender, mut asked) = oneshot::channel();
     let effects = node.step(|state, step| {
-        state.on_snapshot_asked(SnapshotCaller(sender), LogIndex(4), step);
+        state.on_snapshot_request(SnapshotResponder(sender), LogIndex(4), step);
     });
     assert_eq!(work(&effects), ["save"]);
     let job = job(&effects);
-    let written = SnapshotNews::Written(LogIndex(4));
-    assert_eq!(work(&node.news(job, written)), [""; 0], "entry 4 is not on the disk yet");
+    let written = SnapshotEvent::Written(LogIndex(4));
+    assert_eq!(
+        work(&node.news(job, written)),
+        [""; 0],
+        "entry 4 is not on the disk yet"
+    );
     assert_eq!(work(&node.sync(1)), ["publish { installed: false }"], "entry 5 does not matter");
     assert!(asked.try_recv().is_err());
-    let done = node.news(job, SnapshotNews::Published { last: members(4, 3), bytes: 9 });
+    let done =
+        node.news(job, SnapshotEvent::Published { last: members(4, 3), bytes: 9 });
     assert!(
-        matches!(&done[..], [Effect::AnswerSnapshot { answer: Ok(last), .. }] if *last == at(4, 3))
+        matches!(&done[..], [Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
     );
     assert_eq!(node.state.snapshot(), at(4, 3));
-    assert!(node.news(job, SnapshotNews::Written(LogIndex(4))).is_empty(), "old news");
+    assert!(node.news(job, SnapshotEvent::Written(LogIndex(4))).is_empty(), "old news");
 }
 
 #[test]
 fn t_log_10_a_log_is_compacted_behind_a_snapshot_and_no_further() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
-    node.step(|state, step| state.commit_as_told(LogIndex(3), step));
+    node.step(|state, step| state.commit_as_follower(LogIndex(3), step));
     let save = node.step(|state, step| state.save_snapshot(step));
-    node.news(job(&save), SnapshotNews::Written(LogIndex(2)));
-    node.news(job(&save), SnapshotNews::Published { last: members(2, 3), bytes: 9 });
+    node.news(job(&save), SnapshotEvent::Written(LogIndex(2)));
+    node.news(job(&save), SnapshotEvent::Published { last: members(2, 3), bytes: 9 });
     node.now = node.now + Duration::from_secs(1);
-    let effects = node.step(|state, step| state.on_turn_end(LogIndex(3), step));
+    let effects = node.step(|state, step| state.on_iteration_end(LogIndex(3), step));
     assert_eq!(work(&effects), ["compact 3"]);
     node.now = node.now + Duration::from_secs(1);
-    assert_eq!(work(&node.step(|state, step| state.on_turn_end(LogIndex(3), step))), [""; 0]);
+    assert_eq!(work(&node.step(|state, step| state.on_iteration_end(LogIndex(3), step))), [""; 0]);
 }
 
 #[test]
@@ -208,13 +211,14 @@ fn t_snp_2_an_install_replaces_a_shorter_log_and_is_answered_when_all_is_durable
     assert_eq!((work(&effects), answers(&mut effects)), (vec!["fetch 9".to_owned()], vec![]));
     let job = job(&effects);
     assert_eq!(
-        work(&node.news(job, SnapshotNews::Written(LogIndex(9)))),
+        work(&node.news(job, SnapshotEvent::Written(LogIndex(9)))),
         ["publish { installed: true }"]
     );
-    let effects = node.news(job, SnapshotNews::Published { last: members(9, 3), bytes: 5 });
+    let effects =
+        node.news(job, SnapshotEvent::Published { last: members(9, 3), bytes: 5 });
     assert_eq!(work(&effects), ["reset 10", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
-    let mut loaded = node.news(job, SnapshotNews::Loaded);
+    let mut loaded = node.news(job, SnapshotEvent::Loaded);
     assert_eq!(answers(&mut loaded), [], "the log is not reset on the disk yet");
     let mut durable = node.sync(1);
     assert_eq!(work(&durable), ["settle"]);
@@ -227,8 +231,9 @@ fn an_install_keeps_what_follows_it_in_the_log() {
     node.step(NodeState::on_start);
     let (effects, _answer) = node.install(3);
     let job = job(&effects);
-    node.news(job, SnapshotNews::Written(LogIndex(3)));
-    let effects = node.news(job, SnapshotNews::Published { last: members(3, 3), bytes: 5 });
+    node.news(job, SnapshotEvent::Written(LogIndex(3)));
+    let effects =
+        node.news(job, SnapshotEvent::Published { last: members(3, 3), bytes: 5 });
     assert_eq!(work(&effects), ["settle", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(4, 3), LogIndex(3)));
     // A leader that asks again learns at once that this node has all of it.
@@ -250,8 +255,8 @@ fn t_fsm_13_what_the_log_brought_meanwhile_is_not_installed() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
     node.step(NodeState::on_start);
     let (effects, _answer) = node.install(3);
-    node.step(|state, step| state.commit_as_told(LogIndex(4), step));
-    let mut effects = node.news(job(&effects), SnapshotNews::Written(LogIndex(3)));
+    node.step(|state, step| state.commit_as_follower(LogIndex(4), step));
+    let mut effects = node.news(job(&effects), SnapshotEvent::Written(LogIndex(3)));
     assert_eq!(
         (work(&effects), answers(&mut effects)),
         (vec!["discard".to_owned()], vec![Ok(true)])
@@ -275,11 +280,11 @@ fn requests_to_install_meet_each_other() {
     assert_eq!(answers(&mut newer), [Err(code(RaftError::EBUSY))]);
     assert_eq!(work(&newer), ["interrupt"], "the older one makes room");
     let cancelled = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
-    let mut ended = node.news(job(&first), SnapshotNews::Failed(cancelled));
+    let mut ended = node.news(job(&first), SnapshotEvent::Failed(cancelled));
     assert_eq!(answers(&mut ended), [Err(code(RaftError::ECANCELED))]);
     let (effects, _three) = node.install(8);
     assert_eq!(work(&effects), ["fetch 8"]);
-    node.news(job(&effects), SnapshotNews::Written(LogIndex(8)));
+    node.news(job(&effects), SnapshotEvent::Written(LogIndex(8)));
     assert_eq!(work(&node.install(9).0), [""; 0], "what is being published is not interrupted");
 }
 
@@ -289,7 +294,7 @@ fn a_node_that_saves_or_has_no_snapshots_installs_none() {
     node.step(NodeState::on_start);
     let save = node.step(|state, step| state.save_snapshot(step));
     assert_eq!(answers(&mut node.install(5).0), [Err(RaftError::EBUSY.number())]);
-    node.news(job(&save), SnapshotNews::NotSupported);
+    node.news(job(&save), SnapshotEvent::NotSupported);
     assert_eq!(answers(&mut node.install(5).0), [Err(RaftError::EINVAL.number())]);
 }
 
@@ -333,7 +338,7 @@ fn saves_after(applied: u64, change: impl FnOnce(&mut NodeOptions)) -> Option<u6
     node.step(NodeState::on_start);
     (1..=100).find(|_| {
         node.now = node.now + Duration::from_secs(1);
-        let effects = node.step(|state, step| state.on_turn_end(LogIndex(applied), step));
+        let effects = node.step(|state, step| state.on_iteration_end(LogIndex(applied), step));
         work(&effects) == ["save"]
     })
 }
@@ -366,12 +371,12 @@ fn t_snp_33_a_save_that_fails_does_not_stop_later_ones() {
     node.step(NodeState::on_start);
     let (sender, _answer) = oneshot::channel();
     let save = node.step(|state, step| {
-        state.on_snapshot_asked(SnapshotCaller(sender), LogIndex(2), step);
+        state.on_snapshot_request(SnapshotResponder(sender), LogIndex(2), step);
     });
     let full = || Status::new(RaftError::EIO, "no space left");
-    let told = node.news(job(&save), SnapshotNews::Failed(full()));
+    let told = node.news(job(&save), SnapshotEvent::Failed(full()));
     let is_told = |effect: &Effect| match effect {
-        Effect::AnswerSnapshot { answer: Err(why), .. } => why.status() == full(),
+        Effect::RespondSnapshot { result: Err(why), .. } => why.status() == full(),
         _ => false,
     };
     assert!(told.iter().any(is_told), "{told:?}");
@@ -393,7 +398,7 @@ fn members_that_people_have_named_take_the_place_of_those_of_a_snapshot() {
         _ => None,
     });
     // The snapshot says who the members were at its end, not where they stood in the log.
-    let snapshot = OpenedSnapshot { possible: true, last: members(3, 3), ..Default::default() };
+    let snapshot = OpenedSnapshot { supported: true, last: members(3, 3), ..Default::default() };
     let (recovered, options) = (Recovered::empty_after(LogIndex(3)), NodeOptions::default());
     let again = Lone::open(saved.expect("it is saved"), recovered, snapshot, options);
     assert_eq!(again.state.conf().conf, alone);

@@ -23,12 +23,10 @@ use super::reads::Waiting;
 use super::truth::{Before, Truth};
 use crate::closure::{AcceptedTask, Committed, Done, Outcome, Rejection, Reply, Task};
 use crate::node_status::Role;
-use crate::raft::state::effect::{
-    Effect, FsmNotice, LogChange, ReplyTo, Sent, Step, TimerAction, TimerKind, Write,
-};
+use crate::raft::state::effect::{Effect, FsmNotice, LogChange, ReplyTo, Step, TimerAction, TimerKind, Write, SentRequest};
 use crate::raft::state::ids::Version;
 use crate::raft::state::log::EntrySlice;
-use crate::raft::state::node_state::{NodeState, Opened};
+use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::replication::replicator::Replicator;
 use crate::raft::state::setup::Setup;
 use crate::sync::Mutex;
@@ -177,7 +175,7 @@ impl Group {
         let id = NodeId::new("g".parse().unwrap(), member.id.clone());
         let mut recovered = member.disk.durable.recovered();
         recovered.incarnation = member.directory;
-        let opened = Opened {
+        let opened = RecoveredState {
             meta: member.disk.durable.meta.clone(),
             recovered,
             snapshot: Default::default(),
@@ -265,7 +263,7 @@ impl Group {
     pub(super) fn turn(&mut self, i: usize) {
         let halted = self.state(i).halted().map(|halted| halted.index.prev());
         let applied = halted.unwrap_or(self.members[i].applied);
-        self.step(i, |state, step| state.on_turn_end(applied, step));
+        self.step(i, |state, step| state.on_iteration_end(applied, step));
         for effect in std::mem::take(&mut self.members[i].outbox) {
             self.carry_out(i, effect);
         }
@@ -330,7 +328,7 @@ impl Group {
     fn carry_out(&mut self, i: usize, effect: Effect) {
         let member = &mut self.members[i];
         match effect {
-            Effect::Write { write, ticket } => {
+            Effect::Write { write, write_id: ticket } => {
                 if let Write::Log(LogChange::TruncateSuffix(last_kept)) = &write {
                     self.truth.truncates(member, *last_kept);
                 }
@@ -340,11 +338,11 @@ impl Group {
                 member.reads.push_back(Read { peer, version, from, limit });
             }
             Effect::Send { to, request, sent, .. } => self.send(i, &to, request, sent),
-            Effect::Reply { to, answer } => {
+            Effect::Reply { to, result: answer } => {
                 to.send(answer.map_err(|why| why.status()));
                 self.collect_answers(i);
             }
-            Effect::AnswerHeartbeat { to, mut answer } => {
+            Effect::ReplyHeartbeat { to, response: mut answer } => {
                 answer.report.wall_ms = member.wall_ms(self.now);
                 to.send(Ok(RaftResponse::AppendEntries(answer)));
                 self.collect_answers(i);
@@ -352,37 +350,37 @@ impl Group {
             Effect::Commit { from_disk, slices, upto } => self.apply(i, from_disk, &slices, upto),
             Effect::Fsm(notice) => member.notices.push(notice),
             Effect::Accepted(tasks) => member.pending.extend(tasks),
-            Effect::Refused { task, why } => {
+            Effect::Rejected { task, reason: why } => {
                 end(task.done, Outcome::Refused(Rejection::Busy(why.status())));
             }
-            Effect::GiveUpPending { why } => {
+            Effect::OrphanPending { reason: why } => {
                 for task in std::mem::take(&mut member.pending) {
                     self.truth.stats.unknown += 1;
                     end(task.done, Outcome::Unknown(why.status()));
                 }
             }
-            Effect::Answer { to, answer } => {
+            Effect::Respond { to, result: answer } => {
                 drop(to.0.send(answer.map_err(|why| why.status())));
             }
-            Effect::AnswerChange { to, answer } => drop(to.0.send(answer)),
-            Effect::AnswerReads { to, answer } => self.answer_reads(i, to, &answer),
+            Effect::RespondChange { to, result: answer } => drop(to.0.send(answer)),
+            Effect::RespondReads { to, result: answer } => self.answer_reads(i, to, &answer),
             Effect::Abandoned(effects) => drop(effects),
             Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),
             Effect::Timer(kind, TimerAction::Restart) => self.arm(i, kind, Duration::ZERO),
             Effect::Timer(kind, TimerAction::RestartSince(elapsed)) => self.arm(i, kind, elapsed),
-            Effect::StandEarly { .. } => self.early.push(i),
-            Effect::LogEvent(..) | Effect::TryDiskAgain => {}
+            Effect::CampaignEarly { .. } => self.early.push(i),
+            Effect::LogEvent(..) | Effect::RetryDisk => {}
             Effect::SendSnapshot { .. }
             | Effect::SaveState(_)
             | Effect::LoadState(_)
             | Effect::StopFetch(_)
             | Effect::Snapshot(..)
-            | Effect::AnswerSnapshot { .. }
+            | Effect::RespondSnapshot { .. }
             | Effect::Compact { .. } => panic!("these nodes have no snapshots"),
         }
     }
 
-    fn send(&mut self, i: usize, to: &PeerId, request: RaftRequest, sent: Sent) {
+    fn send(&mut self, i: usize, to: &PeerId, request: RaftRequest, sent: SentRequest) {
         self.truth.sends(i, &self.members, &request);
         let caller = self.members[i].life;
         // Peers outside of the test are never reached, and never heard of.

@@ -28,7 +28,7 @@ impl Group {
             TimerKind::Election | TimerKind::Vote => timing.election_timeout,
             TimerKind::StepDown => timing.election_timeout / 2,
             TimerKind::Heartbeat => timing.heartbeat,
-            TimerKind::News => timing.news,
+            TimerKind::CommitBroadcast => timing.commit_broadcast,
         };
         let delay = period + Duration::from_millis(extra);
         let at = self.now + delay.saturating_sub(elapsed);
@@ -45,7 +45,7 @@ impl Group {
             TimerKind::Vote => state.on_vote_timeout(step),
             TimerKind::StepDown => state.on_step_down_tick(step),
             TimerKind::Heartbeat => state.on_heartbeat_tick(step),
-            TimerKind::News => state.on_news_tick(step),
+            TimerKind::CommitBroadcast => state.on_commit_broadcast_tick(step),
         });
     }
 

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::net::{Packet, lost};
 use super::support::{Group, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{Caller, FsmNotice, TimerKind};
+use crate::raft::state::effect::{FsmNotice, TimerKind, Responder};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
@@ -20,7 +20,7 @@ const WITHIN: Duration = Duration::from_secs(10);
 impl Group {
     pub(super) fn transfer(&mut self, i: usize, to: Option<usize>) -> Answer {
         let (sender, answer) = oneshot::channel();
-        let caller = Caller(sender);
+        let caller = Responder(sender);
         self.act(i, |state, step| {
             state.on_transfer(to.map(peer), WITHIN, Cause::Transfer, caller, step)
         });
@@ -29,7 +29,7 @@ impl Group {
 
     /// `i` stands, though nobody has asked it to, and wins.
     pub(super) fn depose(&mut self, i: usize) {
-        self.act(i, |state, step| state.elect_self(Reason::WouldWin, step));
+        self.act(i, |state, step| state.elect_self(Reason::PreVoteWon, step));
         self.settle();
         assert_eq!(self.state(i).role(), Role::Leader);
     }

@@ -80,7 +80,7 @@ fn s4_09_an_equal_term_deposes_nobody() {
     let mut group = Group::new(3);
     group.pass(2000);
     group.cut = vec![(1, 0), (2, 0)];
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_eq!(group.state(0).role(), Role::Candidate);
     check(&mut group, 1, 1, at(9, 1), false);
     assert_eq!(group.state(0).role(), Role::Candidate);
@@ -119,14 +119,14 @@ fn t_vote_1_a_vote_survives_a_restart() {
 fn t_vote_4_an_own_vote_survives_a_crash_right_after_the_save() {
     let mut group = voter(1, None, &[1]);
     group.slow(0);
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.crash(0, 0, true);
     group.start(0);
     group.quick(0);
     check(&mut group, 1, 2, at(9, 1), false);
     assert_eq!(group.state(0).role(), Role::Follower);
     // M47: another candidacy is of another term.
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_eq!(group.state(0).term().0, 3);
 }
 
@@ -223,7 +223,7 @@ fn s4_18_t_vote_8_a_pre_vote_changes_nothing() {
         assert_eq!(answer, Some((5, granted)), "{from} in {term} with {last}");
     }
     // It only leaves the election to that candidate for a moment.
-    group.members[0].state.as_mut().unwrap().support.give(&peer(1), since);
+    group.members[0].state.as_mut().unwrap().election.pre_vote_grant.grant(&peer(1), since);
     assert_eq!(format!("{:?}", group.state(0)), before);
     assert_eq!(group.members[0].timers, timers);
     assert!(!group.disk(0).saves());
@@ -269,8 +269,8 @@ fn t_vote_11_a_learner_never_stands() {
     assert!(group.members[0].timers.is_empty(), "no timer");
     group.pass(60_000);
     group.fire(0, TimerKind::Election);
-    assert!(group.state(0).pre_vote.is_none());
-    group.act(0, |state, step| state.elect_self(Reason::LeaderHandsOver, step));
+    assert!(group.state(0).election.pre_vote.is_none());
+    group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 0));
     group.heartbeat(1, 0, 3).accepted();
     assert_eq!(group.timeout_now(1, 0, 3).stands(), Some((3, false)));

@@ -19,7 +19,7 @@ use crate::fsm::StateMachine;
 use crate::node_status::{Halted, LeaderChange};
 use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::event::Event;
-use crate::raft::state::health::applied_hashes::Adder;
+use crate::raft::state::health::applied_hashes::AppliedHasher;
 use crate::raft::state::reason::Reason;
 use crate::sync::panic_text;
 
@@ -65,7 +65,7 @@ pub(crate) struct FsmWorker {
     leads: bool,
     waiting: BTreeMap<LogIndex, Vec<WhenApplied>>,
     pub(super) orphans: Orphans,
-    pub(super) adder: Adder,
+    pub(super) adder: AppliedHasher,
 }
 
 impl Worker for FsmWorker {
@@ -135,7 +135,7 @@ impl FsmWorker {
             leads: false,
             waiting: BTreeMap::new(),
             orphans: Orphans::default(),
-            adder: Adder::default(),
+            adder: AppliedHasher::default(),
         }
     }
 
@@ -207,10 +207,10 @@ impl FsmWorker {
         let told = self.call(notice.method(), |machine| match notice {
             FsmNotice::LeaderStart(term) => machine.on_leader_start(*term),
             FsmNotice::LeaderStop(why) => machine.on_leader_stop(&why.status()),
-            FsmNotice::StartFollowing { leader, term, why } => {
+            FsmNotice::StartFollowing { leader, term, reason: why } => {
                 machine.on_start_following(&LeaderChange::new(leader.clone(), *term, why.status()));
             }
-            FsmNotice::StopFollowing { leader, term, why } => {
+            FsmNotice::StopFollowing { leader, term, reason: why } => {
                 machine.on_stop_following(&LeaderChange::new(leader.clone(), *term, why.status()));
             }
             FsmNotice::Error(why) => machine.on_error(why),

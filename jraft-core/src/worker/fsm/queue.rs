@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use crate::closure::{AcceptedTask, Context, Done, DoneQueue, Ending, Outcome};
 use crate::raft::state::effect::FsmNotice;
-use crate::raft::state::ids::JobNumber;
+use crate::raft::state::ids::JobId;
 use crate::raft::state::log::EntrySlice;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::worker::thread::{Work, WorkerThread};
@@ -44,9 +44,9 @@ pub(crate) enum FsmCommand {
     /// Run `call` once everything up to the index is applied.
     WhenApplied(LogIndex, WhenApplied),
     /// Capture the state for a snapshot.
-    SaveSnapshot(JobNumber),
+    SaveSnapshot(JobId),
     /// Load the newest snapshot.
-    LoadSnapshot(JobNumber),
+    LoadSnapshot(JobId),
     Shutdown(oneshot::Sender<()>),
 }
 

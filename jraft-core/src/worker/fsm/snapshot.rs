@@ -6,18 +6,18 @@ use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
 use super::{FsmWorker, halted, overtaken};
 use crate::fsm::SnapshotReader;
-use crate::raft::state::effect::SnapshotNews;
+use crate::raft::state::effect::SnapshotEvent;
 use crate::raft::state::event::Event;
-use crate::raft::state::ids::JobNumber;
+use crate::raft::state::ids::JobId;
 use crate::sync::panic_text;
 use crate::worker::snapshot::SnapshotCommand;
 
 impl FsmWorker {
     /// Captures the state after the last applied entry. The snapshot lane writes it down.
-    pub(super) fn save_snapshot(&mut self, number: JobNumber) {
+    pub(super) fn save_snapshot(&mut self, number: JobId) {
         // A halted state machine may have applied a part of an entry.
         if let Some(status) = self.end_of_work() {
-            return self.node.offer(Event::Snapshot(number, SnapshotNews::Failed(status)));
+            return self.node.offer(Event::Snapshot(number, SnapshotEvent::Failed(status)));
         }
         let last =
             ConfigurationEntry { id: LogId::new(self.applied, self.term), ..self.members.clone() };
@@ -27,10 +27,10 @@ impl FsmWorker {
             (Ok(Some(save)), Some(lane)) => {
                 return lane.lane.push(SnapshotCommand::Save(number, last, save));
             }
-            (Ok(_), _) => SnapshotNews::NotSupported,
+            (Ok(_), _) => SnapshotEvent::NotSupported,
             (Err(panic), _) => {
                 let text = format!("on_snapshot_save panicked: {}", panic_text(&*panic));
-                SnapshotNews::Failed(Status::new(RaftError::ESTATEMACHINE, text))
+                SnapshotEvent::Failed(Status::new(RaftError::ESTATEMACHINE, text))
             }
         };
         self.node.offer(Event::Snapshot(number, news));
@@ -40,13 +40,13 @@ impl FsmWorker {
     ///
     /// A halted state machine does not load it, because that would hide the halt. The installation
     /// still succeeds, so that the node keeps replicating and counts for the quorum.
-    pub(super) fn load_snapshot(&mut self, number: JobNumber) {
+    pub(super) fn load_snapshot(&mut self, number: JobId) {
         let newest = self.snapshots.as_ref().and_then(|lane| lane.newest());
         if self.error.is_some() {
             return;
         }
         if self.halted.is_some() {
-            return self.node.offer(Event::Snapshot(number, SnapshotNews::Loaded));
+            return self.node.offer(Event::Snapshot(number, SnapshotEvent::Loaded));
         }
         let newest = newest.expect("a node loads a snapshot that it has");
         let reader = SnapshotReader::new(Arc::clone(&newest));
@@ -62,12 +62,12 @@ impl FsmWorker {
         self.overtaken = false;
         if let Some(why) = failure {
             let cause = format!("it cannot load the snapshot up to {}: {why}", last.id);
-            if number == JobNumber::default() {
+            if number == JobId::default() {
                 self.fail(Status::new(RaftError::ESTATEMACHINE, cause));
             } else {
                 // The node has the snapshot, and the log goes on behind it.
                 self.halt(halted(last.id.index, &cause));
-                self.node.offer(Event::Snapshot(number, SnapshotNews::Loaded));
+                self.node.offer(Event::Snapshot(number, SnapshotEvent::Loaded));
             }
             return self.release_waiting();
         }
@@ -78,7 +78,7 @@ impl FsmWorker {
         self.adder.begin(id.index);
         self.publish(id.index);
         sim_point!("after snapshot load");
-        self.node.offer(Event::Snapshot(number, SnapshotNews::Loaded));
+        self.node.offer(Event::Snapshot(number, SnapshotEvent::Loaded));
         self.release_waiting();
     }
 

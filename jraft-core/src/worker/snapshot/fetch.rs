@@ -16,7 +16,7 @@ use jraft_spi::{ConfigurationEntry, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
 use super::{Draft, Fetcher, SnapshotThread};
-use crate::raft::state::ids::JobNumber;
+use crate::raft::state::ids::JobId;
 use crate::sync::atomic::Ordering;
 use crate::worker::disk_status;
 
@@ -34,7 +34,7 @@ struct Asked {
 struct Session<'a> {
     fetcher: &'a Fetcher,
     lane: &'a SnapshotThread,
-    number: JobNumber,
+    number: JobId,
     from: SnapshotUri,
     since: MonoTime,
 }
@@ -44,7 +44,7 @@ impl Fetcher {
     pub(super) async fn fetch(
         &self,
         lane: &SnapshotThread,
-        number: JobNumber,
+        number: JobId,
         (last, from): (ConfigurationEntry, SnapshotUri),
         storage: &mut dyn SnapshotStorage,
     ) -> Result<Draft, Status> {

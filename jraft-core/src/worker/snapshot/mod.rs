@@ -21,9 +21,9 @@ use super::snapshot::throttle::Throttle;
 use super::thread::{Work, Worker, WorkerThread};
 use super::{Inbox, disk_status};
 use crate::fsm::{SaveSnapshot, SnapshotWriter};
-use crate::raft::state::effect::{SnapshotNews, SnapshotWork};
+use crate::raft::state::effect::{SnapshotEvent, SnapshotWork};
 use crate::raft::state::event::Event;
-use crate::raft::state::ids::JobNumber;
+use crate::raft::state::ids::JobId;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, Notify, panic_text};
 
@@ -32,8 +32,8 @@ pub(crate) enum SnapshotCommand {
     Open(oneshot::Sender<Result<OpenedSnapshot, StorageError>>),
     /// From here on this node hears what comes of the work. `fetcher` fetches files of other nodes.
     Attach(Arc<Inbox>, Fetcher),
-    Save(JobNumber, ConfigurationEntry, SaveSnapshot),
-    Work(JobNumber, SnapshotWork),
+    Save(JobId, ConfigurationEntry, SaveSnapshot),
+    Work(JobId, SnapshotWork),
     /// A peer has read a snapshot to its end, which may be an old one.
     Tidy,
     /// Keep what the node remembers.
@@ -52,7 +52,7 @@ pub(crate) struct SnapshotThread {
     pub(crate) lane: WorkerThread<SnapshotCommand>,
     newest: Mutex<Option<Arc<dyn SnapshotFiles>>>,
     /// The fetch that must stop.
-    interrupted: Mutex<Option<JobNumber>>,
+    interrupted: Mutex<Option<JobId>>,
     /// Notified when a fetch must stop.
     pub(super) stop: Notify,
     /// Bytes written for the snapshot that is under way, or for the last one.
@@ -80,7 +80,7 @@ impl SnapshotThread {
     }
 
     /// Stops a fetch.
-    pub(crate) fn interrupt(&self, number: JobNumber) {
+    pub(crate) fn interrupt(&self, number: JobId) {
         *self.interrupted.lock() = Some(number);
         self.stop.notify_one();
     }
@@ -91,7 +91,7 @@ impl SnapshotThread {
     }
 
     /// Whether this fetch must stop.
-    pub(super) fn is_interrupted(&self, number: JobNumber) -> bool {
+    pub(super) fn is_interrupted(&self, number: JobId) -> bool {
         self.is_closed() || *self.interrupted.lock() == Some(number)
     }
 
@@ -140,7 +140,7 @@ pub(super) type Draft = (SnapshotTable, Box<dyn SnapshotDraft>);
 struct SnapshotWorker {
     lane: Arc<SnapshotThread>,
     storage: Box<dyn SnapshotStorage>,
-    draft: Option<(JobNumber, Draft)>,
+    draft: Option<(JobId, Draft)>,
     attached: Option<(Arc<Inbox>, Fetcher)>,
 }
 
@@ -183,7 +183,7 @@ impl SnapshotWorker {
         }
     }
 
-    async fn work(&mut self, number: JobNumber, work: SnapshotWork) {
+    async fn work(&mut self, number: JobId, work: SnapshotWork) {
         match work {
             SnapshotWork::Fetch { last, uri } => {
                 let draft = self.fetch(number, last, uri).await;
@@ -193,9 +193,9 @@ impl SnapshotWorker {
             SnapshotWork::Discard => {
                 self.draft = None;
                 let text = "the node gave up the snapshot before it was complete";
-                self.tell(number, SnapshotNews::Failed(Status::new(RaftError::ECANCELED, text)));
+                self.tell(number, SnapshotEvent::Failed(Status::new(RaftError::ECANCELED, text)));
             }
-            SnapshotWork::Settle => self.note_failure(|storage| storage.finish_install()),
+            SnapshotWork::ClearMarker => self.note_failure(|storage| storage.finish_install()),
         }
     }
 
@@ -205,7 +205,7 @@ impl SnapshotWorker {
         Ok(opened)
     }
 
-    fn tell(&self, number: JobNumber, news: SnapshotNews) {
+    fn tell(&self, number: JobId, news: SnapshotEvent) {
         if let Some((node, _)) = &self.attached {
             node.offer(Event::Snapshot(number, news));
         }
@@ -221,14 +221,14 @@ impl SnapshotWorker {
         }
     }
 
-    fn keep(&mut self, number: JobNumber, draft: Result<Draft, Status>) {
+    fn keep(&mut self, number: JobId, draft: Result<Draft, Status>) {
         let news = match draft {
             Ok(draft) => {
                 let end = draft.0.last.id.index;
                 self.draft = Some((number, draft));
-                SnapshotNews::Written(end)
+                SnapshotEvent::Written(end)
             }
-            Err(status) => SnapshotNews::Failed(status),
+            Err(status) => SnapshotEvent::Failed(status),
         };
         sim_point!("snapshot written");
         self.tell(number, news);
@@ -273,7 +273,7 @@ impl SnapshotWorker {
 
     async fn fetch(
         &mut self,
-        number: JobNumber,
+        number: JobId,
         last: ConfigurationEntry,
         uri: SnapshotUri,
     ) -> Result<Draft, Status> {
@@ -287,7 +287,7 @@ impl SnapshotWorker {
         fetched
     }
 
-    fn publish(&mut self, number: JobNumber, installed: bool) {
+    fn publish(&mut self, number: JobId, installed: bool) {
         let Some((_, (table, draft))) = self.draft.take_if(|(of, _)| *of == number) else { return };
         sim_point!("before snapshot publish");
         let news = match self.storage.publish(draft, installed) {
@@ -295,9 +295,9 @@ impl SnapshotWorker {
                 // The one before is not needed any more, unless a peer reads it.
                 let old = self.lane.newest.lock().replace(files);
                 drop(old);
-                SnapshotNews::Published { bytes: table.bytes(), last: table.last }
+                SnapshotEvent::Published { bytes: table.bytes(), last: table.last }
             }
-            Err(error) => SnapshotNews::Failed(disk_status(&error)),
+            Err(error) => SnapshotEvent::Failed(disk_status(&error)),
         };
         sim_point!("after snapshot publish");
         self.tell(number, news);

@@ -11,12 +11,12 @@ use super::id;
 use crate::node::StatusWatch;
 use crate::node::view::ViewCell;
 use crate::node_status::NodeStatus;
-use crate::raft::state::node_state::{NodeState, Opened};
+use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::setup::Setup;
 use crate::sync::tests::support::{Call, at_once, explore};
 
 fn state(term: u64) -> NodeState {
-    let opened = Opened {
+    let opened = RecoveredState {
         meta: RaftMeta::new(Term(term), None),
         recovered: Recovered::empty(),
         initial_conf: Default::default(),

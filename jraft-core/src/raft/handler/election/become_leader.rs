@@ -29,22 +29,26 @@ impl NodeState {
         let setup = Arc::clone(&self.setup);
         let mut leadership = Leadership::new(setup, self.term, &self.conf, last, step.now);
         leadership.known = candidacy.known;
-        leadership.reports = self.reports_to_lead();
+        leadership.reports = self.initial_peer_reports();
         leadership.reports.add(candidacy.reports);
         leadership.sender.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
-        self.sum_up(step.now);
+        self.update_group_info(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
         step.timer(TimerKind::StepDown, TimerAction::Restart);
         step.timer(TimerKind::Heartbeat, TimerAction::Restart);
     }
 
     /// Adds entries of this leader to its log and starts to count who has them. An entry with a configuration comes alone.
-    pub(in crate::raft::handler) fn append_own(&mut self, entries: Vec<LogEntry>, step: &mut Step) {
-        let slice = EntrySlice::whole(EntryBatch::new(entries));
+    pub(in crate::raft::handler) fn append_as_leader(
+        &mut self,
+        entries: Vec<LogEntry>,
+        step: &mut Step,
+    ) {
+        let slice = EntrySlice::new(EntryBatch::new(entries));
         let last = slice.last();
         self.log.append(slice);
-        self.follow_conf(step);
+        self.sync_conf(step);
         let leadership =
             self.leadership.as_mut().expect("only leaders append entries of their own");
         leadership.ballot_box.append_pending(last, &self.conf);
@@ -58,52 +62,54 @@ impl NodeState {
         }
     }
 
-    pub(in crate::raft) fn end_leadership(&mut self, why: &Reason, step: &mut Step) {
-        for timer in [TimerKind::StepDown, TimerKind::Heartbeat, TimerKind::News] {
+    pub(in crate::raft) fn end_leadership(&mut self, reason: &Reason, step: &mut Step) {
+        for timer in [TimerKind::StepDown, TimerKind::Heartbeat, TimerKind::CommitBroadcast] {
             step.timer(timer, TimerAction::Stop);
         }
-        self.write_unwritten(step);
-        let successor_stands = self.successor_stands();
-        self.refuse_readers(why, step);
+        self.persist_new_entries(step);
+        let is_successor_campaigning = self.is_successor_campaigning();
+        self.reject_reads(reason, step);
         self.end_transfer(step);
-        self.leave_change(step);
-        if why.names_successor()
-            && !successor_stands
+        self.abandon_change(step);
+        if reason.sends_timeout_now()
+            && !is_successor_campaigning
             && let Some(successor) =
                 self.best_successor(step.now).map(|successor| successor.peer.clone())
         {
             if let Some(leadership) = &mut self.leadership {
-                leadership.leave_lease(&self.log, step);
+                leadership.release_lease(&self.log, step);
             }
-            self.ask_to_stand(successor, why.cause(), step);
+            self.send_timeout_now(successor, reason.cause(), step);
         }
         self.leadership = None;
-        self.remember_members(step.now);
-        step.push(Effect::GiveUpPending { why: Reason::SteppedDownSince(Box::new(why.clone())) });
+        self.retain_cluster_version(step.now);
+        step.push(Effect::OrphanPending {
+            reason: Reason::SteppedDownBecause(Box::new(reason.clone())),
+        });
         // A leader that transfers has told it already.
         if self.role == Role::Leader {
-            step.tell(FsmNotice::LeaderStop(why.clone()));
+            step.notify_fsm(FsmNotice::LeaderStop(reason.clone()));
         }
     }
 
     /// Ends every turn of the loop: what was appended goes to the disk, then to every peer that can take it.
-    pub(crate) fn on_turn_end(&mut self, applied: LogIndex, step: &mut Step) {
-        self.go_on_with_change(step);
-        self.write_unwritten(step);
-        let differed_at = self.last_difference();
+    pub(crate) fn on_iteration_end(&mut self, applied: LogIndex, step: &mut Step) {
+        self.advance_change(step);
+        self.persist_new_entries(step);
+        let state_diverged_at = self.repairable_divergence();
         let can_save = self.can_save(step.now);
         if let Some(leadership) = &mut self.leadership {
-            leadership.sender.differed_at = differed_at;
+            leadership.sender.state_diverged_at = state_diverged_at;
             leadership.sender.can_save = can_save;
             for peer in leadership.replicators.values_mut() {
                 leadership.sender.fill_window(peer, &mut self.log, step);
             }
             leadership.send_snapshots(self.snapshots.last.index, step);
-            leadership.watch_for_news(&self.log, step);
+            leadership.schedule_commit_broadcast(&self.log, step);
         }
-        self.go_on_with_reads(step);
-        self.go_on_with_transfer(step);
-        self.keep_log_short(applied, step);
+        self.advance_reads(step);
+        self.advance_transfer(step);
+        self.check_compaction(applied, step);
         self.release_memory(applied);
     }
 
@@ -114,10 +120,11 @@ impl NodeState {
         let applied = if self.health.halt.is_some() { self.committed() } else { applied };
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
         let budget = usize::try_from(budget).unwrap_or(usize::MAX);
-        let generous = self.log.bytes_in_memory() < (budget / 4).min(MOST_FOR_PEERS);
+        let has_spare_memory =
+            self.log.bytes_in_memory() < (budget / 4).min(MAX_BYTES_FOR_LAGGING_PEERS);
         let peers = self.leadership.as_ref().map(|leadership| leadership.replicators.values());
         let lagging = peers.and_then(|peers| peers.map(Replicator::matched).min());
-        let needed = lagging.filter(|_| generous).unwrap_or(applied);
+        let needed = lagging.filter(|_| has_spare_memory).unwrap_or(applied);
         self.log.release(needed.min(applied));
         // A follower full of entries that wait for their commit must take the next ones, or a new leader's first entry
         // never reaches it and nothing is ever committed again. What lies on the disk is read from there later. A
@@ -130,4 +137,4 @@ impl NodeState {
 }
 
 /// Bytes of entries that are kept in memory for peers that lag, whatever the budget is.
-const MOST_FOR_PEERS: usize = 32 << 20;
+const MAX_BYTES_FOR_LAGGING_PEERS: usize = 32 << 20;

@@ -7,15 +7,15 @@ use jraft_spi::message::{RaftRequest, RequestVoteRequest, RequestVoteResponse};
 use jraft_spi::{ConfigurationEntry, LogId, Term};
 
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, Sent, SentWhat, Step, TimerAction, TimerKind};
-use crate::raft::state::election::no_leader::{Heard, Obstacle, Seeker};
+use crate::raft::state::effect::{Effect, Step, TimerAction, TimerKind, RequestKind, SentRequest};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::membership::incarnations::Incarnations;
-use crate::raft::state::membership::peer_reports::Reports;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
 use crate::raft::state::election::{Candidacy, PreVoteRound};
+use crate::raft::state::election::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
+use crate::raft::state::membership::peer_reports::PeerReports;
 
 impl NodeState {
     /// Followers: nothing was heard of a leader for an election timeout.
@@ -29,31 +29,33 @@ impl NodeState {
         if let Some(leader) = self.leader.clone() {
             self.forget_leader(&Reason::LeaderLost(leader), step);
         }
-        self.election.no_leader.miss();
-        if self.election.no_leader.lasts() {
-            self.tell_why_no_leader(step);
+        self.election.no_leader.on_election_timeout();
+        if self.election.no_leader.is_prolonged() {
+            self.diagnose_no_leader(step);
         }
         if self.election.priority.allows_election() {
             self.start_pre_vote(step);
         }
     }
 
-    fn tell_why_no_leader(&mut self, step: &mut Step) {
-        let defers = self.election.priority.defers() && !self.election.no_leader.has_asked();
+    fn diagnose_no_leader(&mut self, step: &mut Step) {
+        let defers = self.election.priority.defers() && !self.election.no_leader.has_results();
         let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
-        let seeker = Seeker {
+        let context = ElectionContext {
             me: self.me().clone(),
-            is_left_out: !is_member && self.has_log() && directory_owner.is_none(),
+            is_excluded: !is_member && self.has_log() && directory_owner.is_none(),
             others: self.other_voters(),
-            obstacle: self.obstacle(step.now).or_else(|| defers.then_some(Obstacle::Defers)),
+            blocker: self
+                .campaign_blocker(step.now)
+                .or_else(|| defers.then_some(CampaignBlocker::LowPriority)),
             has_log: self.has_log(),
-            is_reset: self.is_reset(),
+            has_forced_conf: self.has_forced_conf(),
             directory_owner,
         };
-        let why = self.election.no_leader.tell(&seeker);
-        if self.election.no_leader.is_worth_a_line() {
-            step.note(LogEvent::NoLeader(why, self.election.no_leader.cause(&seeker)));
+        let reason = self.election.no_leader.diagnose(&context);
+        if self.election.no_leader.should_log() {
+            step.record(LogEvent::NoLeader(reason, self.election.no_leader.cause(&context)));
         }
     }
 
@@ -63,37 +65,42 @@ impl NodeState {
     }
 
     /// Whether this node may stand at all.
-    pub(in crate::raft) fn may_stand(&self, now: MonoTime) -> bool {
-        self.obstacle(now).is_none()
+    pub(in crate::raft) fn can_campaign(&self, now: MonoTime) -> bool {
+        self.campaign_blocker(now).is_none()
     }
 
     /// Only voters stand. One whose disk hangs could not even vote for itself, one whose disk is full could take no entries, one
     /// whose state machine has halted could tell no outcome, and one that has granted a lease keeps it.
-    pub(in crate::raft) fn obstacle(&self, now: MonoTime) -> Option<Obstacle> {
+    pub(in crate::raft) fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
         let obstacles = [
-            (!self.has_a_say(), Obstacle::NoVoter),
-            (self.membership.divergence.is_some(), Obstacle::TwoHistories),
+            (!self.promotable(), CampaignBlocker::NotVoter),
+            (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
             // Others would not count what this node says.
-            (!self.conf.matches_incarnation(self.me(), self.membership.incarnation), Obstacle::LostData),
-            (self.health.disk.hangs(), Obstacle::DiskHangs),
-            (self.disk_is_full().is_some(), Obstacle::DiskFull),
-            (!self.has_log() && self.knows_of_log(now), Obstacle::KnowsOfLog),
-            (self.health.halt.is_some() && !self.election.no_leader.needs_anybody(), Obstacle::Halted),
-            (self.read.lease.binds(now), Obstacle::Bound),
+            (!self.conf.matches_incarnation(self.me(), self.membership.incarnation), CampaignBlocker::DataLoss),
+            (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
+            (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
+            (!self.has_log() && self.has_seen_nonempty_log(now), CampaignBlocker::GroupExists),
+            (
+                self.health.halt.is_some() && !self.election.no_leader.allows_halted_candidate(),
+                CampaignBlocker::Halted,
+            ),
+            (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
         ];
-        obstacles.into_iter().find_map(|(hinders, obstacle)| hinders.then_some(obstacle))
+        obstacles
+            .into_iter()
+            .find_map(|(applies, campaign_blocker)| applies.then_some(campaign_blocker))
     }
 
     /// Whether this node votes, or did before changes that may not be committed. Then the group may need it: perhaps only removed
     /// members have the entry that removes them (Raft thesis 4.2.2).
-    fn has_a_say(&self) -> bool {
+    fn promotable(&self) -> bool {
         let votes = |conf: &ConfigurationEntry| conf.contains(self.me());
         votes(&self.conf) || self.log.confs_since(self.committed()).any(votes)
     }
 
     /// Asks whether an election could be won, which changes nothing anywhere.
     pub(super) fn start_pre_vote(&mut self, step: &mut Step) {
-        if !self.may_stand(step.now) {
+        if !self.can_campaign(step.now) {
             return;
         }
         self.election.pre_vote_round += 1;
@@ -101,14 +108,19 @@ impl NodeState {
         let mut ballot = self.ballot();
         let won = ballot.grant(self.me());
         self.election.pre_vote = Some(PreVoteRound { ballot, round });
-        self.election.pre_vote_grant.give(self.setup.me(), step.now);
+        self.election.pre_vote_grant.grant(self.setup.me(), step.now);
         if won {
-            return self.elect_self(Reason::OnlyMember, step);
+            return self.elect_self(Reason::SingleVoter, step);
         }
-        self.ask_for_votes(self.term.next(), self.log.last(), SentWhat::PreVote { round }, step);
+        self.send_vote_requests(
+            self.term.next(),
+            self.log.last(),
+            RequestKind::PreVote { round },
+            step,
+        );
     }
 
-    fn ask_for_votes(&self, term: Term, last_log: LogId, what: SentWhat, step: &mut Step) {
+    fn send_vote_requests(&self, term: Term, last_log: LogId, kind: RequestKind, step: &mut Step) {
         for peer in self.other_voters() {
             let request = RaftRequest::RequestVote(RequestVoteRequest {
                 group: self.id().group.clone(),
@@ -116,76 +128,78 @@ impl NodeState {
                 peer: peer.clone(),
                 term,
                 last_log,
-                pre_vote: what != SentWhat::Vote,
+                pre_vote: kind != RequestKind::Vote,
                 needs_all_votes: last_log == LogId::NONE,
                 cluster_id: self.cluster_id(),
             });
-            let sent = Sent { peer: peer.clone(), term: self.term, at: step.now, what };
+            let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };
             let timeout = self.timing().election_timeout;
             step.push(Effect::Send { to: peer, request, timeout, sent });
         }
     }
 
     /// An answer to a pre-vote of ours.
-    pub(in crate::raft) fn on_pre_vote_answer(
+    pub(in crate::raft) fn on_pre_vote_response(
         &mut self,
-        sent: &Sent,
+        sent: &SentRequest,
         round: u64,
-        answer: RequestVoteResponse,
+        response: RequestVoteResponse,
         step: &mut Step,
     ) {
         if self.role != Role::Follower || sent.term != self.term {
             return;
         }
-        if answer.term > self.term {
-            let why = Reason::HigherTermAnswered(sent.peer.clone());
-            return self.step_down(answer.term, why, step);
+        if response.term > self.term {
+            let reason = Reason::HigherTermResponse(sent.peer.clone());
+            return self.step_down(response.term, reason, step);
         }
-        let admitted = self.conf.matches_incarnation(&sent.peer, answer.incarnation);
-        self.election.no_leader.hear(
+        let admitted = self.conf.matches_incarnation(&sent.peer, response.incarnation);
+        self.election.no_leader.record(
             &sent.peer,
-            match answer.granted {
-                false => Heard::Refuses(answer.rejection),
-                true if admitted => Heard::Agrees,
-                true => match self.directory_owner(&sent.peer, answer.incarnation) {
-                    Some(owner) => Heard::HasDirectoryOf(owner),
-                    None => Heard::DoesNotCount,
+            match response.granted {
+                false => VoteResult::Rejected(response.rejection),
+                true if admitted => VoteResult::Granted,
+                true => match self.directory_owner(&sent.peer, response.incarnation) {
+                    Some(owner) => VoteResult::GrantedWithDirectoryOf(owner),
+                    None => VoteResult::GrantedAfterDataLoss,
                 },
             },
         );
-        let Some(pre_vote) = self.election.pre_vote.as_mut().filter(|current| current.round == round) else {
+        let Some(pre_vote) =
+            self.election.pre_vote.as_mut().filter(|current| current.round == round)
+        else {
             return;
         };
-        if !answer.granted {
+        if !response.granted {
             // Perhaps another candidate can win.
             self.election.pre_vote_grant.withdraw();
         } else if admitted && pre_vote.ballot.grant(&sent.peer) {
-            self.elect_self(Reason::WouldWin, step);
+            self.elect_self(Reason::PreVoteWon, step);
         }
     }
 
     /// Becomes candidate of the next term. RequestVotes leave when the term and the own vote are durable.
-    pub(crate) fn elect_self(&mut self, why: Reason, step: &mut Step) {
-        if !self.may_stand(step.now) {
+    pub(crate) fn elect_self(&mut self, reason: Reason, step: &mut Step) {
+        if !self.can_campaign(step.now) {
             return;
         }
         if self.role == Role::Follower {
             step.timer(TimerKind::Election, TimerAction::Stop);
         }
-        self.forget_leader(&Reason::Stands, step);
+        self.forget_leader(&Reason::Campaigning, step);
         self.election.pre_vote = None;
         let term = self.next_term(step.now);
-        self.change_role(Role::Candidate, term, why, step);
+        self.change_role(Role::Candidate, term, reason, step);
         self.set_term_and_vote(term, Some(self.me().clone()));
-        self.election.pre_vote_grant.give(self.setup.me(), step.now);
+        self.election.pre_vote_grant.grant(self.setup.me(), step.now);
         step.timer(TimerKind::Vote, TimerAction::Restart);
-        let own_vote = self.persist.writes.meta_ticket();
+        let own_vote = self.persist.writes.meta_write_id();
         let ballot = self.ballot();
         let known = Incarnations::default();
-        let reports = Reports::default();
+        let reports = PeerReports::default();
         self.election.candidacy = Some(Candidacy { ballot, own_vote, known, reports });
         let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
-        self.promise(own_vote, request_votes, step);
+        self.defer_until_persisted(own_vote, request_votes, step);
     }
 
     /// The own vote counts once it is durable.
@@ -202,39 +216,45 @@ impl NodeState {
 
     /// No RequestVote has left yet. With a disk that is slower than the vote timeout, standing again would raise the term for ever.
     fn is_own_vote_pending(&self) -> bool {
-        self.election.candidacy.as_ref().is_some_and(|mine| !self.persist.writes.is_durable(mine.own_vote))
+        self.election
+            .candidacy
+            .as_ref()
+            .is_some_and(|mine| !self.persist.writes.is_durable(mine.own_vote))
     }
 
     /// The RequestVotes of a candidacy may leave, if it still is one.
     pub(in crate::raft) fn request_votes(&self, term: Term, last_log: LogId, step: &mut Step) {
         if self.role == Role::Candidate && self.term == term {
-            self.ask_for_votes(term, last_log, SentWhat::Vote, step);
+            self.send_vote_requests(term, last_log, RequestKind::Vote, step);
         }
     }
 
     /// An answer to a RequestVote of ours.
-    pub(in crate::raft) fn on_vote_answer(
+    pub(in crate::raft) fn on_vote_response(
         &mut self,
-        sent: &Sent,
-        answer: RequestVoteResponse,
+        sent: &SentRequest,
+        response: RequestVoteResponse,
         step: &mut Step,
     ) {
         if self.role != Role::Candidate || sent.term != self.term {
             return;
         }
-        if answer.term > self.term {
-            let why = Reason::HigherTermAnswered(sent.peer.clone());
-            return self.step_down(answer.term, why, step);
+        if response.term > self.term {
+            let reason = Reason::HigherTermResponse(sent.peer.clone());
+            return self.step_down(response.term, reason, step);
         }
-        if !answer.granted {
-            return self.election.no_leader.hear(&sent.peer, Heard::Refuses(answer.rejection));
+        if !response.granted {
+            return self
+                .election
+                .no_leader
+                .record(&sent.peer, VoteResult::Rejected(response.rejection));
         }
         let Some(candidacy) = &mut self.election.candidacy else { return };
-        if !self.conf.matches_incarnation(&sent.peer, answer.incarnation) {
-            return step.note(LogEvent::LostData(sent.peer.clone()));
+        if !self.conf.matches_incarnation(&sent.peer, response.incarnation) {
+            return step.record(LogEvent::DataLoss(sent.peer.clone()));
         }
-        candidacy.known.learn(&sent.peer, answer.incarnation);
-        candidacy.reports.hear(sent.peer.clone(), answer.report, sent.at, step.now);
+        candidacy.known.learn(&sent.peer, response.incarnation);
+        candidacy.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
         if candidacy.ballot.grant(&sent.peer) {
             self.become_leader(step);
         }
@@ -245,14 +265,14 @@ impl NodeState {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;
         }
-        let comes_last = self.election.priority.comes_last();
-        if self.setup.options.raft.step_down_when_vote_timedout || comes_last {
-            self.step_down(self.term, Reason::NoVotes, step);
-            if !comes_last {
+        let is_last_resort = self.election.priority.is_last_resort();
+        if self.setup.options.raft.step_down_when_vote_timedout || is_last_resort {
+            self.step_down(self.term, Reason::VoteTimeout, step);
+            if !is_last_resort {
                 self.start_pre_vote(step);
             }
         } else {
-            self.elect_self(Reason::StandsAgain, step);
+            self.elect_self(Reason::ElectionRetry, step);
         }
     }
 }

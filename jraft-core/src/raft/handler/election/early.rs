@@ -11,7 +11,7 @@ use crate::raft::state::reason::Reason;
 impl NodeState {
     /// The machine of the leader has refused a connection at `tried`: its process has ended. Says how many turns others have to stand before
     /// this node. Nothing if there is, or may be, a leader: then the refusal was false, or came from a network that only this node sees.
-    pub(crate) fn on_leader_gone(
+    pub(crate) fn on_leader_exited(
         &mut self,
         at: &Endpoint,
         tried: MonoTime,
@@ -21,20 +21,25 @@ impl NodeState {
         if self.role != Role::Follower || self.election.last_leader_request > tried {
             return None;
         }
-        self.forget_leader(&Reason::LeaderGone(leader), step);
+        self.forget_leader(&Reason::LeaderExited(leader), step);
         self.election.pre_vote_grant.withdraw();
-        Some(self.election.priority.turns_before())
+        Some(self.election.priority.campaign_rank())
     }
 
-    /// Some milliseconds after [`Self::on_leader_gone`], or after the start of a new group, and again: stands unless another member does, or there was
+    /// Some milliseconds after [`Self::on_leader_exited`], or after the start of a new group, and again: stands unless another member does, or there was
     /// a leader since that time.
-    pub(in crate::raft) fn on_early_turn(&mut self, since: MonoTime, step: &mut Step) {
-        let is_free =
-            self.election.pre_vote_grant.candidate(step.now).is_none_or(|candidate| candidate == self.me());
-        let leaves_it_to_others = self.election.priority.comes_last() && self.election.priority.defers();
-        let is_due =
-            self.role == Role::Follower && self.leader.is_none() && self.election.last_leader_request <= since;
-        if is_due && is_free && !leaves_it_to_others {
+    pub(in crate::raft) fn on_early_campaign(&mut self, since: MonoTime, step: &mut Step) {
+        let is_free = self
+            .election
+            .pre_vote_grant
+            .candidate(step.now)
+            .is_none_or(|candidate| candidate == self.me());
+        let defers_to_others =
+            self.election.priority.is_last_resort() && self.election.priority.defers();
+        let is_due = self.role == Role::Follower
+            && self.leader.is_none()
+            && self.election.last_leader_request <= since;
+        if is_due && is_free && !defers_to_others {
             self.start_pre_vote(step);
         }
     }

@@ -14,7 +14,7 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 /// For so many election timeouts the group may stand still before a leader whose disk hangs resigns.
-const STANDSTILL: u32 = 5;
+const MAX_STALLED_TIMEOUTS: u32 = 5;
 
 impl NodeState {
     /// Leaders, every half election timeout: resigns without a majority that answered within the lease, or if its disk hangs
@@ -23,41 +23,41 @@ impl NodeState {
         if self.leadership.is_none() {
             return;
         }
-        self.note_what_is_late(step);
-        if self.is_held_up_by_disk(step.now) {
-            return self.leave_to_others(step);
+        self.record_stalls(step);
+        if self.is_disk_stalled(step.now) {
+            return self.step_down_for_disk(step);
         }
-        if let Some(why) = self.majority_gone(step.now) {
-            return self.step_down(self.term, why, step);
+        if let Some(reason) = self.check_quorum(step.now) {
+            return self.step_down(self.term, reason, step);
         }
-        self.leave_if_halted(step);
+        self.transfer_if_halted(step);
         self.prefer_higher_priority(step);
-        self.fill_in_incarnations(step);
-        self.heal_member(step);
-        self.look_for_lease(step);
+        self.log_known_incarnations(step);
+        self.readmit_voter(step);
+        self.check_lease(step);
     }
 
-    fn note_what_is_late(&mut self, step: &mut Step) {
+    fn record_stalls(&mut self, step: &mut Step) {
         let limit = self.timing().leader_lease / 2;
-        if let Some(waits) = self.health.disk.waits(limit, step.now) {
-            step.note(LogEvent::DiskWaits(waits));
+        if let Some(elapsed) = self.health.disk.detect_stall(limit, step.now) {
+            step.record(LogEvent::DiskStalled(elapsed));
         }
         let Some(leadership) = &mut self.leadership else { return };
         for to in leadership.replicators.values_mut() {
-            if let Some(silent) = to.contact.missed(limit, step.now) {
+            if let Some(silent) = to.contact.detect_unresponsive(limit, step.now) {
                 let error = to.contact.last_error();
-                step.note(LogEvent::PeerSilent { peer: to.peer.clone(), silent, error });
+                step.record(LogEvent::PeerUnresponsive { peer: to.peer.clone(), silent, error });
             }
         }
     }
 
     /// Nothing if a majority has answered this leader within the lease.
-    pub(in crate::raft::handler) fn majority_gone(&self, now: MonoTime) -> Option<Reason> {
+    pub(in crate::raft::handler) fn check_quorum(&self, now: MonoTime) -> Option<Reason> {
         [&self.conf.conf, &self.conf.old_conf].into_iter().find_map(|part| {
             let alive = part.peers().iter().filter(|peer| self.is_alive(peer, now)).count();
             let of = part.peers().len();
-            let is_gone = of > 0 && alive < part.quorum();
-            is_gone.then(|| Reason::MajorityGone { dead: of - alive, of })
+            let is_lost = of > 0 && alive < part.quorum();
+            is_lost.then(|| Reason::QuorumLost { dead: of - alive, of })
         })
     }
 
@@ -65,44 +65,44 @@ impl NodeState {
     ///
     /// A leader hands over with the second line. If others are stuck in the same entry, they have noticed by then, and refuse. Then this
     /// leader goes on, and tries again with the next line.
-    pub(crate) fn on_long_call(&mut self, lasting: Duration, step: &mut Step) -> bool {
-        let lines = self.health.fsm.look(lasting);
-        if lines > 1
+    pub(crate) fn on_long_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
+        let warnings = self.health.fsm.observe(elapsed);
+        if warnings > 1
             && let Ok(successor) = self.successor(None, step.now)
         {
             let timeout = self.timing().election_timeout;
             self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
         }
-        lines > 0
+        warnings > 0
     }
 
     /// The state machine has halted. It stays halted until the node restarts.
     pub(crate) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
-        step.note(LogEvent::Halted(halted.clone()));
+        step.record(LogEvent::Halted(halted.clone()));
         self.health.halt = Some(Halt::new(halted, step.now));
-        self.leave_if_halted(step);
+        self.transfer_if_halted(step);
     }
 
     /// A leader without its state machine cannot tell how commands end. It leads on only if no other member can lead.
-    fn leave_if_halted(&mut self, step: &mut Step) {
+    fn transfer_if_halted(&mut self, step: &mut Step) {
         if self.health.halt.as_mut().is_some_and(|halt| halt.is_due(step.now)) {
-            self.leave_while_halted(step);
+            self.transfer_after_halt(step);
         }
     }
 
-    fn leave_while_halted(&mut self, step: &mut Step) {
+    fn transfer_after_halt(&mut self, step: &mut Step) {
         let Ok(successor) = self.successor(None, step.now) else { return };
         let timeout = self.timing().election_timeout;
         let Some(halt) = &mut self.health.halt else { return };
-        halt.tries(step.now, timeout);
+        halt.record_attempt(step.now, timeout);
         self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
     }
 
     /// A member that was asked to lead refuses. Most likely its state machine has halted, too: the next one is asked.
-    pub(super) fn successor_refuses(&mut self, peer: PeerId, step: &mut Step) {
+    pub(super) fn on_successor_rejected(&mut self, peer: PeerId, step: &mut Step) {
         if let Some(halt) = &mut self.health.halt {
-            halt.refuses(peer);
-            self.leave_while_halted(step);
+            halt.record_rejection(peer);
+            self.transfer_after_halt(step);
         }
     }
 
@@ -110,7 +110,7 @@ impl NodeState {
         let replicator = self.leadership.as_ref().and_then(|mine| mine.replicators.get(peer));
         let lease = self.timing().leader_lease;
         let is_alive = |other: &Replicator| {
-            other.new_directory() == 0 && other.contact.has_answered_within(lease, now)
+            other.pending_incarnation() == 0 && other.contact.has_responded_within(lease, now)
         };
         peer == self.me() || replicator.is_some_and(is_alive)
     }
@@ -120,27 +120,27 @@ impl NodeState {
     ///
     /// Or for several timeouts, in which nothing was committed though a follower has everything: the others may need
     /// entries that only the hung disk holds, and get them from that follower once it leads.
-    fn is_held_up_by_disk(&self, now: MonoTime) -> bool {
+    fn is_disk_stalled(&self, now: MonoTime) -> bool {
         let timeout = self.timing().election_timeout;
-        let missed = self.health.disk.missed(now);
-        if missed < timeout {
+        let stalled_for = self.health.disk.lag_duration(now);
+        if stalled_for < timeout {
             return false;
         }
         let last = self.log.last().index;
         if self.committed() == last {
-            return self.is_log_full() || self.health.disk.went_on_without() >= timeout;
+            return self.is_log_full() || self.health.disk.quorum_progress_duration() >= timeout;
         }
         let successor_has_all =
             self.best_successor(now).is_some_and(|successor| successor.matched() == last);
-        self.health.disk.went_on_without() >= timeout
-            || missed >= timeout * STANDSTILL && successor_has_all
+        self.health.disk.quorum_progress_duration() >= timeout
+            || stalled_for >= timeout * MAX_STALLED_TIMEOUTS && successor_has_all
     }
 
     /// The disk hangs: followers can do better. The candidacy of this node would have to wait for the disk.
-    fn leave_to_others(&mut self, step: &mut Step) {
-        let missed = self.health.disk.missed(step.now);
-        let full = self.disk_is_full().cloned();
-        self.health.disk.hold_back();
-        self.step_down(self.term, Reason::DiskHangs { missed, full }, step);
+    fn step_down_for_disk(&mut self, step: &mut Step) {
+        let stalled_for = self.health.disk.lag_duration(step.now);
+        let full = self.disk_full_status().cloned();
+        self.health.disk.mark_stalled();
+        self.step_down(self.term, Reason::DiskStalled { stalled_for, full }, step);
     }
 }

@@ -4,7 +4,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, TimeoutNowRequest};
 use jraft_spi::{Cause, PeerId};
 
-use crate::raft::state::effect::{Effect, Sent, SentWhat, Step};
+use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step};
 use crate::raft::state::election::priority::rank;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
@@ -16,18 +16,18 @@ impl NodeState {
         let leadership = self.leadership.as_ref()?;
         let voters = self.conf.list_peers();
         let should_lead = |peer: &&PeerId| peer.priority() != PeerId::PRIORITY_NEVER;
-        let all_alike = !voters.iter().any(|peer| should_lead(&peer));
-        let heirs = voters
+        let all_priority_zero = !voters.iter().any(|peer| should_lead(&peer));
+        let candidates = voters
             .iter()
-            .filter(|peer| (all_alike || should_lead(peer)) && self.is_alive(peer, now))
+            .filter(|peer| (all_priority_zero || should_lead(peer)) && self.is_alive(peer, now))
             .filter_map(|peer| Some((leadership.replicators.get(peer)?, peer.priority())))
             .filter(|(successor, _)| successor.contact.is_reachable())
             .filter(|(successor, _)| !self.is_halted(successor));
-        let may_stand =
-            |successor: &Replicator| !leadership.wants_lease() || successor.contact.may_stand();
-        heirs
+        let can_campaign =
+            |successor: &Replicator| !leadership.wants_lease() || successor.contact.can_campaign();
+        candidates
             .max_by_key(|(successor, priority)| {
-                (may_stand(successor), successor.matched(), *priority)
+                (can_campaign(successor), successor.matched(), *priority)
             })
             .map(|(successor, _)| successor)
     }
@@ -35,14 +35,15 @@ impl NodeState {
     /// Whether the state machine of a peer has halted: then it should not lead. It says so in its answers to heartbeats, or refuses.
     fn is_halted(&self, peer: &Replicator) -> bool {
         let reports = self.leadership.as_ref().map(|mine| &mine.reports);
-        let says_so = reports.is_some_and(|reports| reports.halted_at(&peer.peer).is_some());
-        says_so || self.health.halt.as_ref().is_some_and(|halt| halt.has_refused(&peer.peer))
+        let reported_halt = reports.is_some_and(|reports| reports.halted_at(&peer.peer).is_some());
+        reported_halt || self.health.halt.as_ref().is_some_and(|halt| halt.has_rejected(&peer.peer))
     }
 
     /// Hands over to the member of the highest priority once it has everything, if the option asks for that, or if this node leads only
     /// because no other did.
     pub(super) fn prefer_higher_priority(&mut self, step: &mut Step) {
-        let prefers = self.setup.options.raft.prefer_higher_priority || self.election.priority.comes_last();
+        let prefers = self.setup.options.raft.prefer_higher_priority
+            || self.election.priority.is_last_resort();
         let timeout = self.timing().election_timeout;
         let Some(leadership) = &self.leadership else { return };
         if !prefers || !self.election.priority_transfer.is_due(step.now, timeout) {
@@ -59,13 +60,13 @@ impl NodeState {
         let own = rank(self.election.priority.own());
         let Some(to) = best.filter(|best| rank(best.priority()) > own).cloned() else { return };
         if self.successor(Some(to.clone()), step.now).is_ok() {
-            self.election.priority_transfer.tries(step.now, timeout);
+            self.election.priority_transfer.record_attempt(step.now, timeout);
             self.start_transfer(to, timeout, Cause::Priority, None, step);
         }
     }
 
     /// Asks a peer to stand for election at once.
-    pub(super) fn ask_to_stand(&self, peer: PeerId, cause: Cause, step: &mut Step) {
+    pub(super) fn send_timeout_now(&self, peer: PeerId, cause: Cause, step: &mut Step) {
         let request = RaftRequest::TimeoutNow(TimeoutNowRequest {
             group: self.id().group.clone(),
             server: self.me().clone(),
@@ -75,8 +76,8 @@ impl NodeState {
             cause,
         });
         let timeout = self.timing().election_timeout;
-        let what = SentWhat::TimeoutNow;
-        let sent = Sent { peer: peer.clone(), term: self.term, at: step.now, what };
+        let kind = RequestKind::TimeoutNow;
+        let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };
         step.push(Effect::Send { to: peer, request, timeout, sent });
     }
 }

@@ -11,7 +11,7 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, PeerId};
 
 use crate::node_status::Role;
-use crate::raft::state::effect::{Caller, Effect, FsmNotice, Sent, Step};
+use crate::raft::state::effect::{Effect, FsmNotice, Step, Responder, SentRequest};
 use crate::raft::state::leadership::{Transfer, TransferStage};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
@@ -24,15 +24,15 @@ impl NodeState {
         to: Option<PeerId>,
         within: Duration,
         cause: Cause,
-        caller: Caller,
+        responder: Responder,
         step: &mut Step,
     ) {
         match self.successor(to, step.now) {
             Ok(to) if to == *self.me() => {
-                step.push(Effect::Answer { to: caller, answer: Ok(()) });
+                step.push(Effect::Respond { to: responder, result: Ok(()) });
             }
-            Ok(to) => self.start_transfer(to, within, cause, Some(caller), step),
-            Err(why) => step.push(Effect::Answer { to: caller, answer: Err(why) }),
+            Ok(to) => self.start_transfer(to, within, cause, Some(responder), step),
+            Err(reason) => step.push(Effect::Respond { to: responder, result: Err(reason) }),
         }
     }
 
@@ -40,11 +40,11 @@ impl NodeState {
     pub(super) fn successor(&self, to: Option<PeerId>, now: MonoTime) -> Result<PeerId, Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
-            return Err(Reason::HandingOver);
+            return Err(Reason::TransferInProgress);
         }
-        leadership.refuse_if_changing()?;
+        leadership.check_no_change()?;
         if !self.conf.is_stable() {
-            return Err(Reason::ChangesConf);
+            return Err(Reason::JointConf);
         }
         match to {
             None => self
@@ -61,47 +61,52 @@ impl NodeState {
         to: PeerId,
         within: Duration,
         cause: Cause,
-        caller: Option<Caller>,
+        responder: Option<Responder>,
         step: &mut Step,
     ) {
         let leadership = self.leadership.as_mut().expect("only leaders transfer");
         let started = step.now;
-        let until = step.now + within;
-        let stage = TransferStage::CatchesUp;
-        let first_goal = self.log.last().index;
+        let deadline = step.now + within;
+        let stage = TransferStage::CatchingUp;
+        let catch_up_index = self.log.last().index;
         leadership.transfer =
-            Some(Transfer { to, stage, first_goal, started, until, cause, caller });
+            Some(Transfer { to, stage, catch_up_index, started, deadline, cause, responder });
     }
 
     /// Ends every turn of a leader: looks whether the successor is ready for the next stage.
-    pub(super) fn go_on_with_transfer(&mut self, step: &mut Step) {
-        let Some((transfer, lacks, waits)) = self.transfer_progress(step.now) else { return };
+    pub(super) fn advance_transfer(&mut self, step: &mut Step) {
+        let Some((transfer, is_lagging, is_draining)) = self.transfer_progress(step.now) else {
+            return;
+        };
         let to = transfer.to.clone();
         let cause = transfer.cause;
-        let asked = transfer.stage == TransferStage::Asked;
-        if step.now >= transfer.until {
+        let timeout_now_sent = transfer.stage == TransferStage::TimeoutNowSent;
+        if step.now >= transfer.deadline {
             let after = step.now.since(transfer.started);
             let successor = self.leadership.as_ref().and_then(|mine| mine.replicators.get(&to));
             let error = successor.and_then(|to: &Replicator| to.contact.last_error());
-            return self.give_up_transfer(Reason::NotTakenOver { to, after, error, asked }, step);
+            return self.abort_transfer(
+                Reason::TransferTimedOut { to, after, error, timeout_now_sent },
+                step,
+            );
         }
         match transfer.stage {
-            TransferStage::CatchesUp if !lacks => {
-                let most = step.now + self.timing().election_timeout;
+            TransferStage::CatchingUp if !is_lagging => {
+                let drain_deadline = step.now + self.timing().election_timeout;
                 let transfer = self.transfer_mut();
-                transfer.stage = TransferStage::Drains;
-                transfer.until = transfer.until.min(most);
-                let why = Reason::HandsOverTo(to, cause);
-                self.change_role(Role::Transferring, self.term, why.clone(), step);
-                step.tell(FsmNotice::LeaderStop(why));
+                transfer.stage = TransferStage::Draining;
+                transfer.deadline = transfer.deadline.min(drain_deadline);
+                let reason = Reason::TransferringTo(to, cause);
+                self.change_role(Role::Transferring, self.term, reason.clone(), step);
+                step.notify_fsm(FsmNotice::LeaderStop(reason));
                 if let Some(leadership) = &mut self.leadership {
-                    leadership.leave_lease(&self.log, step);
+                    leadership.release_lease(&self.log, step);
                 }
-                self.go_on_with_transfer(step);
+                self.advance_transfer(step);
             }
-            TransferStage::Drains if !waits => {
-                self.transfer_mut().stage = TransferStage::Asked;
-                self.ask_to_stand(to, cause, step);
+            TransferStage::Draining if !is_draining => {
+                self.transfer_mut().stage = TransferStage::TimeoutNowSent;
+                self.send_timeout_now(to, cause, step);
             }
             _ => {}
         }
@@ -114,12 +119,12 @@ impl NodeState {
         let transfer = leadership.transfer.as_ref()?;
         let last = self.log.last().index;
         let successor = leadership.replicators.get(&transfer.to);
-        let is_near = |to: &Replicator| to.matched() >= transfer.first_goal && to.is_sent(last);
-        let lacks = !successor.is_some_and(is_near) || !leadership.has_started();
-        let waits = successor.is_none_or(|to| to.matched() < last)
+        let is_near = |to: &Replicator| to.matched() >= transfer.catch_up_index && to.is_sent(last);
+        let is_lagging = !successor.is_some_and(is_near) || !leadership.has_started();
+        let is_draining = successor.is_none_or(|to| to.matched() < last)
             || self.committed() < last
-            || !leadership.is_lease_given_back(&transfer.to, &self.conf, now);
-        Some((transfer, lacks, waits))
+            || !leadership.is_lease_released(&transfer.to, &self.conf, now);
+        Some((transfer, is_lagging, is_draining))
     }
 
     fn transfer_mut(&mut self) -> &mut Transfer {
@@ -128,62 +133,62 @@ impl NodeState {
     }
 
     /// Serves as before.
-    fn give_up_transfer(&mut self, why: Reason, step: &mut Step) {
+    fn abort_transfer(&mut self, reason: Reason, step: &mut Step) {
         let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.take());
         if !self.conf.contains(self.me()) {
             return self.step_down(self.term, Reason::Removed, step);
         }
         if self.role == Role::Transferring {
-            self.change_role(Role::Leader, self.term, why.clone(), step);
-            step.tell(FsmNotice::LeaderStart(self.term));
+            self.change_role(Role::Leader, self.term, reason.clone(), step);
+            step.notify_fsm(FsmNotice::LeaderStart(self.term));
             if let Some(leadership) = &mut self.leadership {
                 leadership.no_lease_before = step.now + self.setup.timing.election_timeout;
             }
         }
-        if let Some(to) = transfer.and_then(|transfer| transfer.caller) {
-            step.push(Effect::Answer { to, answer: Err(why) });
+        if let Some(to) = transfer.and_then(|transfer| transfer.responder) {
+            step.push(Effect::Respond { to, result: Err(reason) });
         }
     }
 
     /// Whether a successor was asked to stand. Another one that stands at the same time would take votes from it, and both might fail.
-    pub(super) fn successor_stands(&self) -> bool {
+    pub(super) fn is_successor_campaigning(&self) -> bool {
         let transfer = self.leadership.as_ref().and_then(|mine| mine.transfer.as_ref());
-        transfer.is_some_and(|transfer| transfer.stage == TransferStage::Asked)
+        transfer.is_some_and(|transfer| transfer.stage == TransferStage::TimeoutNowSent)
     }
 
     /// The leadership has ended, and the transfer with it. The node that made this one step down may be its successor.
     pub(super) fn end_transfer(&mut self, step: &mut Step) {
         let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.take());
-        if let Some(to) = transfer.and_then(|transfer| transfer.caller) {
-            step.push(Effect::Answer { to, answer: Ok(()) });
+        if let Some(to) = transfer.and_then(|transfer| transfer.responder) {
+            step.push(Effect::Respond { to, result: Ok(()) });
         }
     }
 
     /// The successor stands, or will not. Its request for a vote ends this leadership, not this answer: the successor may die
     /// before.
-    pub(in crate::raft::handler) fn on_timeout_now_answer(
+    pub(in crate::raft::handler) fn on_timeout_now_response(
         &mut self,
-        sent: &Sent,
-        answer: Result<RaftResponse, RpcError>,
+        sent: &SentRequest,
+        result: Result<RaftResponse, RpcError>,
         step: &mut Step,
     ) {
         let Some((transfer, ..)) = self.transfer_progress(step.now) else { return };
         if sent.term != self.term
             || transfer.to != sent.peer
-            || transfer.stage != TransferStage::Asked
+            || transfer.stage != TransferStage::TimeoutNowSent
         {
             return;
         }
         let to = sent.peer.clone();
-        match answer {
+        match result {
             // The successor does not ask a node for its vote that was removed.
-            Ok(RaftResponse::TimeoutNow(answer)) if answer.success => {
+            Ok(RaftResponse::TimeoutNow(result)) if result.success => {
                 if !self.conf.contains(self.me()) {
                     self.step_down(self.term, Reason::Removed, step);
                 }
             }
-            Ok(RaftResponse::TimeoutNow(answer)) if answer.term > self.term => {
-                self.step_down(answer.term, Reason::HigherTermAnswered(to), step);
+            Ok(RaftResponse::TimeoutNow(result)) if result.term > self.term => {
+                self.step_down(result.term, Reason::HigherTermResponse(to), step);
             }
             // Perhaps only the answer was lost, and it stands.
             Err(
@@ -192,8 +197,8 @@ impl NodeState {
                 | RpcError::Certificate { maybe_sent: true, .. },
             ) => {}
             other => {
-                self.give_up_transfer(Reason::WillNotStand(to.clone(), other.err()), step);
-                self.successor_refuses(to, step);
+                self.abort_transfer(Reason::TimeoutNowRejected(to.clone(), other.err()), step);
+                self.on_successor_rejected(to, step);
             }
         }
     }

@@ -28,33 +28,33 @@ impl NodeState {
             self.election.nonempty_log_seen_at = Some(step.now);
         }
         if request.pre_vote {
-            let refusal = self.refuses_pre_vote(request, step.now);
+            let refusal = self.check_pre_vote(request, step.now);
             match refusal {
-                None => self.help(&request.server, step.now),
-                Some(VoteRejection::NewerLog) => self.election.priority.need(),
+                None => self.grant_pre_vote(&request.server, step.now),
+                Some(VoteRejection::NewerLog) => self.election.priority.stop_deferring(),
                 Some(_) => {}
             }
             return match refusal {
-                None => self.answer_vote(reply, None, step),
-                Some(why) => self.refuse_vote(request, why, reply, step),
+                None => self.respond_to_vote(reply, None, step),
+                Some(reason) => self.reject_vote(request, reason, reply, step),
             };
         }
         self.decide_vote(request, reply, step);
     }
 
-    fn refuse_vote(
+    fn reject_vote(
         &self,
         request: &RequestVoteRequest,
-        why: VoteRejection,
+        reason: VoteRejection,
         reply: ReplyTo,
         step: &mut Step,
     ) {
         let candidate = request.server.clone();
-        step.note(LogEvent::Refuses { candidate, term: request.term, why });
-        self.answer_vote(reply, Some(why), step);
+        step.record(LogEvent::VoteRejected { candidate, term: request.term, reason });
+        self.respond_to_vote(reply, Some(reason), step);
     }
 
-    fn answer_vote(&self, reply: ReplyTo, refusal: Option<VoteRejection>, step: &mut Step) {
+    fn respond_to_vote(&self, reply: ReplyTo, refusal: Option<VoteRejection>, step: &mut Step) {
         let term = self.term;
         let incarnation = self.membership.incarnation;
         let granted = refusal.is_none();
@@ -67,41 +67,37 @@ impl NodeState {
 
     /// Changes nothing. A candidate that this node does not know as a member is heard if its log is longer: then the
     /// configuration of this node may be the stale one.
-    fn refuses_pre_vote(
-        &self,
-        request: &RequestVoteRequest,
-        now: MonoTime,
-    ) -> Option<VoteRejection> {
+    fn check_pre_vote(&self, request: &RequestVoteRequest, now: MonoTime) -> Option<VoteRejection> {
         if !self.conf.contains(&request.server) && request.last_log <= self.log.last() {
             return Some(VoteRejection::NotMember);
         }
         if self.role.is_leader_like() || (self.leader.is_some() && self.is_leader_alive(now)) {
             return Some(VoteRejection::HasLeader);
         }
-        if self.read.lease.binds(now) {
+        if self.read.lease.is_active(now) {
             return Some(VoteRejection::LeaseActive);
         }
         if request.term < self.term {
             return Some(VoteRejection::AlreadyVoted);
         }
-        self.refuses_log(request, now)
-            .or_else(|| self.helps_other(request, now).then_some(VoteRejection::AlreadyVoted))
+        self.check_candidate_log(request, now)
+            .or_else(|| self.prefers_other_candidate(request, now).then_some(VoteRejection::AlreadyVoted))
     }
 
     /// Leaves the election to another candidate for a moment.
-    fn help(&mut self, candidate: &PeerId, now: MonoTime) {
-        self.election.pre_vote_grant.give(candidate, now);
+    fn grant_pre_vote(&mut self, candidate: &PeerId, now: MonoTime) {
+        self.election.pre_vote_grant.grant(candidate, now);
         self.election.pre_vote = None;
     }
 
     /// Whether this node helps another candidate than the one that asks, or is one. Of two that ask each other, the one with the smaller
     /// address goes on.
-    fn helps_other(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
+    fn prefers_other_candidate(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
         let candidate = &request.server;
-        self.election.pre_vote_grant.candidate(now).is_some_and(|helped| {
-            let goes_on = self.role == Role::Candidate
-                || (request.last_log == self.log.last() && helped < candidate);
-            helped != candidate && (helped != self.me() || goes_on)
+        self.election.pre_vote_grant.candidate(now).is_some_and(|granted_to| {
+            let takes_precedence = self.role == Role::Candidate
+                || (request.last_log == self.log.last() && granted_to < candidate);
+            granted_to != candidate && (granted_to != self.me() || takes_precedence)
         })
     }
 
@@ -109,43 +105,47 @@ impl NodeState {
     ///
     /// A vote for an empty log says that ours is empty, too. It helps to found a group, and so it is given only to a candidate that asks
     /// all: then nobody has data that the new group would forget.
-    fn refuses_log(&self, request: &RequestVoteRequest, now: MonoTime) -> Option<VoteRejection> {
+    fn check_candidate_log(
+        &self,
+        request: &RequestVoteRequest,
+        now: MonoTime,
+    ) -> Option<VoteRejection> {
         if request.last_log < self.log.last() {
             return Some(VoteRejection::NewerLog);
         }
-        let founds = request.last_log == LogId::NONE;
-        (founds && (!request.needs_all_votes || self.knows_of_log(now)))
+        let is_bootstrap = request.last_log == LogId::NONE;
+        (is_bootstrap && (!request.needs_all_votes || self.has_seen_nonempty_log(now)))
             .then_some(VoteRejection::BootstrapDenied)
     }
 
     /// Decides on the log in memory, with no wait midway; the grant leaves when it is durable.
     fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
         if request.term < self.term {
-            return self.refuse_vote(request, VoteRejection::AlreadyVoted, reply, step);
+            return self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
         }
-        if self.read.lease.binds(step.now) {
-            return self.refuse_vote(request, VoteRejection::LeaseActive, reply, step);
+        if self.read.lease.is_active(step.now) {
+            return self.reject_vote(request, VoteRejection::LeaseActive, reply, step);
         }
         if request.term > self.term {
-            let why = Reason::HigherTermVote(request.server.clone());
-            self.step_down(request.term, why, step);
+            let reason = Reason::HigherTermVote(request.server.clone());
+            self.step_down(request.term, reason, step);
         }
         // Compared again on a repeat, too: 1.3.14 can ask twice in a term with a shorter log.
-        if let Some(refusal) = self.refuses_log(request, step.now) {
-            return self.refuse_vote(request, refusal, reply, step);
+        if let Some(refusal) = self.check_candidate_log(request, step.now) {
+            return self.reject_vote(request, refusal, reply, step);
         }
         if self.voted_for.is_none() {
             let candidate = request.server.clone();
-            self.step_down(self.term, Reason::VotesFor(candidate.clone()), step);
+            self.step_down(self.term, Reason::VotedFor(candidate.clone()), step);
             self.set_term_and_vote(self.term, Some(candidate.clone()));
-            self.election.pre_vote_grant.give(&candidate, step.now);
-            step.note(LogEvent::Votes { candidate, term: self.term });
+            self.election.pre_vote_grant.grant(&candidate, step.now);
+            step.record(LogEvent::VoteGranted { candidate, term: self.term });
         }
         if self.voted_for.as_ref() != Some(&request.server) {
-            return self.refuse_vote(request, VoteRejection::AlreadyVoted, reply, step);
+            return self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
         }
         let grant = Deferred::Vote { term: self.term, candidate: request.server.clone(), reply };
-        self.promise(self.persist.writes.meta_ticket(), grant, step);
+        self.defer_until_persisted(self.persist.writes.meta_write_id(), grant, step);
     }
 
     /// A grant may leave, if it is still one.
@@ -159,7 +159,7 @@ impl NodeState {
         let granted = self.role.is_active()
             && self.term == term
             && self.voted_for.as_ref() == Some(candidate);
-        self.answer_vote(reply, (!granted).then_some(VoteRejection::AlreadyVoted), step);
+        self.respond_to_vote(reply, (!granted).then_some(VoteRejection::AlreadyVoted), step);
     }
 
     /// The leader hands over to this node: it stands at once, without a pre-vote.
@@ -172,26 +172,29 @@ impl NodeState {
         let sender = (&request.server, request.cluster_id);
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
         if request.term > self.term {
-            let why = Reason::HigherTermAsked(request.server.clone());
-            self.step_down(request.term, why, step);
-            return answer_timeout_now(reply, self.term, false, step);
+            let reason = Reason::HigherTermRequest(request.server.clone());
+            self.step_down(request.term, reason, step);
+            return respond_to_timeout_now(reply, self.term, false, step);
         }
         // Without data it would found a group. Members that run SOFAJRaft repeat a vote without a look at their logs.
-        let may = self.role == Role::Follower
+        let is_eligible = self.role == Role::Follower
             && self.has_log()
             && !self.health.fsm.is_stuck()
-            && self.may_stand(step.now);
-        if request.term < self.term || !may {
-            return answer_timeout_now(reply, self.term, false, step);
+            && self.can_campaign(step.now);
+        if request.term < self.term || !is_eligible {
+            return respond_to_timeout_now(reply, self.term, false, step);
         }
-        answer_timeout_now(reply, self.term.next(), true, step);
-        step.note(LogEvent::AskedToLead { leader: request.server.clone(), cause: request.cause });
-        self.election.priority_transfer.chosen(step.now);
-        self.elect_self(Reason::LeaderHandsOver, step);
+        respond_to_timeout_now(reply, self.term.next(), true, step);
+        step.record(LogEvent::TimeoutNowReceived {
+            leader: request.server.clone(),
+            cause: request.cause,
+        });
+        self.election.priority_transfer.on_timeout_now(step.now);
+        self.elect_self(Reason::TimeoutNow, step);
     }
 }
 
-fn answer_timeout_now(reply: ReplyTo, term: Term, success: bool, step: &mut Step) {
+fn respond_to_timeout_now(reply: ReplyTo, term: Term, success: bool, step: &mut Step) {
     let response = TimeoutNowResponse { term, success };
     step.reply(reply, RaftResponse::TimeoutNow(response));
 }

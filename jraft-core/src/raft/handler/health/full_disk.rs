@@ -16,36 +16,42 @@ use crate::raft::state::reason::Reason;
 
 impl NodeState {
     /// There was no room on the disk for what has this ticket. It is tried again, with all behind it.
-    pub(crate) fn on_full_disk(&mut self, waits: WriteId, why: &str, step: &mut Step) {
-        if !self.role.is_active() || self.persist.writes.is_durable(waits) {
+    pub(crate) fn on_full_disk(&mut self, blocked_write: WriteId, reason: &str, step: &mut Step) {
+        if !self.role.is_active() || self.persist.writes.is_durable(blocked_write) {
             return;
         }
         if let Some(full) = &mut self.health.disk.full {
-            full.waits = full.waits.max(waits);
+            full.blocked_write = full.blocked_write.max(blocked_write);
             return;
         }
-        let text = format!("{why}; until then this node takes no new entries");
-        let why = Status::new(RaftError::EBUSY, text);
-        step.note(LogEvent::DiskFull(why.clone()));
-        self.health.disk.full = Some(FullDisk { waits, why });
+        let text = format!("{reason}; until then this node takes no new entries");
+        let reason = Status::new(RaftError::EBUSY, text);
+        step.record(LogEvent::DiskFull(reason.clone()));
+        self.health.disk.full = Some(FullDisk { blocked_write, reason });
     }
 
     /// Something became durable: perhaps what waited for room.
-    pub(in crate::raft) fn look_for_room(&mut self, step: &mut Step) {
-        if self.health.disk.full.as_ref().is_some_and(|full| self.persist.writes.is_durable(full.waits)) {
+    pub(in crate::raft) fn check_disk_space(&mut self, step: &mut Step) {
+        if self
+            .health
+            .disk
+            .full
+            .as_ref()
+            .is_some_and(|full| self.persist.writes.is_durable(full.blocked_write))
+        {
             self.health.disk.full = None;
-            step.note(LogEvent::RoomAgain);
+            step.record(LogEvent::DiskSpaceAvailable);
         }
     }
 
     /// Why the disk takes nothing at the moment.
-    pub(crate) fn disk_is_full(&self) -> Option<&Status> {
-        self.health.disk.full.as_ref().map(|full| &full.why)
+    pub(crate) fn disk_full_status(&self) -> Option<&Status> {
+        self.health.disk.full.as_ref().map(|full| &full.reason)
     }
 
     /// What is refused while the log is full, on the disk or in memory, hears this.
-    pub(in crate::raft) fn log_is_full(&self) -> Reason {
-        let full = self.disk_is_full().cloned().map(Reason::DiskFull);
+    pub(in crate::raft) fn log_full_reason(&self) -> Reason {
+        let full = self.disk_full_status().cloned().map(Reason::DiskFull);
         full.unwrap_or_else(|| Reason::LogFull(self.id().clone()))
     }
 }

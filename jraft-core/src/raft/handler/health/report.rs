@@ -17,9 +17,9 @@ impl NodeState {
             report.leader_last_contact_ms = Some(millis(now, self.election.last_leader_contact));
         }
         let halted = self.halted().map(|halted| &halted.reason);
-        let troubles = [self.error(), halted, self.disk_is_full(), self.no_leader()];
+        let troubles = [self.error(), halted, self.disk_full_status(), self.no_leader()];
         report.warnings =
-            troubles.into_iter().flatten().map(|why| why.message().to_owned()).collect();
+            troubles.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
         report.log.applied = applied.0;
         self.add_log(now, &mut report.log);
         if let Some(leadership) = &self.leadership {
@@ -28,7 +28,7 @@ impl NodeState {
             let limit = self.timing().election_timeout;
             report.peers = peers.map(|peer| peer_report(peer, last, limit, now)).collect();
             report.failure_tolerance = Some(self.spare_voters(leadership, now));
-            report.state_divergence = leadership.agreement.differences();
+            report.state_divergence = leadership.log_hash_check.differences();
         }
         report.checks = self.checks(now, applied);
     }
@@ -38,11 +38,12 @@ impl NodeState {
         report.last = self.log.last().index.0;
         report.committed = self.log.committed().0;
         report.snapshot = self.snapshot().index.0;
-        report.snapshot_save_ms = self.snapshots.save_took.map(in_millis);
-        report.snapshot_install_ms = self.snapshots.install_took.map(in_millis);
+        report.snapshot_save_ms = self.snapshots.save_duration.map(in_millis);
+        report.snapshot_install_ms = self.snapshots.install_duration.map(in_millis);
         report.memory_bytes = self.log.bytes_in_memory() as u64;
         report.disk_bytes = self.snapshots.retention.bytes_after(self.log.first().prev());
         report.oldest_entry_age_ms = millis(now, self.snapshots.retention.oldest().unwrap_or(now));
+
     }
 
     /// So many of the voters that answer and count may fail before no majority is left. While members change, both groups of voters need one.
@@ -52,7 +53,7 @@ impl NodeState {
             let known = leadership.replicators.get(*peer);
             *peer == self.me()
                 || known.is_some_and(|peer| {
-                    peer.new_directory() == 0 && peer.contact.has_answered_within(limit, now)
+                    peer.pending_incarnation() == 0 && peer.contact.has_responded_within(limit, now)
                 })
         };
         let spare = |conf: &Configuration| {
@@ -88,14 +89,15 @@ impl NodeState {
         let goal = self.health.initial_commit_index.unwrap_or(LogIndex::ZERO);
         let behind = goal.0.saturating_sub(applied.0);
         let is_behind = (behind > 0).then(|| format!("{behind} entries behind"));
-        let is_bound = self.read.lease.binds_from_before(now) && !self.conf.is_learner(self.me());
+        let is_bound =
+            self.read.lease.is_active_from_restart(now) && !self.conf.is_learner(self.me());
         let may_vote = is_bound.then(|| "it has just started, and may not vote yet".to_owned());
         vec![
             Check::new("member", takes_part),
             Check::new("leader", has_leader),
             Check::new("applied", is_behind),
             Check::new("votes", may_vote),
-            Check::new("disk", self.disk_is_full().map(|why| why.message().to_owned())),
+            Check::new("disk", self.disk_full_status().map(|reason| reason.message().to_owned())),
         ]
     }
 }
@@ -105,11 +107,11 @@ fn peer_report(peer: &Replicator, last: u64, limit: Duration, now: MonoTime) -> 
         peer: peer.peer.to_string(),
         state: peer.replication_state(),
         lag: last.saturating_sub(peer.matched().0),
-        last_contact_ms: millis(now, peer.contact.last_answer()),
-        reachable: peer.contact.has_answered_within(limit, now),
-        round_trip_us: peer.pace().round_trip().map(|nanos| nanos / 1000),
+        last_contact_ms: millis(now, peer.contact.last_response()),
+        reachable: peer.contact.has_responded_within(limit, now),
+        round_trip_us: peer.flow_control().round_trip().map(|nanos| nanos / 1000),
         inflight_bytes: peer.inflight_bytes() as u64,
-        window_bytes: peer.pace().window() as u64,
+        window_bytes: peer.flow_control().window() as u64,
         errors: peer.errors().into(),
         error: peer.contact.last_error().map(|error| error.to_string()),
     }

@@ -13,22 +13,22 @@ use jraft_spi::{
     PeerId,
 };
 
-use crate::raft::state::effect::{ChangeCaller, Effect, Step, Unchanged};
+use crate::raft::state::effect::{ChangeError, ChangeResponder, Effect, Step};
 use crate::raft::state::leadership::{Change, ChangeStage, Leadership};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 /// A new voter may be silent for so many election timeouts.
-const PATIENCE: u32 = 5;
+const CATCH_UP_TIMEOUTS: u32 = 5;
 /// So many callers may wait until all members have their data again.
-const MOST_WAITING: usize = 64;
+const MAX_RESTORE_WAITERS: usize = 64;
 
 impl Leadership {
     /// One change of members at a time, and no transfer meanwhile.
-    pub(in crate::raft::handler) fn refuse_if_changing(&self) -> Result<(), Reason> {
-        let under_way = self.change.as_ref().map(|change| change.new.clone());
-        under_way.map_or(Ok(()), |new| Err(Reason::ChangesMembers(Some(new))))
+    pub(in crate::raft::handler) fn check_no_change(&self) -> Result<(), Reason> {
+        let in_progress = self.change.as_ref().map(|change| change.new.clone());
+        in_progress.map_or(Ok(()), |new| Err(Reason::ChangeInProgress(Some(new))))
     }
 }
 
@@ -54,12 +54,14 @@ impl NodeState {
     pub(crate) fn on_change_members(
         &mut self,
         change: &ConfigurationChange,
-        caller: ChangeCaller,
+        responder: ChangeResponder,
         step: &mut Step,
     ) {
         let new = match self.plan_change(change) {
             Ok(new) => new,
-            Err(why) => return answer(caller, Err(Unchanged::Refused(why)), step),
+            Err(reason) => {
+                return respond_to_change(responder, Err(ChangeError::Rejected(reason)), step);
+            }
         };
         let last = self.log.last().index;
         let forced = change.is_forced();
@@ -67,18 +69,20 @@ impl NodeState {
         // Members are equal whatever their priorities are. Their texts are not.
         if new == self.conf.conf && new.to_string() == self.conf.conf.to_string() {
             return match leadership.restoring.is_empty() {
-                true => answer(caller, Ok(new), step),
-                false if leadership.await_restored.len() < MOST_WAITING => {
-                    leadership.await_restored.push(caller);
+                true => respond_to_change(responder, Ok(new), step),
+                false if leadership.restore_waiters.len() < MAX_RESTORE_WAITERS => {
+                    leadership.restore_waiters.push(responder);
                 }
-                false => {
-                    answer(caller, Err(Unchanged::Refused(Reason::ChangesMembers(None))), step)
-                }
+                false => respond_to_change(
+                    responder,
+                    Err(ChangeError::Rejected(Reason::ChangeInProgress(None))),
+                    step,
+                ),
             };
         }
         leadership.replicate_to([new.peers(), new.learners()].concat(), last, step.now);
-        let stage = ChangeStage::CatchesUp;
-        leadership.change = Some(Box::new(Change { new, stage, forced, caller }));
+        let stage = ChangeStage::CatchingUp;
+        leadership.change = Some(Box::new(Change { new, stage, forced, responder }));
     }
 
     /// The configuration after the change, if it can be made now. That in force must be committed before. It stands in the first entry
@@ -87,33 +91,35 @@ impl NodeState {
     fn plan_change(&self, change: &ConfigurationChange) -> Result<Configuration, Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
-            return Err(Reason::HandingOver);
+            return Err(Reason::TransferInProgress);
         }
-        leadership.refuse_if_changing()?;
+        leadership.check_no_change()?;
         if !self.is_conf_settled() {
-            return Err(Reason::ChangesMembers(None));
+            return Err(Reason::ChangeInProgress(None));
         }
         let new =
-            change.apply(&self.conf.conf).map_err(|error| Reason::BadChange(error.to_string()))?;
+            change.apply(&self.conf.conf).map_err(|error| Reason::InvalidChange(error.to_string()))?;
         match self.conf.conf.peers().iter().find(|peer| new.is_learner(peer)) {
-            Some(peer) => Err(Reason::BadChange(format!("{peer} votes: remove it, then add it"))),
+            Some(peer) => {
+                Err(Reason::InvalidChange(format!("{peer} votes: remove it, then add it")))
+            }
             None => Ok(new),
         }
     }
 
     /// Whether nothing but the first entry of this leader, or the last change, keeps it from changing the members. That takes a moment.
-    pub(crate) fn settles(&self) -> bool {
+    pub(crate) fn is_conf_settling(&self) -> bool {
         let is_busy = |mine: &Leadership| mine.change.is_some() || mine.transfer.is_some();
         let may_change = self.is_conf_settled();
         self.leadership.as_deref().is_some_and(|mine| !may_change && !is_busy(mine))
     }
 
     /// Ends every turn of a leader: looks whether the new voters have caught up.
-    pub(in crate::raft::handler) fn go_on_with_change(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn advance_change(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let Some(change) = leadership.change.as_ref() else { return };
         // An entry that only says who the members are may still be on its way.
-        if change.stage != ChangeStage::CatchesUp || self.committed() < self.conf.id.index {
+        if change.stage != ChangeStage::CatchingUp || self.committed() < self.conf.id.index {
             return;
         }
         let last = self.log.last().index;
@@ -121,14 +127,15 @@ impl NodeState {
         let goal = LogIndex(last.0.saturating_sub(margin));
         let (added, removed) = change.new.diff(&self.conf.conf);
         let of = |peer: &PeerId| leadership.replicators.get(peer);
-        let silence = self.timing().election_timeout * PATIENCE;
-        let is_silent = |to: &Replicator| step.now.since(to.contact.last_answer()) > silence;
-        if let Some(peer) = added.iter().find(|peer| of(peer).is_none_or(is_silent)) {
-            let why = Reason::NotCaughtUp(
+        let timeout = self.timing().election_timeout * CATCH_UP_TIMEOUTS;
+        let is_unresponsive =
+            |to: &Replicator| step.now.since(to.contact.last_response()) > timeout;
+        if let Some(peer) = added.iter().find(|peer| of(peer).is_none_or(is_unresponsive)) {
+            let reason = Reason::NotCaughtUp(
                 peer.clone(),
                 of(peer).and_then(|to: &Replicator| to.contact.last_error()),
             );
-            return self.give_up_change(why, step);
+            return self.abort_change(reason, step);
         }
         if !added.iter().all(|peer| of(peer).is_some_and(|to| to.has_reached(goal))) {
             return;
@@ -137,8 +144,8 @@ impl NodeState {
         let alive = voters.iter().filter(|peer| self.is_alive(peer, step.now)).count();
         if alive < change.new.quorum() && !change.forced {
             let errors = voters.iter().filter_map(|peer| of(peer)?.contact.last_error()).collect();
-            let why = Reason::NoNewMajority { alive, of: voters.len(), errors };
-            return self.give_up_change(why, step);
+            let reason = Reason::NoNewQuorum { alive, of: voters.len(), errors };
+            return self.abort_change(reason, step);
         }
         let new = change.new.clone();
         let is_joint = !(added.is_empty() && removed.is_empty());
@@ -149,12 +156,12 @@ impl NodeState {
     }
 
     /// Nothing is in the log: the members stay as they are.
-    fn give_up_change(&mut self, why: Reason, step: &mut Step) {
+    fn abort_change(&mut self, reason: Reason, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let change = leadership.change.take();
         leadership.drop_removed(&self.conf);
         if let Some(change) = change {
-            answer(change.caller, Err(Unchanged::Refused(why)), step);
+            respond_to_change(change.responder, Err(ChangeError::Rejected(reason)), step);
         }
     }
 
@@ -162,9 +169,9 @@ impl NodeState {
     pub(crate) fn on_cancel_change(&mut self, step: &mut Step) -> Result<(), Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         match leadership.change.as_ref().map(|change| change.stage) {
-            Some(ChangeStage::Logged) => Err(Reason::ChangesMembers(None)),
-            Some(ChangeStage::CatchesUp) => {
-                self.give_up_change(Reason::Cancelled, step);
+            Some(ChangeStage::Logged) => Err(Reason::ChangeInProgress(None)),
+            Some(ChangeStage::CatchingUp) => {
+                self.abort_change(Reason::Cancelled, step);
                 Ok(())
             }
             None => Ok(()),
@@ -184,9 +191,9 @@ impl NodeState {
     /// The same. The entry may name members already.
     pub(super) fn log_conf(&mut self, mut entry: ConfigurationEntry, step: &mut Step) {
         let id = LogId::new(self.log.last().index.next(), self.term);
-        self.name_incarnations(&mut entry);
+        self.record_incarnations(&mut entry);
         let entry = LogEntry::configuration(id, entry.to_peers());
-        self.append_own(vec![self.with_checksum(entry)], step);
+        self.append_as_leader(vec![self.with_checksum(entry)], step);
     }
 
     /// Leaders: the configuration in force is committed. Goes on with the change, also if another leader began it.
@@ -198,12 +205,12 @@ impl NodeState {
             let conf = self.conf.conf.clone();
             return self.append_conf(conf, Configuration::default(), step);
         }
-        self.note_restored(step);
+        self.finish_readmissions(step);
         let Some(leadership) = &mut self.leadership else { return };
         if let Some(change) =
             leadership.change.take_if(|change| change.stage == ChangeStage::Logged)
         {
-            answer(change.caller, Ok(self.conf.conf.clone()), step);
+            respond_to_change(change.responder, Ok(self.conf.conf.clone()), step);
         }
         if !self.conf.contains(self.me()) {
             self.leave_group(step);
@@ -222,24 +229,24 @@ impl NodeState {
     }
 
     /// The leadership has ended, and nobody here will hear how the change ends.
-    pub(in crate::raft::handler) fn leave_change(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn abandon_change(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
-        for caller in leadership.await_restored.drain(..) {
-            answer(caller, Err(Unchanged::Unknown(Reason::SteppedDown)), step);
+        for responder in leadership.restore_waiters.drain(..) {
+            respond_to_change(responder, Err(ChangeError::Unknown(Reason::SteppedDown)), step);
         }
         let Some(change) = leadership.change.take() else { return };
-        let why = Reason::SteppedDown;
-        let unchanged = match change.stage {
-            ChangeStage::CatchesUp => Unchanged::Refused(why),
-            ChangeStage::Logged => Unchanged::Unknown(why),
+        let reason = Reason::SteppedDown;
+        let error = match change.stage {
+            ChangeStage::CatchingUp => ChangeError::Rejected(reason),
+            ChangeStage::Logged => ChangeError::Unknown(reason),
         };
-        answer(change.caller, Err(unchanged), step);
+        respond_to_change(change.responder, Err(error), step);
     }
 
     /// The leader of this group, unless it is silent, or has lost its majority.
-    fn living_leader(&self, now: MonoTime) -> Option<PeerId> {
+    fn live_leader(&self, now: MonoTime) -> Option<PeerId> {
         let is_alive = match self.leadership {
-            Some(_) => self.majority_gone(now).is_none(),
+            Some(_) => self.check_quorum(now).is_none(),
             None => self.is_leader_alive(now),
         };
         self.leader.clone().filter(|_| is_alive)
@@ -255,31 +262,37 @@ impl NodeState {
         if !self.role.is_active() {
             return Err(Reason::NotActive(self.id().clone(), self.role));
         }
-        self.leadership.as_ref().map_or(Ok(()), |mine| mine.refuse_if_changing())?;
+        self.leadership.as_ref().map_or(Ok(()), |mine| mine.check_no_change())?;
         if !conf.is_valid() {
-            return Err(Reason::BadChange(format!(
+            return Err(Reason::InvalidChange(format!(
                 "{conf:?} has no voters, or a learner among them"
             )));
         }
         if !conf.contains(self.me()) {
             let text = format!("{} is not among {conf}: tell those that are", self.me());
-            return Err(Reason::BadChange(text));
+            return Err(Reason::InvalidChange(text));
         }
         let is_same = self.conf.is_stable() && self.conf.conf.to_string() == conf.to_string();
-        match self.living_leader(step.now) {
-            Some(leader) if !is_same => return Err(Reason::GroupLives(leader)),
+        match self.live_leader(step.now) {
+            Some(leader) if !is_same => return Err(Reason::HasLeader(leader)),
             Some(_) => return Ok(()),
-            None if is_same && self.is_reset() && self.membership.divergence.is_none() => return Ok(()),
+            None if is_same && self.has_forced_conf() && self.membership.divergence.is_none() => {
+                return Ok(());
+            }
             // Also if these are the members: some may have other data directories than the log says.
             None => {}
         }
         self.membership.divergence = None;
         self.force_conf(conf, step);
-        self.begin_new_history(step);
+        self.fork_cluster_id(step);
         Ok(())
     }
 }
 
-pub(super) fn answer(to: ChangeCaller, answer: Result<Configuration, Unchanged>, step: &mut Step) {
-    step.push(Effect::AnswerChange { to, answer });
+pub(super) fn respond_to_change(
+    to: ChangeResponder,
+    result: Result<Configuration, ChangeError>,
+    step: &mut Step,
+) {
+    step.push(Effect::RespondChange { to, result });
 }

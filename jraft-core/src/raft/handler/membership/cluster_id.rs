@@ -26,10 +26,10 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) -> Option<ReplyTo> {
-        let reply = self.if_active(reply, step)?;
-        let reply = self.if_undisputed(reply, step)?;
+        let reply = self.check_active(reply, step)?;
+        let reply = self.check_not_diverged(reply, step)?;
         if !self.persist.writes.is_durable(self.membership.incarnation_write) {
-            step.refuse(reply, Reason::BeginsNewLife);
+            step.reject(reply, Reason::RenewingIncarnation);
             return None;
         }
         if self.cluster_id().accepts(theirs) {
@@ -37,9 +37,9 @@ impl NodeState {
         }
         self.membership.cluster_id_mismatches += 1;
         if self.membership.cluster_id_mismatches.is_power_of_two() {
-            step.note(LogEvent::OtherGroup(sender.clone()));
+            step.record(LogEvent::ClusterIdMismatch(sender.clone()));
         }
-        step.refuse(reply, Reason::OtherGroup(self.id().clone()));
+        step.reject(reply, Reason::ClusterIdMismatch(self.id().clone()));
         None
     }
 
@@ -58,16 +58,18 @@ impl NodeState {
     pub(in crate::raft) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
         let known = [self.conf.cluster_id, self.membership.cluster_id];
         // In any other log a leader that runs SOFAJRaft may have left out the number that other members know.
-        let is_first = self.log.last() == LogId::NONE || self.begins_history();
+        let is_first = self.log.last() == LogId::NONE || self.is_forking();
         // Without a data directory the group ends with its processes.
-        let drawn = if is_first && self.membership.incarnation != 0 { self.draw(now) } else { 0 };
-        let is_ours = |known: &ClusterId| known.current != 0 && self.membership.cluster_id.accepts(*known);
-        let new = ClusterId { current: drawn, parent: self.membership.cluster_id.parent };
+        let generated =
+            if is_first && self.membership.incarnation != 0 { self.generate_id(now) } else { 0 };
+        let is_ours =
+            |known: &ClusterId| known.current != 0 && self.membership.cluster_id.accepts(*known);
+        let new = ClusterId { current: generated, parent: self.membership.cluster_id.parent };
         known.into_iter().find(is_ours).unwrap_or(new)
     }
 
     /// A configuration was committed: it says which group this is, and who the members are.
-    pub(in crate::raft) fn follow_group(&mut self) {
+    pub(in crate::raft) fn adopt_committed_cluster_id(&mut self) {
         let committed = self.log.conf_at(self.committed());
         let named = committed.cluster_id;
         let term = committed.id.term;
@@ -75,10 +77,13 @@ impl NodeState {
             self.persist.membership_changed = true;
         }
         // A member that catches up reads of histories that have ended. With the number of such a one it would refuse its leader.
-        let has_ended = self.leadership.is_none() && !named.accepts(self.membership.leader_cluster_id);
+        let has_ended =
+            self.leadership.is_none() && !named.accepts(self.membership.leader_cluster_id);
         // Never back to the history before.
         let is_new =
-            named.current != 0 && named != self.membership.cluster_id && self.membership.cluster_id.accepts(named);
+            named.current != 0
+            && named != self.membership.cluster_id
+            && self.membership.cluster_id.accepts(named);
         if is_new && !has_ended {
             self.persist.membership_changed = true;
             self.membership.cluster_id = named;
@@ -86,11 +91,11 @@ impl NodeState {
     }
 
     /// This node goes on without members that may have newer entries. It leaves their history, and refuses them from now on.
-    pub(super) fn begin_new_history(&mut self, step: &mut Step) {
+    pub(super) fn fork_cluster_id(&mut self, step: &mut Step) {
         // What the log says may not be known to be committed yet.
         let in_log = self.log.last_conf().cluster_id;
         let known = if in_log.current == 0 { self.membership.cluster_id } else { in_log };
-        self.change_meta();
+        self.mark_meta_changed();
         self.membership.cluster_id = known.child();
         self.step_down(self.next_term(step.now), Reason::ResetPeers, step);
     }
@@ -98,17 +103,17 @@ impl NodeState {
     /// The term of the next election. Old and new entries can have the same index, and must then differ in their terms. So a new history
     /// begins at a place that the old one never reaches.
     pub(in crate::raft) fn next_term(&self, now: MonoTime) -> Term {
-        let leap = if self.begins_history() { self.draw(now) >> 32 } else { 0 };
-        Term(self.term.0 + 1 + leap)
+        let jump = if self.is_forking() { self.generate_id(now) >> 32 } else { 0 };
+        Term(self.term.0 + 1 + jump)
     }
 
     /// Whether no leader has given the new history its number yet.
-    const fn begins_history(&self) -> bool {
+    const fn is_forking(&self) -> bool {
         self.membership.cluster_id.current == 0 && self.membership.cluster_id.parent != 0
     }
 
     /// A number that no other data directory draws, nor this one at another time.
-    pub(in crate::raft) fn draw(&self, now: MonoTime) -> u64 {
+    pub(in crate::raft) fn generate_id(&self, now: MonoTime) -> u64 {
         mix(self.membership.incarnation ^ mix(self.term.0 ^ mix(now.as_nanos()))).max(1)
     }
 }

@@ -11,9 +11,9 @@
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, PeerId};
 
-use super::change::answer;
-use crate::raft::handler::replication::responses::Answer;
-use crate::raft::state::effect::{Sent, SentWhat, Step};
+use super::change::respond_to_change;
+use crate::raft::handler::replication::responses::AppendResult;
+use crate::raft::state::effect::{RequestKind, SentRequest, Step};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
@@ -21,36 +21,37 @@ use crate::raft::state::replication::replicator::Replicator;
 impl NodeState {
     /// Whether an answer counts: not if it comes from a voter that lost its data. That one gets the log like a learner. Nothing if the
     /// answer is one of an earlier life of the peer.
-    pub(in crate::raft::handler) fn admit(
+    pub(in crate::raft::handler) fn check_incarnation(
         &mut self,
-        sent: &Sent,
-        answer: &Answer,
+        sent: &SentRequest,
+        result: &AppendResult,
         step: &mut Step,
     ) -> Option<bool> {
         let leadership = self.leadership.as_mut()?;
         let to = leadership.replicators.get(&sent.peer)?;
-        let (SentWhat::Heartbeat { version } | SentWhat::Append { version, .. }) = sent.what else {
+        let (RequestKind::Heartbeat { version } | RequestKind::Append { version, .. }) = sent.kind
+        else {
             return Some(true);
         };
-        if to.is_older(version) {
+        if to.predates_incarnation(version) {
             return None;
         }
-        let Ok(said) = answer else { return Some(to.new_directory() == 0) };
+        let Ok(response) = result else { return Some(to.pending_incarnation() == 0) };
         let peer = &sent.peer;
-        let incarnation = said.incarnation;
+        let incarnation = response.incarnation;
         if self.conf.contains(peer) {
             let before = leadership.known.of(peer).filter(|_| incarnation != 0);
             let is_other = before.is_some_and(|known| known != incarnation);
             if is_other || !self.conf.matches_incarnation(peer, incarnation) {
-                if to.new_directory() != incarnation {
-                    step.note(LogEvent::LostData(peer.clone()));
+                if to.pending_incarnation() != incarnation {
+                    step.record(LogEvent::DataLoss(peer.clone()));
                     if !leadership.restoring.contains(peer) {
                         leadership.restoring.push(peer.clone());
                     }
                     let last = self.log.last().index;
-                    let fresh = leadership.next_version();
+                    let new_version = leadership.next_version();
                     let to = leadership.replicators.get_mut(peer).expect("it was there");
-                    to.begin_anew(incarnation, fresh, last, step.now);
+                    to.reset_after_data_loss(incarnation, new_version, last, step.now);
                     return None;
                 }
                 return Some(false);
@@ -63,44 +64,45 @@ impl NodeState {
     /// Leaders, now and then: a voter that lost its data, and has got all of it back, counts again from a joint change on. The old half
     /// lacks it, the new half has its new data directory. A majority of all voters and one of all but a single voter always share
     /// a voter, so it does not matter what the lost directory has promised, or whether it comes back.
-    pub(in crate::raft::handler) fn heal_member(&mut self, step: &mut Step) {
-        let Some(peer) = self.restored_member(step.now) else { return };
+    pub(in crate::raft::handler) fn readmit_voter(&mut self, step: &mut Step) {
+        let Some(peer) = self.voter_to_readmit(step.now) else { return };
         let Some(leadership) = &mut self.leadership else { return };
         let to = leadership.replicators.get_mut(&peer).expect("it was found there");
-        let incarnation = to.new_directory();
-        to.welcome();
-        leadership.next_healing = step.now + self.setup.timing.election_timeout;
+        let incarnation = to.pending_incarnation();
+        to.readmit();
+        leadership.next_readmission = step.now + self.setup.timing.election_timeout;
         leadership.known.learn(&peer, incarnation);
-        leadership.agreement.forget(&peer);
-        self.membership.data_losses.restored(&peer, step.now);
+        leadership.log_hash_check.forget(&peer);
+        self.membership.data_losses.record_readmission(&peer, step.now);
         let conf = self.conf.conf.clone();
         let learners = self.conf.conf.learners().to_vec();
         let others = conf.peers().iter().filter(|other| **other != peer).cloned().collect();
         let mut entry =
             ConfigurationEntry::new(LogId::NONE, conf, Configuration::new(others, learners));
         entry.record_incarnation(&peer, incarnation);
-        step.note(LogEvent::Restored(peer));
+        step.record(LogEvent::VoterReadmitted(peer));
         self.log_conf(entry, step);
     }
 
     /// A voter that lost its data, has nearly all of it again, and may count now. One at a time, with a pause between them.
-    fn restored_member(&self, now: MonoTime) -> Option<PeerId> {
+    fn voter_to_readmit(&self, now: MonoTime) -> Option<PeerId> {
         let leadership = self.leadership.as_ref()?;
-        let is_asked = !leadership.await_restored.is_empty();
-        let is_quiet = leadership.change.is_none() && leadership.transfer.is_none();
+        let is_requested = !leadership.restore_waiters.is_empty();
+        let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
         let is_settled = self.is_conf_settled() && self.committed() >= self.conf.id.index;
-        let restores = self.setup.options.raft.readmit_after_data_loss || is_asked;
-        if !(restores && is_quiet && is_settled) || now < leadership.next_healing {
+        let restores = self.setup.options.raft.readmit_after_data_loss || is_requested;
+        if !(restores && is_idle && is_settled) || now < leadership.next_readmission {
             return None;
         }
         let timing = self.timing();
         let margin = self.setup.options.catchup_margin;
         let goal = LogIndex(self.log.last().index.0.saturating_sub(margin));
         let is_ready = |to: &&Replicator| {
-            to.new_directory() != 0
-                && to.contact.has_answered_within(timing.leader_lease, now)
+            to.pending_incarnation() != 0
+                && to.contact.has_responded_within(timing.leader_lease, now)
                 && to.has_reached(goal)
-                && (is_asked || self.membership.data_losses.allow(&to.peer, now, timing.election_timeout))
+                && (is_requested
+                    || self.membership.data_losses.allow(&to.peer, now, timing.election_timeout))
         };
         leadership.replicators.values().find(is_ready).map(|to| to.peer.clone())
     }
@@ -111,22 +113,22 @@ impl NodeState {
     }
 
     /// The members in force are committed: those that were restored count now.
-    pub(super) fn note_restored(&mut self, step: &mut Step) {
-        self.membership.data_losses.keep(|peer| self.conf.contains(peer));
+    pub(super) fn finish_readmissions(&mut self, step: &mut Step) {
+        self.membership.data_losses.retain(|peer| self.conf.contains(peer));
         let Some(leadership) = &mut self.leadership else { return };
         let replicators = &leadership.replicators;
         leadership
             .restoring
-            .retain(|peer| replicators.get(peer).is_some_and(|to| to.new_directory() != 0));
+            .retain(|peer| replicators.get(peer).is_some_and(|to| to.pending_incarnation() != 0));
         if leadership.restoring.is_empty() {
-            for caller in leadership.await_restored.drain(..) {
-                answer(caller, Ok(self.conf.conf.clone()), step);
+            for responder in leadership.restore_waiters.drain(..) {
+                respond_to_change(responder, Ok(self.conf.conf.clone()), step);
             }
         }
     }
 
     /// Writes down which group this is and who the voters are, as far as this leader knows.
-    pub(super) fn name_incarnations(&self, entry: &mut ConfigurationEntry) {
+    pub(super) fn record_incarnations(&self, entry: &mut ConfigurationEntry) {
         entry.inherit_incarnations(&self.conf);
         entry.record_incarnation(self.me(), self.membership.incarnation);
         let Some(leadership) = &self.leadership else { return };
@@ -138,14 +140,14 @@ impl NodeState {
 
     /// Leaders: adds an entry with the same members if this leader has learnt who they are. The entry of its election names only those
     /// that voted for it.
-    pub(in crate::raft::handler) fn fill_in_incarnations(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn log_known_incarnations(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
-        let is_quiet = leadership.change.is_none() && leadership.transfer.is_none();
-        if !is_quiet || !self.conf.is_stable() || self.committed() < self.conf.id.index {
+        let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
+        if !is_idle || !self.conf.is_stable() || self.committed() < self.conf.id.index {
             return;
         }
         let mut named = ConfigurationEntry::clone(&self.conf);
-        self.name_incarnations(&mut named);
+        self.record_incarnations(&mut named);
         if named != *self.conf {
             self.append_conf(named.conf, named.old_conf, step);
         }

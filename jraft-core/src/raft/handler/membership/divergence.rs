@@ -14,7 +14,7 @@ use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
     /// Refuses what contradicts the committed entry at `index`. The node fails when that is on its disk.
-    pub(in crate::raft) fn contradict(
+    pub(in crate::raft) fn on_log_divergence(
         &mut self,
         leader: &PeerId,
         index: LogIndex,
@@ -22,27 +22,31 @@ impl NodeState {
         step: &mut Step,
     ) {
         let found = LogDivergence { leader: leader.clone(), index };
-        self.change_meta();
+        self.mark_meta_changed();
         self.membership.divergence = Some(found.clone());
-        self.promise(self.persist.writes.meta_ticket(), Deferred::Fail(found.clone()), step);
-        step.refuse(reply, Reason::Contradicts(found));
+        self.defer_until_persisted(
+            self.persist.writes.meta_write_id(),
+            Deferred::Fail(found.clone()),
+            step,
+        );
+        step.reject(reply, Reason::CommittedConflict(found));
     }
 
     /// Where the answer to a request goes; nothing if this node waits for a decision about its data.
-    pub(super) fn if_undisputed(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
+    pub(super) fn check_not_diverged(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
         if self.membership.divergence.is_none() {
             return Some(reply);
         }
-        step.refuse(reply, Reason::TwoHistories(self.id().clone()));
+        step.reject(reply, Reason::LogDiverged(self.id().clone()));
         None
     }
 
     /// Says at the start that this node takes no part. False if it does.
-    pub(in crate::raft) fn stands_aside(&mut self, step: &mut Step) -> bool {
+    pub(in crate::raft) fn report_divergence(&mut self, step: &mut Step) -> bool {
         let Some(found) = &self.membership.divergence else { return false };
-        let why = Reason::Contradicts(found.clone()).status();
-        self.election.no_leader.say(why.clone());
-        step.note(LogEvent::NoLeader(why, Cause::Unknown));
+        let reason = Reason::CommittedConflict(found.clone()).status();
+        self.election.no_leader.set_diagnosis(reason.clone());
+        step.record(LogEvent::NoLeader(reason, Cause::Unknown));
         true
     }
 }

@@ -28,10 +28,10 @@ impl NodeState {
 
     /// The group must not count this node as the member that it was. It takes a new number, with which its leader restores it, and says
     /// nothing before that number is on the disk.
-    pub(in crate::raft) fn begin_new_life(&mut self, step: &mut Step) {
-        self.change_meta();
-        self.membership.incarnation = self.draw(step.now);
-        self.membership.incarnation_write = self.persist.writes.meta_ticket();
-        step.note(LogEvent::OldCopy);
+    pub(in crate::raft) fn renew_incarnation(&mut self, step: &mut Step) {
+        self.mark_meta_changed();
+        self.membership.incarnation = self.generate_id(step.now);
+        self.membership.incarnation_write = self.persist.writes.meta_write_id();
+        step.record(LogEvent::StaleDirectory);
     }
 }

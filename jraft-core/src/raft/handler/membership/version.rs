@@ -14,88 +14,95 @@ use jraft_spi::message::{
     AppendEntriesRequest, AppendEntriesResponse, MemberReport, RaftResponse, SupportedVersions,
 };
 
-use crate::raft::state::effect::{Effect, ReplyTo, Sent, SentWhat, Step};
+use crate::raft::state::effect::{Effect, ReplyTo, RequestKind, SentRequest, Step};
 use crate::raft::state::log_event::LogEvent;
-use crate::raft::state::membership::cluster_version::{ClusterVersion, GroupFacts, LEVEL, Told};
-use crate::raft::state::membership::peer_reports::Reports;
+use crate::raft::state::membership::cluster_version::{
+    AnnouncedVersion, ClusterVersion, GroupInfo, PROTOCOL_VERSION,
+};
+use crate::raft::state::membership::peer_reports::PeerReports;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
     /// Answers AppendEntries. An answer to a heartbeat also says what this node is.
-    pub(in crate::raft) fn answer_append(
+    pub(in crate::raft) fn respond_to_append(
         &self,
         to: ReplyTo,
-        mut answer: AppendEntriesResponse,
+        mut response: AppendEntriesResponse,
         is_heartbeat: bool,
         step: &mut Step,
     ) {
         if !is_heartbeat {
-            return step.reply(to, RaftResponse::AppendEntries(answer));
+            return step.reply(to, RaftResponse::AppendEntries(response));
         }
-        answer.report = MemberReport { applied: self.health.applied_hashes.newest(), ..self.report() };
-        step.push(Effect::AnswerHeartbeat { to, answer });
+        response.report =
+            MemberReport { applied: self.health.applied_hashes.newest(), ..self.report() };
+        step.push(Effect::ReplyHeartbeat { to, response });
     }
 
     /// What this node says of itself. The wall clock is added when the answer leaves.
     pub(in crate::raft) fn report(&self) -> MemberReport {
         MemberReport {
-            versions: self.own_readable(),
+            versions: self.supported_versions(),
             wall_ms: 0,
             halted_at: self.halted().map(|halted| halted.index),
             applied: None,
         }
     }
 
-    fn own_readable(&self) -> SupportedVersions {
-        SupportedVersions { protocol_version: LEVEL, app_version: self.setup.app_version }
+    fn supported_versions(&self) -> SupportedVersions {
+        SupportedVersions { protocol_version: PROTOCOL_VERSION, app_version: self.setup.app_version }
     }
 
     /// A heartbeat of the leader says what all members can read.
-    pub(in crate::raft) fn hear_of_members(
+    pub(in crate::raft) fn on_announced_version(
         &mut self,
         heartbeat: &AppendEntriesRequest,
         now: MonoTime,
     ) {
-        self.membership.announced_version = Told { readable: heartbeat.versions, committed: heartbeat.committed };
-        self.sum_up(now);
+        self.membership.announced_version =
+            AnnouncedVersion { readable: heartbeat.versions, committed: heartbeat.committed };
+        self.update_group_info(now);
     }
 
     /// What a new leader knows of the members before they answer.
-    pub(in crate::raft) fn reports_to_lead(&self) -> Reports {
+    pub(in crate::raft) fn initial_peer_reports(&self) -> PeerReports {
         let counted = self.log.conf_at(self.membership.announced_version.committed);
         let members = [counted.list_peers(), counted.list_learners()].concat();
-        Reports::told(members, self.membership.announced_version.readable)
+        PeerReports::inherited(members, self.membership.announced_version.readable)
     }
 
     /// Leaders: a member has answered a heartbeat.
-    pub(in crate::raft) fn hear_report(
+    pub(in crate::raft) fn on_peer_report(
         &mut self,
-        sent: &Sent,
-        said: &AppendEntriesResponse,
+        sent: &SentRequest,
+        response: &AppendEntriesResponse,
         step: &mut Step,
     ) {
-        let is_heartbeat = matches!(sent.what, SentWhat::Heartbeat { .. });
+        let is_heartbeat = matches!(sent.kind, RequestKind::Heartbeat { .. });
         let Some(leadership) = self.leadership.as_mut().filter(|_| is_heartbeat) else { return };
-        if let Some(applied) = said.report.applied
+        if let Some(applied) = response.report.applied
             && let Some(range) =
-                leadership.agreement.hear(&sent.peer, applied, &self.health.applied_hashes)
+                leadership.log_hash_check.record(&sent.peer, applied, &self.health.applied_hashes)
         {
-            step.note(LogEvent::Disagrees(sent.peer.clone(), range));
+            step.record(LogEvent::LogHashMismatch(sent.peer.clone(), range));
         }
-        leadership.reports.hear(sent.peer.clone(), said.report, sent.at, step.now);
-        self.sum_up(step.now);
+        leadership.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
+        self.update_group_info(step.now);
     }
 
     /// This node leads no longer. Until the next leader says more, what it has heard itself is the newest that it knows.
-    pub(in crate::raft) fn remember_members(&mut self, now: MonoTime) {
-        self.membership.announced_version = Told { readable: self.membership.group_info.common.readable(), committed: self.committed() };
-        self.sum_up(now);
+    pub(in crate::raft) fn retain_cluster_version(&mut self, now: MonoTime) {
+        self.membership.announced_version = AnnouncedVersion {
+            readable: self.membership.group_info.common.readable(),
+            committed: self.committed(),
+        };
+        self.update_group_info(now);
     }
 
     /// After each change of what is known of the members, or of who they are.
-    pub(in crate::raft) fn sum_up(&mut self, now: MonoTime) {
-        let own = self.own_readable();
-        let mut facts = GroupFacts {
+    pub(in crate::raft) fn update_group_info(&mut self, now: MonoTime) {
+        let own = self.supported_versions();
+        let mut info = GroupInfo {
             common: ClusterVersion::new(self.membership.announced_version.readable.min(own), None),
             clock: None,
         };
@@ -103,18 +110,18 @@ impl NodeState {
             let me = self.setup.me();
             let voters = self.conf.list_peers();
             let members = [&voters[..], &self.conf.list_learners()].concat();
-            let patience = self.setup.timing.election_timeout;
-            facts.common = leadership.reports.common(&members, me, own);
-            facts.clock = leadership.reports.clock(&voters, me, now, patience);
-            leadership.sender.readable = facts.common.readable();
+            let max_age = self.setup.timing.election_timeout;
+            info.common = leadership.reports.cluster_version(&members, me, own);
+            info.clock = leadership.reports.clock(&voters, me, now, max_age);
+            leadership.sender.readable = info.common.readable();
         }
-        if *self.membership.group_info != facts {
-            self.membership.group_info = Arc::new(facts);
+        if *self.membership.group_info != info {
+            self.membership.group_info = Arc::new(info);
         }
     }
 
     /// What this node knows of its group from heartbeats.
-    pub(crate) const fn facts(&self) -> &Arc<GroupFacts> {
+    pub(crate) const fn group_info(&self) -> &Arc<GroupInfo> {
         &self.membership.group_info
     }
 }

@@ -7,9 +7,9 @@
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, ConfigurationEntry, LogIndex};
 
-use crate::raft::state::effect::{Effect, ReadCaller, Step};
+use crate::raft::state::effect::{Effect, ReadResponder, Step};
 use crate::raft::state::leadership::Leadership;
-use crate::raft::state::leadership::Round;
+use crate::raft::state::leadership::ReadBatch;
 use crate::raft::state::log::Log;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
@@ -20,76 +20,82 @@ impl Leadership {
     /// committed more than this node knows.
     pub(in crate::raft) fn add_reads(
         &mut self,
-        callers: Vec<ReadCaller>,
+        responders: Vec<ReadResponder>,
         committed: LogIndex,
         now: MonoTime,
     ) {
         let index = self.first_uncommitted().unwrap_or(committed);
         match self.reads.back_mut() {
-            Some(last) if last.at == now && last.index == index => last.callers.extend(callers),
-            _ => self.reads.push_back(Round { at: now, index, callers }),
+            Some(last) if last.at == now && last.index == index => {
+                last.responders.extend(responders)
+            }
+            _ => self.reads.push_back(ReadBatch { at: now, index, responders }),
         }
     }
 
     /// Everybody who waits, since this leadership ends.
-    pub(in crate::raft) fn take_readers(&mut self) -> Vec<ReadCaller> {
-        std::mem::take(&mut self.reads).into_iter().flat_map(|round| round.callers).collect()
+    pub(in crate::raft) fn take_readers(&mut self) -> Vec<ReadResponder> {
+        std::mem::take(&mut self.reads).into_iter().flat_map(|round| round.responders).collect()
     }
 
     /// Answers the reads whose majority has answered, and those that have waited too long.
     fn release_reads(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
-        let followed = self.majority_since(conf, step.now, |to: &Replicator| to.contact.followed());
+        let followed = self.quorum_time(conf, step.now, |to: &Replicator| to.contact.followed());
         let ready =
-            |round: &mut Round| Some(round.at) <= followed && round.index <= log.committed();
-        while let Some(Round { index, callers, .. }) = self.reads.pop_front_if(ready) {
-            self.answer_reads(callers, index, log, step);
+            |round: &mut ReadBatch| Some(round.at) <= followed && round.index <= log.committed();
+        while let Some(ReadBatch { index, responders, .. }) = self.reads.pop_front_if(ready) {
+            self.respond_to_reads(responders, index, log, step);
         }
         let now = step.now;
-        let patience = self.sender.setup.timing.read;
-        let late = |round: &mut Round| now.since(round.at) >= patience;
-        while let Some(Round { callers: to, .. }) = self.reads.pop_front_if(late) {
-            step.push(Effect::AnswerReads { to, answer: Err(Reason::ReadTimedOut) });
+        let timeout = self.sender.setup.timing.read;
+        let late = |round: &mut ReadBatch| now.since(round.at) >= timeout;
+        while let Some(ReadBatch { responders: to, .. }) = self.reads.pop_front_if(late) {
+            step.push(Effect::RespondReads { to, result: Err(Reason::ReadTimedOut) });
         }
     }
 
     /// Tells readers what they must have seen.
-    pub(in crate::raft) fn answer_reads(
+    pub(in crate::raft) fn respond_to_reads(
         &mut self,
-        to: Vec<ReadCaller>,
+        to: Vec<ReadResponder>,
         index: LogIndex,
         log: &Log,
         step: &mut Step,
     ) {
-        let tells_others = to.iter().any(|caller| matches!(caller, ReadCaller::There(_)));
-        step.push(Effect::AnswerReads { to, answer: Ok(index) });
-        if tells_others {
+        let has_remote = to.iter().any(|responder| matches!(responder, ReadResponder::Remote(_)));
+        step.push(Effect::RespondReads { to, result: Ok(index) });
+        if has_remote {
             // They wait until they have applied it, and cannot before they know that it is committed.
-            self.tell_commit(log.committed(), log, step);
+            self.broadcast_commit(log.committed(), log, step);
         }
     }
 
     /// The latest time at which, or after which, `when` is true of a majority: of both majorities while members change.
-    pub(super) fn majority_since(
+    pub(super) fn quorum_time(
         &self,
         conf: &ConfigurationEntry,
         now: MonoTime,
-        when: fn(&Replicator) -> Option<MonoTime>,
+        time_of: fn(&Replicator) -> Option<MonoTime>,
     ) -> Option<MonoTime> {
-        let new = self.part_since(&conf.conf, now, when);
-        if conf.is_stable() { new } else { new.min(self.part_since(&conf.old_conf, now, when)) }
+        let new = self.majority_time(&conf.conf, now, time_of);
+        if conf.is_stable() {
+            new
+        } else {
+            new.min(self.majority_time(&conf.old_conf, now, time_of))
+        }
     }
 
-    fn part_since(
+    fn majority_time(
         &self,
         part: &Configuration,
         now: MonoTime,
-        when: fn(&Replicator) -> Option<MonoTime>,
+        time_of: fn(&Replicator) -> Option<MonoTime>,
     ) -> Option<MonoTime> {
         let since = |peer| {
             if peer == self.sender.setup.me() {
                 return Some(now);
             }
-            self.replicators.get(peer).and_then(when)
+            self.replicators.get(peer).and_then(time_of)
         };
         let mut times: Vec<Option<MonoTime>> = part.peers().iter().map(since).collect();
         times.sort_unstable();
@@ -97,10 +103,10 @@ impl Leadership {
     }
 
     /// Asks those voters whose answers would not confirm the newest read.
-    fn ask_for_reads(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
+    fn confirm_leadership(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let Some(newest) = self.reads.back().map(|round| round.at) else { return };
         let voters = self.replicators.values_mut().filter(|to| conf.contains(&to.peer));
-        for to in voters.filter(|to| !to.contact.was_asked_since(newest)) {
+        for to in voters.filter(|to| !to.contact.was_sent_since(newest)) {
             self.sender.send_heartbeat(to, log, step);
         }
     }
@@ -108,11 +114,11 @@ impl Leadership {
 
 impl NodeState {
     /// Ends every turn of a leader, behind the entries that leave in it.
-    pub(in crate::raft::handler) fn go_on_with_reads(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn advance_reads(&mut self, step: &mut Step) {
         let Some(leadership) = self.leadership.as_mut().filter(|mine| mine.has_reads()) else {
             return;
         };
         leadership.release_reads(&self.conf, &self.log, step);
-        leadership.ask_for_reads(&self.conf, &self.log, step);
+        leadership.confirm_leadership(&self.conf, &self.log, step);
     }
 }

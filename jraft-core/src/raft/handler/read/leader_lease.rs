@@ -21,7 +21,7 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
 /// A leader that has looked so often, and had no lease, says so. It looks every half election timeout.
-const LOOKS: u32 = 3;
+const NO_LEASE_WARNING_CHECKS: u32 = 3;
 
 impl Leadership {
     /// Gives the lease back, or asks for it again. What voters have said before does not count any more.
@@ -33,7 +33,7 @@ impl Leadership {
     }
 
     /// Gives the lease back, so that a successor need not wait until it is over.
-    pub(in crate::raft::handler) fn leave_lease(&mut self, log: &Log, step: &mut Step) {
+    pub(in crate::raft::handler) fn release_lease(&mut self, log: &Log, step: &mut Step) {
         if self.sender.lease.is_none() {
             return;
         }
@@ -46,18 +46,21 @@ impl Leadership {
     }
 
     /// Whether the successor may stand, and a majority may vote for it.
-    pub(in crate::raft::handler) fn is_lease_given_back(
+    pub(in crate::raft::handler) fn is_lease_released(
         &self,
         successor: &PeerId,
         conf: &ConfigurationEntry,
         now: MonoTime,
     ) -> bool {
-        let may_stand = || {
-            self.replicators.get(successor).and_then(|to: &Replicator| to.contact.free()).is_some()
+        let can_campaign = || {
+            self.replicators
+                .get(successor)
+                .and_then(|to: &Replicator| to.contact.lease_released())
+                .is_some()
         };
         let may_vote =
-            || self.majority_since(conf, now, |to: &Replicator| to.contact.free()).is_some();
-        self.sender.lease.is_none() || may_stand() && may_vote()
+            || self.quorum_time(conf, now, |to: &Replicator| to.contact.lease_released()).is_some();
+        self.sender.lease.is_none() || can_campaign() && may_vote()
     }
 
     pub(in crate::raft::handler) fn wants_lease(&self) -> bool {
@@ -66,7 +69,7 @@ impl Leadership {
 
     /// Whether no other node can be elected now.
     fn has_lease(&self, conf: &ConfigurationEntry, now: MonoTime) -> bool {
-        let since = || self.majority_since(conf, now, |to: &Replicator| to.contact.leased());
+        let since = || self.quorum_time(conf, now, |to: &Replicator| to.contact.leased());
         self.wants_lease()
             && since().is_some_and(|since| now.since(since) < self.sender.setup.timing.leader_lease)
     }
@@ -82,7 +85,7 @@ impl NodeState {
 
     /// Every half election timeout: asks for the lease again after a transfer that failed. Says once in each leadership that a majority
     /// follows this leader, and grants it no lease.
-    pub(in crate::raft::handler) fn look_for_lease(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn check_lease(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let wanted = leadership.wants_lease();
         if !wanted && leadership.transfer.is_none() && leadership.no_lease_before <= step.now {
@@ -91,9 +94,9 @@ impl NodeState {
         if !wanted || !leadership.has_started() || leadership.has_lease(&self.conf, step.now) {
             return;
         }
-        leadership.looks_without_lease += 1;
-        if leadership.looks_without_lease == LOOKS {
-            step.note(LogEvent::NoLease);
+        leadership.checks_without_lease += 1;
+        if leadership.checks_without_lease == NO_LEASE_WARNING_CHECKS {
+            step.record(LogEvent::NoLease);
         }
     }
 }

@@ -24,17 +24,17 @@ impl NodeState {
         request: &AppendEntriesRequest,
         now: MonoTime,
     ) -> u64 {
-        let Some(asked) = request.lease else { return 0 };
-        let length = Duration::from_millis(asked.ms);
-        let newest = (request.term, asked.number);
+        let Some(lease) = request.lease else { return 0 };
+        let length = Duration::from_millis(lease.ms);
+        let newest = (request.term, lease.number);
         if length > self.timing().election_timeout || newest < self.read.lease.newest {
             return 0;
         }
         self.read.lease.newest = newest;
         self.read.lease.until = now + length;
-        self.read.lease.longest_ms = self.read.lease.longest_ms.max(asked.ms);
-        self.remember_lease(asked.ms);
+        self.read.lease.longest_ms = self.read.lease.longest_ms.max(lease.ms);
+        self.persist_lease_duration(lease.ms);
         // This node stays bound by what it granted before its start, even if the leader gives the lease back. The answer 0 says so.
-        if self.read.lease.binds_from_before(now) { 0 } else { asked.number }
+        if self.read.lease.is_active_from_restart(now) { 0 } else { lease.number }
     }
 }

@@ -47,23 +47,23 @@ impl NodeState {
     ) {
         let sender = (&request.server, request.cluster_id);
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
-        if request.term < self.term || !self.obey(request.term, &request.server, step) {
-            return self.refuse_append(request, reply, None, step);
+        if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
+            return self.reject_append(request, reply, None, step);
         }
         self.membership.leader_cluster_id = request.cluster_id;
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request = arrived;
         self.health.initial_commit_index.get_or_insert(request.committed);
         if request.kind == AppendKind::Heartbeat {
-            self.hear_of_members(request, step.now);
+            self.on_announced_version(request, step.now);
         }
         if self.lacks_acknowledged(request) {
-            self.begin_new_life(step);
-            return step.refuse(reply, Reason::BeginsNewLife);
+            self.renew_incarnation(step);
+            return step.reject(reply, Reason::RenewingIncarnation);
         }
         if !self.log.holds(request.prev) {
             let last = self.log.last().index;
-            return self.refuse_append(request, reply, Some(last), step);
+            return self.reject_append(request, reply, Some(last), step);
         }
         match request.kind {
             AppendKind::Heartbeat | AppendKind::Probe => self.accept_empty(request, reply, step),
@@ -71,14 +71,14 @@ impl NodeState {
         }
     }
 
-    fn refuse_append(
+    fn reject_append(
         &self,
         request: &AppendEntriesRequest,
         reply: ReplyTo,
         last_log_index: Option<LogIndex>,
         step: &mut Step,
     ) {
-        let answer = AppendEntriesResponse {
+        let response = AppendEntriesResponse {
             term: self.term,
             success: false,
             last_log_index,
@@ -86,15 +86,20 @@ impl NodeState {
             lease: 0,
             report: MemberReport::default(),
         };
-        self.answer_append(reply, answer, request.kind == AppendKind::Heartbeat, step);
+        self.respond_to_append(reply, response, request.kind == AppendKind::Heartbeat, step);
     }
 
     /// Becomes follower of the sender. False if there are two leaders in one term: then both resign to the next.
-    pub(in crate::raft) fn obey(&mut self, term: Term, server: &PeerId, step: &mut Step) -> bool {
+    pub(in crate::raft) fn check_step_down(
+        &mut self,
+        term: Term,
+        server: &PeerId,
+        step: &mut Step,
+    ) -> bool {
         let newer = term > self.term;
         if let Some(known) = self.leader.as_ref().filter(|known| !newer && *known != server) {
-            let why = Reason::TwoLeaders(known.clone(), server.clone());
-            self.step_down(term.next(), why, step);
+            let reason = Reason::LeaderConflict(known.clone(), server.clone());
+            self.step_down(term.next(), reason, step);
             return false;
         }
         if newer || self.role != Role::Follower {
@@ -116,16 +121,20 @@ impl NodeState {
             lease: self.grant_lease(request, step.now),
             reply,
         };
-        self.promise(self.persist.writes.meta_ticket(), Deferred::Accept(accept), step);
+        self.defer_until_persisted(
+            self.persist.writes.meta_write_id(),
+            Deferred::Accept(accept),
+            step,
+        );
     }
 
     fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
         if self.is_log_full() {
-            return step.refuse(reply, self.log_is_full());
+            return step.reject(reply, self.log_full_reason());
         }
-        let entries = EntrySlice::whole(request.entries.clone());
-        if let Err(index) = self.take_entries(&entries, &request.server, step) {
-            return self.contradict(&request.server, index, reply, step);
+        let entries = EntrySlice::new(request.entries.clone());
+        if let Err(index) = self.merge_entries(&entries, &request.server, step) {
+            return self.on_log_divergence(&request.server, index, reply, step);
         }
         let accept = Accept {
             term: request.term,
@@ -136,12 +145,16 @@ impl NodeState {
             reply,
         };
         // Also for entries that were there already: the original may still be on its way to the disk.
-        self.promise(self.persist.writes.newest_ticket(), Deferred::Accept(accept), step);
+        self.defer_until_persisted(
+            self.persist.writes.last_write_id(),
+            Deferred::Accept(accept),
+            step,
+        );
     }
 
     /// Drops what is there, truncates what contradicts it, appends the rest. An entry that contradicts what is committed is an
     /// error.
-    fn take_entries(
+    fn merge_entries(
         &mut self,
         entries: &EntrySlice,
         leader: &PeerId,
@@ -164,16 +177,16 @@ impl NodeState {
             let first = LogId::new(from, self.log.term_of(from).unwrap_or_default());
             let last = self.log.last();
             let leader = leader.clone();
-            step.note(LogEvent::CutsOff { first, last, leader });
+            step.record(LogEvent::LogTruncated { first, last, leader });
             self.log.truncate_suffix(from.prev());
             let change = LogChange::TruncateSuffix(from.prev());
-            self.write_log(Write::Log(change), from.prev(), step);
+            self.persist_log_change(Write::Log(change), from.prev(), step);
         }
-        if let Some(news) = entries.between(from, entries.last()) {
-            self.log.append(news);
-            self.write_unwritten(step);
+        if let Some(new_entries) = entries.between(from, entries.last()) {
+            self.log.append(new_entries);
+            self.persist_new_entries(step);
         }
-        self.follow_conf(step);
+        self.sync_conf(step);
         Ok(())
     }
 
@@ -181,11 +194,11 @@ impl NodeState {
     pub(in crate::raft) fn is_log_full(&self) -> bool {
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
         usize::try_from(budget).is_ok_and(|budget| self.log.bytes_in_memory() > budget)
-            || self.disk_is_full().is_some()
+            || self.disk_full_status().is_some()
     }
 
     /// The leader says what is committed, and this request proves that this node has it.
-    pub(in crate::raft) fn commit_as_told(&mut self, index: LogIndex, step: &mut Step) {
+    pub(in crate::raft) fn commit_as_follower(&mut self, index: LogIndex, step: &mut Step) {
         let index = index.min(self.log.last().index);
         if index > self.committed() {
             self.commit(index, step);

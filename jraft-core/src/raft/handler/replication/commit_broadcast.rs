@@ -14,24 +14,29 @@ use crate::raft::state::node_state::NodeState;
 impl Leadership {
     /// What followers should be told that have everything but the news that it is committed. Nothing while entries are
     /// under way: the next ones tell them.
-    fn news_for(&self, log: &Log) -> Option<LogIndex> {
+    fn commit_to_broadcast(&self, log: &Log) -> Option<LogIndex> {
         let committed = log.committed();
         let is_idle = committed == log.last().index;
-        let lacks = || self.replicators.values().any(|peer| peer.lacks_commit(committed));
-        (is_idle && lacks()).then_some(committed)
+        let any_lacks_commit =
+            || self.replicators.values().any(|peer| peer.lacks_commit(committed));
+        (is_idle && any_lacks_commit()).then_some(committed)
     }
 
     /// Ends a turn: starts the timer if there may be something to tell.
-    pub(in crate::raft::handler) fn watch_for_news(&mut self, log: &Log, step: &mut Step) {
-        if self.news.is_none() {
-            self.news = self.news_for(log);
-            if self.news.is_some() {
-                step.timer(TimerKind::News, TimerAction::Restart);
+    pub(in crate::raft::handler) fn schedule_commit_broadcast(
+        &mut self,
+        log: &Log,
+        step: &mut Step,
+    ) {
+        if self.commit_broadcast.is_none() {
+            self.commit_broadcast = self.commit_to_broadcast(log);
+            if self.commit_broadcast.is_some() {
+                step.timer(TimerKind::CommitBroadcast, TimerAction::Restart);
             }
         }
     }
 
-    pub(in crate::raft::handler) fn tell_commit(
+    pub(in crate::raft::handler) fn broadcast_commit(
         &mut self,
         committed: LogIndex,
         log: &Log,
@@ -44,8 +49,8 @@ impl Leadership {
 
     /// Whether the timer for news runs.
     #[cfg(test)]
-    pub(in crate::raft) const fn has_news(&self) -> bool {
-        self.news.is_some()
+    pub(in crate::raft) const fn has_commit_broadcast(&self) -> bool {
+        self.commit_broadcast.is_some()
     }
 }
 
@@ -59,13 +64,13 @@ impl NodeState {
     }
 
     /// Leaders, a moment after a commit: tells those whom no entries have told since.
-    pub(crate) fn on_news_tick(&mut self, step: &mut Step) {
+    pub(crate) fn on_commit_broadcast_tick(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
-        let Some(committed) = leadership.news else { return };
-        leadership.tell_commit(committed, &self.log, step);
-        leadership.news = leadership.news_for(&self.log);
-        if leadership.news.is_none() {
-            step.timer(TimerKind::News, TimerAction::Stop);
+        let Some(committed) = leadership.commit_broadcast else { return };
+        leadership.broadcast_commit(committed, &self.log, step);
+        leadership.commit_broadcast = leadership.commit_to_broadcast(&self.log);
+        if leadership.commit_broadcast.is_none() {
+            step.timer(TimerKind::CommitBroadcast, TimerAction::Stop);
         }
     }
 }

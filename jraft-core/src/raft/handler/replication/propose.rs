@@ -5,7 +5,7 @@ use jraft_spi::{LogEntry, LogId};
 use crate::closure::{AcceptedTask, Task};
 use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, Step};
-use crate::raft::state::log::Filling;
+use crate::raft::state::log::BatchSizer;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
@@ -13,50 +13,50 @@ impl NodeState {
     /// One batch of tasks, in the order in which they were given. They are on their way to the disk and to the peers
     /// at the end of the turn.
     pub(crate) fn on_apply(&mut self, tasks: &mut Vec<Task>, step: &mut Step) {
-        if let Some(why) = self.refusal() {
-            return step.effects.extend(tasks.drain(..).map(|task| refused(task, why.clone())));
+        if let Some(reason) = self.check_proposal() {
+            return step.effects.extend(tasks.drain(..).map(|task| rejected(task, reason.clone())));
         }
         // What fits into one request stays one batch, on the disk and on the way to every peer.
         let limit = self.leadership.as_ref().expect("a leader has one").batch_limit();
-        let mut filling = Filling::new(limit);
+        let mut sizer = BatchSizer::new(limit);
         let mut id = LogId::new(self.log.last().index, self.term);
         let mut entries = Vec::new();
         let mut accepted = Vec::with_capacity(tasks.len());
         let mut full = None;
         for task in tasks.drain(..) {
-            if let Some(why) = &full {
-                step.push(refused(task, Reason::clone(why)));
+            if let Some(reason) = &full {
+                step.push(rejected(task, Reason::clone(reason)));
                 continue;
             }
             if let Some(expected) = task.expected_term.filter(|&expected| expected != self.term) {
-                step.push(refused(task, Reason::OtherTerm { expected, current: self.term }));
+                step.push(rejected(task, Reason::TermMismatch { expected, current: self.term }));
                 continue;
             }
             id.index = id.index.next();
             let mut entry = LogEntry::data(id, task.data);
             entry.checksum = task.data_checksum.map(|data| entry.checksum_with(data));
-            if !filling.takes(&entry) {
-                self.append_own(std::mem::take(&mut entries), step);
-                full = self.is_log_full().then(|| self.log_is_full());
-                filling = Filling::new(limit);
-                filling.takes(&entry);
+            if !sizer.try_add(&entry) {
+                self.append_as_leader(std::mem::take(&mut entries), step);
+                full = self.is_log_full().then(|| self.log_full_reason());
+                sizer = BatchSizer::new(limit);
+                sizer.try_add(&entry);
             }
             entries.push(entry);
             accepted.push(AcceptedTask { id, done: task.done, context: task.context });
         }
         if !entries.is_empty() {
-            self.append_own(entries, step);
+            self.append_as_leader(entries, step);
             step.push(Effect::Accepted(accepted));
         }
     }
 
     /// Why no task can be taken at the moment.
-    fn refusal(&self) -> Option<Reason> {
+    fn check_proposal(&self) -> Option<Reason> {
         match self.role {
-            Role::Leader if self.health.halt.is_some() => self.why_halted(),
-            Role::Leader if self.is_log_full() => Some(self.log_is_full()),
+            Role::Leader if self.health.halt.is_some() => self.halt_reason(),
+            Role::Leader if self.is_log_full() => Some(self.log_full_reason()),
             Role::Leader => None,
-            Role::Transferring => Some(Reason::HandingOver),
+            Role::Transferring => Some(Reason::TransferInProgress),
             Role::Shutting | Role::Shutdown => Some(Reason::ShuttingDown(self.id().clone())),
             _ => Some(Reason::NotLeader),
         }
@@ -64,6 +64,6 @@ impl NodeState {
 }
 
 /// The whole task: destructors of the application must not run inside a decision.
-fn refused(task: Task, why: Reason) -> Effect {
-    Effect::Refused { task, why }
+fn rejected(task: Task, reason: Reason) -> Effect {
+    Effect::Rejected { task, reason }
 }

@@ -6,11 +6,11 @@ use jraft_spi::message::{AppendEntriesResponse, EntryBatch, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogEntry, LogIndex, PeerId, RaftError, Status};
 
-use crate::raft::state::effect::{Sent, SentWhat, Step};
-use crate::raft::state::election::no_leader::Heard;
+use crate::raft::state::effect::{RequestKind, SentRequest, Step};
+use crate::raft::state::election::no_leader::VoteResult;
 use crate::raft::state::ids::Version;
 use crate::raft::state::leadership::Leadership;
-use crate::raft::state::log::{Filling, Log};
+use crate::raft::state::log::{BatchSizer, Log};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
@@ -18,70 +18,70 @@ use crate::raft::state::replication::replicator::Replicator;
 use crate::raft::state::setup::Timing;
 
 /// How often the pause of a peer that refuses entries doubles.
-const MOST_DOUBLINGS: u32 = 5;
+const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 
 /// An answer to AppendEntries, or why there is none.
-pub(in crate::raft::handler) type Answer = Result<AppendEntriesResponse, Option<RpcError>>;
+pub(in crate::raft::handler) type AppendResult = Result<AppendEntriesResponse, Option<RpcError>>;
 
 impl Leadership {
     /// What the peer has acknowledged by this answer.
-    fn on_answer(
+    fn on_response(
         &mut self,
-        sent: &Sent,
-        answer: Answer,
+        sent: &SentRequest,
+        result: AppendResult,
         log: &Log,
         step: &mut Step,
     ) -> Option<LogIndex> {
-        let fresh = self.next_version();
+        let new_version = self.next_version();
         let to = self.replicators.get_mut(&sent.peer)?;
-        let said = answer.as_ref().ok().filter(|said| said.term == self.sender.term);
-        let follows = said.is_some();
-        if let Some(said) = said {
-            to.answered(step);
-            if to.new_directory() == 0 {
-                to.contact.followed_at(sent.at, said.incarnation);
-                if self.sender.lease.is_some_and(|lease| lease.number == said.lease) {
+        let response = result.as_ref().ok().filter(|response| response.term == self.sender.term);
+        let follows = response.is_some();
+        if let Some(response) = response {
+            to.on_response(step);
+            if to.pending_incarnation() == 0 {
+                to.contact.followed_at(sent.at, response.incarnation);
+                if self.sender.lease.is_some_and(|lease| lease.number == response.lease) {
                     to.contact.leased_at(sent.at);
                 }
             }
-        } else if let Err(error) = &answer {
-            to.contact.unanswered(error.as_ref());
+        } else if let Err(error) = &result {
+            to.contact.on_failure(error.as_ref());
         }
-        match (sent.what, answer) {
-            (SentWhat::Heartbeat { version }, answer) => {
+        match (sent.kind, result) {
+            (RequestKind::Heartbeat { version }, result) => {
                 to.end_heartbeat();
                 if follows {
-                    to.heartbeat_answered(sent.at, step.now);
+                    to.on_heartbeat_response(sent.at, step.now);
                 }
-                on_heartbeat_answer(to, version, fresh, answer.ok()?, step);
+                on_heartbeat_response(to, version, new_version, result.ok()?, step);
                 None
             }
-            (SentWhat::Append { version, seq }, answer) => {
+            (RequestKind::Append { version, seq }, result) => {
                 if to.version() != version || !to.awaits(seq) {
                     return None;
                 }
-                match answer {
-                    Ok(answer) if answer.success && follows => to.accepted(seq, step.now),
-                    Ok(answer) if follows => {
-                        let their_last = answer.last_log_index.unwrap_or_default();
-                        if to.must_hear_of_loss(seq, their_last, step.now) {
+                match result {
+                    Ok(result) if result.success && follows => to.accepted(seq, step.now),
+                    Ok(result) if follows => {
+                        let peer_last = result.last_log_index.unwrap_or_default();
+                        if to.must_notify_of_loss(seq, peer_last, step.now) {
                             // A heartbeat tells it, before it catches up. One that is out may be lost with the process before.
-                            to.wait(fresh, step.now + self.sender.setup.timing.heartbeat);
+                            to.wait(new_version, step.now + self.sender.setup.timing.heartbeat);
                             to.end_heartbeat();
                             self.sender.send_heartbeat(to, log, step);
                             return None;
                         }
-                        to.note_if_emptied(their_last, log.committed());
-                        to.mismatch(seq, their_last, log.first().prev(), fresh);
+                        to.detect_emptied_log(peer_last, log.committed());
+                        to.mismatch(seq, peer_last, log.first().prev(), new_version);
                         None
                     }
                     // An answer of a lower term: not from a peer that follows this leader. It is asked again.
                     Ok(_) => {
-                        to.reset(fresh);
+                        to.reset(new_version);
                         None
                     }
                     Err(error) => {
-                        on_failure(to, fresh, error, &self.sender.setup.timing, step);
+                        on_failure(to, new_version, error, &self.sender.setup.timing, step);
                         None
                     }
                 }
@@ -106,10 +106,10 @@ impl Leadership {
             to.needs_snapshot();
             return true;
         }
-        let mut filling = Filling::new(self.sender.batch_limit(to.pace().request()));
+        let mut sizer = BatchSizer::new(self.sender.batch_limit(to.flow_control().request()));
         let ours = (to.next_index().0..).zip(&entries).take_while(|&(index, entry)| {
             let is_ours = log.term_of(entry.id.index) == Some(entry.id.term);
-            entry.id.index.0 == index && is_ours && filling.takes(entry)
+            entry.id.index.0 == index && is_ours && sizer.try_add(entry)
         });
         let count = ours.count();
         entries.truncate(count);
@@ -120,100 +120,102 @@ impl Leadership {
     }
 }
 
-fn on_heartbeat_answer(
+fn on_heartbeat_response(
     to: &mut Replicator,
     version: Version,
-    fresh: Version,
-    answer: AppendEntriesResponse,
+    new_version: Version,
+    result: AppendEntriesResponse,
     step: &mut Step,
 ) {
-    if let Some(after) = answer.last_log_index.filter(|_| !answer.success)
+    if let Some(after) = result.last_log_index.filter(|_| !result.success)
         && to.version() == version
-        && to.heartbeat_mismatch(fresh, after)
+        && to.heartbeat_mismatch(new_version, after)
     {
-        step.note(LogEvent::Mismatch { peer: to.peer.clone(), after });
+        step.record(LogEvent::Mismatch { peer: to.peer.clone(), after });
     }
 }
 
 pub(in crate::raft::handler) fn on_failure(
     to: &mut Replicator,
-    fresh: Version,
+    new_version: Version,
     error: Option<RpcError>,
     timing: &Timing,
     step: &mut Step,
 ) {
     // A peer that answers, and refuses, has no room. It gets the more time, the more often it says so.
-    let refused = matches!(error, Some(RpcError::Remote(_)));
-    let doublings = if refused { to.errors().min(MOST_DOUBLINGS) } else { 0 };
-    let most = timing.election_timeout.max(timing.heartbeat);
-    to.block(fresh, step.now + (timing.heartbeat * (1 << doublings)).min(most));
+    let rejected = matches!(error, Some(RpcError::Remote(_)));
+    let doublings = if rejected { to.errors().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
+    let max_backoff = timing.election_timeout.max(timing.heartbeat);
+    to.block(new_version, step.now + (timing.heartbeat * (1 << doublings)).min(max_backoff));
     let times =
-        to.contact.failed_because(&error.as_ref().map_or_else(String::new, ToString::to_string));
+        to.contact.count_failure(&error.as_ref().map_or_else(String::new, ToString::to_string));
     if times.is_power_of_two() {
-        step.note(LogEvent::Unreached { peer: to.peer.clone(), times, error });
+        step.record(LogEvent::ReplicationFailed { peer: to.peer.clone(), times, error });
     }
 }
 
 impl NodeState {
     /// An answer to something this node sent, or the news that none will come.
-    pub(crate) fn on_answer(
+    pub(crate) fn on_response(
         &mut self,
-        sent: &Sent,
-        answer: Result<RaftResponse, RpcError>,
+        sent: &SentRequest,
+        result: Result<RaftResponse, RpcError>,
         step: &mut Step,
     ) {
         if !self.role.is_active() {
             return;
         }
-        match (sent.what, answer) {
-            (SentWhat::PreVote { round }, Ok(RaftResponse::RequestVote(answer))) => {
-                self.on_pre_vote_answer(sent, round, answer, step);
+        match (sent.kind, result) {
+            (RequestKind::PreVote { round }, Ok(RaftResponse::RequestVote(result))) => {
+                self.on_pre_vote_response(sent, round, result, step);
             }
-            (SentWhat::Vote, Ok(RaftResponse::RequestVote(answer))) => {
-                self.on_vote_answer(sent, answer, step);
+            (RequestKind::Vote, Ok(RaftResponse::RequestVote(result))) => {
+                self.on_vote_response(sent, result, step);
             }
-            (SentWhat::Snapshot { version, last }, answer) => {
-                self.on_snapshot_answer(sent, (version, last), answer, step);
+            (RequestKind::Snapshot { version, last }, result) => {
+                self.on_snapshot_response(sent, (version, last), result, step);
             }
-            (SentWhat::ReadIndex { number }, answer) => {
-                self.on_read_index_answer(number, answer, step);
+            (RequestKind::ReadIndex { number }, result) => {
+                self.on_read_index_response(number, result, step);
             }
-            (SentWhat::TimeoutNow, answer) => self.on_timeout_now_answer(sent, answer, step),
+            (RequestKind::TimeoutNow, result) => self.on_timeout_now_response(sent, result, step),
             // No answer counts as no vote.
-            (SentWhat::PreVote { .. } | SentWhat::Vote, other) => {
-                let heard = match other {
+            (RequestKind::PreVote { .. } | RequestKind::Vote, other) => {
+                let result = match other {
                     Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
-                        let why = status.message();
-                        Heard::Fails(format!("there is no such member of this group: {why}"))
+                        let reason = status.message();
+                        VoteResult::Error(format!(
+                            "there is no such member of this group: {reason}"
+                        ))
                     }
-                    Err(RpcError::Remote(status)) => Heard::Fails(status.message().to_owned()),
-                    Err(error) => Heard::Silent(error.to_string()),
-                    Ok(_) => Heard::Fails("a strange answer".to_owned()),
+                    Err(RpcError::Remote(status)) => VoteResult::Error(status.message().to_owned()),
+                    Err(error) => VoteResult::Unreachable(error.to_string()),
+                    Ok(_) => VoteResult::Error("a strange answer".to_owned()),
                 };
-                self.election.no_leader.hear(&sent.peer, heard);
+                self.election.no_leader.record(&sent.peer, result);
             }
-            (_, Ok(RaftResponse::AppendEntries(answer))) => {
-                self.on_append_answer(sent, Ok(answer), step);
+            (_, Ok(RaftResponse::AppendEntries(result))) => {
+                self.on_append_response(sent, Ok(result), step);
             }
-            (_, other) => self.on_append_answer(sent, Err(other.err()), step),
+            (_, other) => self.on_append_response(sent, Err(other.err()), step),
         }
     }
 
-    fn on_append_answer(&mut self, sent: &Sent, answer: Answer, step: &mut Step) {
+    fn on_append_response(&mut self, sent: &SentRequest, result: AppendResult, step: &mut Step) {
         if self.leadership.is_none() || sent.term != self.term {
             return;
         }
         // A higher term counts in an answer of any age.
-        if let Some(higher) = answer.as_ref().ok().filter(|answer| answer.term > self.term) {
-            let why = Reason::HigherTermAnswered(sent.peer.clone());
-            return self.step_down(higher.term, why, step);
+        if let Some(higher) = result.as_ref().ok().filter(|result| result.term > self.term) {
+            let reason = Reason::HigherTermResponse(sent.peer.clone());
+            return self.step_down(higher.term, reason, step);
         }
-        let Some(counts) = self.admit(sent, &answer, step) else { return };
-        if let Some(said) = answer.as_ref().ok().filter(|said| said.term == self.term) {
-            self.hear_report(sent, said, step);
+        let Some(counts) = self.check_incarnation(sent, &result, step) else { return };
+        if let Some(response) = result.as_ref().ok().filter(|response| response.term == self.term) {
+            self.on_peer_report(sent, response, step);
         }
         let Some(leadership) = &mut self.leadership else { return };
-        let acknowledged = leadership.on_answer(sent, answer, &self.log, step);
+        let acknowledged = leadership.on_response(sent, result, &self.log, step);
         if let Some(last) = acknowledged.filter(|_| counts) {
             self.acknowledge(last, &sent.peer, step);
         }

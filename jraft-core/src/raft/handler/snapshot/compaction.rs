@@ -6,34 +6,40 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 
 use crate::raft::state::effect::{Effect, Step};
-use crate::raft::state::log::Tail;
+use crate::raft::state::log::RetentionLimit;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
     /// Looks from time to time whether a snapshot is due, and whether the log is longer than it has to be.
-    pub(in crate::raft) fn keep_log_short(&mut self, applied: LogIndex, step: &mut Step) {
-        if !self.snapshots.possible || !self.role.is_active() || step.now < self.snapshots.next_check {
+    pub(in crate::raft) fn check_compaction(&mut self, applied: LogIndex, step: &mut Step) {
+        if !self.snapshots.supported
+            || !self.role.is_active()
+            || step.now < self.snapshots.next_check
+        {
             return;
         }
-        self.snapshots.next_check = step.now + PERIOD;
+        self.snapshots.next_check = step.now + COMPACTION_CHECK_INTERVAL;
         let last = self.log.last().index;
         let total = self.log.appended_bytes();
-        self.snapshots.retention.note(last, total, self.tail(), step.now);
+        self.snapshots.retention.update(last, total, self.retention_limit(), step.now);
         if self.may_save(applied, step)
-            && (self.must_save_for_newcomers(applied, step) || self.is_snapshot_due(applied, step))
+            && (self.peer_awaits_snapshot(applied, step) || self.is_snapshot_due(applied, step))
         {
             self.save_snapshot(step);
         }
         self.compact(applied, step);
     }
 
-    fn tail(&self) -> Tail {
+    fn retention_limit(&self) -> RetentionLimit {
         let raft = &self.setup.options.raft;
-        Tail { bytes: raft.log_retention_bytes, age: Duration::from_secs(raft.log_retention_secs) }
+        RetentionLimit {
+            bytes: raft.log_retention_bytes,
+            age: Duration::from_secs(raft.log_retention_secs),
+        }
     }
 
     /// Whether members without data can get neither the log nor a snapshot.
-    fn must_save_for_newcomers(&self, applied: LogIndex, step: &Step) -> bool {
+    fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let waiting = leadership.replicators.values().filter(|to| to.wants_snapshot(step.now));
         let mut withheld = waiting.map(|to| leadership.sender.withheld(to));
@@ -42,8 +48,8 @@ impl NodeState {
 
     /// Where members were found to have different states; zero if they were not, or if this node
     /// cannot save a snapshot that includes that index.
-    pub(in crate::raft) fn last_difference(&self) -> LogIndex {
-        let has_state = self.snapshots.possible && self.health.halt.is_none();
+    pub(in crate::raft) fn repairable_divergence(&self) -> LogIndex {
+        let has_state = self.snapshots.supported && self.health.halt.is_none();
         if has_state && self.health.state_diverged_at <= self.committed() {
             self.health.state_diverged_at
         } else {
@@ -53,7 +59,7 @@ impl NodeState {
 
     /// False without snapshot support, after a halt, and for a while after a snapshot has failed.
     pub(in crate::raft) fn can_save(&self, now: MonoTime) -> bool {
-        self.snapshots.possible && self.health.halt.is_none() && now >= self.snapshots.not_before
+        self.snapshots.supported && self.health.halt.is_none() && now >= self.snapshots.not_before
     }
 
     fn may_save(&self, applied: LogIndex, step: &Step) -> bool {
@@ -66,19 +72,19 @@ impl NodeState {
         if applied.0 - snapshots.last.index.0 < options.snapshot_log_index_margin {
             return false;
         }
-        let share = self.share();
+        let percent = self.threshold_percent();
         let interval = u64::try_from(options.snapshot_interval_secs).unwrap_or_default();
-        let interval = Duration::from_secs(interval) * share / 100;
+        let interval = Duration::from_secs(interval) * percent / 100;
         let by_time = interval > Duration::ZERO && step.now.since(snapshots.since) >= interval;
         let bytes = options.raft.snapshot_log_bytes;
-        let limit = bytes.max(snapshots.bytes) / 100 * u64::from(share);
+        let limit = bytes.max(snapshots.bytes) / 100 * u64::from(percent);
         let grown = self.snapshots.retention.bytes_after(snapshots.last.index);
         by_time || (bytes > 0 && grown >= limit)
     }
 
     /// How long this node waits, as a share of what the options say (percent). It differs from member to member, so that they do not
     /// save at the same moment. The leader waits longest: it has most to do.
-    fn share(&self) -> u32 {
+    fn threshold_percent(&self) -> u32 {
         if self.role.is_leader_like() {
             return 200;
         }
@@ -90,9 +96,10 @@ impl NodeState {
     /// Forgets entries that a snapshot holds. It keeps a tail for followers that are slightly behind, and what a follower needs that
     /// catches up. Entries that the state machine has still to read stay, too: an installed snapshot may hold some of them.
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
-        let behind = self.snapshots.retention.behind(self.tail(), step.now);
-        let mut upto = behind.min(self.snapshots.oldest()).min(applied);
-        let needed = self.leadership.as_ref().and_then(|leader| leader.needed(step.now));
+        let compactable =
+            self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
+        let mut upto = compactable.min(self.snapshots.oldest()).min(applied);
+        let needed = self.leadership.as_ref().and_then(|leader| leader.retention_floor(step.now));
         if let Some(needed) = needed.filter(|needed| *needed < upto) {
             let limit = self.setup.options.raft.log_retention_for_peer_bytes;
             if self.snapshots.retention.bytes_after(needed) <= limit {
@@ -101,9 +108,9 @@ impl NodeState {
         }
         if upto >= self.log.first() {
             self.log.compact(upto);
-            self.snapshots.retention.forget(upto);
+            self.snapshots.retention.compact(upto);
             if let Some(leadership) = &mut self.leadership {
-                leadership.give_up_installs(upto, step.now);
+                leadership.abort_stale_installs(upto, step.now);
             }
             step.push(Effect::Compact { first_kept: upto.next() });
         }
@@ -111,4 +118,4 @@ impl NodeState {
 }
 
 /// The time between two looks.
-const PERIOD: Duration = Duration::from_millis(100);
+const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);

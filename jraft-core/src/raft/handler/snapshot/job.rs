@@ -10,9 +10,9 @@ use jraft_spi::message::{InstallSnapshotRequest, InstallSnapshotResponse, RaftRe
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term};
 
 use crate::raft::state::effect::{
-    Effect, LogChange, ReplyTo, SnapshotCaller, SnapshotNews, SnapshotWork, Step, Write,
+    Effect, LogChange, ReplyTo, SnapshotEvent, SnapshotResponder, SnapshotWork, Step, Write,
 };
-use crate::raft::state::ids::JobNumber;
+use crate::raft::state::ids::JobId;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
@@ -34,31 +34,31 @@ pub(crate) fn check_install(request: &InstallSnapshotRequest) -> Result<(), Stat
 
 impl NodeState {
     /// A caller wants a snapshot of what is applied now.
-    pub(crate) fn on_snapshot_asked(
+    pub(crate) fn on_snapshot_request(
         &mut self,
-        caller: SnapshotCaller,
+        responder: SnapshotResponder,
         applied: LogIndex,
         step: &mut Step,
     ) {
-        if let Some(why) = self.why_halted() {
-            return step.push(Effect::AnswerSnapshot { to: caller, answer: Err(why) });
+        if let Some(reason) = self.halt_reason() {
+            return step.push(Effect::RespondSnapshot { to: responder, result: Err(reason) });
         }
         let last = self.snapshots.last;
         let busy = self.snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
-        let answer = match () {
+        let result = match () {
             () if !self.role.is_active() => Err(Reason::NotActive(self.id().clone(), self.role)),
-            () if !self.snapshots.possible => Err(Reason::NoSnapshots),
-            () if busy => Err(Reason::InstallsSnapshot),
+            () if !self.snapshots.supported => Err(Reason::SnapshotsUnsupported),
+            () if busy => Err(Reason::InstallingSnapshot),
             () if applied <= last.index && self.snapshots.is_idle() => Ok(last),
             () => {
-                self.snapshots.callers.push(caller);
+                self.snapshots.responders.push(responder);
                 if self.snapshots.is_idle() {
                     self.save_snapshot(step);
                 }
                 return;
             }
         };
-        step.push(Effect::AnswerSnapshot { to: caller, answer });
+        step.push(Effect::RespondSnapshot { to: responder, result });
     }
 
     pub(in crate::raft) fn save_snapshot(&mut self, step: &mut Step) {
@@ -67,37 +67,42 @@ impl NodeState {
     }
 
     /// Something came of the work on snapshots.
-    pub(crate) fn on_snapshot_news(
+    pub(crate) fn on_snapshot_event(
         &mut self,
-        number: JobNumber,
-        news: SnapshotNews,
+        number: JobId,
+        event: SnapshotEvent,
         step: &mut Step,
     ) {
         if !self.role.is_active() {
             return;
         }
         let Some(job) = self.snapshots.current(number) else { return };
-        match news {
-            SnapshotNews::Written(end) => {
+        match event {
+            SnapshotEvent::Written(end) => {
                 job.stage = Stage::Publishing;
                 let installed = job.install.is_some();
-                if installed && !self.lacks(end) {
+                if installed && !self.is_beyond_commit(end) {
                     // The log brought all of it meanwhile.
                     step.push(Effect::Snapshot(number, SnapshotWork::Discard));
                     return self.installed(step);
                 }
                 // Not for later writes: on a full disk they may wait for the room that this snapshot makes.
-                let after =
-                    if installed { self.persist.writes.meta_ticket() } else { self.log.ticket_of(end) };
-                self.promise(after, Deferred::Publish { number, installed }, step);
+                let after = if installed {
+                    self.persist.writes.meta_write_id()
+                } else {
+                    self.log.write_id_for(end)
+                };
+                self.defer_until_persisted(after, Deferred::Publish { number, installed }, step);
             }
-            SnapshotNews::Published { last, bytes } => self.on_published(last, bytes, step),
-            SnapshotNews::Loaded => self.installed(step),
-            SnapshotNews::NotSupported => {
-                self.snapshots.possible = false;
-                self.no_snapshot(Reason::NoSnapshots, step);
+            SnapshotEvent::Published { last, bytes } => self.on_published(last, bytes, step),
+            SnapshotEvent::Loaded => self.installed(step),
+            SnapshotEvent::NotSupported => {
+                self.snapshots.supported = false;
+                self.on_snapshot_failed(Reason::SnapshotsUnsupported, step);
             }
-            SnapshotNews::Failed(status) => self.no_snapshot(Reason::SnapshotFailed(status), step),
+            SnapshotEvent::Failed(status) => {
+                self.on_snapshot_failed(Reason::SnapshotFailed(status), step)
+            }
         }
     }
 
@@ -108,14 +113,18 @@ impl NodeState {
         let Some(job) = &mut self.snapshots.job else { return };
         if job.install.is_none() {
             self.snapshots.finish(step.now);
-            step.note(LogEvent::Saved(id));
-            return self.answer_callers(&Ok(id), step);
+            step.record(LogEvent::SnapshotSaved(id));
+            return self.respond_to_snapshot_requests(&Ok(id), step);
         }
         let number = job.number;
         job.stage = Stage::Loading;
-        let is_new = self.lacks(id.index);
-        self.follow_snapshot(last, step);
-        self.promise(self.persist.writes.newest_ticket(), Deferred::Settle(number), step);
+        let is_new = self.is_beyond_commit(id.index);
+        self.align_log_with_snapshot(last, step);
+        self.defer_until_persisted(
+            self.persist.writes.last_write_id(),
+            Deferred::ClearMarker(number),
+            step,
+        );
         if is_new {
             step.push(Effect::LoadState(number));
         } else {
@@ -124,32 +133,32 @@ impl NodeState {
     }
 
     /// Whether a snapshot that ends at `last` includes entries that are not committed here.
-    fn lacks(&self, last: LogIndex) -> bool {
+    fn is_beyond_commit(&self, last: LogIndex) -> bool {
         last > self.committed()
     }
 
     /// The log goes on behind an installed snapshot. What it holds after the end of the snapshot stays, if it holds that end.
-    fn follow_snapshot(&mut self, last: ConfigurationEntry, step: &mut Step) {
+    fn align_log_with_snapshot(&mut self, last: ConfigurationEntry, step: &mut Step) {
         let id = last.id;
         if !self.log.install(id, last) {
-            self.write_log(Write::Log(LogChange::Reset(id.index.next())), id.index, step);
+            self.persist_log_change(Write::Log(LogChange::Reset(id.index.next())), id.index, step);
         }
-        self.follow_conf(step);
-        self.follow_group();
+        self.sync_conf(step);
+        self.adopt_committed_cluster_id();
     }
 
-    fn no_snapshot(&mut self, why: Reason, step: &mut Step) {
-        step.note(LogEvent::NoSnapshot(why.status()));
-        self.snapshots.not_before = step.now + PAUSE;
+    fn on_snapshot_failed(&mut self, reason: Reason, step: &mut Step) {
+        step.record(LogEvent::SnapshotFailed(reason.status()));
+        self.snapshots.not_before = step.now + SNAPSHOT_RETRY_DELAY;
         match self.snapshots.job.take().and_then(|job| job.install) {
-            Some(install) => step.refuse(install.reply, why),
-            None => self.answer_callers(&Err(why), step),
+            Some(install) => step.reject(install.reply, reason),
+            None => self.respond_to_snapshot_requests(&Err(reason), step),
         }
     }
 
-    fn answer_callers(&mut self, answer: &Result<LogId, Reason>, step: &mut Step) {
-        for to in std::mem::take(&mut self.snapshots.callers) {
-            step.push(Effect::AnswerSnapshot { to, answer: answer.clone() });
+    fn respond_to_snapshot_requests(&mut self, result: &Result<LogId, Reason>, step: &mut Step) {
+        for to in std::mem::take(&mut self.snapshots.responders) {
+            step.push(Effect::RespondSnapshot { to, result: result.clone() });
         }
     }
 
@@ -163,8 +172,8 @@ impl NodeState {
     ) {
         let sender = (&request.server, request.cluster_id);
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
-        if request.term < self.term || !self.obey(request.term, &request.server, step) {
-            return self.answer_install(reply, false, step);
+        if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
+            return self.respond_to_install(reply, false, step);
         }
         self.membership.leader_cluster_id = request.cluster_id;
         self.election.last_leader_contact = step.now;
@@ -173,17 +182,17 @@ impl NodeState {
         if last.index <= self.committed()
             && self.log.term_of(last.index).is_some_and(|ours| ours != last.term)
         {
-            return self.contradict(&request.server, last.index, reply, step);
+            return self.on_log_divergence(&request.server, last.index, reply, step);
         }
-        if !self.lacks(last.index) {
-            let promise = Deferred::Installed { term: self.term, reply };
-            return self.promise(self.persist.writes.newest_ticket(), promise, step);
+        if !self.is_beyond_commit(last.index) {
+            let deferred = Deferred::Installed { term: self.term, reply };
+            return self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
         }
-        if !self.snapshots.possible {
-            return step.refuse(reply, Reason::NoSnapshots);
+        if !self.snapshots.supported {
+            return step.reject(reply, Reason::SnapshotsUnsupported);
         }
         if let Some(reply) = self.join_install(last, reply, step) {
-            step.note(LogEvent::Installs { last, from: request.server });
+            step.record(LogEvent::SnapshotFetching { last, from: request.server });
             let number = self.snapshots.begin(Some(Install { last, reply }), step.now);
             let work = SnapshotWork::Fetch { last: *request.last, uri: request.uri };
             step.push(Effect::Snapshot(number, work));
@@ -196,17 +205,17 @@ impl NodeState {
         let number = job.number;
         let stage = job.stage;
         let Some(install) = &mut job.install else {
-            step.refuse(reply, Reason::SavesSnapshot);
+            step.reject(reply, Reason::SavingSnapshot);
             return None;
         };
         if install.last == last {
             // The leader asks again: the newest request gets the answer.
             let old = std::mem::replace(&mut install.reply, reply);
-            step.refuse(old, Reason::AskedAgain);
+            step.reject(old, Reason::InstallRetried);
         } else if install.last.index > last.index {
-            step.refuse(reply, Reason::InstallsNewer);
+            step.reject(reply, Reason::InstallingNewer);
         } else {
-            step.refuse(reply, Reason::InstallsSnapshot);
+            step.reject(reply, Reason::InstallingSnapshot);
             if stage == Stage::Draft {
                 step.push(Effect::StopFetch(number));
             }
@@ -215,7 +224,7 @@ impl NodeState {
     }
 
     /// The term rises: the leader that has the files leads no longer. The next one sends its own snapshot, if that is needed.
-    pub(in crate::raft) fn leave_snapshot_of_old_leader(&self, step: &mut Step) {
+    pub(in crate::raft) fn cancel_snapshot_fetch(&self, step: &mut Step) {
         let fetches = |job: &&Job| job.install.is_some() && job.stage == Stage::Draft;
         if let Some(number) = self.snapshots.job.as_ref().filter(fetches).map(|job| job.number) {
             step.push(Effect::StopFetch(number));
@@ -225,16 +234,16 @@ impl NodeState {
     /// This node has everything up to the end of the snapshot. The leader hears it when that is on the disk.
     fn installed(&mut self, step: &mut Step) {
         let Some(Install { last, reply }) = self.snapshots.finish(step.now) else { return };
-        step.note(LogEvent::Installed(last));
-        let promise = Deferred::Installed { term: self.term, reply };
-        self.promise(self.persist.writes.newest_ticket(), promise, step);
+        step.record(LogEvent::SnapshotInstalled(last));
+        let deferred = Deferred::Installed { term: self.term, reply };
+        self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }
 
     pub(in crate::raft) fn release_install(&self, term: Term, reply: ReplyTo, step: &mut Step) {
-        self.answer_install(reply, self.term == term && self.role.is_active(), step);
+        self.respond_to_install(reply, self.term == term && self.role.is_active(), step);
     }
 
-    fn answer_install(&self, reply: ReplyTo, success: bool, step: &mut Step) {
+    fn respond_to_install(&self, reply: ReplyTo, success: bool, step: &mut Step) {
         let response = InstallSnapshotResponse { term: self.term, success };
         step.reply(reply, RaftResponse::InstallSnapshot(response));
     }
@@ -242,11 +251,11 @@ impl NodeState {
     /// The node fails or ends: nothing comes of the snapshot that is under way.
     pub(in crate::raft) fn drop_snapshots(&mut self, step: &mut Step) {
         if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
-            step.refuse(install.reply, Reason::PromiseDropped);
+            step.reject(install.reply, Reason::Stopped);
         }
-        self.answer_callers(&Err(Reason::PromiseDropped), step);
+        self.respond_to_snapshot_requests(&Err(Reason::Stopped), step);
     }
 }
 
 /// After a failure the next snapshot is tried this much later, unless a caller asks for one.
-const PAUSE: Duration = Duration::from_secs(10);
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -12,10 +12,10 @@ use jraft_spi::{Ballot, ConfigurationEntry};
 
 use super::ids::WriteId;
 use super::membership::incarnations::Incarnations;
-use super::membership::peer_reports::Reports;
+use super::membership::peer_reports::PeerReports;
 use super::setup::Setup;
 use no_leader::NoLeader;
-use pre_vote_grant::Support;
+use pre_vote_grant::PreVoteGrant;
 use priority::Priority;
 use priority_transfer::PriorityTransfer;
 
@@ -29,7 +29,7 @@ pub(in crate::raft) struct ElectionState {
     pub(in crate::raft) pre_vote: Option<PreVoteRound>,
     /// The number of the latest pre-vote round.
     pub(in crate::raft) pre_vote_round: u64,
-    pub(in crate::raft) pre_vote_grant: Support,
+    pub(in crate::raft) pre_vote_grant: PreVoteGrant,
     pub(in crate::raft) candidacy: Option<Candidacy>,
     pub(in crate::raft) no_leader: NoLeader,
     /// When a candidate with a non-empty log last requested a vote. That proves that the group
@@ -46,7 +46,7 @@ impl ElectionState {
             last_leader_request: now,
             pre_vote: None,
             pre_vote_round: 0,
-            pre_vote_grant: Support::new(setup.timing.election_timeout),
+            pre_vote_grant: PreVoteGrant::new(setup.timing.election_timeout),
             candidacy: None,
             no_leader: NoLeader::default(),
             nonempty_log_seen_at: None,
@@ -72,5 +72,5 @@ pub(in crate::raft) struct Candidacy {
     /// The incarnations of the voters that granted their vote.
     pub(in crate::raft) known: Incarnations,
     /// The versions and clocks that those voters reported.
-    pub(in crate::raft) reports: Reports,
+    pub(in crate::raft) reports: PeerReports,
 }

@@ -1,4 +1,4 @@
-//! `Support`: the candidate that this node helps. Two candidates at a time would take votes from each other.
+//! `PreVoteGrant`: the candidate that this node helps. Two candidates at a time would take votes from each other.
 
 use std::time::Duration;
 
@@ -7,21 +7,21 @@ use jraft_spi::env::MonoTime;
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct Support {
+pub(crate) struct PreVoteGrant {
     /// That may be this node itself.
     candidate: Option<(PeerId, MonoTime)>,
-    lasts: Duration,
+    duration: Duration,
 }
 
-impl Support {
+impl PreVoteGrant {
     /// A node helps a candidate from its pre-vote until its request for votes is there: that takes one write to a disk, which may be slow, and some
     /// messages. If the candidate fails, others lose only this time.
     pub(crate) fn new(election_timeout: Duration) -> Self {
-        Self { candidate: None, lasts: election_timeout / 10 }
+        Self { candidate: None, duration: election_timeout / 10 }
     }
 
     /// Helps this candidate from now on.
-    pub(crate) fn give(&mut self, candidate: &PeerId, now: MonoTime) {
+    pub(crate) fn grant(&mut self, candidate: &PeerId, now: MonoTime) {
         self.candidate = Some((candidate.clone(), now));
     }
 
@@ -32,6 +32,6 @@ impl Support {
     /// The candidate that this node helps now.
     pub(crate) fn candidate(&self, now: MonoTime) -> Option<&PeerId> {
         let (candidate, since) = self.candidate.as_ref()?;
-        (now.since(*since) < self.lasts).then_some(candidate)
+        (now.since(*since) < self.duration).then_some(candidate)
     }
 }

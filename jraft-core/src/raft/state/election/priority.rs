@@ -9,7 +9,7 @@ use jraft_spi::{ConfigurationEntry, PeerId};
 use crate::raft::state::setup::Setup;
 
 /// After all others had their turn, members of priority 0 wait for so many election timeouts more.
-const PATIENCE: usize = 5;
+const PRIORITY_ZERO_DELAY: usize = 5;
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -17,8 +17,8 @@ pub(crate) struct Priority {
     own: i32,
     /// One for each election timeout.
     targets: Vec<i32>,
-    turn: usize,
-    is_needed: bool,
+    round: usize,
+    never_defers: bool,
 }
 
 impl Priority {
@@ -30,7 +30,7 @@ impl Priority {
         let listed = peers.iter().find(|peer| *peer == setup.me()).map(PeerId::priority);
         let own =
             if option == PeerId::PRIORITY_DISABLED { listed.unwrap_or(option) } else { option };
-        Self { own, targets: targets(own, peers, lost), turn: 0, is_needed: false }
+        Self { own, targets: targets(own, peers, lost), round: 0, never_defers: false }
     }
 
     /// The priority of this node.
@@ -40,17 +40,17 @@ impl Priority {
 
     /// What a member needs at the moment to stand.
     pub(crate) fn target(&self) -> i32 {
-        self.targets.get(self.turn).copied().unwrap_or(PeerId::PRIORITY_DISABLED)
+        self.targets.get(self.round).copied().unwrap_or(PeerId::PRIORITY_DISABLED)
     }
 
     /// Whether this node leads only if no other member does.
-    pub(crate) const fn comes_last(&self) -> bool {
+    pub(crate) const fn is_last_resort(&self) -> bool {
         self.own == PeerId::PRIORITY_NEVER
     }
 
     /// Whether it is the turn of others.
     pub(crate) fn defers(&self) -> bool {
-        !self.is_needed && self.defers_to(self.target())
+        !self.never_defers && self.defers_to(self.target())
     }
 
     fn defers_to(&self, target: i32) -> bool {
@@ -61,25 +61,25 @@ impl Priority {
     }
 
     /// Whether some members should lead rather than others.
-    pub(crate) fn prefers_some(&self) -> bool {
+    pub(crate) fn has_mixed_priorities(&self) -> bool {
         self.targets.iter().any(|target| *target != self.own)
     }
 
     /// How many turns others have before this node.
-    pub(crate) fn turns_before(&self) -> u32 {
-        let turns = self.targets.iter().take_while(|target| self.defers_to(**target)).count();
-        u32::try_from(turns).unwrap_or(u32::MAX)
+    pub(crate) fn campaign_rank(&self) -> u32 {
+        let rank = self.targets.iter().take_while(|target| self.defers_to(**target)).count();
+        u32::try_from(rank).unwrap_or(u32::MAX)
     }
 
     /// Another member cannot lead, since it lacks entries that this node has. So this node waits for nobody any more.
-    pub(crate) const fn need(&mut self) {
-        self.is_needed = true;
+    pub(crate) const fn stop_deferring(&mut self) {
+        self.never_defers = true;
     }
 
     /// Whether this node stands, now that an election timeout has passed without a leader. The next one has the next target.
     pub(crate) fn allows_election(&mut self) -> bool {
         let defers = self.defers();
-        self.turn = (self.turn + 1) % self.targets.len().max(1);
+        self.round = (self.round + 1) % self.targets.len().max(1);
         !defers
     }
 }
@@ -93,8 +93,8 @@ fn targets(own: i32, peers: &[PeerId], lost: Option<&PeerId>) -> Vec<i32> {
     targets.dedup();
     targets.reverse();
     if own == PeerId::PRIORITY_NEVER {
-        if let Some(least) = peers.iter().filter(may_lead).map(PeerId::priority).min() {
-            targets.extend([least; PATIENCE]);
+        if let Some(lowest) = peers.iter().filter(may_lead).map(PeerId::priority).min() {
+            targets.extend([lowest; PRIORITY_ZERO_DELAY]);
         }
         targets.push(own);
     }
@@ -111,41 +111,45 @@ mod tests {
     use super::*;
 
     /// In which election timeout a member of priority `own` stands for the first time, after the leader `lost` has gone.
-    fn stands_after(own: i32, all: &[i32], lost: Option<usize>) -> usize {
+    fn timeouts_until_campaign(own: i32, all: &[i32], lost: Option<usize>) -> usize {
         let peer = |(i, priority): (usize, &i32)| format!("a:{}:0:{priority}", i + 1).parse();
         let peers: Vec<PeerId> = all.iter().enumerate().map(|one| peer(one).unwrap()).collect();
         let targets = targets(own, &peers, lost.map(|place| &peers[place]));
-        let mut priority = Priority { own, targets, turn: 0, is_needed: false };
+        let mut priority = Priority { own, targets, round: 0, never_defers: false };
         (1..).find(|_| priority.allows_election()).unwrap()
     }
 
     #[test]
     fn a_member_waits_one_timeout_for_each_priority_above_it() {
         let all = [100, 50, 50, 10, 1];
-        assert_eq!(all.map(|own| stands_after(own, &all, None)), [1, 2, 2, 3, 4]);
+        assert_eq!(all.map(|own| timeouts_until_campaign(own, &all, None)), [1, 2, 2, 3, 4]);
     }
 
     #[test]
     fn a_lost_leader_is_not_waited_for() {
-        assert_eq!(stands_after(50, &[100, 50, 0], Some(0)), 1);
-        assert_eq!(stands_after(10, &[100, 10, 10], Some(0)), 1);
-        assert_eq!(stands_after(10, &[100, 100, 10], Some(0)), 2, "another one is as high");
-        assert_eq!(stands_after(10, &[100, 50, 10], Some(1)), 2, "the first may live");
+        assert_eq!(timeouts_until_campaign(50, &[100, 50, 0], Some(0)), 1);
+        assert_eq!(timeouts_until_campaign(10, &[100, 10, 10], Some(0)), 1);
+        assert_eq!(
+            timeouts_until_campaign(10, &[100, 100, 10], Some(0)),
+            2,
+            "another one is as high"
+        );
+        assert_eq!(timeouts_until_campaign(10, &[100, 50, 10], Some(1)), 2, "the first may live");
     }
 
     #[test]
     fn members_without_a_priority_always_stand() {
-        assert_eq!(stands_after(-1, &[100, -1, 0], None), 1);
-        assert_eq!(stands_after(-7, &[-7, -1], None), 1);
+        assert_eq!(timeouts_until_campaign(-1, &[100, -1, 0], None), 1);
+        assert_eq!(timeouts_until_campaign(-7, &[-7, -1], None), 1);
     }
 
     #[test]
     fn priority_0_comes_long_after_all_others() {
-        assert_eq!(stands_after(0, &[100, 50, 0], None), 8);
-        assert_eq!(stands_after(0, &[100, 50, 0], Some(0)), 7);
-        assert_eq!(stands_after(0, &[100, 0, 0], Some(0)), 6, "the first may come back");
-        assert_eq!(stands_after(0, &[-1, -1, 0], None), 7);
-        assert_eq!(stands_after(0, &[-1, -1, -1], None), 7, "by its option");
-        assert_eq!(stands_after(0, &[0, 0, 0], None), 1, "there is no other");
+        assert_eq!(timeouts_until_campaign(0, &[100, 50, 0], None), 8);
+        assert_eq!(timeouts_until_campaign(0, &[100, 50, 0], Some(0)), 7);
+        assert_eq!(timeouts_until_campaign(0, &[100, 0, 0], Some(0)), 6, "the first may come back");
+        assert_eq!(timeouts_until_campaign(0, &[-1, -1, 0], None), 7);
+        assert_eq!(timeouts_until_campaign(0, &[-1, -1, -1], None), 7, "by its option");
+        assert_eq!(timeouts_until_campaign(0, &[0, 0, 0], None), 1, "there is no other");
     }
 }

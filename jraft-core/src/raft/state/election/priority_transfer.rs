@@ -8,9 +8,9 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 
 /// The first pause, in election timeouts.
-const FIRST_PAUSE: u32 = 10;
+const MIN_BACKOFF: u32 = 10;
 /// The longest one.
-const LONGEST_PAUSE: u32 = 3600;
+const MAX_BACKOFF: u32 = 3600;
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -18,29 +18,29 @@ pub(crate) struct PriorityTransfer {
     /// The last try, or when this node was chosen to lead.
     last: MonoTime,
     /// For so many election timeouts after that, this node does not try.
-    pause: u32,
+    backoff: u32,
 }
 
 impl PriorityTransfer {
     pub(crate) const fn new(now: MonoTime) -> Self {
-        Self { last: now, pause: 0 }
+        Self { last: now, backoff: 0 }
     }
 
     pub(crate) fn is_due(&self, now: MonoTime, timeout: Duration) -> bool {
-        now.since(self.last) >= timeout * self.pause
+        now.since(self.last) >= timeout * self.backoff
     }
 
     /// This node hands over. If it did so not long ago, that did not last.
-    pub(crate) fn tries(&mut self, now: MonoTime, timeout: Duration) {
-        let lasted = now.since(self.last) > timeout * self.pause * 2;
-        self.pause = if lasted { FIRST_PAUSE } else { (self.pause * 2).min(LONGEST_PAUSE) };
+    pub(crate) fn record_attempt(&mut self, now: MonoTime, timeout: Duration) {
+        let lasted = now.since(self.last) > timeout * self.backoff * 2;
+        self.backoff = if lasted { MIN_BACKOFF } else { (self.backoff * 2).min(MAX_BACKOFF) };
         self.last = now;
     }
 
     /// A leader has asked this node to take over. Perhaps a person wants that, and needs some time for what comes next.
-    pub(crate) fn chosen(&mut self, now: MonoTime) {
+    pub(crate) fn on_timeout_now(&mut self, now: MonoTime) {
         self.last = now;
-        self.pause = self.pause.max(FIRST_PAUSE);
+        self.backoff = self.backoff.max(MIN_BACKOFF);
     }
 }
 
@@ -55,31 +55,31 @@ mod tests {
     }
 
     /// The next second from `now` on in which it is time.
-    fn next(hand_back: &PriorityTransfer, now: u64) -> u64 {
-        (now..).find(|secs| hand_back.is_due(at(*secs), TIMEOUT)).unwrap()
+    fn next(transfer: &PriorityTransfer, now: u64) -> u64 {
+        (now..).find(|secs| transfer.is_due(at(*secs), TIMEOUT)).unwrap()
     }
 
     #[test]
     fn the_pause_grows_while_no_try_lasts() {
-        let (mut hand_back, mut now) = (PriorityTransfer::new(at(5)), 6);
+        let (mut transfer, mut now) = (PriorityTransfer::new(at(5)), 6);
         let mut pauses = Vec::new();
         for _ in 0..11 {
-            hand_back.tries(at(now), TIMEOUT);
-            let again = next(&hand_back, now);
+            transfer.record_attempt(at(now), TIMEOUT);
+            let again = next(&transfer, now);
             pauses.push(again - now);
             now = again;
         }
         assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600]);
         // The member led for long.
-        hand_back.tries(at(now + 10_000), TIMEOUT);
-        assert_eq!(next(&hand_back, now + 10_000), now + 10_010);
+        transfer.record_attempt(at(now + 10_000), TIMEOUT);
+        assert_eq!(next(&transfer, now + 10_000), now + 10_010);
     }
 
     #[test]
     fn a_leader_that_was_chosen_keeps_that_for_a_while() {
-        let mut hand_back = PriorityTransfer::new(at(5));
-        assert_eq!(next(&hand_back, 5), 5);
-        hand_back.chosen(at(5));
-        assert_eq!(next(&hand_back, 5), 15);
+        let mut transfer = PriorityTransfer::new(at(5));
+        assert_eq!(next(&transfer, 5), 5);
+        transfer.on_timeout_now(at(5));
+        assert_eq!(next(&transfer, 5), 15);
     }
 }

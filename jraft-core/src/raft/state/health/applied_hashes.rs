@@ -6,13 +6,13 @@ use jraft_spi::message::AppliedHash;
 use jraft_spi::{LogEntry, LogIndex};
 
 /// The state machine tells the sum after each entry whose index is a multiple of this.
-const EVERY: u64 = 4096;
+const REPORT_INTERVAL: u64 = 4096;
 /// In simulated groups, which apply some hundred entries.
 #[cfg(feature = "sim")]
-const SIMULATED: u64 = 32;
+const SIM_REPORT_INTERVAL: u64 = 32;
 
 /// A member that is further behind is not compared.
-const KEPT: usize = 64;
+const MAX_HASHES: usize = 64;
 
 /// The last sums of this node.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ impl AppliedHashes {
             self.0.clear();
         }
         self.0.push_back(sum);
-        if self.0.len() > KEPT {
+        if self.0.len() > MAX_HASHES {
             self.0.pop_front();
         }
     }
@@ -41,35 +41,35 @@ impl AppliedHashes {
 
 /// Adds entries up, as they are applied.
 #[derive(Debug, Default)]
-pub(crate) struct Adder(AppliedHash);
+pub(crate) struct AppliedHasher(AppliedHash);
 
-impl Adder {
+impl AppliedHasher {
     /// The state machine goes on behind a snapshot.
     pub(crate) const fn begin(&mut self, after: LogIndex) {
         self.0 = AppliedHash { after, last: after, hash: 0 };
     }
 
     /// These entries are applied. Tells the sums that others can compare.
-    pub(crate) fn add(&mut self, entries: &[LogEntry], mut tell: impl FnMut(AppliedHash)) {
-        let every = every();
+    pub(crate) fn add(&mut self, entries: &[LogEntry], mut report: impl FnMut(AppliedHash)) {
+        let interval = interval();
         for entry in entries {
             // Without a checksum, entries of two histories still have other terms.
             let sum = entry.checksum.unwrap_or(entry.id.term.0);
             self.0.hash = self.0.hash.wrapping_add(sum);
             self.0.last = entry.id.index;
-            if entry.id.index.0 % every == 0 {
-                tell(self.0);
+            if entry.id.index.0 % interval == 0 {
+                report(self.0);
             }
         }
     }
 }
 
 #[cfg(feature = "sim")]
-fn every() -> u64 {
-    if jraft_spi::sim::is_strict() { SIMULATED } else { EVERY }
+fn interval() -> u64 {
+    if jraft_spi::sim::is_strict() { SIM_REPORT_INTERVAL } else { REPORT_INTERVAL }
 }
 
 #[cfg(not(feature = "sim"))]
-const fn every() -> u64 {
-    EVERY
+const fn interval() -> u64 {
+    REPORT_INTERVAL
 }

@@ -11,21 +11,21 @@ pub(crate) const LONG_CALL: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct FsmWatchdog {
     /// How many lines there were about the present call.
-    lines: u32,
+    warnings: u32,
 }
 
 impl FsmWatchdog {
     pub(crate) const fn is_stuck(&self) -> bool {
-        self.lines > 0
+        self.warnings > 0
     }
 
     /// The present call has lasted so long. If that is worth a line, how many there are with it; otherwise 0.
-    pub(crate) fn look(&mut self, lasting: Duration) -> u32 {
-        if lasting < LONG_CALL {
-            self.lines = 0;
-        } else if lasting >= LONG_CALL * 2_u32.saturating_pow(self.lines) {
-            self.lines += 1;
-            return self.lines;
+    pub(crate) fn observe(&mut self, elapsed: Duration) -> u32 {
+        if elapsed < LONG_CALL {
+            self.warnings = 0;
+        } else if elapsed >= LONG_CALL * 2_u32.saturating_pow(self.warnings) {
+            self.warnings += 1;
+            return self.warnings;
         }
         0
     }

@@ -10,7 +10,7 @@ use jraft_spi::env::MonoTime;
 use crate::node_status::Halted;
 
 /// If no other member leads, the leader tries again after so many election timeouts.
-const PAUSE: u32 = 10;
+const TRANSFER_RETRY_TIMEOUTS: u32 = 10;
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -19,33 +19,33 @@ pub(crate) struct Halt {
     /// When to hand over next.
     due: MonoTime,
     /// They were asked to lead, and refused.
-    refused: Vec<PeerId>,
+    rejected: Vec<PeerId>,
 }
 
 impl Halt {
     pub(crate) const fn new(halted: Halted, now: MonoTime) -> Self {
-        Self { halted, due: now, refused: Vec::new() }
+        Self { halted, due: now, rejected: Vec::new() }
     }
 
     /// Whether it is time to look for another leader. Then all members are asked again.
     pub(crate) fn is_due(&mut self, now: MonoTime) -> bool {
         let is_due = now >= self.due;
         if is_due {
-            self.refused.clear();
+            self.rejected.clear();
         }
         is_due
     }
 
     /// A member is asked to lead.
-    pub(crate) fn tries(&mut self, now: MonoTime, timeout: Duration) {
-        self.due = now + timeout * PAUSE;
+    pub(crate) fn record_attempt(&mut self, now: MonoTime, timeout: Duration) {
+        self.due = now + timeout * TRANSFER_RETRY_TIMEOUTS;
     }
 
-    pub(crate) fn refuses(&mut self, peer: PeerId) {
-        self.refused.push(peer);
+    pub(crate) fn record_rejection(&mut self, peer: PeerId) {
+        self.rejected.push(peer);
     }
 
-    pub(crate) fn has_refused(&self, peer: &PeerId) -> bool {
-        self.refused.contains(peer)
+    pub(crate) fn has_rejected(&self, peer: &PeerId) -> bool {
+        self.rejected.contains(peer)
     }
 }

@@ -12,53 +12,54 @@ use crate::raft::state::health::applied_hashes::AppliedHashes;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct LogHashCheck(BTreeMap<PeerId, Compared>);
+pub(crate) struct LogHashCheck(BTreeMap<PeerId, Comparison>);
 
 #[derive(Debug)]
-struct Compared {
+struct Comparison {
     /// Where the sums of the leader and of the member begin.
     begin: (LogIndex, LogIndex),
     /// The sum of the member without that of the leader. It stays the same as long as both apply the same.
-    ahead: u64,
+    offset: u64,
     /// Up to here both have applied the same.
     equal_upto: LogIndex,
-    differs: Option<Difference>,
+    differs: Option<HashMismatch>,
 }
 
 /// Somewhere behind `after`, and not behind `upto`, the member has applied something else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("has applied other entries than the leader, between {after} and {upto}")]
-pub(crate) struct Difference {
+pub(crate) struct HashMismatch {
     pub(crate) after: LogIndex,
     pub(crate) upto: LogIndex,
 }
 
 impl LogHashCheck {
     /// A member says what it has applied. Returns a difference that is new.
-    pub(crate) fn hear(
+    pub(crate) fn record(
         &mut self,
         peer: &PeerId,
-        its: AppliedHash,
+        peer_hash: AppliedHash,
         own: &AppliedHashes,
-    ) -> Option<Difference> {
+    ) -> Option<HashMismatch> {
         // This node, or the member, may be too far behind: the next sum covers these entries, too.
-        let own = own.upto(its.last)?;
-        let begin = (own.after, its.after);
-        let ahead = its.hash.wrapping_sub(own.hash);
+        let own = own.upto(peer_hash.last)?;
+        let begin = (own.after, peer_hash.after);
+        let offset = peer_hash.hash.wrapping_sub(own.hash);
         let known = self.0.get(peer);
         let before = known.filter(|known| known.begin == begin);
         let (expected, after) = match before {
-            Some(known) if known.equal_upto < its.last => (known.ahead, known.equal_upto),
+            Some(known) if known.equal_upto < peer_hash.last => (known.offset, known.equal_upto),
             // It has started again, and applied these entries a second time.
-            Some(known) => (known.ahead, its.after),
-            None if own.after == its.after => (0, its.after),
-            None => (ahead, its.last),
+            Some(known) => (known.offset, peer_hash.after),
+            None if own.after == peer_hash.after => (0, peer_hash.after),
+            None => (offset, peer_hash.last),
         };
         let old = known.and_then(|known| known.differs);
-        let is_equal = ahead == expected;
-        let differs = old.or_else(|| (!is_equal).then_some(Difference { after, upto: its.last }));
-        let equal_upto = if is_equal { its.last } else { after };
-        let compared = Compared { begin, ahead: expected, equal_upto, differs };
+        let is_equal = offset == expected;
+        let differs =
+            old.or_else(|| (!is_equal).then_some(HashMismatch { after, upto: peer_hash.last }));
+        let equal_upto = if is_equal { peer_hash.last } else { after };
+        let compared = Comparison { begin, offset: expected, equal_upto, differs };
         self.0.insert(peer.clone(), compared);
         differs.filter(|_| old.is_none())
     }
@@ -66,7 +67,7 @@ impl LogHashCheck {
     /// The members that differ, in words.
     pub(crate) fn differences(&self) -> Option<String> {
         let differ =
-            |(peer, compared): (_, &Compared)| Some(format!("{peer} {}", compared.differs?));
+            |(peer, compared): (_, &Comparison)| Some(format!("{peer} {}", compared.differs?));
         let all: Vec<String> = self.0.iter().filter_map(differ).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
@@ -77,8 +78,8 @@ impl LogHashCheck {
     }
 
     /// Forgets the others.
-    pub(crate) fn keep(&mut self, stays: impl Fn(&PeerId) -> bool) {
-        self.0.retain(|peer, _| stays(peer));
+    pub(crate) fn retain(&mut self, keep: impl Fn(&PeerId) -> bool) {
+        self.0.retain(|peer, _| keep(peer));
     }
 }
 
@@ -87,7 +88,7 @@ mod tests {
     use jraft_spi::{LogEntry, LogId, Term};
 
     use super::*;
-    use crate::raft::state::health::applied_hashes::Adder;
+    use crate::raft::state::health::applied_hashes::AppliedHasher;
 
     /// What a member that went on behind `after` says at entry 4096, 8192 and so on. `odd` is another entry than elsewhere.
     fn sums(after: u64, last: u64, odd: Option<u64>) -> Vec<AppliedHash> {
@@ -96,76 +97,76 @@ mod tests {
             LogEntry::data(LogId::new(LogIndex(index), Term(1)), data.into()).with_checksum()
         };
         let entries: Vec<LogEntry> = (after + 1..=last).map(entry).collect();
-        let (mut adder, mut told) = (Adder::default(), Vec::new());
-        adder.begin(LogIndex(after));
-        entries.chunks(1000).for_each(|entries| adder.add(entries, |sum| told.push(sum)));
-        told
+        let (mut hasher, mut reported) = (AppliedHasher::default(), Vec::new());
+        hasher.begin(LogIndex(after));
+        entries.chunks(1000).for_each(|entries| hasher.add(entries, |sum| reported.push(sum)));
+        reported
     }
 
-    fn kept(sums: &[AppliedHash]) -> AppliedHashes {
-        let mut kept = AppliedHashes::default();
-        sums.iter().for_each(|sum| kept.add(*sum));
-        kept
+    fn history(sums: &[AppliedHash]) -> AppliedHashes {
+        let mut history = AppliedHashes::default();
+        sums.iter().for_each(|sum| history.add(*sum));
+        history
     }
 
-    fn hear_all(its: &[AppliedHash], own: &AppliedHashes) -> Vec<Option<Difference>> {
-        let (mut agreement, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
-        its.iter().map(|sum| agreement.hear(&peer, *sum, own)).collect()
+    fn record_all(peer_hash: &[AppliedHash], own: &AppliedHashes) -> Vec<Option<HashMismatch>> {
+        let (mut log_hash_check, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
+        peer_hash.iter().map(|sum| log_hash_check.record(&peer, *sum, own)).collect()
     }
 
-    fn between(after: u64, upto: u64) -> Option<Difference> {
-        Some(Difference { after: LogIndex(after), upto: LogIndex(upto) })
+    fn between(after: u64, upto: u64) -> Option<HashMismatch> {
+        Some(HashMismatch { after: LogIndex(after), upto: LogIndex(upto) })
     }
 
     #[test]
     fn another_entry_is_found_once_and_between_two_sums() {
-        let own = kept(&sums(0, 5 * 4096, None));
-        assert_eq!(hear_all(&sums(0, 5 * 4096, None), &own), [None; 5]);
+        let own = history(&sums(0, 5 * 4096, None));
+        assert_eq!(record_all(&sums(0, 5 * 4096, None), &own), [None; 5]);
         let odd = sums(0, 5 * 4096, Some(9000));
-        assert_eq!(hear_all(&odd, &own), [None, None, between(8192, 12288), None, None]);
+        assert_eq!(record_all(&odd, &own), [None, None, between(8192, 12288), None, None]);
         // Heartbeats tell only the newest sum.
-        assert_eq!(hear_all(&odd[3..], &own), [between(0, 16384), None]);
+        assert_eq!(record_all(&odd[3..], &own), [between(0, 16384), None]);
     }
 
     #[test]
     fn members_that_began_behind_a_snapshot_are_compared_from_the_first_sum_on() {
-        let own = kept(&sums(0, 5 * 4096, None));
-        assert_eq!(hear_all(&sums(5000, 5 * 4096, None), &own), [None; 4]);
+        let own = history(&sums(0, 5 * 4096, None));
+        assert_eq!(record_all(&sums(5000, 5 * 4096, None), &own), [None; 4]);
         let odd = sums(5000, 5 * 4096, Some(9000));
-        assert_eq!(hear_all(&odd, &own), [None, between(8192, 12288), None, None]);
+        assert_eq!(record_all(&odd, &own), [None, between(8192, 12288), None, None]);
     }
 
     #[test]
     fn a_restart_behind_a_newer_snapshot_is_no_difference_and_hides_none() {
-        let own = kept(&sums(0, 5 * 4096, None));
+        let own = history(&sums(0, 5 * 4096, None));
         let restarted = |odd| [&sums(0, 2 * 4096, odd)[..], &sums(9000, 5 * 4096, None)].concat();
-        assert_eq!(hear_all(&restarted(None), &own), [None; 5]);
-        let (mut agreement, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
+        assert_eq!(record_all(&restarted(None), &own), [None; 5]);
+        let (mut log_hash_check, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
         for sum in restarted(Some(5000)) {
-            agreement.hear(&peer, sum, &own);
+            log_hash_check.record(&peer, sum, &own);
         }
-        let told = agreement.differences();
+        let reported = log_hash_check.differences();
         let text = "b:1 has applied other entries than the leader, between 4096 and 8192";
-        assert_eq!(told.as_deref(), Some(text));
-        agreement.forget(&peer);
-        assert_eq!(agreement.differences(), None);
+        assert_eq!(reported.as_deref(), Some(text));
+        log_hash_check.forget(&peer);
+        assert_eq!(log_hash_check.differences(), None);
     }
 
     #[test]
     fn entries_that_are_different_when_they_are_read_again_are_found() {
-        let own = kept(&sums(0, 2 * 4096, None));
+        let own = history(&sums(0, 2 * 4096, None));
         let restarted = [sums(0, 4096, None), sums(0, 2 * 4096, Some(5))].concat();
-        assert_eq!(hear_all(&restarted, &own), [None, between(0, 4096), None]);
+        assert_eq!(record_all(&restarted, &own), [None, between(0, 4096), None]);
     }
 
     #[test]
     fn a_leader_that_is_behind_or_far_ahead_waits_for_the_next_sum() {
         let sum =
             |upto, sum| AppliedHash { after: LogIndex(0), last: LogIndex(upto * 4096), hash: sum };
-        let its: Vec<_> = (1..=70).map(|upto| sum(upto, upto + 1)).collect();
+        let peer_hash: Vec<_> = (1..=70).map(|upto| sum(upto, upto + 1)).collect();
         let own: Vec<_> = (1..=70).map(|upto| sum(upto, upto)).collect();
-        assert_eq!(hear_all(&its[3..4], &kept(&own[..3])), [None], "behind");
-        assert_eq!(hear_all(&its[3..4], &kept(&own)), [None], "far ahead");
-        assert_eq!(hear_all(&its[69..], &kept(&own)), [between(0, 70 * 4096)]);
+        assert_eq!(record_all(&peer_hash[3..4], &history(&own[..3])), [None], "behind");
+        assert_eq!(record_all(&peer_hash[3..4], &history(&own)), [None], "far ahead");
+        assert_eq!(record_all(&peer_hash[69..], &history(&own)), [between(0, 70 * 4096)]);
     }
 }

@@ -18,7 +18,7 @@ pub(crate) struct EntrySlice {
 
 impl EntrySlice {
     /// The whole of a batch, which must not be empty.
-    pub(crate) fn whole(batch: EntryBatch) -> Self {
+    pub(crate) fn new(batch: EntryBatch) -> Self {
         assert!(!batch.is_empty(), "a slice holds at least one entry");
         let to = batch.len();
         Self { batch, from: 0, to }
@@ -70,20 +70,20 @@ pub(crate) struct BatchLimit {
 }
 
 /// A batch in the making.
-pub(crate) struct Filling {
+pub(crate) struct BatchSizer {
     limit: BatchLimit,
     count: usize,
     bytes: usize,
     frame: usize,
 }
 
-impl Filling {
+impl BatchSizer {
     pub(crate) const fn new(limit: BatchLimit) -> Self {
         Self { limit, count: 0, bytes: 0, frame: 0 }
     }
 
     /// Whether the next entry goes into the batch; if so, it counts.
-    pub(crate) fn takes(&mut self, entry: &LogEntry) -> bool {
+    pub(crate) fn try_add(&mut self, entry: &LogEntry) -> bool {
         let limit = self.limit;
         let frame = self.frame + entry.estimated_bytes();
         let full = self.count >= limit.entries || self.bytes >= limit.bytes || frame > limit.frame;
@@ -99,7 +99,7 @@ impl Filling {
 
 /// A slice in the buffer.
 #[derive(Debug)]
-struct Stored {
+struct BufferedSlice {
     slice: EntrySlice,
     bytes: usize,
     /// Of the requests that carry the slice. The slice itself must not keep it: it has a copy of the payloads, which
@@ -110,10 +110,10 @@ struct Stored {
 /// The newest part of the log, contiguous up to the last entry.
 #[derive(Debug, Default)]
 pub(crate) struct LogBuffer {
-    slices: VecDeque<Stored>,
+    slices: VecDeque<BufferedSlice>,
     bytes: usize,
     /// The batch that was cut last, so that the next peer gets the same one.
-    cut: Option<EntryBatch>,
+    last_built: Option<EntryBatch>,
 }
 
 impl LogBuffer {
@@ -134,14 +134,14 @@ impl LogBuffer {
         }
         let bytes = slice.estimated_bytes();
         self.bytes += bytes;
-        self.slices.push_back(Stored { slice, bytes, encoding: SharedEncoding::default() });
+        self.slices.push_back(BufferedSlice { slice, bytes, encoding: SharedEncoding::default() });
     }
 
     /// Forgets everything after `last_kept`.
     pub(crate) fn truncate_suffix(&mut self, last_kept: LogIndex) {
-        self.cut = None;
+        self.last_built = None;
         while self.slices.back().is_some_and(|stored| stored.slice.last() > last_kept) {
-            let Some(Stored { slice, bytes, .. }) = self.slices.pop_back() else { return };
+            let Some(BufferedSlice { slice, bytes, .. }) = self.slices.pop_back() else { return };
             self.bytes -= bytes;
             if let Some(kept) = slice.between(slice.first(), last_kept) {
                 self.push(kept);
@@ -157,7 +157,7 @@ impl LogBuffer {
             }
         }
         if self.slices.is_empty() {
-            self.cut = None;
+            self.last_built = None;
         }
     }
 
@@ -175,31 +175,34 @@ impl LogBuffer {
     pub(crate) fn batch(&mut self, from: LogIndex, limit: BatchLimit) -> EntryBatch {
         let at = self.position(from);
         let count = self.count(at, from, limit);
-        let Stored { slice, encoding, .. } = &mut self.slices[at];
-        if let Some(whole) = slice.as_batch().filter(|whole| whole.len() == count)
+        let BufferedSlice { slice, encoding, .. } = &mut self.slices[at];
+        if let Some(stored_batch) =
+            slice.as_batch().filter(|stored_batch| stored_batch.len() == count)
             && slice.first() == from
         {
-            return whole.for_request(encoding);
+            return stored_batch.for_request(encoding);
         }
-        let cut = self.cut.as_ref().filter(|cut| cut.len() == count);
-        if let Some(cut) = cut.filter(|cut| cut.entries()[0].id.index == from) {
-            return cut.clone();
+        let last_built = self.last_built.as_ref().filter(|last_built| last_built.len() == count);
+        if let Some(last_built) =
+            last_built.filter(|last_built| last_built.entries()[0].id.index == from)
+        {
+            return last_built.clone();
         }
-        let batch = EntryBatch::new(self.from(at, from).take(count).cloned().collect());
-        self.cut = Some(batch.clone());
+        let batch = EntryBatch::new(self.entries_from(at, from).take(count).cloned().collect());
+        self.last_built = Some(batch.clone());
         batch
     }
 
     /// The entries from `from` on, which lies in slice `at`.
-    fn from(&self, at: usize, from: LogIndex) -> impl Iterator<Item = &LogEntry> {
+    fn entries_from(&self, at: usize, from: LogIndex) -> impl Iterator<Item = &LogEntry> {
         let skipped = (from.0 - self.slices[at].slice.first().0) as usize;
         self.slices.range(at..).flat_map(|stored| stored.slice.entries()).skip(skipped)
     }
 
     /// How many of them fit into one batch.
     fn count(&self, at: usize, from: LogIndex, limit: BatchLimit) -> usize {
-        let mut filling = Filling::new(limit);
-        self.from(at, from).take_while(|entry| filling.takes(entry)).count()
+        let mut sizer = BatchSizer::new(limit);
+        self.entries_from(at, from).take_while(|entry| sizer.try_add(entry)).count()
     }
 
     fn position(&self, index: LogIndex) -> usize {
@@ -222,7 +225,7 @@ mod tests {
     fn slice(first: u64, count: u64) -> EntrySlice {
         let entry =
             |index| LogEntry::data(LogId::new(LogIndex(index), Term(1)), Bytes::from(vec![7; 10]));
-        EntrySlice::whole(EntryBatch::new((first..first + count).map(entry).collect()))
+        EntrySlice::new(EntryBatch::new((first..first + count).map(entry).collect()))
     }
 
     fn buffer(parts: &[(u64, u64)]) -> LogBuffer {
@@ -287,8 +290,8 @@ mod tests {
         };
         for (first, count) in [(1, 2), (3, 3)] {
             let limit = BatchLimit { entries: count, ..WIDE };
-            let whole = buffer.batch(LogIndex(first), limit);
-            assert!(std::ptr::eq(whole.entries(), stored(&buffer, first)), "{first}");
+            let stored_batch = buffer.batch(LogIndex(first), limit);
+            assert!(std::ptr::eq(stored_batch.entries(), stored(&buffer, first)), "{first}");
         }
         // What was cut off at either side is not handed out again.
         buffer.truncate_suffix(LogIndex(4));

@@ -15,10 +15,10 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex, Term};
 
 use super::ids::WriteId;
 use buffer::LogBuffer;
-pub(crate) use buffer::{BatchLimit, EntrySlice, Filling};
 use configurations::ConfigurationManager;
-pub(crate) use retention::{Retention, Tail};
 use terms::TermIndex;
+pub(crate) use buffer::{BatchLimit, EntrySlice, BatchSizer};
+pub(crate) use retention::{Retention, RetentionLimit};
 
 /// See the [module](self). Changes of the log on the disk are effects.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct Log {
     /// Entries up to here are committed.
     committed: LogIndex,
     /// Entries up to here have been handed to the disk.
-    handed_over: LogIndex,
+    submitted: LogIndex,
     /// What was handed to the disk and is not known to be there: the newest ticket, the last entry.
     writes: VecDeque<(WriteId, LogIndex)>,
     /// Entries up to here are on the disk.
@@ -54,7 +54,7 @@ impl Log {
             buffer: LogBuffer::default(),
             confs,
             committed: end.index,
-            handed_over: recovered.last,
+            submitted: recovered.last,
             writes: VecDeque::new(),
             durable: recovered.last,
             appended: 0,
@@ -157,33 +157,33 @@ impl Log {
     /// What was appended since this was asked last: to be handed to the disk now.
     pub(crate) fn take_unwritten(&mut self) -> Vec<EntrySlice> {
         let last = self.last().index;
-        if self.handed_over >= last {
+        if self.submitted >= last {
             return Vec::new();
         }
-        let slices = self.buffer.slices(self.handed_over.next(), last);
-        self.handed_over = last;
+        let slices = self.buffer.slices(self.submitted.next(), last);
+        self.submitted = last;
         slices
     }
 
     /// What was appended and not handed to the disk yet never gets there: this node has failed.
-    pub(crate) fn forget_unwritten(&mut self) {
-        self.handed_over = self.last().index;
+    pub(crate) fn discard_unwritten(&mut self) {
+        self.submitted = self.last().index;
     }
 
     /// Remembers that the log up to `last` is on its way to the disk under `ticket`.
-    pub(crate) fn hand_over(&mut self, ticket: WriteId, last: LogIndex) {
-        self.writes.push_back((ticket, last));
+    pub(crate) fn record_write(&mut self, write_id: WriteId, last: LogIndex) {
+        self.writes.push_back((write_id, last));
     }
 
     /// When this is durable, the log is durable up to `index`.
-    pub(crate) fn ticket_of(&self, index: LogIndex) -> WriteId {
+    pub(crate) fn write_id_for(&self, index: LogIndex) -> WriteId {
         let write = self.writes.iter().find(|(_, last)| *last >= index);
-        write.filter(|_| index > self.durable).map(|&(ticket, _)| ticket).unwrap_or_default()
+        write.filter(|_| index > self.durable).map(|&(write_id, _)| write_id).unwrap_or_default()
     }
 
     /// Everything handed to the disk under `ticket` and before is there.
-    pub(crate) fn on_durable(&mut self, ticket: WriteId) {
-        while let Some((_, last)) = self.writes.pop_front_if(|(write, _)| *write <= ticket) {
+    pub(crate) fn on_durable(&mut self, write_id: WriteId) {
+        while let Some((_, last)) = self.writes.pop_front_if(|(write, _)| *write <= write_id) {
             self.durable = self.durable.max(last);
         }
         assert!(self.durable <= self.last().index, "nothing is on the disk that is not in the log");
@@ -198,7 +198,7 @@ impl Log {
         self.terms.truncate_suffix(last_kept);
         self.buffer.truncate_suffix(last_kept);
         self.confs.truncate_suffix(last_kept);
-        self.handed_over = self.handed_over.min(last_kept);
+        self.submitted = self.submitted.min(last_kept);
         self.durable = self.durable.min(last_kept);
         for (_, last) in &mut self.writes {
             *last = (*last).min(last_kept);
@@ -240,12 +240,12 @@ impl Log {
             self.buffer = LogBuffer::default();
             self.confs = ConfigurationManager::default();
             self.writes.clear();
-            self.handed_over = base.index;
+            self.submitted = base.index;
         }
         self.confs.set_snapshot(conf);
         self.committed = base.index;
         self.durable = if holds { self.durable.max(base.index) } else { base.index };
-        self.handed_over = self.handed_over.max(base.index);
+        self.submitted = self.submitted.max(base.index);
         holds
     }
 

@@ -20,10 +20,10 @@ fn log() -> Log {
         (1..).zip([1, 1, 2, 2, 3, 3]).map(|(index, term)| entry(index, term)).collect();
     entries[2] = LogEntry::configuration(entries[2].id, conf((3, 2), "a:1,b:1").to_peers());
     for entry in entries {
-        log.append(EntrySlice::whole(EntryBatch::new(vec![entry])));
+        log.append(EntrySlice::new(EntryBatch::new(vec![entry])));
     }
     log.take_unwritten();
-    log.hand_over(WriteId(1), LogIndex(6));
+    log.record_write(WriteId(1), LogIndex(6));
     log.on_durable(WriteId(1));
     log.commit(LogIndex(4));
     log
@@ -38,7 +38,7 @@ fn a_compacted_log_knows_its_base_and_its_configuration() {
     assert_eq!(log.last_conf(), &conf((3, 2), "a:1,b:1"));
     assert_eq!(log.first_in_memory(), LogIndex(4));
     log.truncate_suffix(LogIndex(4));
-    log.append(EntrySlice::whole(EntryBatch::new(vec![entry(5, 4)])));
+    log.append(EntrySlice::new(EntryBatch::new(vec![entry(5, 4)])));
     assert_eq!(log.last_conf(), &conf((3, 2), "a:1,b:1"), "not taken back with a suffix");
 }
 
@@ -68,14 +68,14 @@ fn an_installed_snapshot_replaces_a_log_that_contradicts_it_or_ends_before_it() 
         assert_eq!(log.term_of(base.index), Some(Term(4)));
         assert_eq!((log.bytes_in_memory(), log.last_conf()), (0, &conf((8, 4), "a:1")));
         let next = base.index.0 + 1;
-        log.append(EntrySlice::whole(EntryBatch::new(vec![entry(next, 4)])));
+        log.append(EntrySlice::new(EntryBatch::new(vec![entry(next, 4)])));
         assert_eq!(log.take_unwritten().len(), 1);
     }
 }
 
 fn append(log: &mut Log, indexes: std::ops::RangeInclusive<u64>, term: u64) {
     let entries = indexes.map(|index| entry(index, term)).collect();
-    log.append(EntrySlice::whole(EntryBatch::new(entries)));
+    log.append(EntrySlice::new(EntryBatch::new(entries)));
 }
 
 /// The indexes of the entries that can be read without the disk.
@@ -93,7 +93,7 @@ fn t_log_1_and_3_and_4_an_empty_log_grows_by_what_is_appended() {
     assert_eq!((log.first(), log.last()), (LogIndex(1), entry(1, 1).id));
     append(&mut log, 2..=10, 1);
     assert_eq!((log.last(), in_memory(&log)), (entry(10, 1).id, (1..=10).collect()));
-    log.hand_over(WriteId(1), LogIndex(10));
+    log.record_write(WriteId(1), LogIndex(10));
     assert_eq!(log.durable(), LogIndex(0));
     log.on_durable(WriteId(1));
     assert_eq!(log.durable(), LogIndex(10));
@@ -107,7 +107,7 @@ fn t_log_7_and_12_configurations_are_found_by_index() {
     assert_eq!(log.last_conf(), &first);
     let joint = ConfigurationEntry { old_conf: first.conf.clone(), ..conf((7, 3), "a:1,c:1") };
     let entry = LogEntry::configuration(joint.id, joint.to_peers());
-    log.append(EntrySlice::whole(EntryBatch::new(vec![entry])));
+    log.append(EntrySlice::new(EntryBatch::new(vec![entry])));
     assert_eq!((log.conf_at(LogIndex(6)), log.conf_at(LogIndex(7))), (&first, &joint));
     assert_eq!(log.last_conf(), &joint);
 }
@@ -119,7 +119,7 @@ fn t_log_21_to_23_replaced_entries_stay_in_memory_until_they_are_durable() {
         append(&mut log, 1..=10, 1);
         append(&mut log, 11..=20, 3);
         log.take_unwritten();
-        log.hand_over(WriteId(1), LogIndex(20));
+        log.record_write(WriteId(1), LogIndex(20));
         let base = entry(10, if resets { 2 } else { 1 }).id;
         if resets {
             assert!(!log.install(base, ConfigurationEntry::default()));
@@ -130,7 +130,7 @@ fn t_log_21_to_23_replaced_entries_stay_in_memory_until_they_are_durable() {
         assert_eq!((log.last(), log.durable()), (base, base.index));
 
         append(&mut log, 11..=12, 2);
-        log.hand_over(WriteId(2), LogIndex(12));
+        log.record_write(WriteId(2), LogIndex(12));
         log.commit(LogIndex(12));
         log.release(LogIndex(12));
         assert_eq!(in_memory(&log), [11, 12]);

@@ -6,7 +6,7 @@ use jraft_spi::{LogIndex, PeerId};
 use super::group_clock::GroupClock;
 
 /// Which formats this library reads: in payloads, snapshots and requests between members. Each new one that older versions cannot read raises it.
-pub(crate) const LEVEL: u32 = 2;
+pub(crate) const PROTOCOL_VERSION: u32 = 2;
 
 /// What every member of the group can read, as this node knows: the leader from heartbeat answers, others from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,13 +36,13 @@ impl ClusterVersion {
 
 /// What a node knows of its group from heartbeats, for other threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct GroupFacts {
+pub(crate) struct GroupInfo {
     pub(crate) common: ClusterVersion,
     /// Leaders that have heard the clocks of a majority.
     pub(crate) clock: Option<GroupClock>,
 }
 
-impl Default for GroupFacts {
+impl Default for GroupInfo {
     fn default() -> Self {
         Self { common: ClusterVersion::new(SupportedVersions::MIN, None), clock: None }
     }
@@ -50,7 +50,7 @@ impl Default for GroupFacts {
 
 /// What the last leader said of all members.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct AnnouncedVersion {
     pub(crate) readable: SupportedVersions,
     /// What was committed then. It counted the members of that configuration, and perhaps not those that came later.
     pub(crate) committed: LogIndex,

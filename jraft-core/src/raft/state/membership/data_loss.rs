@@ -10,7 +10,7 @@ use jraft_spi::PeerId;
 use jraft_spi::env::MonoTime;
 
 /// The longest pause is so many doublings of the first one.
-const MOST_DOUBLINGS: u32 = 10;
+const MAX_BACKOFF_DOUBLINGS: u32 = 10;
 
 /// Kept by the node, beyond its leaderships.
 #[derive(Debug, Default)]
@@ -20,23 +20,25 @@ pub(crate) struct DataLossHistory(BTreeMap<PeerId, Loss>);
 struct Loss {
     times: u32,
     /// When the member counted again the last time.
-    restored: MonoTime,
+    readmitted_at: MonoTime,
 }
 
 impl DataLossHistory {
     /// The member counts again.
-    pub(crate) fn restored(&mut self, peer: &PeerId, now: MonoTime) {
-        let loss = self.0.entry(peer.clone()).or_insert(Loss { times: 0, restored: now });
-        *loss = Loss { times: (loss.times + 1).min(MOST_DOUBLINGS), restored: now };
+    pub(crate) fn record_readmission(&mut self, peer: &PeerId, now: MonoTime) {
+        let loss = self.0.entry(peer.clone()).or_insert(Loss { times: 0, readmitted_at: now });
+        *loss = Loss { times: (loss.times + 1).min(MAX_BACKOFF_DOUBLINGS), readmitted_at: now };
     }
 
     /// Whether the member may count again: each time after a pause twice as long, from when it counted last.
-    pub(crate) fn allow(&self, peer: &PeerId, now: MonoTime, pause: Duration) -> bool {
-        self.0.get(peer).is_none_or(|loss| now.since(loss.restored) >= pause * (1 << loss.times))
+    pub(crate) fn allow(&self, peer: &PeerId, now: MonoTime, backoff: Duration) -> bool {
+        self.0
+            .get(peer)
+            .is_none_or(|loss| now.since(loss.readmitted_at) >= backoff * (1 << loss.times))
     }
 
     /// Forgets those who are no members any more.
-    pub(crate) fn keep(&mut self, is_member: impl Fn(&PeerId) -> bool) {
+    pub(crate) fn retain(&mut self, is_member: impl Fn(&PeerId) -> bool) {
         self.0.retain(|peer, _| is_member(peer));
     }
 }
@@ -53,11 +55,11 @@ mod tests {
             losses.allow(&peer, at(seconds), Duration::from_secs(1))
         };
         assert!(allows(&losses, 5));
-        losses.restored(&peer, at(5));
+        losses.record_readmission(&peer, at(5));
         assert_eq!([6, 7].map(|now| allows(&losses, now)), [false, true]);
-        losses.restored(&peer, at(10));
+        losses.record_readmission(&peer, at(10));
         assert_eq!([13, 14].map(|now| allows(&losses, now)), [false, true]);
-        losses.keep(|_| false);
+        losses.retain(|_| false);
         assert!(allows(&losses, 10));
     }
 }

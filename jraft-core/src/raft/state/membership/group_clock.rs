@@ -24,13 +24,13 @@ impl GroupClock {
 
     /// Milliseconds since 1970, when the own clocks show this.
     pub(crate) fn at(self, now: MonoTime, wall_ms: u64) -> u64 {
-        let ahead = ahead(wall_ms, now).clamp(self.low, self.high);
-        ahead.saturating_add(millis(now)).max(0).cast_unsigned()
+        let offset = offset(wall_ms, now).clamp(self.low, self.high);
+        offset.saturating_add(millis(now)).max(0).cast_unsigned()
     }
 }
 
 /// How far a wall clock is ahead of the monotonic one.
-pub(crate) fn ahead(wall_ms: u64, now: MonoTime) -> i64 {
+pub(crate) fn offset(wall_ms: u64, now: MonoTime) -> i64 {
     i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub(millis(now))
 }
 
@@ -50,7 +50,7 @@ mod tests {
             for own in 0..count {
                 let mut all = clocks[..count].to_vec();
                 let wall = all.remove(own);
-                let clock = GroupClock::new(all.iter().map(|wall| ahead(*wall, now)).collect());
+                let clock = GroupClock::new(all.iter().map(|wall| offset(*wall, now)).collect());
                 all.push(wall);
                 all.sort_unstable();
                 let median = all[(count - 1) / 2].min(i64::MAX as u64);

@@ -14,7 +14,7 @@ use jraft_spi::storage::{ForcedConfiguration, LogDivergence, RaftMeta};
 use jraft_spi::{ClusterId, Configuration};
 
 use super::ids::WriteId;
-use cluster_version::{GroupFacts, Told};
+use cluster_version::{AnnouncedVersion, GroupInfo};
 use data_loss::DataLossHistory;
 
 /// The membership state of a node, apart from the active configuration.
@@ -39,12 +39,16 @@ pub(in crate::raft) struct MembershipState {
     /// A conflict with a committed entry, which the operator must resolve.
     pub(in crate::raft) divergence: Option<LogDivergence>,
     pub(in crate::raft) data_losses: DataLossHistory,
-    pub(in crate::raft) announced_version: Told,
-    pub(in crate::raft) group_info: Arc<GroupFacts>,
+    pub(in crate::raft) announced_version: AnnouncedVersion,
+    pub(in crate::raft) group_info: Arc<GroupInfo>,
 }
 
 impl MembershipState {
-    pub(in crate::raft) fn new(meta: &RaftMeta, directory_id: u64, initial_conf: Configuration) -> Self {
+    pub(in crate::raft) fn new(
+        meta: &RaftMeta,
+        directory_id: u64,
+        initial_conf: Configuration,
+    ) -> Self {
         Self {
             initial_conf,
             forced_conf: meta.forced_conf.clone(),
@@ -56,7 +60,7 @@ impl MembershipState {
             cluster_id_mismatches: 0,
             divergence: meta.divergence.clone(),
             data_losses: DataLossHistory::default(),
-            announced_version: Told::default(),
+            announced_version: AnnouncedVersion::default(),
             group_info: Arc::default(),
         }
     }

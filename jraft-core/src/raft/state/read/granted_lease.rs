@@ -31,12 +31,12 @@ impl GrantedLease {
     }
 
     /// Whether this node may neither vote nor stand.
-    pub(crate) fn binds(&self, now: MonoTime) -> bool {
+    pub(crate) fn is_active(&self, now: MonoTime) -> bool {
         now < self.until.max(self.before_start)
     }
 
     /// Whether it may still be bound by what it granted before its start.
-    pub(crate) fn binds_from_before(&self, now: MonoTime) -> bool {
+    pub(crate) fn is_active_from_restart(&self, now: MonoTime) -> bool {
         now < self.before_start
     }
 }

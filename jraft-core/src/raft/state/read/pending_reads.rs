@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::state::effect::ReadCaller;
+use crate::raft::state::effect::ReadResponder;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(crate) struct PendingReads {
     pub(crate) last: u64,
     /// On their way, by number.
-    pub(crate) asked: BTreeMap<u64, Vec<ReadCaller>>,
+    pub(crate) in_flight: BTreeMap<u64, Vec<ReadResponder>>,
     /// Who came since. The answer to an older question may be older than the read.
-    pub(crate) waiting: Vec<ReadCaller>,
+    pub(crate) waiting: Vec<ReadResponder>,
 }
 
 impl PendingReads {
     /// Everybody who waits.
-    pub(crate) fn take_readers(&mut self) -> Vec<ReadCaller> {
-        let asked = std::mem::take(&mut self.asked).into_values().flatten();
-        asked.chain(std::mem::take(&mut self.waiting)).collect()
+    pub(crate) fn take_readers(&mut self) -> Vec<ReadResponder> {
+        let in_flight = std::mem::take(&mut self.in_flight).into_values().flatten();
+        in_flight.chain(std::mem::take(&mut self.waiting)).collect()
     }
 }

@@ -10,10 +10,10 @@ use jraft_spi::storage::LogDivergence;
 use jraft_spi::{LogId, LogIndex, PeerId, Term};
 
 use crate::raft::state::effect::ReplyTo;
-use crate::raft::state::ids::{JobNumber, WriteId};
+use crate::raft::state::ids::{JobId, WriteId};
 
 /// How many promises may wait. A full gate drops its oldest one: the peer asks again.
-pub(crate) const GATE_LIMIT: usize = 8192;
+pub(crate) const MAX_DEFERRED: usize = 8192;
 
 /// What leaves once its ticket is durable, if it still fits then.
 #[derive(Debug)]
@@ -25,9 +25,9 @@ pub(crate) enum Deferred {
     /// Our RequestVotes of a term.
     RequestVotes { term: Term, last_log: LogId },
     /// A complete draft becomes the newest snapshot.
-    Publish { number: JobNumber, installed: bool },
+    Publish { number: JobId, installed: bool },
     /// An installed snapshot and the log behind it fit together.
-    Settle(JobNumber),
+    ClearMarker(JobId),
     /// A leader is told that this node has everything up to the end of its snapshot.
     Installed { term: Term, reply: ReplyTo },
     /// The node ends, and will know why.
@@ -74,38 +74,38 @@ impl AfterPersist {
     }
 
     /// What stands on term and vote alone waits for this, and not for entries that came later.
-    pub(crate) const fn meta_ticket(&self) -> WriteId {
+    pub(crate) const fn meta_write_id(&self) -> WriteId {
         self.meta
     }
 
     /// What stands on the log waits for this.
-    pub(crate) const fn newest_ticket(&self) -> WriteId {
+    pub(crate) const fn last_write_id(&self) -> WriteId {
         self.issued
     }
 
     /// Everything up to `ticket` is on the disk. False if that was known.
-    pub(crate) fn reach(&mut self, ticket: WriteId) -> bool {
+    pub(crate) fn mark_durable(&mut self, write_id: WriteId) -> bool {
         assert!(
-            ticket <= self.issued,
-            "{ticket:?} was never handed out, the last is {:?}",
+            write_id <= self.issued,
+            "{write_id:?} was never handed out, the last is {:?}",
             self.issued
         );
-        let news = ticket > self.durable;
-        self.durable = self.durable.max(ticket);
-        news
+        let advanced = write_id > self.durable;
+        self.durable = self.durable.max(write_id);
+        advanced
     }
 
     /// Whether everything up to `ticket` is on the disk.
-    pub(crate) fn is_durable(&self, ticket: WriteId) -> bool {
-        ticket <= self.durable
+    pub(crate) fn is_durable(&self, write_id: WriteId) -> bool {
+        write_id <= self.durable
     }
 
     /// Holds a promise. What is given back did not fit and must be refused.
     #[must_use]
-    pub(crate) fn hold(&mut self, after: WriteId, promise: Deferred) -> Option<Deferred> {
-        let place = self.held.partition_point(|&(ticket, _)| ticket <= after);
-        self.held.insert(place, (after, promise));
-        if self.held.len() > GATE_LIMIT {
+    pub(crate) fn hold(&mut self, after: WriteId, deferred: Deferred) -> Option<Deferred> {
+        let place = self.held.partition_point(|&(write_id, _)| write_id <= after);
+        self.held.insert(place, (after, deferred));
+        if self.held.len() > MAX_DEFERRED {
             self.held.pop_front().map(|(_, oldest)| oldest)
         } else {
             None
@@ -115,12 +115,12 @@ impl AfterPersist {
     /// A promise that may leave now.
     pub(crate) fn release(&mut self) -> Option<Deferred> {
         let durable = self.durable;
-        self.held.pop_front_if(|(after, _)| *after <= durable).map(|(_, promise)| promise)
+        self.held.pop_front_if(|(after, _)| *after <= durable).map(|(_, deferred)| deferred)
     }
 
     /// Drops everything held: the node failed, or is going down.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Deferred> {
-        std::mem::take(&mut self.held).into_iter().map(|(_, promise)| promise)
+        std::mem::take(&mut self.held).into_iter().map(|(_, deferred)| deferred)
     }
 
     /// How many promises wait.
@@ -138,8 +138,8 @@ mod tests {
         Deferred::RequestVotes { term: Term(term), last_log: LogId::NONE }
     }
 
-    fn term_of(promise: Option<Deferred>) -> Option<u64> {
-        match promise? {
+    fn term_of(deferred: Option<Deferred>) -> Option<u64> {
+        match deferred? {
             Deferred::RequestVotes { term, .. } => Some(term.0),
             _ => None,
         }
@@ -147,36 +147,39 @@ mod tests {
 
     #[test]
     fn promises_leave_in_the_order_of_their_tickets() {
-        let mut gate = AfterPersist::default();
-        let (meta, log) = (gate.issue_meta(), gate.issue());
-        assert_eq!((gate.meta_ticket(), gate.newest_ticket()), (meta, log));
-        assert!(gate.hold(log, request_votes(1)).is_none());
+        let mut writes = AfterPersist::default();
+        let (meta, log) = (writes.issue_meta(), writes.issue());
+        assert_eq!((writes.meta_write_id(), writes.last_write_id()), (meta, log));
+        assert!(writes.hold(log, request_votes(1)).is_none());
         // It promises no entries, and does not wait behind one that does.
-        assert!(gate.hold(meta, request_votes(2)).is_none());
-        assert!(gate.hold(meta, request_votes(3)).is_none());
-        assert!(gate.release().is_none());
-        assert!(gate.reach(meta));
-        assert_eq!([term_of(gate.release()), term_of(gate.release())], [Some(2), Some(3)]);
-        assert!(gate.release().is_none() && gate.held() == 1);
-        assert!(gate.reach(log) && !gate.reach(meta) && !gate.reach(log), "nothing new");
-        assert_eq!(term_of(gate.release()), Some(1));
-        assert_eq!(gate.held(), 0);
+        assert!(writes.hold(meta, request_votes(2)).is_none());
+        assert!(writes.hold(meta, request_votes(3)).is_none());
+        assert!(writes.release().is_none());
+        assert!(writes.mark_durable(meta));
+        assert_eq!([term_of(writes.release()), term_of(writes.release())], [Some(2), Some(3)]);
+        assert!(writes.release().is_none() && writes.held() == 1);
+        assert!(
+            writes.mark_durable(log) && !writes.mark_durable(meta) && !writes.mark_durable(log),
+            "nothing new"
+        );
+        assert_eq!(term_of(writes.release()), Some(1));
+        assert_eq!(writes.held(), 0);
     }
 
     #[test]
     fn a_full_gate_gives_the_oldest_promise_back() {
-        let mut gate = AfterPersist::default();
-        let ticket = gate.issue();
-        for term in 0..GATE_LIMIT as u64 {
-            assert!(gate.hold(ticket, request_votes(term)).is_none());
+        let mut writes = AfterPersist::default();
+        let write_id = writes.issue();
+        for term in 0..MAX_DEFERRED as u64 {
+            assert!(writes.hold(write_id, request_votes(term)).is_none());
         }
-        assert_eq!(term_of(gate.hold(ticket, request_votes(9999))), Some(0));
-        assert_eq!(gate.held(), GATE_LIMIT);
+        assert_eq!(term_of(writes.hold(write_id, request_votes(9999))), Some(0));
+        assert_eq!(writes.held(), MAX_DEFERRED);
     }
 
     #[test]
     #[should_panic(expected = "was never handed out")]
     fn a_ticket_from_nowhere_is_a_broken_invariant() {
-        AfterPersist::default().reach(WriteId(1));
+        AfterPersist::default().mark_durable(WriteId(1));
     }
 }

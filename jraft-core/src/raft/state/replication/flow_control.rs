@@ -9,27 +9,27 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 
 /// The window before anything is measured, and the least at any time.
-const LEAST: usize = 256 << 10;
+const MIN_WINDOW: usize = 256 << 10;
 /// The most, however fast the link is.
-const MOST: usize = 16 << 20;
+const MAX_WINDOW: usize = 16 << 20;
 /// The least that one request should carry.
-const LEAST_REQUEST: usize = 64 << 10;
+const MIN_REQUEST_BYTES: usize = 64 << 10;
 /// What may wait at the peer beside what is on the link: so it has work while an answer travels.
-const SLACK: Duration = Duration::from_millis(200);
+const QUEUE_TIME: Duration = Duration::from_millis(200);
 /// A rate is measured over at least this time.
-const SPAN: Duration = Duration::from_millis(200);
+const RATE_INTERVAL: Duration = Duration::from_millis(200);
 /// A measurement counts for at least this long, and at most twice as long.
-const RECENT: Duration = Duration::from_secs(5);
+const FILTER_PERIOD: Duration = Duration::from_secs(5);
 /// Bytes a second below which a link is as good as dead.
-const SLOWEST: usize = 1 << 20;
+const MIN_BYTES_PER_SEC: usize = 1 << 20;
 
 /// What is known of the way to one peer.
 #[derive(Debug)]
 pub(crate) struct FlowControl {
     /// The shortest recent round trip of a heartbeat, in nanoseconds.
-    round_trip: Recent,
+    round_trip: WindowedFilter,
     /// The highest recent rate of acknowledged bytes, a second.
-    rate: Recent,
+    rate: WindowedFilter,
     /// When the measurement under way began.
     since: MonoTime,
     /// What was acknowledged since.
@@ -39,26 +39,26 @@ pub(crate) struct FlowControl {
 impl FlowControl {
     pub(crate) const fn new(now: MonoTime) -> Self {
         Self {
-            round_trip: Recent::new(now, u64::min),
-            rate: Recent::new(now, u64::max),
+            round_trip: WindowedFilter::new(now, u64::min),
+            rate: WindowedFilter::new(now, u64::max),
             since: now,
             bytes: 0,
         }
     }
 
     /// A heartbeat was answered after `round_trip`.
-    pub(crate) fn answered(&mut self, round_trip: Duration, now: MonoTime) {
-        self.round_trip.see(u64::try_from(round_trip.as_nanos()).unwrap_or(u64::MAX), now);
-        self.rate.age(now);
+    pub(crate) fn record_round_trip(&mut self, round_trip: Duration, now: MonoTime) {
+        self.round_trip.record(u64::try_from(round_trip.as_nanos()).unwrap_or(u64::MAX), now);
+        self.rate.expire(now);
     }
 
     /// So many bytes of entries reached the peer's disk.
     pub(crate) fn acknowledged(&mut self, bytes: usize, now: MonoTime) {
         self.bytes += bytes as u64;
         let taken = now.since(self.since);
-        if taken >= SPAN {
+        if taken >= RATE_INTERVAL {
             let micros = u64::try_from(taken.as_micros()).unwrap_or(u64::MAX);
-            self.rate.see(self.bytes.saturating_mul(1_000_000) / micros, now);
+            self.rate.record(self.bytes.saturating_mul(1_000_000) / micros, now);
             (self.since, self.bytes) = (now, 0);
         }
     }
@@ -70,50 +70,50 @@ impl FlowControl {
 
     /// How many bytes of entries may be unanswered.
     pub(crate) fn window(&self) -> usize {
-        let Some(rate) = self.rate.best() else { return LEAST };
-        let time = SLACK + Duration::from_nanos(self.round_trip.best().unwrap_or(0));
+        let Some(rate) = self.rate.best() else { return MIN_WINDOW };
+        let time = QUEUE_TIME + Duration::from_nanos(self.round_trip.best().unwrap_or(0));
         let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let bytes = rate.saturating_mul(millis) / 1000;
-        usize::try_from(bytes).unwrap_or(MOST).clamp(LEAST, MOST)
+        usize::try_from(bytes).unwrap_or(MAX_WINDOW).clamp(MIN_WINDOW, MAX_WINDOW)
     }
 
     /// How many bytes one request should carry: what the link moves in about 2 ms. Then the peer writes the first entries to
     /// its disk while the next ones are on their way. A power of two, so that peers get the same batches.
     pub(crate) fn request(&self) -> usize {
-        let bytes = usize::try_from(self.rate.best().unwrap_or(0) / 512).unwrap_or(MOST);
-        bytes.min(MOST).next_power_of_two().max(LEAST_REQUEST)
+        let bytes = usize::try_from(self.rate.best().unwrap_or(0) / 512).unwrap_or(MAX_WINDOW);
+        bytes.min(MAX_WINDOW).next_power_of_two().max(MIN_REQUEST_BYTES)
     }
 }
 
 /// How long so many bytes may take on the slowest link that is still of use.
-pub(crate) const fn patience(bytes: usize) -> Duration {
-    Duration::from_millis((bytes as u64).saturating_mul(1000) / SLOWEST as u64)
+pub(crate) const fn transmission_timeout(bytes: usize) -> Duration {
+    Duration::from_millis((bytes as u64).saturating_mul(1000) / MIN_BYTES_PER_SEC as u64)
 }
 
 /// The best of what was seen lately.
 #[derive(Debug)]
-struct Recent {
+struct WindowedFilter {
     better: fn(u64, u64) -> u64,
     began: MonoTime,
     now: Option<u64>,
     before: Option<u64>,
 }
 
-impl Recent {
+impl WindowedFilter {
     const fn new(now: MonoTime, better: fn(u64, u64) -> u64) -> Self {
         Self { better, began: now, now: None, before: None }
     }
 
-    fn see(&mut self, value: u64, now: MonoTime) {
-        self.age(now);
+    fn record(&mut self, value: u64, now: MonoTime) {
+        self.expire(now);
         self.now = Some(self.now.map_or(value, |best| (self.better)(best, value)));
     }
 
     /// Forgets what is too old.
-    fn age(&mut self, now: MonoTime) {
+    fn expire(&mut self, now: MonoTime) {
         let old = now.since(self.began);
-        if old >= RECENT {
-            self.before = if old < 2 * RECENT { self.now } else { None };
+        if old >= FILTER_PERIOD {
+            self.before = if old < 2 * FILTER_PERIOD { self.now } else { None };
             (self.now, self.began) = (None, now);
         }
     }
@@ -137,57 +137,57 @@ mod tests {
     }
 
     /// Acknowledges `rate` bytes a second for `millis`, once every 10 ms.
-    fn carry(pace: &mut FlowControl, from: u64, millis: u64, rate: usize) {
+    fn carry(flow_control: &mut FlowControl, from: u64, millis: u64, rate: usize) {
         for at in (from..from + millis).step_by(10) {
-            pace.acknowledged(rate / 100, after(at + 10));
+            flow_control.acknowledged(rate / 100, after(at + 10));
         }
     }
 
     #[test]
     fn the_window_is_what_the_link_carries_in_a_round_trip_and_a_little_more() {
-        let mut pace = FlowControl::new(START);
-        assert_eq!(pace.window(), LEAST, "nothing is known");
-        carry(&mut pace, 0, 1000, 5_000_000);
-        assert_eq!(pace.window(), 1_000_000);
-        pace.answered(Duration::from_millis(300), after(1000));
-        assert_eq!(pace.window(), 2_500_000);
-        pace.answered(Duration::from_millis(100), after(1100));
-        pace.answered(Duration::from_millis(900), after(1200));
+        let mut flow_control = FlowControl::new(START);
+        assert_eq!(flow_control.window(), MIN_WINDOW, "nothing is known");
+        carry(&mut flow_control, 0, 1000, 5_000_000);
+        assert_eq!(flow_control.window(), 1_000_000);
+        flow_control.record_round_trip(Duration::from_millis(300), after(1000));
+        assert_eq!(flow_control.window(), 2_500_000);
+        flow_control.record_round_trip(Duration::from_millis(100), after(1100));
+        flow_control.record_round_trip(Duration::from_millis(900), after(1200));
         assert_eq!(
-            pace.window(),
+            flow_control.window(),
             1_500_000,
             "a heartbeat that had to wait says nothing of the link"
         );
-        assert_eq!(pace.request(), LEAST_REQUEST);
+        assert_eq!(flow_control.request(), MIN_REQUEST_BYTES);
     }
 
     #[test]
     fn it_stays_within_its_bounds() {
-        let mut pace = FlowControl::new(START);
-        carry(&mut pace, 0, 1000, 10_000);
-        assert_eq!(pace.window(), LEAST);
-        carry(&mut pace, 1000, 1000, 60_000_000);
-        assert_eq!((pace.window(), pace.request()), (12_000_000, 128 << 10));
-        carry(&mut pace, 2000, 1000, 1 << 40);
-        assert_eq!((pace.window(), pace.request()), (MOST, MOST));
+        let mut flow_control = FlowControl::new(START);
+        carry(&mut flow_control, 0, 1000, 10_000);
+        assert_eq!(flow_control.window(), MIN_WINDOW);
+        carry(&mut flow_control, 1000, 1000, 60_000_000);
+        assert_eq!((flow_control.window(), flow_control.request()), (12_000_000, 128 << 10));
+        carry(&mut flow_control, 2000, 1000, 1 << 40);
+        assert_eq!((flow_control.window(), flow_control.request()), (MAX_WINDOW, MAX_WINDOW));
     }
 
     #[test]
     fn a_link_that_became_slow_is_noticed_and_a_pause_does_not_count() {
-        let mut pace = FlowControl::new(START);
-        carry(&mut pace, 0, 1000, 50_000_000);
-        carry(&mut pace, 1000, 4000, 5_000_000);
-        assert_eq!(pace.window(), 10_000_000, "it was faster a moment ago");
-        carry(&mut pace, 5000, 10_000, 5_000_000);
-        assert_eq!(pace.window(), 1_000_000);
+        let mut flow_control = FlowControl::new(START);
+        carry(&mut flow_control, 0, 1000, 50_000_000);
+        carry(&mut flow_control, 1000, 4000, 5_000_000);
+        assert_eq!(flow_control.window(), 10_000_000, "it was faster a moment ago");
+        carry(&mut flow_control, 5000, 10_000, 5_000_000);
+        assert_eq!(flow_control.window(), 1_000_000);
         // Nothing to send: heartbeats let it age.
-        pace.answered(Duration::ZERO, after(40_000));
-        assert_eq!(pace.window(), LEAST);
+        flow_control.record_round_trip(Duration::ZERO, after(40_000));
+        assert_eq!(flow_control.window(), MIN_WINDOW);
     }
 
     #[test]
     fn patience_grows_with_the_size() {
-        assert_eq!(patience(0), Duration::ZERO);
-        assert_eq!(patience(32 << 20), Duration::from_secs(32));
+        assert_eq!(transmission_timeout(0), Duration::ZERO);
+        assert_eq!(transmission_timeout(32 << 20), Duration::from_secs(32));
     }
 }

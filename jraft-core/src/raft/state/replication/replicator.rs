@@ -25,7 +25,7 @@ pub(crate) enum ReplicatorState {
     /// The entries that the peer lacks are compacted.
     NeedsSnapshot,
     /// The peer installs a snapshot that ends here. Meanwhile it hears heartbeats only.
-    Installs(LogIndex),
+    Installing(LogIndex),
 }
 
 /// A request whose answer is outstanding.
@@ -44,9 +44,9 @@ struct Inflight {
 enum Loss {
     None,
     /// It was found at this time. No later heartbeat was answered yet.
-    Found(MonoTime),
+    Detected(MonoTime),
     /// A heartbeat has told the peer.
-    Told,
+    Notified,
 }
 
 /// One per peer and leadership.
@@ -63,22 +63,22 @@ pub(crate) struct Replicator {
     blocked_until: Option<MonoTime>,
     /// A read of entries from the disk is under way.
     reading: bool,
-    heartbeat_out: bool,
+    heartbeat_in_flight: bool,
     loss: Loss,
     pub(crate) contact: Contact,
     /// What the peer was told of the commit index, and could believe.
-    told: LogIndex,
-    pace: FlowControl,
+    commit_sent: LogIndex,
+    flow_control: FlowControl,
     /// Failures since the peer last took entries.
     errors: u32,
     /// Requests that may be unanswered after a failure: one at first, twice as many each time that the peer takes entries.
-    allowed: usize,
+    max_in_flight: usize,
     /// How far the next step back goes.
     stride: u64,
     /// The number of the data directory of a voter that lost its data, or 0. It gets the log, and does not count.
-    new_directory: u64,
+    pending_incarnation: u64,
     /// Answers to older requests are those of an earlier life of the peer.
-    born: Version,
+    first_version: Version,
     /// If the peer lost its data, an upper bound on what it had tried to apply; otherwise zero.
     lost_at: LogIndex,
 }
@@ -97,45 +97,45 @@ impl Replicator {
             inflight_bytes: 0,
             blocked_until: None,
             reading: false,
-            heartbeat_out: false,
+            heartbeat_in_flight: false,
             loss: Loss::None,
             contact: Contact::new(now),
-            told: LogIndex::ZERO,
-            pace: FlowControl::new(now),
+            commit_sent: LogIndex::ZERO,
+            flow_control: FlowControl::new(now),
             errors: 0,
-            allowed: usize::MAX,
+            max_in_flight: usize::MAX,
             stride: 1,
-            new_directory: 0,
-            born: version,
+            pending_incarnation: 0,
+            first_version: version,
             lost_at: LogIndex::ZERO,
         }
     }
 
     /// An answer of this term arrived.
-    pub(crate) fn answered(&mut self, step: &mut Step) {
-        if let Some(silent) = self.contact.answered(step.now) {
-            step.note(LogEvent::PeerBack { peer: self.peer.clone(), silent });
+    pub(crate) fn on_response(&mut self, step: &mut Step) {
+        if let Some(silent) = self.contact.on_response(step.now) {
+            step.record(LogEvent::PeerRecovered { peer: self.peer.clone(), silent });
         }
     }
 
     /// The peer lost its data: nothing that is known of it is true any more.
-    pub(crate) fn begin_anew(
+    pub(crate) fn reset_after_data_loss(
         &mut self,
-        new_directory: u64,
+        pending_incarnation: u64,
         version: Version,
         last_log: LogIndex,
         now: MonoTime,
     ) {
         let new = Self::new(self.peer.clone(), version, last_log, now);
-        *self = Self { new_directory, lost_at: last_log, ..new };
+        *self = Self { pending_incarnation, lost_at: last_log, ..new };
     }
 
     /// Notices a loss that no incarnation reveals, such as a learner's: the peer has acknowledged
     /// entries, and now reports an empty log.
     ///
     /// The peer may still count for the quorum, so it must not wait for an uncommitted entry.
-    pub(crate) fn note_if_emptied(&mut self, their_last: LogIndex, committed: LogIndex) {
-        if their_last == LogIndex::ZERO && self.matched > LogIndex::ZERO {
+    pub(crate) fn detect_emptied_log(&mut self, peer_last: LogIndex, committed: LogIndex) {
+        if peer_last == LogIndex::ZERO && self.matched > LogIndex::ZERO {
             self.lost_at = committed;
         }
     }
@@ -147,18 +147,18 @@ impl Replicator {
     }
 
     /// The data directory of a voter that does not count, since it lost its data.
-    pub(crate) const fn new_directory(&self) -> u64 {
-        self.new_directory
+    pub(crate) const fn pending_incarnation(&self) -> u64 {
+        self.pending_incarnation
     }
 
     /// The members in force name its new data directory.
-    pub(crate) const fn welcome(&mut self) {
-        self.new_directory = 0;
+    pub(crate) const fn readmit(&mut self) {
+        self.pending_incarnation = 0;
     }
 
     /// Whether a request of this version left for an earlier life of the peer.
-    pub(crate) const fn is_older(&self, version: Version) -> bool {
-        version.number < self.born.number
+    pub(crate) const fn predates_incarnation(&self, version: Version) -> bool {
+        version.number < self.first_version.number
     }
 
     pub(crate) const fn version(&self) -> Version {
@@ -179,8 +179,8 @@ impl Replicator {
         self.matched
     }
 
-    pub(crate) const fn pace(&self) -> &FlowControl {
-        &self.pace
+    pub(crate) const fn flow_control(&self) -> &FlowControl {
+        &self.flow_control
     }
 
     /// Bytes of entries whose answers are outstanding.
@@ -198,7 +198,7 @@ impl Replicator {
             ReplicatorState::Probe => ReplicationState::Probe,
             ReplicatorState::Replicate => ReplicationState::Replicate,
             ReplicatorState::NeedsSnapshot => ReplicationState::NeedsSnapshot,
-            ReplicatorState::Installs(_) => ReplicationState::InstallingSnapshot,
+            ReplicatorState::Installing(_) => ReplicationState::InstallingSnapshot,
         }
     }
 
@@ -214,14 +214,14 @@ impl Replicator {
 
     /// Whether it installs a snapshot that ends before `index`.
     pub(crate) fn installs_before(&self, index: LogIndex) -> bool {
-        matches!(self.state, ReplicatorState::Installs(last) if last < index)
+        matches!(self.state, ReplicatorState::Installing(last) if last < index)
     }
 
     /// A snapshot that ends at `last` leaves. If the answer is lost, a probe behind it finds out whether the peer has it.
     pub(crate) fn start_install(&mut self, last: LogIndex, version: Version) {
         self.reset(version);
         self.next_index = last.next().max(self.matched.next());
-        self.state = ReplicatorState::Installs(last);
+        self.state = ReplicatorState::Installing(last);
     }
 
     /// The peer has a snapshot that ends at `last`, on its disk. A probe finds out whether it has more.
@@ -238,7 +238,7 @@ impl Replicator {
     pub(crate) fn needs_after(&self) -> Option<LogIndex> {
         match self.state {
             ReplicatorState::NeedsSnapshot => None,
-            ReplicatorState::Installs(last) => Some(last),
+            ReplicatorState::Installing(last) => Some(last),
             ReplicatorState::Probe | ReplicatorState::Replicate => {
                 let oldest = self.inflights.front().map_or(self.next_index, |oldest| oldest.first);
                 Some(oldest.prev())
@@ -257,8 +257,8 @@ impl Replicator {
         self.state == ReplicatorState::Replicate
             && !self.reading
             && !self.is_blocked(now)
-            && self.inflights.len() < requests.min(self.allowed)
-            && (self.inflight_bytes < self.pace.window() || self.inflights.is_empty())
+            && self.inflights.len() < requests.min(self.max_in_flight)
+            && (self.inflight_bytes < self.flow_control.window() || self.inflights.is_empty())
     }
 
     /// Whether the peer has everything up to `goal`, and takes entries.
@@ -276,13 +276,13 @@ impl Replicator {
     pub(crate) fn lacks_commit(&self, committed: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate
             && self.inflights.is_empty()
-            && !self.heartbeat_out
-            && self.told < committed.min(self.matched)
+            && !self.heartbeat_in_flight
+            && self.commit_sent < committed.min(self.matched)
     }
 
     /// A request leaves that says that everything up to `committed` is, and proves it up to there.
-    pub(crate) fn tells(&mut self, committed: LogIndex) {
-        self.told = self.told.max(committed);
+    pub(crate) fn record_commit_sent(&mut self, committed: LogIndex) {
+        self.commit_sent = self.commit_sent.max(committed);
     }
 
     fn is_blocked(&self, now: MonoTime) -> bool {
@@ -303,21 +303,21 @@ impl Replicator {
 
     /// Whether a heartbeat may leave: one at a time. If so, it does.
     pub(crate) const fn start_heartbeat(&mut self) -> bool {
-        let free = !self.heartbeat_out;
-        self.heartbeat_out = true;
+        let free = !self.heartbeat_in_flight;
+        self.heartbeat_in_flight = true;
         free
     }
 
     /// A heartbeat was answered, or given up.
     pub(crate) const fn end_heartbeat(&mut self) {
-        self.heartbeat_out = false;
+        self.heartbeat_in_flight = false;
     }
 
     /// A heartbeat that left at `sent` was answered in this term. The caller has already called `answered`.
-    pub(crate) fn heartbeat_answered(&mut self, sent: MonoTime, now: MonoTime) {
-        self.pace.answered(now.since(sent), now);
-        if matches!(self.loss, Loss::Found(at) if at <= sent) {
-            self.loss = Loss::Told;
+    pub(crate) fn on_heartbeat_response(&mut self, sent: MonoTime, now: MonoTime) {
+        self.flow_control.record_round_trip(now.since(sent), now);
+        if matches!(self.loss, Loss::Detected(at) if at <= sent) {
+            self.loss = Loss::Notified;
             self.blocked_until = None;
         }
     }
@@ -345,8 +345,8 @@ impl Replicator {
         }
         self.errors = 0;
         self.contact.reasons.clear();
-        self.allowed = self.allowed.saturating_mul(2);
-        self.pace.acknowledged(done.bytes, now);
+        self.max_in_flight = self.max_in_flight.saturating_mul(2);
+        self.flow_control.acknowledged(done.bytes, now);
         let last = LogIndex(done.first.0 + done.count - 1);
         let rose = last > self.matched;
         self.matched = self.matched.max(last);
@@ -369,7 +369,7 @@ impl Replicator {
     pub(crate) fn mismatch(
         &mut self,
         seq: u64,
-        their_last: LogIndex,
+        peer_last: LogIndex,
         base: LogIndex,
         version: Version,
     ) {
@@ -379,15 +379,15 @@ impl Replicator {
         let Inflight { first: tried, known, .. } = self.inflights[place];
         self.reset(version);
         let back = LogIndex(tried.0.saturating_sub(self.stride));
-        if their_last.next() > back {
+        if peer_last.next() > back {
             self.stride = self.stride.saturating_mul(2);
         }
-        let next = their_last.next().min(back).max(LogIndex(1));
+        let next = peer_last.next().min(back).max(LogIndex(1));
         if tried.prev() <= known {
             self.matched = self.matched.min(next.prev());
         }
         self.next_index = next.max(self.matched.next());
-        if self.next_index <= base && their_last >= base && tried > base.next() {
+        if self.next_index <= base && peer_last >= base && tried > base.next() {
             self.next_index = base.next();
         }
     }
@@ -409,24 +409,24 @@ impl Replicator {
     pub(crate) fn block(&mut self, version: Version, until: MonoTime) {
         self.wait(version, until);
         self.errors = self.errors.saturating_add(1);
-        self.allowed = 1;
+        self.max_in_flight = 1;
     }
 
     /// The peer refuses request `seq`. True if it lacks what it has acknowledged, and has not heard that yet.
-    pub(crate) fn must_hear_of_loss(
+    pub(crate) fn must_notify_of_loss(
         &mut self,
         seq: u64,
-        their_last: LogIndex,
+        peer_last: LogIndex,
         now: MonoTime,
     ) -> bool {
         let had = |tried: &Inflight| tried.seq == seq && tried.first.prev() <= tried.known;
-        if their_last >= self.matched && !self.inflights.iter().any(had) {
+        if peer_last >= self.matched && !self.inflights.iter().any(had) {
             return false;
         }
         if self.loss == Loss::None {
-            self.loss = Loss::Found(now);
+            self.loss = Loss::Detected(now);
         }
-        self.loss != Loss::Told
+        self.loss != Loss::Notified
     }
 
     /// Asks the same again at `until`.
@@ -437,13 +437,13 @@ impl Replicator {
 
     /// The peer says that it lacks an entry that it has acknowledged: it lost its log. True if a probe must find out where it
     /// stands now.
-    pub(crate) fn heartbeat_mismatch(&mut self, version: Version, their_last: LogIndex) -> bool {
-        self.loss = Loss::Told;
+    pub(crate) fn heartbeat_mismatch(&mut self, version: Version, peer_last: LogIndex) -> bool {
+        self.loss = Loss::Notified;
         if self.state == ReplicatorState::Probe {
             return false;
         }
         self.reset(version);
-        self.next_index = self.next_index.min(their_last.next()).max(self.matched.next());
+        self.next_index = self.next_index.min(peer_last.next()).max(self.matched.next());
         true
     }
 }

@@ -9,9 +9,9 @@ use jraft_spi::message::{
 use jraft_spi::storage::ReadLimit;
 use jraft_spi::{ClusterId, LogId, LogIndex, ReadOnlyOption, Term};
 
-use super::flow_control::patience;
+use super::flow_control::transmission_timeout;
 use super::replicator::Replicator;
-use crate::raft::state::effect::{Effect, Sent, SentWhat, Step};
+use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step};
 use crate::raft::state::log::{BatchLimit, Log};
 use crate::raft::state::setup::Setup;
 
@@ -27,7 +27,7 @@ pub(crate) struct Sender {
     /// What all members can read. Heartbeats say it.
     pub(crate) readable: SupportedVersions,
     /// Where the states of members were found to differ; zero if the leader cannot repair that.
-    pub(crate) differed_at: LogIndex,
+    pub(crate) state_diverged_at: LogIndex,
     /// Whether the leader can expect to save a snapshot.
     pub(crate) can_save: bool,
 }
@@ -43,7 +43,7 @@ impl Sender {
             lease,
             cluster_id: ClusterId::UNKNOWN,
             readable: SupportedVersions::MIN,
-            differed_at: LogIndex::ZERO,
+            state_diverged_at: LogIndex::ZERO,
             can_save: false,
         }
     }
@@ -54,7 +54,11 @@ impl Sender {
     /// emptied its directory. A leader that cannot save a snapshot sends an emptied member whatever
     /// it has, since most directories are lost for other reasons.
     pub(crate) fn withheld(&self, to: &Replicator) -> LogIndex {
-        if self.can_save { self.differed_at.max(to.emptied_at()) } else { self.differed_at }
+        if self.can_save {
+            self.state_diverged_at.max(to.emptied_at())
+        } else {
+            self.state_diverged_at
+        }
     }
 
     /// Sends what the window of the peer allows.
@@ -69,7 +73,7 @@ impl Sender {
             if to.next_index() <= self.withheld(to) {
                 return to.needs_snapshot();
             }
-            let limit = self.batch_limit(to.pace().request());
+            let limit = self.batch_limit(to.flow_control().request());
             match log.batch(to.next_index(), limit) {
                 Some(batch) => self.send_entries(to, batch, log, step),
                 None if to.next_index() < log.first() => to.needs_snapshot(),
@@ -84,17 +88,17 @@ impl Sender {
         BatchLimit {
             entries: raft.max_entries_size as usize,
             bytes: (raft.max_body_size as usize).min(bytes),
-            frame: self.setup.frame_room,
+            frame: self.setup.max_entry_bytes,
         }
     }
 
     fn send_probe(&self, to: &mut Replicator, log: &Log, step: &mut Step) {
         let prev = to.next_index().prev();
         let Some(term) = log.term_of(prev) else { return to.needs_snapshot() };
-        let what = SentWhat::Append { version: to.version(), seq: to.sent(0, 0) };
+        let request_kind = RequestKind::Append { version: to.version(), seq: to.sent(0, 0) };
         let request = (AppendKind::Probe, LogId::new(prev, term), EntryBatch::default());
         // Nothing else leaves before a probe is answered: a lost one must not stall the peer for long.
-        self.send(to, request, what, self.setup.timing.election_timeout, log, step);
+        self.send(to, request, request_kind, self.setup.timing.election_timeout, log, step);
     }
 
     /// Sends entries that follow what the peer was sent before.
@@ -109,11 +113,11 @@ impl Sender {
         let Some(term) = log.term_of(prev) else { return to.needs_snapshot() };
         let bytes = entries.entries().iter().map(|entry| entry.data.len()).sum();
         let seq = to.sent(entries.len() as u64, bytes);
-        let what = SentWhat::Append { version: to.version(), seq };
+        let request_kind = RequestKind::Append { version: to.version(), seq };
         // Its answer comes after those of all that is on its way already.
-        let timeout = self.setup.timing.rpc + patience(to.inflight_bytes());
+        let timeout = self.setup.timing.rpc + transmission_timeout(to.inflight_bytes());
         let request = (AppendKind::Entries, LogId::new(prev, term), entries);
-        self.send(to, request, what, timeout, log, step);
+        self.send(to, request, request_kind, timeout, log, step);
     }
 
     /// Says that this leader lives, and what is committed. It never waits behind entries, here or on the wire. One at a time.
@@ -121,20 +125,20 @@ impl Sender {
         if !to.start_heartbeat() {
             return;
         }
-        let what = SentWhat::Heartbeat { version: to.version() };
+        let request_kind = RequestKind::Heartbeat { version: to.version() };
         // It may overtake entries, so it names only what the peer is known to have. If that is compacted, the peer just
         // hears that the leader lives.
         let matched = to.matched();
         let prev = log.term_of(matched).map_or(LogId::NONE, |term| LogId::new(matched, term));
         let request = (AppendKind::Heartbeat, prev, EntryBatch::default());
-        self.send(to, request, what, self.setup.timing.election_timeout / 2, log, step);
+        self.send(to, request, request_kind, self.setup.timing.election_timeout / 2, log, step);
     }
 
     fn send(
         &self,
         to: &mut Replicator,
         (kind, prev, entries): (AppendKind, LogId, EntryBatch),
-        what: SentWhat,
+        request_kind: RequestKind,
         timeout: Duration,
         log: &Log,
         step: &mut Step,
@@ -142,8 +146,8 @@ impl Sender {
         let committed = log.committed();
         let peer = to.peer.clone();
         let proven = entries.entries().last().map_or(prev.index, |last| last.id.index);
-        to.tells(committed.min(proven));
-        to.contact.asked_at(step.now);
+        to.record_commit_sent(committed.min(proven));
+        to.contact.on_request_sent(step.now);
         let request = RaftRequest::AppendEntries(AppendEntriesRequest {
             group: self.setup.id.group.clone(),
             server: self.setup.me().clone(),
@@ -161,7 +165,8 @@ impl Sender {
                 SupportedVersions::MIN
             },
         });
-        let sent = Sent { peer: peer.clone(), term: self.term, at: step.now, what };
+        let sent =
+            SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind: request_kind };
         step.push(Effect::Send { to: peer, request, timeout, sent });
     }
 }

@@ -112,7 +112,7 @@ impl Fixture {
             AcceptedTask { id: id(index), done: Some(done), context: None }
         };
         let entry = |index: u64| LogEntry::data(id(index), index.to_string().into());
-        let slices = vec![EntrySlice::whole(EntryBatch::new(indexes.clone().map(entry).collect()))];
+        let slices = vec![EntrySlice::new(EntryBatch::new(indexes.clone().map(entry).collect()))];
         let (upto, tasks) = (LogIndex(*indexes.end()), indexes.map(task).collect());
         self.run(FsmCommand::Apply(ApplyRange { from_disk: None, slices, upto, tasks }));
     }
@@ -174,8 +174,8 @@ fn t_fsm_10_to_12_callbacks_get_the_arguments_of_their_notices() {
     for notice in [
         FsmNotice::LeaderStart(Term(11)),
         FsmNotice::LeaderStop(found.clone()),
-        FsmNotice::StartFollowing { leader: leader.clone(), term: Term(12), why: found },
-        FsmNotice::StopFollowing { leader, term: Term(12), why: lost },
+        FsmNotice::StartFollowing { leader: leader.clone(), term: Term(12), reason: found },
+        FsmNotice::StopFollowing { leader, term: Term(12), reason: lost },
         FsmNotice::Error(error.clone()),
     ] {
         fixture.run(FsmCommand::Notice(notice));

@@ -10,7 +10,7 @@ use super::*;
 use crate::closure::AcceptedTask;
 use crate::fsm::{ApplyError, Entries, SaveSnapshot};
 use crate::memory::MemoryLogEngine;
-use crate::raft::state::ids::JobNumber;
+use crate::raft::state::ids::JobId;
 use crate::raft::state::log::EntrySlice;
 use crate::sync::Mutex;
 use crate::worker::fsm::queue::ApplyRange;
@@ -88,7 +88,7 @@ fn hears(notices: &[FsmNotice]) -> Vec<&'static str> {
 #[test]
 fn a_leadership_starts_and_stops_in_pairs() {
     let start = || FsmNotice::LeaderStart(Term(1));
-    let stop = || FsmNotice::LeaderStop(Reason::ShutsDown);
+    let stop = || FsmNotice::LeaderStop(Reason::Shutdown);
     let error = || FsmNotice::Error(shut_down());
     assert_eq!(hears(&[start(), stop(), start(), stop()]), ["start", "stop", "start", "stop"]);
     assert_eq!(hears(&[stop(), start()]), ["start"], "the first one fell before it had begun");
@@ -141,7 +141,7 @@ fn a_halted_state_machine_hears_nothing_but_the_end() {
         FsmCommand::WhenApplied(LogIndex(index), Box::new(told))
     };
     let members = LogEntry::configuration(id(5, 7), EntryPeers::default());
-    let slices = vec![EntrySlice::whole(EntryBatch::new(vec![members]))];
+    let slices = vec![EntrySlice::new(EntryBatch::new(vec![members]))];
     let range = ApplyRange { from_disk: None, slices, upto: LogIndex(5), tasks: Vec::new() };
     let notice = |term| FsmCommand::Notice(FsmNotice::LeaderStart(Term(term)));
     let commands = [
@@ -152,7 +152,7 @@ fn a_halted_state_machine_hears_nothing_but_the_end() {
         FsmCommand::Apply(range),
         apply(6, &[7; 3]),
         notice(8),
-        FsmCommand::SaveSnapshot(JobNumber(1)),
+        FsmCommand::SaveSnapshot(JobId(1)),
         FsmCommand::Notice(FsmNotice::Error(shut_down())),
         FsmCommand::Shutdown(sender),
     ];
@@ -183,7 +183,7 @@ fn apply(first: u64, terms: &[u64]) -> FsmCommand {
     let entry = |(index, term): (u64, &u64)| LogEntry::data(id(index, *term), Vec::new().into());
     let entries: Vec<LogEntry> = (first..).zip(terms).map(entry).collect();
     let upto = LogIndex(first + terms.len() as u64 - 1);
-    let slices = vec![EntrySlice::whole(EntryBatch::new(entries))];
+    let slices = vec![EntrySlice::new(EntryBatch::new(entries))];
     FsmCommand::Apply(ApplyRange { from_disk: None, slices, upto, tasks: Vec::new() })
 }
 

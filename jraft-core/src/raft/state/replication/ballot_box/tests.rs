@@ -25,8 +25,8 @@ fn leading(text: &str, last: u64) -> BallotBox {
 }
 
 #[track_caller]
-fn acknowledge(ballots: &mut BallotBox, who: &str, last: u64, committed: Option<u64>) {
-    assert_eq!(ballots.commit_at(LogIndex(last), &peer(who)), committed.map(LogIndex));
+fn acknowledge(ballots: &mut BallotBox, voter: &str, last: u64, committed: Option<u64>) {
+    assert_eq!(ballots.commit_at(LogIndex(last), &peer(voter)), committed.map(LogIndex));
 }
 
 #[test]
@@ -70,8 +70,8 @@ fn entries_of_one_configuration_share_a_range() {
 fn a_joint_range_needs_both_majorities() {
     let mut ballots = BallotBox::new(LogIndex(1));
     ballots.append_pending(LogIndex(1), &joint("a:1,b:1,c:1", "d:1,e:1,f:1"));
-    for who in ["a:1", "b:1", "c:1", "d:1"] {
-        acknowledge(&mut ballots, who, 1, None);
+    for voter in ["a:1", "b:1", "c:1", "d:1"] {
+        acknowledge(&mut ballots, voter, 1, None);
     }
     acknowledge(&mut ballots, "e:1", 1, Some(1));
 }
@@ -100,9 +100,9 @@ fn groups_of_every_size_need_a_majority() {
     for size in 1..=21usize {
         let peers: Vec<String> = (0..size).map(|i| format!("n{i}:1")).collect();
         let mut ballots = leading(&peers.join(","), 1);
-        for (done, who) in peers.iter().enumerate() {
+        for (done, voter) in peers.iter().enumerate() {
             let expected = (done + 1 == size / 2 + 1).then_some(1);
-            acknowledge(&mut ballots, who, 1, expected);
+            acknowledge(&mut ballots, voter, 1, expected);
         }
     }
 }

@@ -59,11 +59,11 @@ fn t_rep_29_answers_out_of_order_and_twice_count_once() {
 
 #[test]
 fn t_rep_6_and_7_a_mismatch_steps_back_or_jumps_and_never_below_one() {
-    let step = |last, their_last| {
+    let step = |last, peer_last| {
         let peer = "b:1".parse().unwrap();
         let mut replicator = Replicator::new(peer, version(1), LogIndex(last), NOW);
         let probe = replicator.sent(0, 0);
-        replicator.mismatch(probe, LogIndex(their_last), LogIndex::ZERO, version(2));
+        replicator.mismatch(probe, LogIndex(peer_last), LogIndex::ZERO, version(2));
         replicator.next_index().0
     };
     assert_eq!((step(10, 10), step(10, 99), step(10, 4), step(0, 0)), (10, 10, 5, 1));
@@ -157,14 +157,14 @@ fn after_a_refusal_the_window_opens_step_by_step() {
     replicator.block(version(2), NOW);
     let probe = replicator.sent(0, 0);
     assert_eq!(replicator.accepted(probe, NOW), None);
-    let mut unanswered = Vec::new();
+    let mut in_flight = Vec::new();
     for _ in 0..4 {
         while replicator.wants_entries(NOW, 100) {
-            unanswered.push(replicator.sent(1, 1));
+            in_flight.push(replicator.sent(1, 1));
         }
-        replicator.accepted(unanswered.remove(0), NOW);
+        replicator.accepted(in_flight.remove(0), NOW);
     }
-    assert_eq!(unanswered.len() + 1, 8, "1, 2, 4, 8");
+    assert_eq!(in_flight.len() + 1, 8, "1, 2, 4, 8");
 }
 
 #[test]
@@ -189,9 +189,9 @@ fn an_idle_peer_lacks_a_commit_index_until_a_request_tells_it() {
     assert!(!replicator.lacks_commit(LogIndex(3)), "nothing is known to be there");
     replicator.accepted(entries, NOW);
     assert!(replicator.lacks_commit(LogIndex(3)));
-    replicator.tells(LogIndex(3));
+    replicator.record_commit_sent(LogIndex(3));
     assert!(!replicator.lacks_commit(LogIndex(3)) && replicator.lacks_commit(LogIndex(9)));
-    replicator.tells(LogIndex(5));
+    replicator.record_commit_sent(LogIndex(5));
     assert!(!replicator.lacks_commit(LogIndex(9)), "it has no more than that");
     let next = replicator.sent(1, 1);
     replicator.accepted(next, NOW);

@@ -269,7 +269,7 @@ fn hand_over(lane: &LogThread, command: Command) {
 
 pub(super) fn write_of(slot: u64, index: u64, bytes: usize) -> Command {
     let entry = LogEntry::data(LogId::new(LogIndex(index), Term(1)), vec![1; bytes].into());
-    let entry = Write::Log(LogChange::Append(EntrySlice::whole(EntryBatch::new(vec![entry]))));
+    let entry = Write::Log(LogChange::Append(EntrySlice::new(EntryBatch::new(vec![entry]))));
     Command::Write { slot, writes: vec![(entry, WriteId(index))] }
 }
 
@@ -343,7 +343,7 @@ fn nothing_is_asked_of_an_engine_that_has_failed() {
 /// Entries `from` to `to` in one write, which is reported as `to`.
 fn batch(from: u64, to: u64) -> Command {
     let entry = |index| LogEntry::data(LogId::new(LogIndex(index), Term(1)), vec![1].into());
-    let slice = EntrySlice::whole(EntryBatch::new((from..=to).map(entry).collect()));
+    let slice = EntrySlice::new(EntryBatch::new((from..=to).map(entry).collect()));
     let writes =
         [LogChange::TruncateSuffix(LogIndex(from - 1)), LogChange::Append(slice)].map(Write::Log);
     Command::Write {
