@@ -22,6 +22,7 @@ use super::timers::NodeTimers;
 use super::view::ViewCell;
 use crate::closure::{DoneQueue, ENDED, RejectedTask, Rejection, Task};
 use crate::node_status::NodeStatus;
+use crate::raft::state::effect::Responder;
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::sync::RwLock;
@@ -31,7 +32,6 @@ use crate::worker::fsm::queue::FsmThread;
 use crate::worker::log::LogThread;
 use crate::worker::log::reader::ReadThread;
 use crate::worker::snapshot::SnapshotThread;
-use crate::raft::state::effect::Responder;
 
 /// Extracts the application's command from the payload of a data entry. Returns `None` for an
 /// internal entry, and an error message for a payload that cannot be decoded.

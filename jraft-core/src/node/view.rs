@@ -11,10 +11,10 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status, Term};
 
 use crate::node_status::{NodeStatus, Role};
+use crate::raft::state::membership::cluster_version::GroupInfo;
 use crate::raft::state::node_state::NodeState;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use crate::raft::state::membership::cluster_version::GroupInfo;
 
 /// The newest view.
 #[derive(Debug)]

@@ -9,8 +9,11 @@ use jraft_spi::{
     Cause, Configuration, ConfigurationChange, Endpoint, LogEntry, LogIndex, PeerId, Status,
 };
 
-use super::effect::{ReplyTo, TimerKind, ChangeResponder, ReadResponder, Responder, SentRequest, SnapshotEvent, SnapshotResponder};
-use super::ids::{Version, WriteId, JobId};
+use super::effect::{
+    ChangeResponder, ReadResponder, ReplyTo, Responder, SentRequest, SnapshotEvent,
+    SnapshotResponder, TimerKind,
+};
+use super::ids::{JobId, Version, WriteId};
 use crate::node_status::Halted;
 
 /// See the [module](self).

@@ -8,11 +8,11 @@ use jraft_spi::message::VoteRejection;
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogId, LogIndex, PeerId, Status, Term};
 
+use super::election::no_leader::rejection_suffix;
+use super::health::log_hash_check::HashMismatch;
 use super::health::peer_health::PeerHealthSummary;
 use super::reason::{Reason, error_suffix};
 use crate::node_status::{Halted, Role};
-use super::election::no_leader::rejection_suffix;
-use super::health::log_hash_check::HashMismatch;
 
 /// See the [module](self).
 #[derive(Debug, thiserror::Error)]

@@ -26,7 +26,6 @@ use super::setup::{Setup, Timing};
 use super::snapshot::{InterruptedInstall, OpenedSnapshot, Snapshots};
 use crate::node_status::{Halted, Role, SnapshotProgress};
 
-
 /// What a node learns from its disk before it starts.
 #[derive(Debug)]
 pub(crate) struct RecoveredState {
@@ -73,9 +72,7 @@ impl NodeState {
             }
         }
         let log = Log::new(&recovered, &snapshot.last);
-        let retention =
- Retention::new
-(&recovered, now);
+        let retention = Retention::new(&recovered, now);
         let conf = Self::active_conf(&log, &initial_conf, meta.forced_conf.as_ref());
         Self {
             election: ElectionState::new(&setup, &conf, now),

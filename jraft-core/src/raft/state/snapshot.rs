@@ -7,9 +7,9 @@ use jraft_spi::snapshot::SnapshotTable;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
 use super::effect::{ReplyTo, SnapshotResponder};
-use crate::node_status::SnapshotProgress;
-use super::log::Retention;
 use super::ids::JobId;
+use super::log::Retention;
+use crate::node_status::SnapshotProgress;
 
 /// What a node learns of its snapshots before it starts.
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use jraft_spi::{LogId, LogIndex, RaftError, Status};
 use super::support::{Group, at, peer};
 use crate::closure::Outcome;
 use crate::node_status::Halted;
-use crate::raft::state::effect::{Effect, TimerKind, SentRequest};
+use crate::raft::state::effect::{Effect, SentRequest, TimerKind};
 use crate::raft::state::event::Event;
 
 impl Group {

@@ -9,7 +9,7 @@ use super::disk::{Image, voted};
 use super::net::{Load, Packet};
 use super::support::{Group, Read, at, data, log, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{TimerKind, RequestKind};
+use crate::raft::state::effect::{RequestKind, TimerKind};
 use crate::raft::state::reason::Reason;
 
 fn image(term: u64, terms: &[u64]) -> Image {

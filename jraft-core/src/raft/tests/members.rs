@@ -7,7 +7,7 @@ use super::disk::Image;
 use super::net::{Packet, lost};
 use super::support::{Group, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{TimerKind, ChangeError, ChangeResponder};
+use crate::raft::state::effect::{ChangeError, ChangeResponder, TimerKind};
 use crate::raft::state::reason::Reason;
 
 /// The answer to who asked for a change.

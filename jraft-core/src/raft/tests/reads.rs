@@ -12,7 +12,7 @@ use super::net::{Load, Packet};
 use super::support::{Group, NAMES, log, peer};
 use crate::closure::{ReadAnswer, Reader};
 use crate::node_status::Role;
-use crate::raft::state::effect::{TimerKind, ReadResponder};
+use crate::raft::state::effect::{ReadResponder, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::sync::atomic::AtomicUsize;

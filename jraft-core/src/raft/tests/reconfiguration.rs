@@ -6,7 +6,7 @@ use super::disk::Image;
 use super::members::{Answer, conf, error_of, refusal_of};
 use super::support::{Group, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{TimerKind, ChangeError};
+use crate::raft::state::effect::{ChangeError, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 

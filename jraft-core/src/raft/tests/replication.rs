@@ -18,7 +18,7 @@ use super::random::check_timers;
 use super::support::{Group, at, log, peer};
 use super::transfer::asks_to_stand;
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, Step, TimerKind, RequestKind, SentRequest};
+use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step, TimerKind};
 use crate::raft::state::ids::WriteId;
 use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::reason::Reason;

@@ -12,8 +12,10 @@ use tokio::sync::oneshot;
 
 use super::support::{at, data, peer, reply_to};
 use crate::node_status::{Halted, Role};
-use crate::raft::state::effect::{Effect, LogChange, SnapshotWork, Step, Write, SnapshotEvent, SnapshotResponder};
-use crate::raft::state::ids::{WriteId, JobId};
+use crate::raft::state::effect::{
+    Effect, LogChange, SnapshotEvent, SnapshotResponder, SnapshotWork, Step, Write,
+};
+use crate::raft::state::ids::{JobId, WriteId};
 use crate::raft::state::log::EntrySlice;
 use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::setup::Setup;
@@ -172,15 +174,10 @@ fn t_snp_4_a_snapshot_is_published_when_the_log_is_durable_up_to_its_end() {
     assert_eq!(work(&effects), ["save"]);
     let job = job(&effects);
     let written = SnapshotEvent::Written(LogIndex(4));
-    assert_eq!(
-        work(&node.news(job, written)),
-        [""; 0],
-        "entry 4 is not on the disk yet"
-    );
+    assert_eq!(work(&node.news(job, written)), [""; 0], "entry 4 is not on the disk yet");
     assert_eq!(work(&node.sync(1)), ["publish { installed: false }"], "entry 5 does not matter");
     assert!(asked.try_recv().is_err());
-    let done =
-        node.news(job, SnapshotEvent::Published { last: members(4, 3), bytes: 9 });
+    let done = node.news(job, SnapshotEvent::Published { last: members(4, 3), bytes: 9 });
     assert!(
         matches!(&done[..], [Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
     );
@@ -214,8 +211,7 @@ fn t_snp_2_an_install_replaces_a_shorter_log_and_is_answered_when_all_is_durable
         work(&node.news(job, SnapshotEvent::Written(LogIndex(9)))),
         ["publish { installed: true }"]
     );
-    let effects =
-        node.news(job, SnapshotEvent::Published { last: members(9, 3), bytes: 5 });
+    let effects = node.news(job, SnapshotEvent::Published { last: members(9, 3), bytes: 5 });
     assert_eq!(work(&effects), ["reset 10", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     let mut loaded = node.news(job, SnapshotEvent::Loaded);
@@ -232,8 +228,7 @@ fn an_install_keeps_what_follows_it_in_the_log() {
     let (effects, _answer) = node.install(3);
     let job = job(&effects);
     node.news(job, SnapshotEvent::Written(LogIndex(3)));
-    let effects =
-        node.news(job, SnapshotEvent::Published { last: members(3, 3), bytes: 5 });
+    let effects = node.news(job, SnapshotEvent::Published { last: members(3, 3), bytes: 5 });
     assert_eq!(work(&effects), ["settle", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(4, 3), LogIndex(3)));
     // A leader that asks again learns at once that this node has all of it.

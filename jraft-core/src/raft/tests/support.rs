@@ -23,7 +23,9 @@ use super::reads::Waiting;
 use super::truth::{Before, Truth};
 use crate::closure::{AcceptedTask, Committed, Done, Outcome, Rejection, Reply, Task};
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, FsmNotice, LogChange, ReplyTo, Step, TimerAction, TimerKind, Write, SentRequest};
+use crate::raft::state::effect::{
+    Effect, FsmNotice, LogChange, ReplyTo, SentRequest, Step, TimerAction, TimerKind, Write,
+};
 use crate::raft::state::ids::Version;
 use crate::raft::state::log::EntrySlice;
 use crate::raft::state::node_state::{NodeState, RecoveredState};

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::net::{Packet, lost};
 use super::support::{Group, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{FsmNotice, TimerKind, Responder};
+use crate::raft::state::effect::{FsmNotice, Responder, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 

@@ -7,15 +7,15 @@ use jraft_spi::message::{RaftRequest, RequestVoteRequest, RequestVoteResponse};
 use jraft_spi::{ConfigurationEntry, LogId, Term};
 
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, Step, TimerAction, TimerKind, RequestKind, SentRequest};
+use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step, TimerAction, TimerKind};
+use crate::raft::state::election::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
+use crate::raft::state::election::{Candidacy, PreVoteRound};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::membership::incarnations::Incarnations;
+use crate::raft::state::membership::peer_reports::PeerReports;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
-use crate::raft::state::election::{Candidacy, PreVoteRound};
-use crate::raft::state::election::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
-use crate::raft::state::membership::peer_reports::PeerReports;
 
 impl NodeState {
     /// Followers: nothing was heard of a leader for an election timeout.
@@ -76,7 +76,10 @@ impl NodeState {
             (!self.promotable(), CampaignBlocker::NotVoter),
             (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
             // Others would not count what this node says.
-            (!self.conf.matches_incarnation(self.me(), self.membership.incarnation), CampaignBlocker::DataLoss),
+            (
+                !self.conf.matches_incarnation(self.me(), self.membership.incarnation),
+                CampaignBlocker::DataLoss,
+            ),
             (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
             (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
             (!self.has_log() && self.has_seen_nonempty_log(now), CampaignBlocker::GroupExists),

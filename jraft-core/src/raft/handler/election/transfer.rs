@@ -11,7 +11,7 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, PeerId};
 
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, FsmNotice, Step, Responder, SentRequest};
+use crate::raft::state::effect::{Effect, FsmNotice, Responder, SentRequest, Step};
 use crate::raft::state::leadership::{Transfer, TransferStage};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;

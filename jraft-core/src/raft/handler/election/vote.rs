@@ -80,8 +80,9 @@ impl NodeState {
         if request.term < self.term {
             return Some(VoteRejection::AlreadyVoted);
         }
-        self.check_candidate_log(request, now)
-            .or_else(|| self.prefers_other_candidate(request, now).then_some(VoteRejection::AlreadyVoted))
+        self.check_candidate_log(request, now).or_else(|| {
+            self.prefers_other_candidate(request, now).then_some(VoteRejection::AlreadyVoted)
+        })
     }
 
     /// Leaves the election to another candidate for a moment.

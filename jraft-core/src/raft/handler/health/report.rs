@@ -43,7 +43,6 @@ impl NodeState {
         report.memory_bytes = self.log.bytes_in_memory() as u64;
         report.disk_bytes = self.snapshots.retention.bytes_after(self.log.first().prev());
         report.oldest_entry_age_ms = millis(now, self.snapshots.retention.oldest().unwrap_or(now));
-
     }
 
     /// So many of the voters that answer and count may fail before no majority is left. While members change, both groups of voters need one.

@@ -97,8 +97,9 @@ impl NodeState {
         if !self.is_conf_settled() {
             return Err(Reason::ChangeInProgress(None));
         }
-        let new =
-            change.apply(&self.conf.conf).map_err(|error| Reason::InvalidChange(error.to_string()))?;
+        let new = change
+            .apply(&self.conf.conf)
+            .map_err(|error| Reason::InvalidChange(error.to_string()))?;
         match self.conf.conf.peers().iter().find(|peer| new.is_learner(peer)) {
             Some(peer) => {
                 Err(Reason::InvalidChange(format!("{peer} votes: remove it, then add it")))

@@ -80,8 +80,7 @@ impl NodeState {
         let has_ended =
             self.leadership.is_none() && !named.accepts(self.membership.leader_cluster_id);
         // Never back to the history before.
-        let is_new =
-            named.current != 0
+        let is_new = named.current != 0
             && named != self.membership.cluster_id
             && self.membership.cluster_id.accepts(named);
         if is_new && !has_ended {

@@ -50,7 +50,10 @@ impl NodeState {
     }
 
     fn supported_versions(&self) -> SupportedVersions {
-        SupportedVersions { protocol_version: PROTOCOL_VERSION, app_version: self.setup.app_version }
+        SupportedVersions {
+            protocol_version: PROTOCOL_VERSION,
+            app_version: self.setup.app_version,
+        }
     }
 
     /// A heartbeat of the leader says what all members can read.

@@ -7,7 +7,7 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogIndex, ReadOnlyOption};
 
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, ReplyTo, Step, ReadResponder, RequestKind, SentRequest};
+use crate::raft::state::effect::{Effect, ReadResponder, ReplyTo, RequestKind, SentRequest, Step};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 

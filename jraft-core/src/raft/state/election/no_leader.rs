@@ -177,7 +177,9 @@ impl NoLeader {
         let has_data = |result: &VoteResult| {
             matches!(
                 result,
-                VoteResult::Rejected(Some(VoteRejection::NewerLog | VoteRejection::BootstrapDenied))
+                VoteResult::Rejected(Some(
+                    VoteRejection::NewerLog | VoteRejection::BootstrapDenied
+                ))
             )
         };
         self.result.values().any(has_data)

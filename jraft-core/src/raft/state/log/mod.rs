@@ -15,10 +15,10 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex, Term};
 
 use super::ids::WriteId;
 use buffer::LogBuffer;
+pub(crate) use buffer::{BatchLimit, BatchSizer, EntrySlice};
 use configurations::ConfigurationManager;
-use terms::TermIndex;
-pub(crate) use buffer::{BatchLimit, EntrySlice, BatchSizer};
 pub(crate) use retention::{Retention, RetentionLimit};
+use terms::TermIndex;
 
 /// See the [module](self). Changes of the log on the disk are effects.
 #[derive(Debug)]
