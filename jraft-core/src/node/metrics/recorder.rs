@@ -141,7 +141,8 @@ pub(super) fn fact(note: &LogEvent) -> Fact {
                         let error = peer.error.as_ref().map(|error| shorten(error.to_string()));
                         (peer.peer.clone(), in_millis(peer.silent), error)
                     });
-                    let unresponsive = vitals.iter().flat_map(|vitals| vitals.silent());
+                    let unresponsive =
+                        peer_health.iter().flat_map(|peer_health| peer_health.silent());
                     let certificate_error = unresponsive
                         .filter_map(|peer| peer.error.as_ref())
                         .find(|error| matches!(error, RpcError::Certificate { .. }));
