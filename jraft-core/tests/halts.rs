@@ -436,7 +436,7 @@ fn if_all_are_halted_one_leads_and_refuses_tasks() {
         loop {
             let node = cluster.lead_node().await;
             let error = node.propose::<i64>(number(1)).await.unwrap_err();
-            assert!(error.is_refused(), "{error}");
+            assert!(error.is_rejected(), "{error}");
             if error.to_string().contains("halted at entry 2: told to fail") {
                 break;
             }

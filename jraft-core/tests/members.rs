@@ -66,7 +66,7 @@ impl Group {
         loop {
             match self.leader().await.node().change_members(change.clone()).await {
                 Ok(_) => return,
-                Err(ProposeError::Refused(_) | ProposeError::Unknown { .. }) => tick(10).await,
+                Err(ProposeError::Rejected(_) | ProposeError::Unknown { .. }) => tick(10).await,
                 Err(error) => panic!("{error}"),
             }
         }
@@ -160,7 +160,7 @@ fn who_is_no_member_says_so_at_once_and_names_those_who_are() {
             other => panic!("{other}"),
         };
         let removed = group.nodes[2].handle();
-        let Err(ProposeError::Refused(why)) = removed.propose(2).await else { panic!() };
+        let Err(ProposeError::Rejected(why)) = removed.propose(2).await else { panic!() };
         assert_eq!(says(&why), others);
         assert_eq!(says(&removed.read(|history| history.0.len()).await.unwrap_err()), others);
         assert_eq!(says(&group.node(2).wait_for_leader(LIMIT * 2).await.unwrap_err()), others);
@@ -169,7 +169,7 @@ fn who_is_no_member_says_so_at_once_and_names_those_who_are() {
         let why = cli.get_leader(removed.node().group(), &only_removed).await.unwrap_err();
         assert!(why.is(RaftError::EPERM) && why.message().contains("a:1,b:1"), "{why}");
         // It was never added.
-        let Err(ProposeError::Refused(why)) = group.nodes[5].handle().propose(2).await else {
+        let Err(ProposeError::Rejected(why)) = group.nodes[5].handle().propose(2).await else {
             panic!()
         };
         assert!(says(&why).is_empty());

@@ -82,12 +82,12 @@ fn m36_a_leader_that_loses_its_group_leaves_the_outcome_unknown() {
             other.shutdown().await;
         }
         let error = service.node().propose::<i64>(number(1)).await.unwrap_err();
-        assert!(!error.is_refused(), "it may still be written");
+        assert!(!error.is_rejected(), "it may still be written");
         let ProposeError::Unknown { status } = error else { panic!("{error}") };
         assert!(status.is(RaftError::EPERM), "{status}");
         assert_eq!(service.node().status().role, Role::Follower);
         let refused = service.node().propose::<i64>(number(1)).await.unwrap_err();
-        assert!(refused.is_refused(), "{refused}");
+        assert!(refused.is_rejected(), "{refused}");
         service.shutdown().await;
         let heard = heard.lock().unwrap().clone();
         let lost = heard.iter().position(|what| what == "no leader: ERAFTTIMEDOUT");
@@ -104,7 +104,7 @@ fn refusals_say_why_and_change_nothing() {
         let follower = cluster.services[(leader + 1) % 3].node().clone();
 
         let refused = follower.propose::<i64>(number(1)).await.unwrap_err();
-        let ProposeError::Refused(why) = refused else { panic!() };
+        let ProposeError::Rejected(why) = refused else { panic!() };
         let sentence = format!("{} does not lead; {} does (EPERM)", follower.id(), node.id());
         assert_eq!(why.to_string(), sentence);
         let Rejection::NotLeader { status, leader: Some(known), .. } = why else { panic!("{why}") };
@@ -243,7 +243,7 @@ fn proposals_wait_for_room_as_long_as_there_will_be_some() {
         service.shutdown().await;
         let mut refused = 0;
         for proposal in waiting {
-            refused += usize::from(proposal.await.is_err_and(|error| error.is_refused()));
+            refused += usize::from(proposal.await.is_err_and(|error| error.is_rejected()));
         }
         assert!(refused > 50, "{refused} were told that there will be no room");
     });
@@ -467,7 +467,7 @@ fn after_a_shutdown_everything_is_refused_and_all_wait_for_the_same_end() {
         let rejected = node.apply(Task::new(number(1))).unwrap_err();
         assert!(matches!(rejected.why, Rejection::ShuttingDown(_)), "{rejected}");
         let refused = node.propose::<i64>(number(1)).await.unwrap_err();
-        assert!(refused.is_refused(), "{refused}");
+        assert!(refused.is_rejected(), "{refused}");
         cluster.runtime.shutdown().await;
     });
 }

@@ -118,7 +118,7 @@ async fn client(doors: Doors, first: usize, stop: Arc<AtomicBool>, acked: Arc<At
         loop {
             match door(at).add(id).await {
                 Some(Ok(_)) => break,
-                Some(Err(ProposeError::Refused(why))) if !why.to_string().contains("shut") => {
+                Some(Err(ProposeError::Rejected(why))) if !why.to_string().contains("shut") => {
                     panic!("{why}")
                 }
                 _ => at += 1,
@@ -193,7 +193,7 @@ async fn start_new(places: &Places, at: usize) -> Upgraded {
 /// Why the group rejects the new command.
 async fn rejected(member: &Upgraded) -> String {
     let error = member.handle().propose(NewCommand::Double).await.unwrap_err();
-    assert!(error.is_refused(), "{error}");
+    assert!(error.is_rejected(), "{error}");
     error.to_string()
 }
 

@@ -288,7 +288,7 @@ fn s0_15_queues_of_two_block_nobody() {
             match node.propose::<i64>(number(1)).await {
                 Ok(_) => done += 1,
                 Err(error) => {
-                    assert!(error.is_refused(), "{error}");
+                    assert!(error.is_rejected(), "{error}");
                     tick(1).await;
                 }
             }

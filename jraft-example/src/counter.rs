@@ -101,7 +101,7 @@ impl From<Rejection> for NotAcked {
 impl From<ProposeError> for NotAcked {
     fn from(error: ProposeError) -> Self {
         match error {
-            ProposeError::Refused(why) => why.into(),
+            ProposeError::Rejected(why) => why.into(),
             ProposeError::Unknown { status } => Self::Unknown(status.to_string()),
             other => Self::Unknown(other.to_string()),
         }

@@ -245,7 +245,7 @@ impl TestCluster {
         let count = self.world.until_some("a leader commits the proposal", || {
             match self.propose(self.leader()?, number) {
                 Ok(count) => Some(count),
-                Err(ProposeError::Refused(_)) => None,
+                Err(ProposeError::Rejected(_)) => None,
                 // Nodes on production threads lose their leader if the machine is overloaded.
                 Err(ProposeError::Unknown { .. }) if !self.world.has_virtual_time() => {
                     Some(self.committed_count()).filter(|count| count + 1 != self.added.len())

@@ -163,7 +163,7 @@ fn raw_proposals_are_rejected_in_an_app_group() {
         let (node, _) = world.start(0, 1, &NAMES).await;
         assert_eq!(node.handle().propose(5).await.unwrap(), 5);
         let error = node.node().propose::<()>("junk").await.unwrap_err();
-        assert!(error.is_refused() && error.to_string().contains("raw proposals"), "{error}");
+        assert!(error.is_rejected() && error.to_string().contains("raw proposals"), "{error}");
         let rejected = node.node().apply(Task::new("junk")).unwrap_err();
         assert!(matches!(rejected.why, Rejection::Invalid(_)), "{rejected}");
         assert_eq!(node.handle().propose(1).await.unwrap(), 6);

@@ -57,7 +57,7 @@ fn t_node_2_node_task_overload() {
                 Outcome::Committed(_) => {
                     committed.fetch_add(1, Ordering::SeqCst);
                 }
-                Outcome::Refused(why) => {
+                Outcome::Rejected(why) => {
                     let expected = matches!(why, Rejection::Busy(_) | Rejection::NotLeader { .. });
                     assert!(expected, "{why}");
                 }
@@ -97,7 +97,7 @@ fn t_node_5_no_leader() {
     world.wait(Duration::from_secs(1));
     for number in 0..10 {
         match cluster.propose(0, number) {
-            Err(ProposeError::Refused(Rejection::NotLeader { leader: None, .. })) => {}
+            Err(ProposeError::Rejected(Rejection::NotLeader { leader: None, .. })) => {}
             other => panic!("{other:?}"),
         }
     }

@@ -92,7 +92,7 @@ impl<const N: usize> Crowd<N> {
         self.world.until("the change is made", || {
             match self.world.block_on(self.leader().change_members(change.clone())) {
                 Ok(_) => true,
-                Err(ProposeError::Refused(Rejection::Invalid(status))) => panic!("{status}"),
+                Err(ProposeError::Rejected(Rejection::Invalid(status))) => panic!("{status}"),
                 Err(_) => false,
             }
         });
@@ -105,7 +105,7 @@ impl<const N: usize> Crowd<N> {
                 let data = number.to_be_bytes().to_vec();
                 match self.world.block_on(self.leader().propose::<usize>(data)) {
                     Ok(count) => count == self.added.len() || panic!("{count} were added"),
-                    Err(error) => !error.is_refused() && panic!("{error}"),
+                    Err(error) => !error.is_rejected() && panic!("{error}"),
                 }
             });
         }

@@ -96,7 +96,7 @@ fn who_takes_a_new_id_after_a_refusal_is_found() {
         loop {
             match bank.propose_once(id, (account, sum)).await {
                 Ok(total) => return total,
-                Err(ProposeError::Refused(_)) => id = bank.new_request_id(),
+                Err(ProposeError::Rejected(_)) => id = bank.new_request_id(),
                 Err(_) => {}
             }
             sleep(PAUSE).await;

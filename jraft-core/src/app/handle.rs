@@ -82,7 +82,7 @@ impl<A: App> AppHandle<A> {
     /// gets the reply of the first one.
     ///
     /// The group remembers the last 262,144 ids, and no reply above 64 KiB. A repetition whose reply is gone ends with
-    /// [`ReplyGone`](ProposeError::ReplyGone), one that is older than all remembered ids with `Unknown` (ESTALE).
+    /// [`ReplyEvicted`](ProposeError::ReplyEvicted), one that is older than all remembered ids with `Unknown` (ESTALE).
     ///
     /// Each command needs an id of its own: a second one with the same id is not applied, and ends as `Unknown` (EINVAL).
     ///

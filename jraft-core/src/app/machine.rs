@@ -30,7 +30,7 @@ impl<A: App> StateMachine for AppMachine<A> {
         for entry in entries {
             let cmd = read::<A::Cmd>(entry.data())
                 .map_err(|error| ApplyError::new(format!("the command cannot be read: {error}")))?;
-            let out = app.apply(&entry.moment(), cmd);
+            let out = app.apply(&entry.apply_context(), cmd);
             if entry.is_awaited() {
                 entry.reply(write_reply(&out));
             }

@@ -15,7 +15,7 @@ pub enum Outcome {
     /// Committed, and applied by this node's state machine.
     Committed(Committed),
     /// Certainly not written: safe to try again.
-    Refused(Rejection),
+    Rejected(Rejection),
     /// In the log of this node, and perhaps committed, now or later: do not repeat blindly.
     Unknown(Status),
 }
@@ -35,7 +35,7 @@ impl Outcome {
         const OK: &Status = &Status::ok();
         match self {
             Self::Committed(_) => OK,
-            Self::Refused(refusal) => refusal.status(),
+            Self::Rejected(refusal) => refusal.status(),
             Self::Unknown(status) => status,
         }
     }
@@ -46,8 +46,8 @@ impl Outcome {
     }
 
     /// Whether it was certainly not written.
-    pub const fn is_refused(&self) -> bool {
-        matches!(self, Self::Refused(_))
+    pub const fn is_rejected(&self) -> bool {
+        matches!(self, Self::Rejected(_))
     }
 }
 

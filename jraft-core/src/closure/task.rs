@@ -88,10 +88,10 @@ pub struct RejectedTask {
 }
 
 impl RejectedTask {
-    /// Runs the closure with [`Outcome::Refused`], here and now: the reference's behaviour.
+    /// Runs the closure with [`Outcome::Rejected`], here and now: the reference's behaviour.
     pub fn refuse(self) {
         if let Some(done) = self.task.done {
-            done.run(Outcome::Refused(self.why));
+            done.run(Outcome::Rejected(self.why));
         }
     }
 }

@@ -18,7 +18,7 @@ pub(super) enum Ending {
     /// Where it stands in the log, and what the state machine answered.
     Committed(LogIndex, Bytes),
     /// It was committed before, there, and the answer is not kept any more.
-    ReplyGone(LogIndex),
+    ReplyEvicted(LogIndex),
     Refused(Status),
     Unknown(Status),
 }
@@ -33,7 +33,7 @@ impl Ending {
                     Err(why) => Self::Unknown(why),
                 },
             },
-            Outcome::Refused(why) => Self::Refused(why.into()),
+            Outcome::Rejected(why) => Self::Refused(why.into()),
             Outcome::Unknown(status) => Self::Unknown(status),
         }
     }
@@ -46,7 +46,7 @@ impl Ending {
         };
         match self {
             Self::Committed(at, reply) => answer(COMMITTED, &at.0.to_be_bytes(), reply),
-            Self::ReplyGone(at) => answer(REPLY_GONE, &at.0.to_be_bytes(), &[]),
+            Self::ReplyEvicted(at) => answer(REPLY_GONE, &at.0.to_be_bytes(), &[]),
             Self::Refused(status) => with_status(REFUSED, status),
             Self::Unknown(status) => with_status(UNKNOWN, status),
         }
@@ -64,7 +64,7 @@ impl Ending {
             let at = LogIndex(u64::from_be_bytes(*at));
             return Ok(match kind {
                 COMMITTED => Self::Committed(at, bytes.slice_ref(reply)),
-                _ => Self::ReplyGone(at),
+                _ => Self::ReplyEvicted(at),
             });
         }
         let (code, text) = body.split_first_chunk().ok_or(length)?;
@@ -104,8 +104,8 @@ impl Ending {
     ) -> Result<Answer, ProposeError> {
         match self {
             Self::Committed(at, reply) => Ok(Answer { at, reply }),
-            Self::ReplyGone(at) => Err(ProposeError::ReplyGone { at }),
-            Self::Refused(status) => Err(ProposeError::Refused(refused(status))),
+            Self::ReplyEvicted(at) => Err(ProposeError::ReplyEvicted { at }),
+            Self::Refused(status) => Err(ProposeError::Rejected(refused(status))),
             Self::Unknown(status) => Err(ProposeError::Unknown { status }),
         }
     }
@@ -120,7 +120,7 @@ mod tests {
         let status = Status::new(RaftError::EPERM, "Is not leader.");
         let endings = [
             Ending::Committed(LogIndex(7), Bytes::from_static(b"three")),
-            Ending::ReplyGone(LogIndex(8)),
+            Ending::ReplyEvicted(LogIndex(8)),
             Ending::Refused(status.clone()),
             Ending::Unknown(status),
         ];

@@ -75,7 +75,7 @@ impl Remembered {
         }
         Some(match reply {
             Some(reply) => Ending::Committed(*at, Bytes::copy_from_slice(reply)),
-            None => Ending::ReplyGone(*at),
+            None => Ending::ReplyEvicted(*at),
         })
     }
 
@@ -223,14 +223,14 @@ mod tests {
         let fit = (most_reply_bytes() / LONGEST_REPLY) as u64;
         let mut remembered = with(1..=fit + 3, &reply);
         for number in 1..=3 {
-            assert_eq!(remembered.ending(id(number), 0), Some(Ending::ReplyGone(LogIndex(number))));
+            assert_eq!(remembered.ending(id(number), 0), Some(Ending::ReplyEvicted(LogIndex(number))));
         }
         let fourth = Ending::Committed(LogIndex(4), reply.clone().into());
         assert_eq!(remembered.ending(id(4), 0), Some(fourth));
         assert!(remembered.reply_bytes <= most_reply_bytes());
         remembered.keep(id(1000), LogIndex(1000), Some(0));
         remembered.keep_reply(id(1000), &[reply, vec![7]].concat());
-        assert_eq!(remembered.ending(id(1000), 0), Some(Ending::ReplyGone(LogIndex(1000))));
+        assert_eq!(remembered.ending(id(1000), 0), Some(Ending::ReplyEvicted(LogIndex(1000))));
     }
 
     #[test]
@@ -254,7 +254,7 @@ mod tests {
         assert!(matches!(other, Some(Ending::Unknown(why)) if why.is(RaftError::EINVAL)));
         for same in ["reserve seat 12 for ann", "for ann reserve seat 12"] {
             let ending = remembered.ending(id(1), mark_of(same.as_bytes()));
-            assert_eq!(ending, Some(Ending::ReplyGone(LogIndex(1))));
+            assert_eq!(ending, Some(Ending::ReplyEvicted(LogIndex(1))));
         }
     }
 }

@@ -164,11 +164,11 @@ pub(super) async fn route(
     loop {
         let seen = member.node.status();
         if matches!(seen.role, Role::Shutting | Role::Shutdown) {
-            return Err(ProposeError::Refused(Rejection::shutting_down()));
+            return Err(ProposeError::Rejected(Rejection::shutting_down()));
         }
         if let Some(why) = Rejection::outsider(&seen).or_else(|| seen.error.map(Rejection::Failed))
         {
-            return Err(ProposeError::Refused(why));
+            return Err(ProposeError::Rejected(why));
         }
         let refused = match seen.leader {
             None => Status::new(RaftError::EPERM, "no leader is known"),
@@ -183,7 +183,7 @@ pub(super) async fn route(
         sent.store(false, Ordering::Release);
         // What is wrong with the command itself is wrong with any leader.
         if refused.is(RaftError::EINVAL) || shared.env.clock.now() + pause >= last_attempt {
-            return Err(ProposeError::Refused(shared.refusal(refused)));
+            return Err(ProposeError::Rejected(shared.refusal(refused)));
         }
         shared.env.sleep(pause).await;
         pause = (pause * 2).min(LONGEST_PAUSE);

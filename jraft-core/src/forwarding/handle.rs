@@ -62,7 +62,7 @@ impl RawHandle {
     /// gets the reply of the first one.
     ///
     /// The group remembers the last 262,144 ids, and no reply above 64 KiB. A repetition whose reply is gone ends with
-    /// [`ReplyGone`](crate::ProposeError::ReplyGone), one that is older than all remembered ids with `Unknown` (ESTALE).
+    /// [`ReplyEvicted`](crate::ProposeError::ReplyEvicted), one that is older than all remembered ids with `Unknown` (ESTALE).
     ///
     /// The id alone decides: if two different commands have the same one, the second is not applied.
     pub fn propose_once(&self, id: RequestId, command: impl AsRef<[u8]>) -> RawProposal {

@@ -112,7 +112,7 @@ impl Delivery {
             return ProposeError::Unknown { status: Status::new(RaftError::ESHUTDOWN, text) };
         }
         let status = Status::new(RaftError::ENODESHUTDOWN, text);
-        ProposeError::Refused(self.member.node.inner().refusal(status))
+        ProposeError::Rejected(self.member.node.inner().refusal(status))
     }
 }
 
@@ -147,10 +147,10 @@ impl Delivery {
             match &mut self.state {
                 State::Here(submitted, command) => {
                     match ready!(Pin::new(submitted).poll(context)) {
-                        Outcome::Refused(why) if is_final(&why) => {
-                            return Poll::Ready(Err(ProposeError::Refused(why)));
+                        Outcome::Rejected(why) if is_final(&why) => {
+                            return Poll::Ready(Err(ProposeError::Rejected(why)));
                         }
-                        Outcome::Refused(_) => {
+                        Outcome::Rejected(_) => {
                             let command = command.clone();
                             self.state = State::There(forward(&self.member, command, self.needs));
                         }
@@ -165,7 +165,7 @@ impl Delivery {
                     let sent = sent.load(Ordering::Acquire);
                     return Poll::Ready(answer.unwrap_or_else(|_| Err(self.loop_ended(sent))));
                 }
-                State::Refused(why) => return Poll::Ready(Err(ProposeError::Refused(why.clone()))),
+                State::Refused(why) => return Poll::Ready(Err(ProposeError::Rejected(why.clone()))),
             }
         }
     }

@@ -147,7 +147,7 @@ impl Entry<'_> {
     }
 
     /// Its place in the log, and [`Self::time`].
-    pub const fn moment(&self) -> ApplyContext {
+    pub const fn apply_context(&self) -> ApplyContext {
         self.now
     }
 

@@ -220,7 +220,7 @@ impl NodeDriver {
             Effect::Rejected { task, reason: why } => {
                 self.node.meters.turn.refuse(&why);
                 let refusal = self.node.refusal(why.status());
-                self.end(task.done, task.context, Outcome::Refused(refusal));
+                self.end(task.done, task.context, Outcome::Rejected(refusal));
             }
             Effect::OrphanPending { reason: why } => self.orphan_pending(why.status()),
             Effect::Abandoned(effects) => drop(effects),

@@ -210,7 +210,7 @@ impl Cluster {
     pub(crate) async fn commit(&self, numbers: std::ops::Range<u32>) {
         for n in numbers {
             while let Err(error) = self.node(0).propose::<bytes::Bytes>(format!("hello{n}")).await {
-                assert!(error.is_refused(), "{error}");
+                assert!(error.is_rejected(), "{error}");
                 super::tick(10).await;
             }
         }

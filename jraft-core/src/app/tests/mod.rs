@@ -80,7 +80,7 @@ async fn leads<H>(service: &RaftGroupService<H>) {
 }
 
 fn refusal(error: &ProposeError) -> &Status {
-    let ProposeError::Refused(why) = error else { panic!("{error}") };
+    let ProposeError::Rejected(why) = error else { panic!("{error}") };
     why.status()
 }
 

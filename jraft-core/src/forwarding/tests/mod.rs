@@ -132,7 +132,7 @@ fn requests_from_the_future_are_refused() {
         let member = host.builder("a:1", "a:1").start_forwarding(Journal::default()).await.unwrap();
         let far: RequestId = "7fffffff-ffff-7000-8000-000000000000".parse().unwrap();
         let error = member.handle().propose_once(far, "buy").await.unwrap_err();
-        assert!(error.is_refused() && error.to_string().contains("ahead of the time"), "{error}");
+        assert!(error.is_rejected() && error.to_string().contains("ahead of the time"), "{error}");
         member.shutdown().await;
     });
 }
@@ -331,7 +331,7 @@ fn one_wrong_clock_names_no_requests_of_the_future() {
         assert_eq!(learner.handle().propose_once(right, "buy").await.unwrap(), "1 buy");
         let future = learner.handle().new_request_id();
         let error = learner.handle().propose_once(future, "buy").await.unwrap_err();
-        assert!(error.is_refused() && error.to_string().contains("ahead of the time"), "{error}");
+        assert!(error.is_rejected() && error.to_string().contains("ahead of the time"), "{error}");
         learner.shutdown().await;
         host.runtime.shutdown().await;
     });

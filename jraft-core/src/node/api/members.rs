@@ -43,7 +43,7 @@ impl Node {
         self.inner().inbox.offer(Event::ChangeMembers(change, ChangeResponder(sender)));
         match answer.await {
             Ok(Ok(conf)) => Ok(conf),
-            Ok(Err(ChangeError::Rejected(why))) => Err(ProposeError::Refused(self.refusal(&why))),
+            Ok(Err(ChangeError::Rejected(why))) => Err(ProposeError::Rejected(self.refusal(&why))),
             Ok(Err(ChangeError::Unknown(why))) => {
                 Err(ProposeError::Unknown { status: why.status() })
             }

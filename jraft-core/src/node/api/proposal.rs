@@ -23,7 +23,7 @@ use crate::node::proposal_queue::WhenFull;
 pub enum ProposeError {
     /// Certainly not written: safe to try again.
     #[error("refused: {0}")]
-    Refused(Rejection),
+    Rejected(Rejection),
     /// Perhaps written.
     #[error("outcome unknown: {status}")]
     Unknown {
@@ -41,7 +41,7 @@ pub enum ProposeError {
     /// The request was carried out before, and its reply is not kept any more
     /// ([`propose_once`](crate::task::RawHandle::propose_once)).
     #[error("committed at {at} before; its reply is not kept any more")]
-    ReplyGone {
+    ReplyEvicted {
         /// The index of its entry.
         at: LogIndex,
     },
@@ -55,8 +55,8 @@ impl fmt::Debug for ProposeError {
 
 impl ProposeError {
     /// Whether the proposal was certainly not written, so that it may be repeated blindly.
-    pub const fn is_refused(&self) -> bool {
-        matches!(self, Self::Refused(_))
+    pub const fn is_rejected(&self) -> bool {
+        matches!(self, Self::Rejected(_))
     }
 
     /// What an HTTP service answers.
@@ -70,14 +70,14 @@ impl ProposeError {
     /// | 504 | perhaps it was carried out | may repeat it with the same id ([`propose_once`](crate::AppHandle::propose_once)) |
     pub fn http_status(&self) -> u16 {
         match self {
-            Self::Refused(why) => why.http_status(),
+            Self::Rejected(why) => why.http_status(),
             Self::Unknown { status } => match status.error() {
                 RaftError::EINVAL => 400,
                 RaftError::ESTALE => 409,
                 RaftError::EINTERNAL => 500,
                 _ => 504,
             },
-            Self::NoReply { .. } | Self::ReplyGone { .. } => 500,
+            Self::NoReply { .. } | Self::ReplyEvicted { .. } => 500,
         }
     }
 }
@@ -85,16 +85,16 @@ impl ProposeError {
 /// Reads are refused or answered. So one error is enough for a function that reads and proposes.
 impl From<Rejection> for ProposeError {
     fn from(why: Rejection) -> Self {
-        Self::Refused(why)
+        Self::Rejected(why)
     }
 }
 
 impl From<ProposeError> for Status {
     fn from(error: ProposeError) -> Self {
         match error {
-            ProposeError::Refused(why) => why.into(),
+            ProposeError::Rejected(why) => why.into(),
             ProposeError::Unknown { status } => status,
-            ProposeError::NoReply { .. } | ProposeError::ReplyGone { .. } => {
+            ProposeError::NoReply { .. } | ProposeError::ReplyEvicted { .. } => {
                 Self::new(RaftError::EINTERNAL, error.to_string())
             }
         }
@@ -127,7 +127,7 @@ impl<R: Send + 'static> Future for Proposal<R> {
                 let reply = committed.reply.take::<R>().or_else(unit);
                 reply.ok_or(ProposeError::NoReply { at, wanted })
             }
-            Outcome::Refused(why) => Err(ProposeError::Refused(why)),
+            Outcome::Rejected(why) => Err(ProposeError::Rejected(why)),
             Outcome::Unknown(status) => Err(ProposeError::Unknown { status }),
         })
     }
@@ -188,7 +188,7 @@ impl Future for Submitted {
             match &mut this.step {
                 Step::Refused(why) => {
                     let why = why.take().expect("a future is not polled after its end");
-                    return Poll::Ready(Outcome::Refused(why));
+                    return Poll::Ready(Outcome::Rejected(why));
                 }
                 Step::Queued(answer) => {
                     let outcome = ready!(Pin::new(answer).poll(context));
@@ -234,7 +234,7 @@ mod tests {
         let unknown = |error| ProposeError::Unknown { status: Status::new(error, "") };
         let errors = [RaftError::EINVAL, RaftError::ESTALE, RaftError::ETIMEDOUT].map(unknown);
         assert_eq!(errors.map(|error| error.http_status()), [400, 409, 504]);
-        let gone = ProposeError::ReplyGone { at: LogIndex(1) };
+        let gone = ProposeError::ReplyEvicted { at: LogIndex(1) };
         assert_eq!(gone.http_status(), 500);
     }
 }

@@ -33,7 +33,7 @@ fn a_leader_refuses_tasks_with_the_reason_and_goes_on_when_there_is_room() {
     assert_eq!(group.ending(kept), "committed", "the others have it");
     let late = group.propose(0, 1);
     let endings = group.endings.lock().remove(&late);
-    let Some([Outcome::Refused(why)]) = endings.as_deref() else { panic!("{endings:?}") };
+    let Some([Outcome::Rejected(why)]) = endings.as_deref() else { panic!("{endings:?}") };
     assert!(says_why(why.status()), "{why}");
     assert!(group.state(0).disk_full_status().is_some_and(says_why));
     group.pass(100);

@@ -54,7 +54,7 @@ fn if_all_are_halted_the_leader_leads_on_and_takes_no_tasks() {
     assert_eq!(group.leader(), Some(0));
     let task = group.propose(0, 1);
     let endings = group.endings.lock().remove(&task);
-    let Some([Outcome::Refused(why)]) = endings.as_deref() else { panic!("{endings:?}") };
+    let Some([Outcome::Rejected(why)]) = endings.as_deref() else { panic!("{endings:?}") };
     assert_eq!(why.status().message(), "too new");
     // One is restarted with a fixed binary: after a while it is asked again.
     group.restart(1);

@@ -353,7 +353,7 @@ impl Group {
             Effect::Fsm(notice) => member.notices.push(notice),
             Effect::Accepted(tasks) => member.pending.extend(tasks),
             Effect::Rejected { task, reason: why } => {
-                end(task.done, Outcome::Refused(Rejection::Busy(why.status())));
+                end(task.done, Outcome::Rejected(Rejection::Busy(why.status())));
             }
             Effect::OrphanPending { reason: why } => {
                 for task in std::mem::take(&mut member.pending) {
@@ -472,7 +472,7 @@ impl Group {
         match self.endings.lock().get(&number).map(Vec::as_slice) {
             None => "open",
             Some([Outcome::Committed(_)]) => "committed",
-            Some([Outcome::Refused(_)]) => "refused",
+            Some([Outcome::Rejected(_)]) => "refused",
             Some([Outcome::Unknown(_)]) => "unknown",
             Some(_) => "ended more than once",
         }

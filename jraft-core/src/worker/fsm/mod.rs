@@ -266,7 +266,7 @@ impl FsmWorker {
         for task in self.orphans.take_if(|id| id.term < term) {
             let text = "this node led no longer before a majority had the command, and the next leader did not have it";
             let why = self.host.refusal(Status::new(RaftError::EPERM, text));
-            self.end(task.done, task.context, Outcome::Refused(why));
+            self.end(task.done, task.context, Outcome::Rejected(why));
         }
     }
 

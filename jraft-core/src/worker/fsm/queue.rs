@@ -136,7 +136,7 @@ mod tests {
 
     fn end(call: impl FnOnce(Outcome) + Send + 'static) -> FsmCommand {
         let done = Task::new(Vec::new()).done(call).done.expect("it was given");
-        let outcome = Outcome::Refused(Rejection::Busy(Status::new(RaftError::EBUSY, "no")));
+        let outcome = Outcome::Rejected(Rejection::Busy(Status::new(RaftError::EBUSY, "no")));
         FsmCommand::End { done: Some(done), context: None, outcome }
     }
 

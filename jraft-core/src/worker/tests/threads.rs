@@ -61,7 +61,7 @@ fn range(done: Done) -> ApplyRange {
 }
 
 fn refused() -> Outcome {
-    Outcome::Refused(Rejection::Busy(Status::new(RaftError::EBUSY, "no")))
+    Outcome::Rejected(Rejection::Busy(Status::new(RaftError::EBUSY, "no")))
 }
 
 /// Shuts the lane down as a node does.

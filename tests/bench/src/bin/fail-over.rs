@@ -209,7 +209,7 @@ async fn call(handle: &AppHandle<Counter>, seen: &Seen) {
                 seen.acknowledged(begun);
                 last = sum;
             }
-            Err(ProposeError::Refused(why)) => failed(&seen.refused, &why),
+            Err(ProposeError::Rejected(why)) => failed(&seen.refused, &why),
             Err(error) => failed(&seen.unknown, &error),
         }
     }

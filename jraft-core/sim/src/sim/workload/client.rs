@@ -99,7 +99,7 @@ fn task(
         }
         history.count_outcome(&outcome);
         match &outcome {
-            Outcome::Refused(_) => history.refused(number),
+            Outcome::Rejected(_) => history.refused(number),
             Outcome::Unknown(status)
                 if matches!(status.error(), RaftError::ESTATEMACHINE | RaftError::EIO) => {}
             Outcome::Unknown(status) => {
@@ -127,7 +127,7 @@ fn end_of(observer: &Observer, number: u64, outcome: Outcome) -> End<Output> {
                 End::Unknown
             }
         },
-        Outcome::Refused(_) => End::Failed,
+        Outcome::Rejected(_) => End::Failed,
         Outcome::Unknown(_) => End::Unknown,
     }
 }

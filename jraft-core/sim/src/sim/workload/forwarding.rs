@@ -186,7 +186,7 @@ impl AttemptChecker {
                     )
                 }
             },
-            Err(ProposeError::Refused(_)) => {
+            Err(ProposeError::Rejected(_)) => {
                 let refused = requests.rejected(self.attempt);
                 if refused == Ok(true) {
                     self.history.refused(self.number);

@@ -105,7 +105,7 @@ impl History {
     /// Counts the outcome passed to a closure.
     pub(crate) fn count_outcome(&self, outcome: &Outcome) {
         let mut closures = self.closures.lock();
-        closures.refused += u64::from(matches!(outcome, Outcome::Refused(_)));
+        closures.refused += u64::from(matches!(outcome, Outcome::Rejected(_)));
         closures.unknown += u64::from(matches!(outcome, Outcome::Unknown(_)));
     }
 

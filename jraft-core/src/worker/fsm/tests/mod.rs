@@ -105,7 +105,7 @@ fn endings(commands: Vec<FsmCommand>) -> [&'static str; 3] {
         let done = Done::new(move |outcome| {
             told.lock()[index - 1] = match outcome {
                 Outcome::Committed(_) => "committed",
-                Outcome::Refused(_) => "refused",
+                Outcome::Rejected(_) => "refused",
                 Outcome::Unknown(_) => "unknown",
             };
         });

@@ -165,7 +165,7 @@ impl Measured {
                 }
             }
             Outcome::Committed(_) => {}
-            Outcome::Refused(_) => {
+            Outcome::Rejected(_) => {
                 self.failed.fetch_add(1, Ordering::Relaxed);
                 self.refused.store(true, Ordering::Relaxed);
             }
