@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::service::CliService;
-use super::together::Together;
 
 /// How long members may take to say who leads, all together.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,9 +59,9 @@ impl CliService {
             let answer = self.request_leader(group, &peer, end.since(clock.now())).await;
             (peer, answer)
         };
-        let mut asked = Together::new();
+        let mut asked = FuturesUnordered::new();
         for (peer, place) in conf.peers().iter().zip(0..) {
-            asked.add(ask(peer.clone(), HEAD_START * place));
+            asked.push(ask(peer.clone(), HEAD_START * place));
         }
         let mut named = BTreeSet::new();
         let mut words = BTreeMap::new();
@@ -73,14 +73,14 @@ impl CliService {
                     let text =
                         format!("{peer} says that {leader} leads, which does not confirm it");
                     if named.insert(leader.clone()) {
-                        asked.add(ask(leader, Duration::ZERO));
+                        asked.push(ask(leader, Duration::ZERO));
                     }
                     Status::new(RaftError::EAGAIN, text)
                 }
                 Err(why) => why,
             };
             if again && !is_outside(&why) && clock.now() + PAUSE < end {
-                asked.add(ask(peer.clone(), PAUSE));
+                asked.push(ask(peer.clone(), PAUSE));
             }
             words.insert(peer, why);
         }

@@ -9,7 +9,6 @@ mod rebalance;
 mod records;
 mod route;
 mod service;
-mod together;
 
 pub use hash_check::{HashCheck, StateHash};
 pub(crate) use hash_check::{

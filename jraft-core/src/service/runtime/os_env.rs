@@ -5,12 +5,11 @@
 
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt;
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -122,7 +121,7 @@ struct OsSpawner {
 
 impl Spawner for OsSpawner {
     fn spawn(&self, name: &'static str, place: &Place, task: BoxFuture<'static, ()>) {
-        let task = Guarded { task, name, log: self.log.clone() };
+        let task = log_panic(task, name, self.log.clone());
         match place {
             Place::Loop => drop(self.handle.spawn(task)),
             Place::Thread(lane) => {
@@ -134,23 +133,10 @@ impl Spawner for OsSpawner {
     }
 }
 
-/// Tokio swallows a panic in a task; this says so first.
-struct Guarded {
-    task: BoxFuture<'static, ()>,
-    name: &'static str,
-    log: slog::Logger,
-}
-
-impl Future for Guarded {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let this = &mut *self;
-        let polled = catch_unwind(AssertUnwindSafe(|| this.task.as_mut().poll(context)));
-        polled.unwrap_or_else(|panic| {
-            let text = panic_text(&*panic);
-            slog::error!(this.log, "a task of the library panicked"; "task" => this.name, "panic" => text);
-            Poll::Ready(())
-        })
+/// Runs `task` and logs its panic, which tokio would otherwise swallow.
+async fn log_panic(task: BoxFuture<'static, ()>, name: &'static str, log: slog::Logger) {
+    if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
+        let text = panic_text(&*panic);
+        slog::error!(log, "a task of the library panicked"; "task" => name, "panic" => text);
     }
 }
