@@ -70,6 +70,8 @@ mod raft;
 pub mod report;
 mod service;
 mod sync;
+// Public only for the benchmark of the timing wheel.
+#[doc(hidden)]
 pub mod timer;
 mod worker;
 
@@ -93,7 +95,7 @@ pub use service::{
 };
 
 #[doc(inline)]
-pub use jraft_spi::{env, message, metrics, stats};
+pub use jraft_spi::env;
 
 /// Look after groups from outside: members, leaders, and why the leader changed.
 pub mod admin {
@@ -134,6 +136,8 @@ pub mod rpc {
     pub use jraft_spi::identity::{Access, Identity};
     #[doc(inline)]
     pub use jraft_spi::rpc::*;
+    #[doc(inline)]
+    pub use jraft_spi::{message, stats};
 }
 
 /// How a state machine saves and loads its state, and a place of your own for snapshots.
@@ -165,13 +169,14 @@ pub mod storage {
 pub mod task {
     #[cfg(feature = "app")]
     pub use crate::app::AppProposal;
-    pub use crate::closure::{Committed, Done, RejectedTask, Reply};
+    pub use crate::closure::{Committed, RejectedTask, Reply};
     pub use crate::forwarding::{ParseRequestIdError, RawHandle, RawProposal};
     pub use crate::node::{Proposal, ReadIndex};
 }
 
 /// What a simulator needs.
 #[cfg(feature = "sim")]
+#[doc(hidden)]
 pub mod sim {
     #[cfg(feature = "app")]
     pub use crate::app::{AppAlone, command_of};

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jraft_spi::metrics::HistogramSnapshot;
+#[doc(inline)]
+pub use jraft_spi::metrics::HistogramSnapshot;
 use serde::{Deserialize, Serialize};
 
 use crate::node_status::NodeStatus;

@@ -11,7 +11,7 @@ use crate::support::follower::{Follower, Text, installed};
 use crate::support::{PEERS, quick, runtime, tick, within};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
-use jraft_core::message::{
+use jraft_core::rpc::message::{
     AppendEntriesResponse, GetFileRequest, GetFileResponse, InstallSnapshotRequest, RaftRequest,
     RaftResponse, RequestVoteResponse,
 };

@@ -8,7 +8,7 @@ use crate::support::by_hand::{Offer, gone};
 use crate::support::follower::{BAD, Follower, answered, installed};
 use crate::support::{PEERS, tick, within};
 use jraft_core::env::{BoxFuture, ready};
-use jraft_core::message::{
+use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, RaftRequest, RaftResponse,
 };
 use jraft_core::rpc::RpcError;

@@ -3,7 +3,7 @@
 use crate::support::{Sum, TestCluster, number, quick, runtime, tick, within};
 use jraft_core::admin::{Cause, explain};
 use jraft_core::memory::Network;
-use jraft_core::message::{CliCommand, CliRequest, RaftRequest};
+use jraft_core::rpc::message::{CliCommand, CliRequest, RaftRequest};
 use jraft_core::rpc::RaftServerService;
 use jraft_core::{Node, RaftGroupService};
 

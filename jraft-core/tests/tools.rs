@@ -8,7 +8,7 @@ use crate::support::{counter::Counter, runtime, tick, within};
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::members::{Configuration, GroupId};
 use jraft_core::memory::Network;
-use jraft_core::message::{CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse};
 use jraft_core::rpc::RaftServerService;
 use jraft_core::{AppHandle, NodeOptions, PeerId, RaftError, RaftGroupService, Runtime, Status};
 

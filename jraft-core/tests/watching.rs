@@ -10,7 +10,7 @@ use crate::support::{
     PEERS, Sum, TestCluster, in_real_time, number, poll_once, quick, runtime, tick, within,
 };
 use jraft_core::admin::NodeManager;
-use jraft_core::message::{
+use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest, RaftResponse,
     RequestVoteRequest,
 };

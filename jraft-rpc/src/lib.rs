@@ -18,6 +18,7 @@
 
 pub mod bolt;
 mod client;
+#[doc(hidden)]
 pub mod convert;
 mod factory;
 pub mod io;

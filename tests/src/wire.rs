@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use jraft_core::message::RaftRequest;
+use jraft_core::rpc::message::RaftRequest;
 use jraft_rpc::bolt::{Accepts, BoltCodec, Class, Frame, RequestFrame, ResponseFrame};
 use jraft_rpc::convert::encode_request;
 use jraft_rpc::io::Stream;

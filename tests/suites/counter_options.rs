@@ -7,7 +7,7 @@ use clap::Parser;
 use jraft_core::NodeOptions;
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
-use jraft_core::message::{RaftRequest, RaftResponse, RequestVoteResponse};
+use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteResponse};
 use jraft_core::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use jraft_core::admin::CliService;
 use jraft_core::env::{BoxFuture, Clock, Env, MonoTime};
 use jraft_core::members::{Configuration, Endpoint};
-use jraft_core::message::RaftRequest;
+use jraft_core::rpc::message::RaftRequest;
 use jraft_core::option::PlainRule;
 use jraft_core::status::StatusPort;
 use jraft_core::{Runtime, TlsFiles, block_on};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_core::env::{Rng, SeededRng};
-use jraft_core::message::{
+use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest,
     RequestVoteRequest, TimeoutNowRequest,
 };

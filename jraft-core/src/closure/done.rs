@@ -107,14 +107,14 @@ impl Ending {
 }
 
 /// Runs exactly once. Dropped unrun, once a node has taken it in, it runs with [`Outcome::Unknown`] on the lane.
-pub struct Done {
+pub(crate) struct Done {
     ending: Option<Ending>,
     home: Option<Arc<dyn DoneQueue>>,
 }
 
 impl Done {
     /// A closure to be told.
-    pub fn new(call: impl FnOnce(Outcome) + Send + 'static) -> Self {
+    pub(crate) fn new(call: impl FnOnce(Outcome) + Send + 'static) -> Self {
         Self { ending: Some(Ending::Call(Box::new(call))), home: None }
     }
 

@@ -7,8 +7,8 @@ mod reader;
 mod rejection;
 mod task;
 
-pub use done::{Committed, Done, Outcome, Reply};
-pub(crate) use done::{DoneQueue, Ending};
+pub use done::{Committed, Outcome, Reply};
+pub(crate) use done::{Done, DoneQueue, Ending};
 pub(crate) use reader::{ReadAnswer, Reader};
 pub(crate) use rejection::ENDED;
 pub use rejection::Rejection;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::{Configuration, ConfigurationEntry, Endpoint};
-use jraft_core::message::{
+use jraft_core::rpc::message::{
     GetFileRequest, GetFileResponse, InstallSnapshotRequest, RaftRequest, RaftResponse,
 };
 use jraft_core::rpc::{

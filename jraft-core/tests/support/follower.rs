@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use jraft_core::env::ready;
-use jraft_core::message::{InstallSnapshotResponse, RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{InstallSnapshotResponse, RaftRequest, RaftResponse};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
 use jraft_core::storage::Term;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
-use jraft_core::message::{RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use jraft_core::message::{AppendEntriesRequest, AppendEntriesResponse, RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{AppendEntriesRequest, AppendEntriesResponse, RaftRequest, RaftResponse};
 use jraft_core::storage::{LogId, LogIndex, Term};
 
 use super::facts::Facts;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::message::{AppendKind, RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{AppendKind, RaftRequest, RaftResponse};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogId, LogIndex, Term};
 

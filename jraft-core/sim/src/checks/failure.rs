@@ -2,7 +2,7 @@
 //!
 //! What it had decided before may still be on its way out: an answer counts if its request came after the failure.
 
-use jraft_core::message::{RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::status::Role;
 
 use super::facts::Facts;

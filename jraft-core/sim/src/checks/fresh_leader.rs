@@ -3,7 +3,7 @@
 //! Judged by the time of the world. A node's clock may run 1.3 times as fast, so three quarters of an election timeout are what
 //! it must have waited; if its clock jumped since, nothing is known.
 
-use jraft_core::message::{RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
 use super::{Check, Seen, Verdict};

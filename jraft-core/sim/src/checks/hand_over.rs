@@ -3,7 +3,7 @@
 //! Otherwise the member might not be elected, or clients would never hear what became of their operations. A leader that steps down
 //! anyway asks without that.
 
-use jraft_core::message::RaftRequest;
+use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
 
 use super::facts::Facts;
@@ -36,7 +36,7 @@ impl Check for HandOver {
 
 #[cfg(test)]
 mod tests {
-    use jraft_core::message::TimeoutNowRequest;
+    use jraft_core::rpc::message::TimeoutNowRequest;
     use jraft_core::storage::Term;
 
     use super::super::support::{Fake, World, assert_breaks, peer};

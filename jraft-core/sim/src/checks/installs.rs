@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 use jraft_core::storage::{LogId, Term};
 
 use super::facts::Facts;

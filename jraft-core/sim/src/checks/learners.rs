@@ -2,7 +2,7 @@
 //! [`super::election_safety`] and [`super::commit_rule`] see: they count voters only.
 
 use jraft_core::PeerId;
-use jraft_core::message::RaftRequest;
+use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
 
 use super::facts::Facts;

@@ -1,6 +1,6 @@
 //! I-3: two entries of the same index and term are the same, and so are the entries before them.
 
-use jraft_core::message::RaftRequest;
+use jraft_core::rpc::message::RaftRequest;
 use jraft_core::storage::{LogEntry, Term};
 
 use super::facts::Facts;

@@ -40,7 +40,7 @@ pub mod write_order;
 
 use jraft_core::GroupTime;
 use jraft_core::members::ConfigurationEntry;
-use jraft_core::message::{RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
 
 use self::coverage::Scout;

@@ -3,7 +3,7 @@
 //! A node that votes for itself and dies before its entries are on the disk may have led that term already. If it stood in
 //! the same term again, it could write other entries with the same index and term.
 
-use jraft_core::message::RaftRequest;
+use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
 use jraft_core::storage::Term;
 

@@ -2,7 +2,7 @@
 //!
 //! A node may forget a term that was not durable and that it had promised nothing in; then its term falls with a restart.
 
-use jraft_core::message::{RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::storage::{LogIndex, Term};
 
 use super::facts::Facts;

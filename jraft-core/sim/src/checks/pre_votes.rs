@@ -4,7 +4,7 @@
 //! A grant may leave a while after it was decided, so it is wrong only if it was wrong all the time since its request came.
 
 use jraft_core::PeerId;
-use jraft_core::message::{RaftRequest, RaftResponse, RequestVoteRequest};
+use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteRequest};
 use jraft_core::storage::Term;
 
 use super::facts::Facts;

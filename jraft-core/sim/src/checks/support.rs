@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jraft_core::members::{Configuration, ConfigurationEntry, GroupId};
-use jraft_core::message::{
+use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, InstallSnapshotRequest,
     InstallSnapshotResponse, RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse,
     TimeoutNowRequest,

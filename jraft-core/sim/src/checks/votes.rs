@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jraft_core::PeerId;
-use jraft_core::message::{RaftRequest, RaftResponse, RequestVoteRequest};
+use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteRequest};
 use jraft_core::status::Role;
 use jraft_core::storage::Term;
 

@@ -214,12 +214,14 @@ impl Node {
 
     /// Looks inside, for the checks of a simulator.
     #[cfg(feature = "sim")]
+    #[doc(hidden)]
     pub fn inspect<R>(&self, look: impl FnOnce(&Inspector<'_>) -> R) -> R {
         self.inner.peek(|state| look(&Inspector(state)))
     }
 
     /// How often the node has decided. While this number stays, `inspect` shows the same.
     #[cfg(feature = "sim")]
+    #[doc(hidden)]
     pub fn turns(&self) -> u64 {
         self.inner.turns.load(std::sync::atomic::Ordering::Relaxed)
     }

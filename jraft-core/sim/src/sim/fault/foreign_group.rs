@@ -4,7 +4,7 @@
 use std::sync::{Arc, Weak};
 
 use jraft_core::members::{ConfigurationEntry, GroupId};
-use jraft_core::message::{
+use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, RaftRequest, RaftResponse, RequestVoteRequest,
     TimeoutNowRequest,
 };

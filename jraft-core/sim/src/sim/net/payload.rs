@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jraft_core::env::{BoxFuture, ready};
-use jraft_core::message::{RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::rpc::{RaftServerService, Replier, UserMessage, UserProcessors, UserRequest};
 use jraft_core::{RaftError, Status};
 

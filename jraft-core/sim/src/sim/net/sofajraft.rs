@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use jraft_core::message::{EntryBatch, RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{EntryBatch, RaftRequest, RaftResponse};
 use jraft_core::storage::LogEntry;
 
 /// Removes the extension fields from a request.

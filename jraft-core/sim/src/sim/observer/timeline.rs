@@ -5,7 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use jraft_core::PeerId;
-use jraft_core::message::{AppendKind, RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{AppendKind, RaftRequest, RaftResponse};
 use jraft_core::sim::Inspector;
 use jraft_core::status::Role;
 use jraft_core::storage::{LogId, Term};
