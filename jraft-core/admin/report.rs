@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use jraft_core::{PeerId, RaftError, Status};
+use jraft_core::{AdminError, PeerId, RaftError, Status};
 use serde_json::{Value, json};
 
 /// What was done, in both forms.
@@ -70,8 +70,8 @@ impl Failure {
     }
 
     /// Something should have changed.
-    pub(crate) fn change(status: Status) -> Self {
-        Self { is_unknown: status.is(RaftError::ETIMEDOUT), status, hint: None }
+    pub(crate) fn change(error: AdminError) -> Self {
+        Self { is_unknown: !error.is_rejected(), status: error.into(), hint: None }
     }
 
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {

@@ -85,7 +85,7 @@ pub use forwarding::fuzz::fuzz_forwarding;
 pub use fsm::{ApplyContext, ApplyError, Entries, Entry, GroupTime, StateMachine};
 #[doc(inline)]
 pub use jraft_spi::{NodeOptions, PeerId, RaftError, RaftOptions, Status};
-pub use node::{Node, ProposeError};
+pub use node::{AdminError, Node, ProposeError};
 #[cfg(feature = "tls")]
 pub use service::TlsFiles;
 #[cfg(feature = "tracing")]

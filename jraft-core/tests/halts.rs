@@ -12,7 +12,7 @@ use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage};
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::{LogIndex, SharedLogEngine, StorageError};
-use jraft_core::{
+use jraft_core::{AdminError, 
     App, AppHandle, ApplyContext, ApplyError, Entries, GroupTime, Node, NodeOptions, PeerId,
     ProposeError, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StateMachine,
 };
@@ -142,12 +142,14 @@ async fn until(node: &Node, wanted: impl FnMut(&NodeStatus) -> bool) -> NodeStat
 }
 
 /// A member that cannot apply `Double` refuses this at once, and says so.
-async fn is_refused<T>(call: impl Future<Output = Result<T, Rejection>>, at: LogIndex) {
+async fn is_refused<T>(call: impl Future<Output = Result<T, impl Into<AdminError>>>, at: LogIndex) {
     let why = tokio::select! {
         biased;
         answer = call => answer.err().expect("it is refused"),
         () = tick(2000) => panic!("it takes too long"),
     };
+    let why: AdminError = why.into();
+    assert!(why.is_rejected(), "{why}");
     let text = why.to_string();
     assert!(text.contains(&format!("halted at entry {at}: ")), "{text}");
     assert!(text.contains("unknown variant `Double`"), "{text}");

@@ -5,7 +5,7 @@ use jraft_core::admin::CliService;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};
 use jraft_core::memory::Network;
-use jraft_core::{
+use jraft_core::{AdminError, 
     App, AppHandle, Node, NodeOptions, PeerId, ProposeError, RaftError, RaftGroupService,
     Rejection, Runtime,
 };
@@ -66,7 +66,7 @@ impl Group {
         loop {
             match self.leader().await.node().change_members(change.clone()).await {
                 Ok(_) => return,
-                Err(ProposeError::Rejected(_) | ProposeError::Unknown { .. }) => tick(10).await,
+                Err(AdminError::Rejected(_) | AdminError::Unknown { .. }) => tick(10).await,
                 Err(error) => panic!("{error}"),
             }
         }

@@ -8,7 +8,7 @@ use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStora
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
 use jraft_core::storage::SharedLogEngine;
-use jraft_core::{
+use jraft_core::{AdminError, 
     App, AppHandle, ApplyError, Entries, NodeOptions, RaftGroupService, Rejection, Runtime,
     StateMachine,
 };
@@ -253,7 +253,7 @@ fn t_node_42_no_snapshot() {
         service.node().propose::<()>("x").await.unwrap();
         for _ in 0..2 {
             let refused = service.node().snapshot().await.unwrap_err();
-            assert!(matches!(refused, Rejection::Invalid(_)), "{refused}");
+            assert!(matches!(refused, AdminError::Rejected(Rejection::Invalid(_))), "{refused}");
         }
         service.shutdown().await;
     });

@@ -218,7 +218,7 @@ fn t_rpc_23_what_makes_no_sense_is_refused_with_the_reason() {
         }
         let (cli, group) = (&stage.cli, id("g"));
         let refused = cli.add_peer(&group, &conf(ALL), &peer("x:1")).await.unwrap_err();
-        assert!(refused.is(RaftError::ECATCHUP), "{refused}");
+        assert!(refused.is_rejected() && refused.status().is(RaftError::ECATCHUP), "{refused}");
         assert_eq!(text(&cli.get_peers(&group, &conf(ALL)).await.unwrap()), ALL);
     });
 }
@@ -340,7 +340,7 @@ fn t_rpc_31_to_33_leaders_are_spread_over_the_members() {
         let with_unknown = [groups[0].clone(), id("unknown")];
         leaders.clear();
         let refused = cli.rebalance(&with_unknown, &all, &mut leaders).await.unwrap_err();
-        assert!(refused.message().contains("Fail to get leader"), "{refused}");
+        assert!(refused.status().message().contains("Fail to get leader"), "{refused}");
         assert_eq!(leaders.len(), 1, "as far as it went");
         // Both are led by the same member, and the second one cannot hand over while it changes its members.
         for group in &groups[..2] {
@@ -355,9 +355,9 @@ fn t_rpc_31_to_33_leaders_are_spread_over_the_members() {
                 tick(200).await;
                 cli.rebalance(&groups[..2], &conf("a:1,b:1"), &mut leaders).await.unwrap_err()
             });
-        assert!(refused.message().contains("Fail to transfer leader"), "{refused}");
-        assert!(refused.is(RaftError::EBUSY) && leaders.len() == 2, "{refused}");
-        assert!(not_added.unwrap_err().is(RaftError::ECATCHUP));
+        assert!(refused.status().message().contains("Fail to transfer leader"), "{refused}");
+        assert!(refused.status().is(RaftError::EBUSY) && leaders.len() == 2, "{refused}");
+        assert!(not_added.unwrap_err().status().is(RaftError::ECATCHUP));
     });
 }
 
@@ -403,7 +403,7 @@ fn a_change_that_takes_longer_than_the_tool_waits_is_unknown_and_goes_on() {
         let (group, all) = (id("g"), conf(ALL));
         let hasty = stage.cli.clone().change_timeout(Duration::from_millis(1));
         let unknown = hasty.add_peer(&group, &all, &peer("d:1")).await.unwrap_err();
-        assert!(unknown.is(RaftError::ETIMEDOUT), "{unknown}");
+        assert!(!unknown.is_rejected() && unknown.status().is(RaftError::ETIMEDOUT), "{unknown}");
         stage.start("g", "d:1", "").await;
         while stage.cli.get_peers(&group, &all).await.unwrap().len() < 4 {
             tick(50).await;
@@ -427,7 +427,7 @@ fn a_change_that_the_leader_leaves_unfinished_is_unknown() {
         }
         let alone = conf(&leader);
         let unknown = stage.cli.remove_peer(&id("g"), &alone, &peer(others[0])).await.unwrap_err();
-        assert!(unknown.is(RaftError::ETIMEDOUT), "{unknown}");
-        assert!(unknown.message().contains("not known whether the change is made"), "{unknown}");
+        assert!(!unknown.is_rejected() && unknown.status().is(RaftError::ETIMEDOUT), "{unknown}");
+        assert!(unknown.status().message().contains("not known whether the change is made"), "{unknown}");
     });
 }

@@ -9,7 +9,7 @@ use jraft_core::admin::{Cause, CliService, Record, explain};
 use jraft_core::status::Role;
 use jraft_core::storage::LogIndex;
 use jraft_core::task::RejectedTask;
-use jraft_core::{NodeOptions, Outcome, ProposeError, Rejection, Task};
+use jraft_core::{AdminError, NodeOptions, Outcome, ProposeError, Rejection, Task};
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::world::World;
 
@@ -316,7 +316,7 @@ fn t_node_47_leadership_moves_to_whom_it_is_asked_for() {
     let stranger = "127.0.0.1:1".parse().unwrap();
     let leader = cluster.node(cluster.await_leader());
     let refused = world.block_on(leader.transfer_leadership(Some(stranger), LONGEST)).unwrap_err();
-    assert!(matches!(refused, Rejection::Invalid(_)), "{refused}");
+    assert!(matches!(refused, AdminError::Rejected(Rejection::Invalid(_))), "{refused}");
     cluster.shutdown();
 }
 

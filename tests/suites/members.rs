@@ -9,7 +9,7 @@ use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::{
-    Node, NodeOptions, PeerId, ProposeError, RaftGroupService, Rejection, StartError,
+    Node, NodeOptions, PeerId, AdminError, RaftGroupService, Rejection, StartError,
 };
 use jraft_tests::cluster::{self, History, TestCluster};
 use jraft_tests::world::World;
@@ -92,7 +92,7 @@ impl<const N: usize> Crowd<N> {
         self.world.until("the change is made", || {
             match self.world.block_on(self.leader().change_members(change.clone())) {
                 Ok(_) => true,
-                Err(ProposeError::Rejected(Rejection::Invalid(status))) => panic!("{status}"),
+                Err(AdminError::Rejected(Rejection::Invalid(status))) => panic!("{status}"),
                 Err(_) => false,
             }
         });

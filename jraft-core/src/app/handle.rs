@@ -84,7 +84,7 @@ impl<A: App> AppHandle<A> {
     /// The group remembers the last 262,144 ids, and no reply above 64 KiB. A repetition whose reply is gone ends with
     /// [`ReplyEvicted`](ProposeError::ReplyEvicted), one that is older than all remembered ids with `Unknown` (ESTALE).
     ///
-    /// Each command needs an id of its own: a second one with the same id is not applied, and ends as `Unknown` (EINVAL).
+    /// Each command needs an id of its own: a second one with the same id is not applied, and ends as [`ProposeError::RequestIdReused`].
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -157,7 +157,7 @@ impl<A: App> AppProposal<A> {
     /// See [`ProposeError`].
     pub async fn with_index(self) -> Result<(A::Out, LogIndex), ProposeError> {
         let Answer { at, reply } = self.delivery.await?;
-        Ok((out::<A>(&reply)?, at))
+        Ok((out::<A>(&reply, at)?, at))
     }
 }
 
@@ -166,10 +166,10 @@ impl<A: App> Future for AppProposal<A> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = ready!(Pin::new(&mut self.delivery).poll(context));
-        Poll::Ready(answer.and_then(|Answer { reply, .. }| out::<A>(&reply)))
+        Poll::Ready(answer.and_then(|Answer { at, reply }| out::<A>(&reply, at)))
     }
 }
 
-fn out<A: App>(reply: &[u8]) -> Result<A::Out, ProposeError> {
-    read_reply(reply).map_err(|status| ProposeError::Unknown { status })
+fn out<A: App>(reply: &[u8], at: LogIndex) -> Result<A::Out, ProposeError> {
+    read_reply(reply).map_err(|status| ProposeError::InvalidReply { at, status })
 }

@@ -65,7 +65,7 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// What the proposer gets back: what MessagePack keeps of it, and the same on every member. The leader's own proposers
     /// get the decoded reply, too, so that `Some(())` and `Some(None)` become `None` and skipped fields their defaults
     /// wherever one asks. A reply without an encoding, or one that cannot be read back, leaves the proposer with
-    /// `Unknown` (EINTERNAL), although the command is applied. It is encoded only where somebody waits for it.
+    /// [`InvalidReply`](crate::ProposeError::InvalidReply), although the command is applied. It is encoded only where somebody waits for it.
     type Out: Serialize + DeserializeOwned + Send + 'static;
 
     /// Applies a committed command.

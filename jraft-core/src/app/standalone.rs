@@ -1,6 +1,6 @@
 //! An `App` without a node, for a simulator.
 
-use jraft_spi::Status;
+use jraft_spi::{RaftError, Status};
 
 use super::codec::write_command;
 use super::machine::AppMachine;
@@ -51,8 +51,8 @@ impl<A: App> AppAlone<A> {
 ///
 /// # Errors
 /// It has no encoding, or none that can be read back.
-pub fn command_of<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, String> {
+pub fn command_of<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
-    write_command(&mut bytes, cmd).map_err(|error| error.to_string())?;
+    write_command(&mut bytes, cmd).map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;
     Ok(bytes)
 }

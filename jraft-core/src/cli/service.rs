@@ -15,6 +15,8 @@ use crate::report::NodeReport;
 use crate::service::admin::codec::{decode, encode};
 use crate::service::admin::processors::{REPORT, Target};
 use crate::service::{Runtime, UserClient};
+use crate::closure::Rejection;
+use crate::node::AdminError;
 
 /// How long a node may take to answer a question.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,11 +26,15 @@ const CHANGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Asks the nodes of any group to administer it, SOFAJRaft nodes, too. Nodes with `disable_cli` refuse that.
 ///
-/// Each method takes some members of the group, and finds the leader through them. Its errors say what is known:
-/// - ETIMEDOUT: **unknown**. The request was sent, and no answer came, or the leader stepped down meanwhile. Look at
-///   [`get_peers`](Self::get_peers) before you repeat it.
-/// - EHOSTDOWN, EAGAIN: the request was not sent. There is no connection, or no leader.
-/// - All others are refusals of the node that was asked: nothing was changed.
+/// Each method takes some members of the group and finds the leader through them.
+///
+/// Methods that change the group fail with an [`AdminError`]. It is [`AdminError::Unknown`] if the
+/// request was sent and then timed out, or the node stepped down or shut down; check
+/// [`get_peers`](Self::get_peers) before retrying. A SOFAJRaft leader that steps down during a
+/// membership change responds with `EPERM`, which cannot be distinguished from a rejection.
+///
+/// Queries fail with a [`Status`] and are always safe to retry. `EHOSTDOWN` means that there is no
+/// connection, `EAGAIN` that there is no leader, and `ETIMEDOUT` that there was no response.
 ///
 /// Dropping a future gives up the answer, not the request.
 #[derive(Clone, Debug)]
@@ -196,7 +202,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         peer: &PeerId,
-    ) -> Result<Vec<PeerId>, Status> {
+    ) -> Result<Vec<PeerId>, AdminError> {
         self.change(group, conf, CliCommand::AddPeer(peer.clone())).await
     }
 
@@ -209,7 +215,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         peer: &PeerId,
-    ) -> Result<Vec<PeerId>, Status> {
+    ) -> Result<Vec<PeerId>, AdminError> {
         self.change(group, conf, CliCommand::RemovePeer(peer.clone())).await
     }
 
@@ -222,7 +228,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         peers: &[PeerId],
-    ) -> Result<Vec<PeerId>, Status> {
+    ) -> Result<Vec<PeerId>, AdminError> {
         self.change(group, conf, CliCommand::ChangePeers(peers.to_vec())).await
     }
 
@@ -235,7 +241,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         learners: &[PeerId],
-    ) -> Result<Vec<PeerId>, Status> {
+    ) -> Result<Vec<PeerId>, AdminError> {
         self.change(group, conf, CliCommand::AddLearners(learners.to_vec())).await
     }
 
@@ -248,7 +254,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         learners: &[PeerId],
-    ) -> Result<Vec<PeerId>, Status> {
+    ) -> Result<Vec<PeerId>, AdminError> {
         self.change(group, conf, CliCommand::RemoveLearners(learners.to_vec())).await
     }
 
@@ -261,7 +267,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         learners: &[PeerId],
-    ) -> Result<Vec<PeerId>, Status> {
+    ) -> Result<Vec<PeerId>, AdminError> {
         self.change(group, conf, CliCommand::ResetLearners(learners.to_vec())).await
     }
 
@@ -274,7 +280,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         learner: &PeerId,
-    ) -> Result<Vec<PeerId>, Status> {
+    ) -> Result<Vec<PeerId>, AdminError> {
         self.remove_learners(group, conf, std::slice::from_ref(learner)).await?;
         self.add_peer(group, conf, learner).await
     }
@@ -288,18 +294,20 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         to: Option<&PeerId>,
-    ) -> Result<(), Status> {
-        let leader = self.get_leader(group, conf).await?;
+    ) -> Result<(), AdminError> {
+        let leader = self.get_leader(group, conf).await.map_err(Rejection::remote)?;
         let command = CliCommand::TransferLeader(to.cloned());
-        self.command(group, &leader, command, REQUEST_TIMEOUT).await.map(drop)
+        let response = self.command(group, &leader, command, REQUEST_TIMEOUT).await;
+        response.map(drop).map_err(AdminError::from_transfer_response)
     }
 
     /// Makes one node save a snapshot, and waits until it is saved.
     ///
     /// # Errors
     /// See [`CliService`].
-    pub async fn snapshot(&self, group: &GroupId, peer: &PeerId) -> Result<(), Status> {
-        self.command(group, peer, CliCommand::Snapshot, self.change_timeout).await.map(drop)
+    pub async fn snapshot(&self, group: &GroupId, peer: &PeerId) -> Result<(), AdminError> {
+        let response = self.command(group, peer, CliCommand::Snapshot, self.change_timeout).await;
+        response.map(drop).map_err(AdminError::from_response)
     }
 
     /// Makes one node believe that these are the members. **Only if most of the members are lost for ever.** See
@@ -312,9 +320,10 @@ impl CliService {
         group: &GroupId,
         peer: &PeerId,
         new_peers: &[PeerId],
-    ) -> Result<(), Status> {
+    ) -> Result<(), AdminError> {
         let command = CliCommand::ResetPeer(new_peers.to_vec());
-        self.command(group, peer, command, REQUEST_TIMEOUT).await.map(drop)
+        let response = self.command(group, peer, command, REQUEST_TIMEOUT).await;
+        response.map(drop).map_err(AdminError::from_response)
     }
 
     async fn members(
@@ -347,14 +356,15 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         command: CliCommand,
-    ) -> Result<Vec<PeerId>, Status> {
-        let leader = self.get_leader(group, conf).await?;
-        match self.command(group, &leader, command, self.change_timeout).await? {
+    ) -> Result<Vec<PeerId>, AdminError> {
+        let leader = self.get_leader(group, conf).await.map_err(Rejection::remote)?;
+        let response = self.command(group, &leader, command, self.change_timeout).await;
+        match response.map_err(AdminError::from_response)? {
             CliResponse::AddPeer(changed)
             | CliResponse::RemovePeer(changed)
             | CliResponse::ChangePeers(changed)
             | CliResponse::Learners(changed) => Ok(changed.new),
-            CliResponse::Done | CliResponse::Members(_) => Err(strange(&leader)),
+            CliResponse::Done | CliResponse::Members(_) => Err(AdminError::Unknown { status: strange(&leader) }),
         }
     }
 

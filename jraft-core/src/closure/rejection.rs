@@ -54,6 +54,22 @@ impl Rejection {
             RaftError::EPERM => {
                 Self::outsider(node).unwrap_or_else(|| Self::follower(status, node))
             }
+            _ => Self::from_code(status),
+        }
+    }
+
+    /// Classifies an error of a remote node, whose state is not known here.
+    pub(crate) fn remote(status: Status) -> Self {
+        match status.error() {
+            RaftError::EPERM | RaftError::EAGAIN => {
+                Self::NotLeader { leader: None, text: status.message().into(), status }
+            }
+            _ => Self::from_code(status),
+        }
+    }
+
+    fn from_code(status: Status) -> Self {
+        match status.error() {
             RaftError::EBUSY => Self::Busy(status),
             RaftError::EINVAL => Self::Invalid(status),
             RaftError::ENODESHUTDOWN | RaftError::ESHUTDOWN => Self::ShuttingDown(status),

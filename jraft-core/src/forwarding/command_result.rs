@@ -11,6 +11,8 @@ const COMMITTED: u8 = 0;
 const REFUSED: u8 = 1;
 const UNKNOWN: u8 = 2;
 const REPLY_GONE: u8 = 3;
+const ID_REUSED: u8 = 4;
+const INVALID_REPLY: u8 = 5;
 
 /// How a command ended.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,6 +21,10 @@ pub(super) enum Ending {
     Committed(LogIndex, Bytes),
     /// It was committed before, there, and the answer is not kept any more.
     ReplyEvicted(LogIndex),
+    /// Not applied, because a different command used the request ID at this index.
+    IdReused(LogIndex),
+    /// Applied at this index, but the reply of the state machine is not `Bytes`.
+    InvalidReply(LogIndex),
     Refused(Status),
     Unknown(Status),
 }
@@ -30,7 +36,7 @@ impl Ending {
                 Some(ending) => ending,
                 None => match bytes_of(committed.reply) {
                     Ok(reply) => Self::Committed(committed.id.index, reply),
-                    Err(why) => Self::Unknown(why),
+                    Err(_) => Self::InvalidReply(committed.id.index),
                 },
             },
             Outcome::Rejected(why) => Self::Refused(why.into()),
@@ -47,6 +53,8 @@ impl Ending {
         match self {
             Self::Committed(at, reply) => answer(COMMITTED, &at.0.to_be_bytes(), reply),
             Self::ReplyEvicted(at) => answer(REPLY_GONE, &at.0.to_be_bytes(), &[]),
+            Self::IdReused(at) => answer(ID_REUSED, &at.0.to_be_bytes(), &[]),
+            Self::InvalidReply(at) => answer(INVALID_REPLY, &at.0.to_be_bytes(), &[]),
             Self::Refused(status) => with_status(REFUSED, status),
             Self::Unknown(status) => with_status(UNKNOWN, status),
         }
@@ -59,11 +67,13 @@ impl Ending {
             short => return Err(EnvelopeError::Length(short.len())),
         };
         let length = EnvelopeError::Length(bytes.len());
-        if matches!(kind, COMMITTED | REPLY_GONE) {
+        if matches!(kind, COMMITTED | REPLY_GONE | ID_REUSED | INVALID_REPLY) {
             let (at, reply) = body.split_first_chunk().ok_or(length)?;
             let at = LogIndex(u64::from_be_bytes(*at));
             return Ok(match kind {
                 COMMITTED => Self::Committed(at, bytes.slice_ref(reply)),
+                ID_REUSED => Self::IdReused(at),
+                INVALID_REPLY => Self::InvalidReply(at),
                 _ => Self::ReplyEvicted(at),
             });
         }
@@ -82,11 +92,13 @@ pub(super) fn bytes_of(mut reply: Reply) -> Result<Bytes, Status> {
     match reply.take::<Bytes>() {
         Some(bytes) => Ok(bytes),
         None if reply.is_none() => Ok(Bytes::new()),
-        None => {
-            let text = "the command is applied, but the state machine of a routed group has replied with something else than `Bytes`";
-            Err(Status::new(RaftError::EINTERNAL, text))
-        }
+        None => Err(not_bytes()),
     }
+}
+
+fn not_bytes() -> Status {
+    let text = "the reply is not of type `Bytes`, which a forwarding group requires";
+    Status::new(RaftError::EINTERNAL, text)
 }
 
 /// Where a command stands in the log, and what the state machine answered.
@@ -105,6 +117,8 @@ impl Ending {
         match self {
             Self::Committed(at, reply) => Ok(Answer { at, reply }),
             Self::ReplyEvicted(at) => Err(ProposeError::ReplyEvicted { at }),
+            Self::IdReused(at) => Err(ProposeError::RequestIdReused { at }),
+            Self::InvalidReply(at) => Err(ProposeError::InvalidReply { at, status: not_bytes() }),
             Self::Refused(status) => Err(ProposeError::Rejected(refused(status))),
             Self::Unknown(status) => Err(ProposeError::Unknown { status }),
         }
@@ -121,6 +135,8 @@ mod tests {
         let endings = [
             Ending::Committed(LogIndex(7), Bytes::from_static(b"three")),
             Ending::ReplyEvicted(LogIndex(8)),
+            Ending::IdReused(LogIndex(9)),
+            Ending::InvalidReply(LogIndex(10)),
             Ending::Refused(status.clone()),
             Ending::Unknown(status),
         ];

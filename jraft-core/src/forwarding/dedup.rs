@@ -71,7 +71,7 @@ impl Remembered {
         }
         let Kept { at, mark: known, reply } = self.requests.get(&id)?;
         if known.is_some_and(|known| known != mark) {
-            return Some(Ending::Unknown(used_before(id, *at)));
+            return Some(Ending::IdReused(*at));
         }
         Some(match reply {
             Some(reply) => Ending::Committed(*at, Bytes::copy_from_slice(reply)),
@@ -160,14 +160,6 @@ impl Remembered {
     }
 }
 
-/// Perhaps the client has one id for several commands. Perhaps it is the same command, in the encoding of another version.
-fn used_before(id: RequestId, at: LogIndex) -> Status {
-    let text = format!(
-        "request {id} was carried out in entry {at}, and its command looks different from this one, which is not applied: each command needs an id of its own"
-    );
-    Status::new(RaftError::EINVAL, text)
-}
-
 fn forgotten(id: RequestId, horizon: RequestId) -> Status {
     let age = horizon.later_than(id);
     let text = format!(
@@ -251,7 +243,7 @@ mod tests {
         let mark = mark_of(b"reserve seat 12 for ann");
         remembered.keep(id(1), LogIndex(1), Some(mark));
         let other = remembered.ending(id(1), mark_of(b"pay seat 12 for ann"));
-        assert!(matches!(other, Some(Ending::Unknown(why)) if why.is(RaftError::EINVAL)));
+        assert_eq!(other, Some(Ending::IdReused(LogIndex(1))));
         for same in ["reserve seat 12 for ann", "for ann reserve seat 12"] {
             let ending = remembered.ending(id(1), mark_of(same.as_bytes()));
             assert_eq!(ending, Some(Ending::ReplyEvicted(LogIndex(1))));

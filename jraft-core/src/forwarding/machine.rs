@@ -168,7 +168,7 @@ impl RoutedMachine {
                     }
                     Ending::Committed(entry.id.index, reply)
                 }
-                Err(why) => Ending::Unknown(why),
+                Err(_) => Ending::InvalidReply(entry.id.index),
             };
             self.tell(envelope, slot, ending);
         }

@@ -25,6 +25,7 @@ mod view;
 #[cfg(feature = "shuttle")]
 mod tests;
 
+pub use self::api::admin_error::AdminError;
 pub use self::api::handle::Node;
 pub use self::api::manager::NodeManager;
 pub(crate) use self::api::proposal::Submitted;

@@ -287,7 +287,7 @@ fn a_reply_is_the_same_on_every_member() {
         for service in [&leader, &follower] {
             assert_eq!(service.handle().propose(false).await.unwrap(), kept, "{service:?}");
             let error = service.handle().propose(true).await.unwrap_err();
-            let ProposeError::Unknown { status } = error else { panic!("{error}") };
+            let ProposeError::InvalidReply { status, .. } = error else { panic!("{error}") };
             assert!(status.is(RaftError::EINTERNAL), "{status}");
             assert!(status.message().ends_with("told to refuse"), "{status}");
         }

@@ -18,7 +18,7 @@ use super::{RawHandle, RequestId};
 use crate::app::tests::{Count, Host, within};
 use crate::cli::CliService;
 use crate::fsm::{ApplyError, Entries, SaveSnapshot, SnapshotReader, StateMachine};
-use crate::node::Node;
+use crate::node::{Node, ProposeError};
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
 
@@ -90,7 +90,8 @@ fn a_repeated_request_counts_once_at_whatever_member() {
         for member in &members {
             replies.push(member.handle().propose_once(id, "buy").with_index().await.unwrap());
             let other = member.handle().propose_once(id, "sell").await.unwrap_err();
-            assert!(other.to_string().contains("each command needs an id of its own"), "{other}");
+            let first = replies[0].1;
+            assert!(matches!(other, ProposeError::RequestIdReused { at } if at == first), "{other}");
         }
         for reply in &replies {
             assert_eq!(reply, &replies[0]);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use jraft_spi::message::{CliCommand, CliResponse, PeerListChange};
 use jraft_spi::{Cause, Configuration, ConfigurationChange, PeerId, RaftError, Status};
 
+use super::admin_error::AdminError;
 use super::handle::Node;
-use super::proposal::ProposeError;
 use crate::raft::state::log_event::LogEvent;
 
 impl Node {
@@ -117,7 +117,7 @@ impl Node {
         match self.change_members(change).await {
             Ok(new) => Ok((old, new)),
             // The code must tell a tool that the change may still be made. SOFAJRaft answers EPERM, as for a change that was refused.
-            Err(ProposeError::Unknown { status }) => {
+            Err(AdminError::Unknown { status }) => {
                 let text =
                     format!("it is not known whether the change is made: {}", status.message());
                 Err(Status::new(RaftError::ETIMEDOUT, text))

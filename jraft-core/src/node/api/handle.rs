@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_spi::message::{RaftRequest, RaftResponse};
-use jraft_spi::{
-    ApplyTaskMode, Cause, GroupId, LogId, LogIndex, NodeOptions, PeerId, RaftError, ReadOnlyOption,
-    Status,
-};
+use jraft_spi::{ApplyTaskMode, Cause, GroupId, LogId, LogIndex, NodeOptions, PeerId, RaftError, ReadOnlyOption, Status};
 use tokio::sync::oneshot;
 
+use super::admin_error::AdminError;
 use super::proposal::{Proposal, Submitted};
 use super::reads::ReadIndex;
 use crate::closure::{Done, RejectedTask, Rejection, Task};
@@ -19,7 +17,7 @@ use crate::explain::Record;
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
 use crate::node::view::StatusWatch;
-use crate::node_status::NodeStatus;
+use crate::node_status::{NodeStatus, Role};
 #[cfg(feature = "sim")]
 use crate::raft::handler::inspect::Inspector;
 use crate::raft::handler::replication::append::check_request;
@@ -116,7 +114,7 @@ impl Node {
 
     /// Whether this node leads, as far as it knows.
     pub fn is_leader(&self) -> bool {
-        self.inner.view.role() == crate::node_status::Role::Leader
+        self.inner.view.role() == Role::Leader
     }
 
     /// The leader that this node knows.
@@ -151,9 +149,10 @@ impl Node {
     ///
     /// # Errors
     /// This node has no snapshots (EINVAL), installs one of its leader (EBUSY), or the snapshot could not be written.
-    pub async fn snapshot(&self) -> Result<LogId, Rejection> {
+    pub async fn snapshot(&self) -> Result<LogId, AdminError> {
+        self.check_running()?;
         let saved = self.inner.snapshot().await;
-        saved.map_err(|status| self.inner.refusal(status))
+        saved.map_err(|status| AdminError::after_submit(self.inner.refusal(status)))
     }
 
     /// Resolves with the leader as soon as this node knows one that takes tasks.
@@ -201,10 +200,19 @@ impl Node {
         &self,
         to: Option<PeerId>,
         within: Duration,
-    ) -> Result<PeerId, Rejection> {
+    ) -> Result<PeerId, AdminError> {
+        self.check_running()?;
         let node = Arc::clone(&self.inner);
-        let transfer = async move { node.transfer_leadership(to, within, Cause::Transfer).await };
-        self.inner.wait_on_loop(transfer).await
+        let transfer = async move { Ok(node.transfer_leadership(to, within, Cause::Transfer).await) };
+        self.inner.wait_on_loop(transfer).await.map_err(AdminError::after_submit)?
+    }
+
+    /// Rejects an operation after shutdown. Once submitted, its outcome would be unknown instead.
+    pub(super) fn check_running(&self) -> Result<(), Rejection> {
+        if self.inner.view.role() == Role::Shutdown {
+            return Err(Rejection::shutting_down());
+        }
+        Ok(())
     }
 
     /// Shuts the node down; all callers wait for the same end. Goes on in the background when dropped.

@@ -7,12 +7,12 @@ use jraft_spi::{Configuration, ConfigurationChange, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::handle::Node;
-use super::proposal::ProposeError;
 use crate::closure::{ENDED, Rejection};
 use crate::raft::state::effect::{ChangeError, ChangeResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
+use super::admin_error::AdminError;
 
 /// How often it looks whether a change can begin.
 const LOOK: Duration = Duration::from_millis(5);
@@ -37,19 +37,20 @@ impl Node {
     pub async fn change_members(
         &self,
         change: ConfigurationChange,
-    ) -> Result<Configuration, ProposeError> {
+    ) -> Result<Configuration, AdminError> {
+        self.check_running()?;
         self.wait_until_settled().await;
         let (sender, answer) = oneshot::channel();
         self.inner().inbox.offer(Event::ChangeMembers(change, ChangeResponder(sender)));
         match answer.await {
             Ok(Ok(conf)) => Ok(conf),
-            Ok(Err(ChangeError::Rejected(why))) => Err(ProposeError::Rejected(self.refusal(&why))),
+            Ok(Err(ChangeError::Rejected(why))) => Err(AdminError::Rejected(self.refusal(&why))),
             Ok(Err(ChangeError::Unknown(why))) => {
-                Err(ProposeError::Unknown { status: why.status() })
+                Err(AdminError::Unknown { status: why.status() })
             }
             Err(_) => {
                 let status = Status::new(RaftError::ESHUTDOWN, ENDED);
-                Err(ProposeError::Unknown { status })
+                Err(AdminError::Unknown { status })
             }
         }
     }
@@ -76,7 +77,7 @@ impl Node {
     ///
     /// # Errors
     /// As there.
-    pub async fn add_peer(&self, peer: PeerId) -> Result<Configuration, ProposeError> {
+    pub async fn add_peer(&self, peer: PeerId) -> Result<Configuration, AdminError> {
         self.change_members(ConfigurationChange::add_peers([peer])).await
     }
 
@@ -84,7 +85,7 @@ impl Node {
     ///
     /// # Errors
     /// As there.
-    pub async fn remove_peer(&self, peer: PeerId) -> Result<Configuration, ProposeError> {
+    pub async fn remove_peer(&self, peer: PeerId) -> Result<Configuration, AdminError> {
         self.change_members(ConfigurationChange::remove_peers([peer])).await
     }
 
@@ -92,7 +93,7 @@ impl Node {
     ///
     /// # Errors
     /// As there.
-    pub async fn change_peers(&self, peers: Vec<PeerId>) -> Result<Configuration, ProposeError> {
+    pub async fn change_peers(&self, peers: Vec<PeerId>) -> Result<Configuration, AdminError> {
         self.change_members(ConfigurationChange::set_peers(peers)).await
     }
 
@@ -100,8 +101,9 @@ impl Node {
     ///
     /// # Errors
     /// This node does not lead, or the change is in the log already: then it takes its course.
-    pub async fn cancel_change(&self) -> Result<(), Rejection> {
-        self.inner().ask(Event::CancelChange).await
+    pub async fn cancel_change(&self) -> Result<(), AdminError> {
+        self.check_running()?;
+        self.inner().ask(Event::CancelChange).await.map_err(AdminError::after_submit)
     }
 
     /// Makes these the members without asking the others. **Only if most of the members are lost for ever.** What only they had is lost,
@@ -109,11 +111,12 @@ impl Node {
     ///
     /// # Errors
     /// The group has a living leader, which can change the members; or this node is not among them, or does not take part.
-    pub async fn reset_peers(&self, conf: Configuration) -> Result<(), Rejection> {
+    pub async fn reset_peers(&self, conf: Configuration) -> Result<(), AdminError> {
+        self.check_running()?;
         let conf = conf
             .validate_ports()
             .map_err(|why| self.refusal(&Reason::InvalidChange(why.to_string())))?;
-        self.inner().ask(|caller| Event::ResetPeers(conf, caller)).await
+        self.inner().ask(|caller| Event::ResetPeers(conf, caller)).await.map_err(AdminError::after_submit)
     }
 
     fn refusal(&self, why: &Reason) -> Rejection {

@@ -1,5 +1,6 @@
 //! TODO
 
+pub(crate) mod admin_error;
 pub(crate) mod cli;
 pub(crate) mod handle;
 pub(crate) mod manager;

@@ -45,6 +45,23 @@ pub enum ProposeError {
         /// The index of its entry.
         at: LogIndex,
     },
+    /// The request ID was already used for a different command. This command was not applied.
+    ///
+    /// The same command also counts as different if a new version of the application encodes it
+    /// differently.
+    #[error("request ID already used for a different command at index {at}; each command needs its own ID")]
+    RequestIdReused {
+        /// The index of the command that first used the ID.
+        at: LogIndex,
+    },
+    /// The command was applied, but its reply could not be encoded or decoded. Do not retry it.
+    #[error("applied at index {at}, but {}", status.message())]
+    InvalidReply {
+        /// The index of the command.
+        at: LogIndex,
+        /// `EINTERNAL`, with a message that says what is wrong with the reply.
+        status: Status,
+    },
 }
 
 impl fmt::Debug for ProposeError {
@@ -71,13 +88,10 @@ impl ProposeError {
     pub fn http_status(&self) -> u16 {
         match self {
             Self::Rejected(why) => why.http_status(),
-            Self::Unknown { status } => match status.error() {
-                RaftError::EINVAL => 400,
-                RaftError::ESTALE => 409,
-                RaftError::EINTERNAL => 500,
-                _ => 504,
-            },
-            Self::NoReply { .. } | Self::ReplyEvicted { .. } => 500,
+            Self::RequestIdReused { .. } => 400,
+            Self::Unknown { status } if status.is(RaftError::ESTALE) => 409,
+            Self::Unknown { .. } => 504,
+            Self::NoReply { .. } | Self::ReplyEvicted { .. } | Self::InvalidReply { .. } => 500,
         }
     }
 }
@@ -94,7 +108,8 @@ impl From<ProposeError> for Status {
         match error {
             ProposeError::Rejected(why) => why.into(),
             ProposeError::Unknown { status } => status,
-            ProposeError::NoReply { .. } | ProposeError::ReplyEvicted { .. } => {
+            ProposeError::RequestIdReused { .. } => Self::new(RaftError::EINVAL, error.to_string()),
+            ProposeError::NoReply { .. } | ProposeError::ReplyEvicted { .. } | ProposeError::InvalidReply { .. } => {
                 Self::new(RaftError::EINTERNAL, error.to_string())
             }
         }
@@ -232,8 +247,9 @@ mod tests {
     #[test]
     fn http_clients_repeat_an_unknown_request_only_under_an_id_that_counts() {
         let unknown = |error| ProposeError::Unknown { status: Status::new(error, "") };
-        let errors = [RaftError::EINVAL, RaftError::ESTALE, RaftError::ETIMEDOUT].map(unknown);
-        assert_eq!(errors.map(|error| error.http_status()), [400, 409, 504]);
+        let errors = [RaftError::EINTERNAL, RaftError::ESTALE, RaftError::ETIMEDOUT].map(unknown);
+        assert_eq!(errors.map(|error| error.http_status()), [504, 409, 504]);
+        assert_eq!(ProposeError::RequestIdReused { at: LogIndex(1) }.http_status(), 400);
         let gone = ProposeError::ReplyEvicted { at: LogIndex(1) };
         assert_eq!(gone.http_status(), 500);
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use jraft_spi::{Cause, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
+use super::admin_error::AdminError;
 use crate::closure::Rejection;
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::{NodeStatus, Role};
@@ -40,16 +41,17 @@ impl NodeImpl {
         to: Option<PeerId>,
         within: Duration,
         cause: Cause,
-    ) -> Result<PeerId, Rejection> {
+    ) -> Result<PeerId, AdminError> {
         let wanted = to.clone();
-        self.ask(|caller| Event::Transfer { to: wanted, within, cause, responder: caller }).await?;
+        self.ask(|caller| Event::Transfer { to: wanted, within, cause, responder: caller }).await.map_err(AdminError::after_submit)?;
         // This node leads no longer. The successor says so when it is elected.
-        let leader = self.wait_for_leader(within).await?;
+        let leader = self.wait_for_leader(within).await;
+        let leader = leader.map_err(|error| AdminError::Unknown { status: error.into() })?;
         match to.filter(|to| *to != leader) {
             None => Ok(leader),
             Some(to) => {
                 let text = format!("{leader} leads now, not {to}");
-                Err(Rejection::Failed(Status::new(RaftError::ECANCELED, text)))
+                Err(AdminError::OtherLeader { leader, status: Status::new(RaftError::ECANCELED, text) })
             }
         }
     }

@@ -1,0 +1,105 @@
+//! The error of administrative operations.
+
+use std::fmt;
+
+use jraft_spi::{PeerId, RaftError, Status};
+
+use crate::closure::Rejection;
+
+/// An error of a membership change, a leadership transfer, a snapshot or a forced configuration.
+///
+/// The variant says whether the operation may have taken effect. `Debug` prints the same text as
+/// `Display`, so the error is readable when `main` returns it.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, thiserror::Error)]
+pub enum AdminError {
+    /// The operation did not take effect. It is safe to retry.
+    #[error("{0}")]
+    Rejected(#[from] Rejection),
+    /// The operation may have taken effect, or may still do so. Check the state of the group before
+    /// retrying.
+    #[error("outcome unknown: {status}")]
+    Unknown {
+        /// Why the outcome is unknown.
+        status: Status,
+    },
+    /// The leader stepped down during a transfer, but a node other than the target was elected.
+    #[error("{status}")]
+    OtherLeader {
+        /// The new leader.
+        leader: PeerId,
+        /// `ECANCELED`, with a message that names the new leader and the target.
+        status: Status,
+    },
+}
+
+impl AdminError {
+    /// Classifies the failure of an operation that has already been handed to a node.
+    ///
+    /// A timeout or a shutdown may have interrupted it at any point. After any other error it had
+    /// no effect.
+    pub(crate) fn after_submit(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Timeout(status) | Rejection::ShuttingDown(status) => {
+                Self::Unknown { status }
+            }
+            rejection => Self::Rejected(rejection),
+        }
+    }
+
+    /// Classifies the failure of a request that was sent to a remote node.
+    pub(crate) fn from_response(status: Status) -> Self {
+        Self::after_submit(Rejection::remote(status))
+    }
+
+    /// Classifies the failure of a transfer request that was sent to a remote node.
+    pub(crate) fn from_transfer_response(status: Status) -> Self {
+        // `ECANCELED` is `OtherLeader` on the remote node, but the response has no leader field.
+        if status.is(RaftError::ECANCELED) {
+            return Self::Unknown { status };
+        }
+        Self::from_response(status)
+    }
+
+    /// Returns `true` if the operation certainly did not take effect.
+    pub const fn is_rejected(&self) -> bool {
+        matches!(self, Self::Rejected(_))
+    }
+
+    /// Returns the SOFAJRaft error code and message.
+    pub const fn status(&self) -> &Status {
+        match self {
+            Self::Rejected(rejection) => rejection.status(),
+            Self::Unknown { status } | Self::OtherLeader { status, .. } => status,
+        }
+    }
+}
+
+impl fmt::Debug for AdminError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl From<AdminError> for Status {
+    fn from(error: AdminError) -> Self {
+        error.status().clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remote_errors_are_rejections_unless_the_operation_may_have_run() {
+        use RaftError::{EBUSY, ECANCELED, EHOSTDOWN, ENODESHUTDOWN, EPERM, ETIMEDOUT};
+        let statuses = [EPERM, EBUSY, EHOSTDOWN, ECANCELED, ETIMEDOUT, ENODESHUTDOWN]
+            .map(|code| Status::new(code, "text"));
+        let change = statuses.clone().map(AdminError::from_response);
+        assert_eq!(change.clone().map(Status::from), statuses);
+        assert_eq!(change.map(|error| error.is_rejected()), [true, true, true, true, false, false]);
+        let transfer = statuses.map(|status| AdminError::from_transfer_response(status).is_rejected());
+        assert_eq!(transfer, [true, true, true, false, false, false]);
+    }
+}
