@@ -82,7 +82,9 @@ pub use forwarding::RequestId;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use forwarding::fuzz::fuzz_forwarding;
-pub use fsm::{ApplyContext, ApplyError, Entries, Entry, GroupTime, StateMachine};
+pub use fsm::{
+    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, StateMachine,
+};
 #[doc(inline)]
 pub use jraft_spi::{NodeOptions, PeerId, RaftError, RaftOptions, Status};
 pub use node::{AdminError, Node, ProposeError};

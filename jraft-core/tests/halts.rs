@@ -12,9 +12,9 @@ use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage};
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::{LogIndex, SharedLogEngine, StorageError};
-use jraft_core::{AdminError, 
-    App, AppHandle, ApplyContext, ApplyError, Entries, GroupTime, Node, NodeOptions, PeerId,
-    ProposeError, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StateMachine,
+use jraft_core::{
+    AdminError, App, AppHandle, ApplyContext, ApplyError, Entries, GroupTime, Node, NodeOptions,
+    PeerId, ProposeError, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 

@@ -11,11 +11,11 @@ use crate::support::follower::{Follower, Text, installed};
 use crate::support::{PEERS, quick, runtime, tick, within};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
+use jraft_core::rpc::RpcError;
 use jraft_core::rpc::message::{
     AppendEntriesResponse, GetFileRequest, GetFileResponse, InstallSnapshotRequest, RaftRequest,
     RaftResponse, RequestVoteResponse,
 };
-use jraft_core::rpc::RpcError;
 use jraft_core::snapshot::{SnapshotTable, TABLE_NAME};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogIndex, Term};

@@ -8,10 +8,10 @@ use crate::support::by_hand::{Offer, gone};
 use crate::support::follower::{BAD, Follower, answered, installed};
 use crate::support::{PEERS, tick, within};
 use jraft_core::env::{BoxFuture, ready};
+use jraft_core::rpc::RpcError;
 use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, RaftRequest, RaftResponse,
 };
-use jraft_core::rpc::RpcError;
 use jraft_core::snapshot::{FileChecksum, TABLE_NAME, sha256};
 use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
 use jraft_core::{RaftError, Status};

@@ -5,9 +5,9 @@ use jraft_core::admin::CliService;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};
 use jraft_core::memory::Network;
-use jraft_core::{AdminError, 
-    App, AppHandle, Node, NodeOptions, PeerId, ProposeError, RaftError, RaftGroupService,
-    Rejection, Runtime,
+use jraft_core::{
+    AdminError, App, AppHandle, Node, NodeOptions, PeerId, ProposeError, RaftError,
+    RaftGroupService, Rejection, Runtime,
 };
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]

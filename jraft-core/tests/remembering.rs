@@ -3,8 +3,8 @@
 use crate::support::{Sum, TestCluster, number, quick, runtime, tick, within};
 use jraft_core::admin::{Cause, explain};
 use jraft_core::memory::Network;
-use jraft_core::rpc::message::{CliCommand, CliRequest, RaftRequest};
 use jraft_core::rpc::RaftServerService;
+use jraft_core::rpc::message::{CliCommand, CliRequest, RaftRequest};
 use jraft_core::{Node, RaftGroupService};
 
 /// Waits until the node remembers something with this text.

@@ -82,9 +82,10 @@ fn every_public_future_can_be_sent_to_another_thread() {
         Node::wait_for_leader(any(), any());
         RaftGroupBuilder::start(any(), any::<Box<dyn jraft_core::StateMachine>>());
         RaftGroupBuilder::start_app(any(), Counter(0));
-        RaftGroupBuilder::start_forwarding(any(), any::<Box<dyn jraft_core::StateMachine>>());
+        RaftGroupBuilder::start_forwarding(any(), any::<Box<dyn jraft_core::ForwardingStateMachine>>());
         RaftGroupService::shutdown(any());
         RaftGroupService::stopped(any());
+        jraft_core::task::RawHandle::read_barrier(any());
         RouteTable::refresh_configuration(any(), any(), any());
         RouteTable::refresh_leader(any(), any(), any());
         Runtime::shutdown(any());
@@ -105,7 +106,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
     let _: &dyn Fn() = &|| must_send(Runtime::serve_status_with_tls(any(), any()));
     #[cfg(feature = "sim")]
     let _: &dyn Fn() = &|| {
-        let machine = any::<Box<dyn jraft_core::StateMachine>>();
+        let machine = any::<Box<dyn jraft_core::ForwardingStateMachine>>();
         must_send(RaftGroupBuilder::start_version(any(), machine, any()));
     };
     let futures = [

@@ -8,9 +8,9 @@ use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStora
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
 use jraft_core::storage::SharedLogEngine;
-use jraft_core::{AdminError, 
-    App, AppHandle, ApplyError, Entries, NodeOptions, RaftGroupService, Rejection, Runtime,
-    StateMachine,
+use jraft_core::{
+    AdminError, App, AppHandle, ApplyError, Entries, NodeOptions, RaftGroupService, Rejection,
+    Runtime, StateMachine,
 };
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]

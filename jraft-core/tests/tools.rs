@@ -8,8 +8,8 @@ use crate::support::{counter::Counter, runtime, tick, within};
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::members::{Configuration, GroupId};
 use jraft_core::memory::Network;
-use jraft_core::rpc::message::{CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse};
 use jraft_core::rpc::RaftServerService;
+use jraft_core::rpc::message::{CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse};
 use jraft_core::{AppHandle, NodeOptions, PeerId, RaftError, RaftGroupService, Runtime, Status};
 
 /// Nodes of any groups, and a service that reaches them.
@@ -428,6 +428,9 @@ fn a_change_that_the_leader_leaves_unfinished_is_unknown() {
         let alone = conf(&leader);
         let unknown = stage.cli.remove_peer(&id("g"), &alone, &peer(others[0])).await.unwrap_err();
         assert!(!unknown.is_rejected() && unknown.status().is(RaftError::ETIMEDOUT), "{unknown}");
-        assert!(unknown.status().message().contains("not known whether the change is made"), "{unknown}");
+        assert!(
+            unknown.status().message().contains("not known whether the change is made"),
+            "{unknown}"
+        );
     });
 }

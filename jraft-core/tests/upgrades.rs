@@ -8,8 +8,8 @@ use bytes::Bytes;
 use jraft_core::members::Configuration;
 use jraft_core::storage::LogId;
 use jraft_core::{
-    App, AppHandle, ApplyContext, ApplyError, Entries, ProposeError, RaftGroupService, RequestId,
-    StateMachine,
+    App, AppHandle, ApplyContext, ApplyError, Entries, ForwardingStateMachine, ProposeError,
+    RaftGroupService, RequestId, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -325,6 +325,8 @@ impl StateMachine for Clock {
         block(self.gate.wait_for(|is_open| *is_open)).unwrap();
     }
 }
+
+impl ForwardingStateMachine for Clock {}
 
 #[test]
 fn a_leader_writes_no_command_without_a_time_before_it_has_replayed_the_level() {

@@ -10,11 +10,11 @@ use crate::support::{
     PEERS, Sum, TestCluster, in_real_time, number, poll_once, quick, runtime, tick, within,
 };
 use jraft_core::admin::NodeManager;
+use jraft_core::rpc::RaftServerService;
 use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest, RaftResponse,
     RequestVoteRequest,
 };
-use jraft_core::rpc::RaftServerService;
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::{LogId, LogIndex, Term};
 use jraft_core::{Node, PeerId, RaftGroupService, memory};

@@ -8,9 +8,7 @@ use std::time::Duration;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::{
-    Node, NodeOptions, PeerId, AdminError, RaftGroupService, Rejection, StartError,
-};
+use jraft_core::{AdminError, Node, NodeOptions, PeerId, RaftGroupService, Rejection, StartError};
 use jraft_tests::cluster::{self, History, TestCluster};
 use jraft_tests::world::World;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jraft_core::admin::StateHash;
 use jraft_core::env::BoxFuture;
 use jraft_core::sim::{AppAlone, command_of, state_alone};
-use jraft_core::{App, AppHandle, GroupTime, StateMachine};
+use jraft_core::{App, AppHandle, ForwardingStateMachine, GroupTime};
 
 use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, CommandGenerator, hash_of};
 use crate::sim::app::sessions::Session;
@@ -82,7 +82,7 @@ impl<A: App> AppGuest<A> {
 }
 
 impl<A: App> AppUnderTest for AppGuest<A> {
-    fn machine(&mut self) -> &mut dyn StateMachine {
+    fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
         self.app.machine()
     }
 
@@ -124,7 +124,7 @@ impl<A: App> AppUnderTest for AppGuest<A> {
 }
 
 /// What a simulation needs of a `StateMachine`.
-pub(crate) fn program_of_machine<M: StateMachine>(
+pub(crate) fn program_of_machine<M: ForwardingStateMachine>(
     fresh: impl Fn() -> M + Send + Sync + 'static,
     command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     rules: Vec<Rule<M>>,
@@ -145,8 +145,8 @@ struct MachineGuest<M> {
     rules: Arc<Vec<Rule<M>>>,
 }
 
-impl<M: StateMachine> AppUnderTest for MachineGuest<M> {
-    fn machine(&mut self) -> &mut dyn StateMachine {
+impl<M: ForwardingStateMachine> AppUnderTest for MachineGuest<M> {
+    fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
         &mut self.machine
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread;
 
 use jraft_core::env::BoxFuture;
-use jraft_core::{App, AppHandle, StateMachine};
+use jraft_core::{App, AppHandle, ForwardingStateMachine};
 
 use crate::failure::{Failure, test_name};
 use crate::guests::{Clients, Rule, program_of_app, program_of_machine};
@@ -127,7 +127,7 @@ impl<A: App> Sim<A> {
     }
 }
 
-impl<M: StateMachine> Sim<M> {
+impl<M: ForwardingStateMachine> Sim<M> {
     /// Simulates groups of a [`StateMachine`], as [`start_forwarding`](jraft_core::RaftGroupBuilder::start_forwarding) starts them.
     ///
     /// Its state is compared by the files of its snapshots, and a snapshot is taken after each command. So the same state must have the same files.

@@ -4,7 +4,7 @@ use std::fs;
 use std::panic::catch_unwind;
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{ApplyError, Entries, StateMachine};
+use jraft_core::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
 use jraft_sim::{Plan, Sim};
 
 /// Counts bytes, and remembers the last command.
@@ -41,6 +41,8 @@ impl StateMachine for Tape {
         Ok(())
     }
 }
+
+impl ForwardingStateMachine for Tape {}
 
 fn tape(forgets: bool) -> Sim<Tape> {
     let fresh = move || Tape { forgets, ..Tape::default() };

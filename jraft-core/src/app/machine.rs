@@ -6,7 +6,8 @@ use super::App;
 use super::codec::{decode_state, encode_state, read, write_reply};
 use super::state::State;
 use crate::fsm::{
-    ApplyContext, ApplyError, Entries, GroupTime, SaveSnapshot, SnapshotReader, StateMachine,
+    ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, SaveSnapshot,
+    SnapshotReader, StateMachine,
 };
 use crate::sync::atomic::{AtomicBool, Ordering};
 
@@ -36,14 +37,6 @@ impl<A: App> StateMachine for AppMachine<A> {
             }
         }
         Ok(())
-    }
-
-    fn on_time(&mut self, now: &ApplyContext) {
-        self.state.hold().change(|app| app.on_moment(now));
-    }
-
-    fn wake_at(&self) -> Option<GroupTime> {
-        self.state.hold().read(A::wake_at).ok().flatten()
     }
 
     /// The next commands wait while the state is encoded, unless it has a [`fork`](App::fork). The first snapshot is read back before it
@@ -82,6 +75,16 @@ impl<A: App> StateMachine for AppMachine<A> {
         })?;
         self.state.hold().restore(state);
         Ok(())
+    }
+}
+
+impl<A: App> ForwardingStateMachine for AppMachine<A> {
+    fn on_time(&mut self, now: &ApplyContext) {
+        self.state.hold().change(|app| app.on_moment(now));
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        self.state.hold().read(A::wake_at).ok().flatten()
     }
 }
 

@@ -1,6 +1,5 @@
 //! Reads of an `App` on any member.
 
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use jraft_spi::{LogIndex, RaftError, Status};
@@ -9,13 +8,11 @@ use tokio::sync::oneshot;
 use super::state::Unread;
 use super::{App, AppHandle};
 use crate::closure::Rejection;
-use crate::forwarding::{FIRST_PAUSE, LONGEST_PAUSE};
-use crate::node::Node;
 use crate::node_status::NodeStatus;
 
 impl<A: App> AppHandle<A> {
     /// Reads the state as it is after everything that was acknowledged before the call: linearizable, on any member. Nothing is
-    /// written to the log ([`Node::read_index`]).
+    /// written to the log ([`Node::read_index`](crate::Node::read_index)).
     ///
     /// A short `f` is best: commands wait for it.
     ///
@@ -43,13 +40,7 @@ impl<A: App> AppHandle<A> {
                 f(app)
             }
         };
-        let at = match ask(self.node()).await {
-            ControlFlow::Break(answer) => answer?,
-            ControlFlow::Continue(_) => {
-                let node = self.node().clone();
-                self.node().inner().wait_on_loop(async move { insist(&node).await }).await?
-            }
-        };
+        let at = self.machine.read_barrier().await?;
         self.read_applied(at, f).await
     }
 
@@ -145,39 +136,5 @@ impl<A: App> AppHandle<A> {
         let gone =
             |_| Err(Status::new(RaftError::ESHUTDOWN, "the node is gone, or the closure panicked"));
         result.await.unwrap_or_else(gone)
-    }
-}
-
-/// Asks until `rpc_default_timeout` is over: perhaps a new leader is being elected.
-async fn insist(node: &Node) -> Result<LogIndex, Rejection> {
-    let shared = node.inner();
-    let patience = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
-    let deadline = shared.env.clock.now() + patience;
-    let mut pause = FIRST_PAUSE;
-    loop {
-        shared.env.sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
-        match ask(node).await {
-            ControlFlow::Break(answer) => return answer,
-            ControlFlow::Continue(why) if shared.env.clock.now() >= deadline => return Err(why),
-            ControlFlow::Continue(_) => {}
-        }
-    }
-}
-
-/// Asks once. Goes on if it may be worth to ask again: not if this node is down, has failed or halted, or is no member.
-async fn ask(node: &Node) -> ControlFlow<Result<LogIndex, Rejection>, Rejection> {
-    match node.read_index().await {
-        Err(why @ (Rejection::ShuttingDown(_) | Rejection::NotMember { .. })) => {
-            ControlFlow::Break(Err(why))
-        }
-        Err(why) => {
-            let NodeStatus { error, halted, .. } = node.status();
-            match error.or_else(|| halted.map(|halted| halted.reason)) {
-                Some(error) => ControlFlow::Break(Err(Rejection::Failed(error))),
-                None => ControlFlow::Continue(why),
-            }
-        }
-        answer => ControlFlow::Break(answer),
     }
 }

@@ -7,7 +7,7 @@ use super::machine::AppMachine;
 use super::state::State;
 use super::{App, AppHandle};
 use crate::forwarding::RawHandle;
-use crate::fsm::{GroupTime, StateMachine};
+use crate::fsm::{ForwardingStateMachine, GroupTime};
 
 /// An app without a node.
 pub struct AppAlone<A: App> {
@@ -23,7 +23,7 @@ impl<A: App> AppAlone<A> {
     }
 
     /// The state machine.
-    pub const fn machine(&mut self) -> &mut impl StateMachine {
+    pub const fn machine(&mut self) -> &mut impl ForwardingStateMachine {
         &mut self.machine
     }
 
@@ -53,6 +53,7 @@ impl<A: App> AppAlone<A> {
 /// It has no encoding, or none that can be read back.
 pub fn command_of<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
-    write_command(&mut bytes, cmd).map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;
+    write_command(&mut bytes, cmd)
+        .map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;
     Ok(bytes)
 }

@@ -364,7 +364,9 @@ impl CliService {
             | CliResponse::RemovePeer(changed)
             | CliResponse::ChangePeers(changed)
             | CliResponse::Learners(changed) => Ok(changed.new),
-            CliResponse::Done | CliResponse::Members(_) => Err(AdminError::Unknown { status: strange(&leader) }),
+            CliResponse::Done | CliResponse::Members(_) => {
+                Err(AdminError::Unknown { status: strange(&leader) })
+            }
         }
     }
 

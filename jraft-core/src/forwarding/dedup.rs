@@ -215,7 +215,10 @@ mod tests {
         let fit = (most_reply_bytes() / LONGEST_REPLY) as u64;
         let mut remembered = with(1..=fit + 3, &reply);
         for number in 1..=3 {
-            assert_eq!(remembered.ending(id(number), 0), Some(Ending::ReplyEvicted(LogIndex(number))));
+            assert_eq!(
+                remembered.ending(id(number), 0),
+                Some(Ending::ReplyEvicted(LogIndex(number)))
+            );
         }
         let fourth = Ending::Committed(LogIndex(4), reply.clone().into());
         assert_eq!(remembered.ending(id(4), 0), Some(fourth));

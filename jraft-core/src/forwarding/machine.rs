@@ -14,8 +14,8 @@ use super::versions::raise_version;
 use crate::cli::StateHash;
 use crate::closure::Reply;
 use crate::fsm::{
-    ApplyContext, ApplyError, Commands, Entries, GroupTime, SaveSnapshot, Slot, SnapshotReader,
-    StateMachine,
+    ApplyContext, ApplyError, Commands, Entries, ForwardingStateMachine, GroupTime, SaveSnapshot,
+    Slot, SnapshotReader, StateMachine,
 };
 use crate::node_status::LeaderChange;
 
@@ -24,7 +24,7 @@ const KNOWN: &str = "jraft.state";
 
 /// See the [module](self).
 pub(super) struct RoutedMachine {
-    inner: Box<dyn StateMachine>,
+    inner: Box<dyn ForwardingStateMachine>,
     routing: Arc<Routing>,
     time: GroupTime,
     /// The version of the application that all members run.
@@ -37,7 +37,7 @@ pub(super) struct RoutedMachine {
 }
 
 impl RoutedMachine {
-    pub(super) fn new(inner: Box<dyn StateMachine>, routing: Arc<Routing>) -> Self {
+    pub(super) fn new(inner: Box<dyn ForwardingStateMachine>, routing: Arc<Routing>) -> Self {
         Self {
             inner,
             routing,

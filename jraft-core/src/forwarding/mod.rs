@@ -19,6 +19,7 @@ mod interceptor;
 mod machine;
 mod member;
 mod proposal;
+mod read;
 mod request_id;
 #[cfg(feature = "sim")]
 mod standalone;
@@ -33,8 +34,6 @@ mod versions;
 pub(crate) use self::command_result::Answer;
 #[cfg(feature = "app")]
 pub(crate) use self::envelope::begin;
-#[cfg(feature = "app")]
-pub(crate) use self::forward::{FIRST_PAUSE, LONGEST_PAUSE};
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, Tell};

@@ -165,7 +165,9 @@ impl Delivery {
                     let sent = sent.load(Ordering::Acquire);
                     return Poll::Ready(answer.unwrap_or_else(|_| Err(self.loop_ended(sent))));
                 }
-                State::Refused(why) => return Poll::Ready(Err(ProposeError::Rejected(why.clone()))),
+                State::Refused(why) => {
+                    return Poll::Ready(Err(ProposeError::Rejected(why.clone())));
+                }
             }
         }
     }

@@ -9,7 +9,9 @@ use super::hash_check::digests::digest;
 use super::member::Program;
 use crate::cli::StateHash;
 use crate::closure::Reply;
-use crate::fsm::{ApplyContext, ApplyError, Commands, Entries, Slot, StateMachine};
+use crate::fsm::{
+    ApplyContext, ApplyError, Commands, Entries, ForwardingStateMachine, Slot, StateMachine,
+};
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 /// Applies one command, and returns the reply.
@@ -42,7 +44,7 @@ impl RaftGroupBuilder {
     /// See [`StartError`].
     pub async fn start_version(
         self,
-        machine: impl StateMachine,
+        machine: impl ForwardingStateMachine,
         version: u32,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
         let program = Program { check: |_| Ok(1), version, is_compared: true };

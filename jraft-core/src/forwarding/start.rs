@@ -8,7 +8,7 @@ use super::handle::RawHandle;
 use super::hash_check::processor::Compare;
 use super::machine::RoutedMachine;
 use super::member::{Member, Program, Routing};
-use crate::fsm::StateMachine;
+use crate::fsm::ForwardingStateMachine;
 use crate::node::Node;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
@@ -23,7 +23,7 @@ impl RaftGroupBuilder {
     /// See [`StartError`].
     pub async fn start_forwarding(
         self,
-        machine: impl StateMachine,
+        machine: impl ForwardingStateMachine,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
         let program = Program { check: |_| Ok(1), version: 1, is_compared: false };
         self.start_around(Box::new(machine), program).await
@@ -32,7 +32,7 @@ impl RaftGroupBuilder {
     /// The same for an application of which the library knows more. It knows no type of it, so that programs need not compile this again.
     pub(crate) async fn start_around(
         self,
-        machine: Box<dyn StateMachine>,
+        machine: Box<dyn ForwardingStateMachine>,
         program: Program,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
         let routing = Routing::new(program);

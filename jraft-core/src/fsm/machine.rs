@@ -56,17 +56,6 @@ pub trait StateMachine: Send + 'static {
         )))
     }
 
-    /// The time of [`Self::wake_at`] has come, and no command told it. Every member calls it at the same entry. Commands tell the time with
-    /// [`Entry::time`](crate::Entry::time).
-    ///
-    /// Only in groups that were started with [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding), as the next one.
-    fn on_time(&mut self, _now: &ApplyContext) {}
-
-    /// When the state changes by itself next: something in it ends. Asked after each batch.
-    fn wake_at(&self) -> Option<GroupTime> {
-        None
-    }
-
     /// The node failed, or this state machine halts. Nothing more is applied. After a halt, only
     /// [`Self::on_shutdown`] is called.
     fn on_error(&mut self, _why: &Status) {}
@@ -109,19 +98,75 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
         (**self).on_snapshot_load(snapshot)
     }
 
-    fn on_time(&mut self, now: &ApplyContext) {
-        (**self).on_time(now);
-    }
-
-    fn wake_at(&self) -> Option<GroupTime> {
-        (**self).wake_at()
-    }
-
     fn on_error(&mut self, why: &Status) {
         (**self).on_error(why);
     }
 
     fn on_shutdown(&mut self) {
         (**self).on_shutdown();
+    }
+}
+
+/// A state machine for [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding), with hooks
+/// for the [group time](GroupTime).
+///
+/// Only forwarding groups record the time in their log, so [`start`](crate::RaftGroupBuilder::start)
+/// never calls these hooks. If the state does not depend on time, an empty `impl` is enough.
+///
+/// The state machine must [reply](crate::Entry::reply) with [`Bytes`](bytes::Bytes), or not at all.
+///
+/// # Examples
+/// A lock that expires 30 seconds after the last command:
+///
+/// ```
+/// use std::time::Duration;
+/// use jraft_core::{ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, StateMachine};
+///
+/// struct Lock {
+///     expires: Option<GroupTime>,
+/// }
+///
+/// impl StateMachine for Lock {
+///     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+///         for entry in entries {
+///             self.expires = Some(entry.time() + Duration::from_secs(30));
+///         }
+///         Ok(())
+///     }
+/// }
+///
+/// impl ForwardingStateMachine for Lock {
+///     fn on_time(&mut self, now: &ApplyContext) {
+///         self.expires = self.expires.filter(|expires| *expires > now.time);
+///     }
+///
+///     fn wake_at(&self) -> Option<GroupTime> {
+///         self.expires
+///     }
+/// }
+/// ```
+pub trait ForwardingStateMachine: StateMachine {
+    /// Called whenever the group time advances, before the command of that entry (if any) is applied.
+    ///
+    /// Every member calls it at the same entry, so it may change the state. A panic halts the state
+    /// machine.
+    fn on_time(&mut self, _now: &ApplyContext) {}
+
+    /// Returns the next time at which the state changes without a command, such as a lock expiry.
+    ///
+    /// Called after each batch. If no command advances the group time by then, the leader appends
+    /// an entry that does, which triggers [`on_time`](Self::on_time). The default is `None`.
+    fn wake_at(&self) -> Option<GroupTime> {
+        None
+    }
+}
+
+impl<S: ForwardingStateMachine + ?Sized> ForwardingStateMachine for Box<S> {
+    fn on_time(&mut self, now: &ApplyContext) {
+        (**self).on_time(now);
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        (**self).wake_at()
     }
 }

@@ -9,6 +9,6 @@ mod time;
 pub(crate) use entries::{Commands, Slot};
 pub use entries::{Entries, Entry};
 pub use error::ApplyError;
-pub use machine::StateMachine;
+pub use machine::{ForwardingStateMachine, StateMachine};
 pub use snapshot::{FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter};
 pub use time::{ApplyContext, GroupTime};

@@ -52,7 +52,29 @@ impl RaftGroupService {
     }
 }
 
-/// Starts a [`RaftGroupService`]. Nothing happens before `start`.
+/// Configures and starts a [`RaftGroupService`]. Nothing happens until a start method is called.
+///
+/// # Choosing a start method
+///
+/// All members of a group must use the same method, because it determines the log format.
+///
+/// | | [`start_app`](Self::start_app) | [`start_forwarding`](Self::start_forwarding) | [`start`](Self::start) |
+/// | - | - | - | - |
+/// | you implement | [`App`](crate::App) | [`ForwardingStateMachine`](crate::ForwardingStateMachine) | [`StateMachine`] |
+/// | handle | [`AppHandle`](crate::AppHandle) | [`RawHandle`](crate::task::RawHandle) | [`Node`] |
+/// | commands and replies | serde types | bytes | bytes; replies of any type |
+/// | snapshots | automatic | written by you | written by you |
+/// | proposals are accepted by | any member | any member | the leader |
+/// | retry after a leader change | automatic | automatic | up to you |
+/// | idempotent requests (`propose_once`) | yes | yes | no |
+/// | linearizable reads | [`read`](crate::AppHandle::read) | [`read_barrier`](crate::task::RawHandle::read_barrier) | [`read_index`](Node::read_index) |
+/// | [group time](crate::GroupTime) | yes | yes | no |
+/// | state hash check | periodic | on request | no |
+/// | log entry | command in an envelope | command in an envelope | your bytes |
+/// | SOFAJRaft nodes can be members | no | no | yes |
+///
+/// Use `start_app` if the state fits in memory, `start_forwarding` if you manage its storage
+/// yourself, and `start` to share a group with SOFAJRaft or to port code from it.
 #[must_use = "a builder does nothing until it is started"]
 pub struct RaftGroupBuilder {
     group: Result<GroupId, ParseError>,

@@ -12,8 +12,8 @@ use jraft_core::storage::{
     ReadLimit, SharedLogEngine, StorageError,
 };
 use jraft_core::{
-    ApplyError, Entries, Node, NodeOptions, RaftGroupBuilder, RaftGroupService, Runtime,
-    StateMachine, Status,
+    ApplyError, Entries, ForwardingStateMachine, Node, NodeOptions, RaftGroupBuilder,
+    RaftGroupService, Runtime, StateMachine, Status,
 };
 use tokio::sync::watch;
 
@@ -70,6 +70,8 @@ impl StateMachine for Recorder {
         self.record(format!("error {}", why.error()));
     }
 }
+
+impl ForwardingStateMachine for Recorder {}
 
 /// Observes a node's disk and injects faults.
 #[derive(Default)]

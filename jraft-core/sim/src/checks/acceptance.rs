@@ -5,7 +5,9 @@
 
 use std::collections::VecDeque;
 
-use jraft_core::rpc::message::{AppendEntriesRequest, AppendEntriesResponse, RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{
+    AppendEntriesRequest, AppendEntriesResponse, RaftRequest, RaftResponse,
+};
 use jraft_core::storage::{LogId, LogIndex, Term};
 
 use super::facts::Facts;

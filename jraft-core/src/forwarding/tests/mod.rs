@@ -1,6 +1,7 @@
 //! Routed groups in one process: requests that clients repeat, and the time.
 
 mod lossy_network;
+mod raw_handle;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -17,7 +18,9 @@ use super::forward::request_name;
 use super::{RawHandle, RequestId};
 use crate::app::tests::{Count, Host, within};
 use crate::cli::CliService;
-use crate::fsm::{ApplyError, Entries, SaveSnapshot, SnapshotReader, StateMachine};
+use crate::fsm::{
+    ApplyError, Entries, ForwardingStateMachine, SaveSnapshot, SnapshotReader, StateMachine,
+};
 use crate::node::{Node, ProposeError};
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
@@ -66,6 +69,8 @@ impl StateMachine for Journal {
     }
 }
 
+impl ForwardingStateMachine for Journal {}
+
 async fn three(host: &Host) -> Vec<RaftGroupService<RawHandle>> {
     let mut members = Vec::new();
     for me in ["a:1", "b:1", "c:1"] {
@@ -91,7 +96,10 @@ fn a_repeated_request_counts_once_at_whatever_member() {
             replies.push(member.handle().propose_once(id, "buy").with_index().await.unwrap());
             let other = member.handle().propose_once(id, "sell").await.unwrap_err();
             let first = replies[0].1;
-            assert!(matches!(other, ProposeError::RequestIdReused { at } if at == first), "{other}");
+            assert!(
+                matches!(other, ProposeError::RequestIdReused { at } if at == first),
+                "{other}"
+            );
         }
         for reply in &replies {
             assert_eq!(reply, &replies[0]);

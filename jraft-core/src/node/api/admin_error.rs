@@ -99,7 +99,8 @@ mod tests {
         let change = statuses.clone().map(AdminError::from_response);
         assert_eq!(change.clone().map(Status::from), statuses);
         assert_eq!(change.map(|error| error.is_rejected()), [true, true, true, true, false, false]);
-        let transfer = statuses.map(|status| AdminError::from_transfer_response(status).is_rejected());
+        let transfer =
+            statuses.map(|status| AdminError::from_transfer_response(status).is_rejected());
         assert_eq!(transfer, [true, true, true, false, false, false]);
     }
 }

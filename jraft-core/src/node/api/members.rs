@@ -116,7 +116,10 @@ impl Node {
         let conf = conf
             .validate_ports()
             .map_err(|why| self.refusal(&Reason::InvalidChange(why.to_string())))?;
-        self.inner().ask(|caller| Event::ResetPeers(conf, caller)).await.map_err(AdminError::after_submit)
+        self.inner()
+            .ask(|caller| Event::ResetPeers(conf, caller))
+            .await
+            .map_err(AdminError::after_submit)
     }
 
     fn refusal(&self, why: &Reason) -> Rejection {

@@ -49,7 +49,9 @@ pub enum ProposeError {
     ///
     /// The same command also counts as different if a new version of the application encodes it
     /// differently.
-    #[error("request ID already used for a different command at index {at}; each command needs its own ID")]
+    #[error(
+        "request ID already used for a different command at index {at}; each command needs its own ID"
+    )]
     RequestIdReused {
         /// The index of the command that first used the ID.
         at: LogIndex,
@@ -109,7 +111,9 @@ impl From<ProposeError> for Status {
             ProposeError::Rejected(why) => why.into(),
             ProposeError::Unknown { status } => status,
             ProposeError::RequestIdReused { .. } => Self::new(RaftError::EINVAL, error.to_string()),
-            ProposeError::NoReply { .. } | ProposeError::ReplyEvicted { .. } | ProposeError::InvalidReply { .. } => {
+            ProposeError::NoReply { .. }
+            | ProposeError::ReplyEvicted { .. }
+            | ProposeError::InvalidReply { .. } => {
                 Self::new(RaftError::EINTERNAL, error.to_string())
             }
         }

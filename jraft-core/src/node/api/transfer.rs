@@ -43,7 +43,9 @@ impl NodeImpl {
         cause: Cause,
     ) -> Result<PeerId, AdminError> {
         let wanted = to.clone();
-        self.ask(|caller| Event::Transfer { to: wanted, within, cause, responder: caller }).await.map_err(AdminError::after_submit)?;
+        self.ask(|caller| Event::Transfer { to: wanted, within, cause, responder: caller })
+            .await
+            .map_err(AdminError::after_submit)?;
         // This node leads no longer. The successor says so when it is elected.
         let leader = self.wait_for_leader(within).await;
         let leader = leader.map_err(|error| AdminError::Unknown { status: error.into() })?;
@@ -51,7 +53,10 @@ impl NodeImpl {
             None => Ok(leader),
             Some(to) => {
                 let text = format!("{leader} leads now, not {to}");
-                Err(AdminError::OtherLeader { leader, status: Status::new(RaftError::ECANCELED, text) })
+                Err(AdminError::OtherLeader {
+                    leader,
+                    status: Status::new(RaftError::ECANCELED, text),
+                })
             }
         }
     }

@@ -4,11 +4,11 @@
 use std::sync::{Arc, Weak};
 
 use jraft_core::members::{ConfigurationEntry, GroupId};
+use jraft_core::rpc::RaftServerService;
 use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, RaftRequest, RaftResponse, RequestVoteRequest,
     TimeoutNowRequest,
 };
-use jraft_core::rpc::RaftServerService;
 use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
 use jraft_core::{PeerId, Status};
 

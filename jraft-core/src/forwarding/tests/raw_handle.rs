@@ -1,0 +1,58 @@
+//! The read barrier and the reply errors of `RawHandle`.
+
+use std::sync::Arc;
+
+use super::{Journal, three_with};
+use crate::app::tests::{Host, within};
+use crate::closure::Rejection;
+use crate::fsm::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
+use crate::node::ProposeError;
+
+#[test]
+fn read_barrier_waits_for_a_leader_and_for_acknowledged_writes() {
+    within(async {
+        let host = Host::new();
+        let journal = Journal::default();
+        let lines = Arc::clone(&journal.0);
+        let members = three_with(&host, journal).await;
+        let reader = members[2].handle();
+        // The first election is still in progress.
+        reader.read_barrier().await.unwrap();
+        for count in 1..=20 {
+            let (_, index) = members[0].handle().propose("x").with_index().await.unwrap();
+            assert!(reader.read_barrier().await.unwrap() >= index);
+            assert_eq!(lines.lock().len(), count);
+        }
+        members[2].node().shutdown().await;
+        assert!(matches!(reader.read_barrier().await, Err(Rejection::ShuttingDown(_))));
+        host.runtime.shutdown().await;
+    });
+}
+
+struct RepliesWithNumber;
+
+impl StateMachine for RepliesWithNumber {
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        entries.for_each(|entry| entry.reply(7));
+        Ok(())
+    }
+}
+
+impl ForwardingStateMachine for RepliesWithNumber {}
+
+#[test]
+fn reply_that_is_not_bytes_is_invalid_on_leader_and_follower() {
+    within(async {
+        let host = Host::new();
+        let mut members = Vec::new();
+        for me in ["a:1", "b:1"] {
+            let builder = host.builder(me, "a:1,b:1");
+            members.push(builder.start_forwarding(RepliesWithNumber).await.unwrap());
+        }
+        for member in &members {
+            let error = member.handle().propose("x").await.unwrap_err();
+            assert!(matches!(error, ProposeError::InvalidReply { .. }), "{error}");
+        }
+        host.runtime.shutdown().await;
+    });
+}
