@@ -1,6 +1,7 @@
 //! All tests that use this package from outside, in one program: it is built once, and tests that wait, wait together.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod admin_errors;
 mod beside_java;
 mod conformance;
 mod foreign;
