@@ -61,7 +61,7 @@ impl UserProcessor for Add {
                 other => Err(other.status().clone()),
             });
         });
-        self.0.apply(task).unwrap_or_else(RejectedTask::refuse);
+        self.0.apply(task).unwrap_or_else(RejectedTask::run_callback);
     }
 }
 

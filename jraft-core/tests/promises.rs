@@ -119,7 +119,7 @@ fn refusals_say_why_and_change_nothing() {
 
         let huge = vec![0; NodeOptions::default().rpc.max_frame_bytes as usize];
         let rejected = node.apply(Task::new(huge)).unwrap_err();
-        assert!(matches!(rejected.why, Rejection::TooLarge(_)), "{rejected}");
+        assert!(matches!(rejected.reason, Rejection::TooLarge(_)), "{rejected}");
         assert_eq!(node.propose::<i64>(number(7)).await.unwrap(), 7, "nothing was added");
     });
 }
@@ -189,8 +189,8 @@ fn t_node_2_every_closure_runs_once_whatever_the_queue_says() {
                 runs.fetch_add(1, Ordering::SeqCst);
             };
             if let Err(rejected) = node.apply(Task::new(number(1)).done(count)) {
-                assert!(matches!(rejected.why, Rejection::Busy(_)), "{rejected}");
-                rejected.refuse();
+                assert!(matches!(rejected.reason, Rejection::Busy(_)), "{rejected}");
+                rejected.run_callback();
                 given_back += 1;
             }
         }
@@ -262,7 +262,7 @@ fn callers_without_a_pause_starve_nobody() {
         let push = |node: Node, stop: Arc<AtomicBool>| {
             move || {
                 while !stop.load(Ordering::Relaxed) {
-                    node.apply(Task::new(number(1))).unwrap_or_else(RejectedTask::refuse);
+                    node.apply(Task::new(number(1))).unwrap_or_else(RejectedTask::run_callback);
                 }
             }
         };
@@ -465,7 +465,7 @@ fn after_a_shutdown_everything_is_refused_and_all_wait_for_the_same_end() {
         tokio::join!(service.shutdown(), other.shutdown(), third.shutdown());
         assert!(open.await.is_ok_and(|total| total == 1) || node.status().role == Role::Shutdown);
         let rejected = node.apply(Task::new(number(1))).unwrap_err();
-        assert!(matches!(rejected.why, Rejection::ShuttingDown(_)), "{rejected}");
+        assert!(matches!(rejected.reason, Rejection::ShuttingDown(_)), "{rejected}");
         let refused = node.propose::<i64>(number(1)).await.unwrap_err();
         assert!(refused.is_rejected(), "{refused}");
         cluster.runtime.shutdown().await;

@@ -165,7 +165,7 @@ fn raw_proposals_are_rejected_in_an_app_group() {
         let error = node.node().propose::<()>("junk").await.unwrap_err();
         assert!(error.is_rejected() && error.to_string().contains("raw proposals"), "{error}");
         let rejected = node.node().apply(Task::new("junk")).unwrap_err();
-        assert!(matches!(rejected.why, Rejection::Invalid(_)), "{rejected}");
+        assert!(matches!(rejected.reason, Rejection::Invalid(_)), "{rejected}");
         assert_eq!(node.handle().propose(1).await.unwrap(), 6);
     });
 }

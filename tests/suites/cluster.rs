@@ -64,7 +64,7 @@ fn t_node_2_node_task_overload() {
                 Outcome::Unknown(why) => panic!("{why}"),
             }
         });
-        node.apply(task).unwrap_or_else(RejectedTask::refuse);
+        node.apply(task).unwrap_or_else(RejectedTask::run_callback);
     }
     world.until("every closure has run", || ended.load(Ordering::SeqCst) == 10);
     world.wait(Duration::from_millis(50));

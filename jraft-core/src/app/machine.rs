@@ -32,7 +32,7 @@ impl<A: App> StateMachine for AppMachine<A> {
             let cmd = read::<A::Cmd>(entry.data())
                 .map_err(|error| ApplyError::new(format!("the command cannot be read: {error}")))?;
             let out = app.apply(&entry.apply_context(), cmd);
-            if entry.is_awaited() {
+            if entry.needs_reply() {
                 entry.reply(write_reply(&out));
             }
         }
@@ -47,7 +47,7 @@ impl<A: App> StateMachine for AppMachine<A> {
         let save = |encode: Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send>| {
             SaveSnapshot::new(move |writer| {
                 let bytes = encode()?;
-                if writer.is_comparison() && !has_one_encoding::<A>(&bytes)? {
+                if writer.is_hash_check() && !has_one_encoding::<A>(&bytes)? {
                     return Err(ApplyError::new(NO_ORDER));
                 }
                 if !is_readable.load(Ordering::Relaxed) {

@@ -35,7 +35,7 @@ impl Outcome {
         const OK: &Status = &Status::ok();
         match self {
             Self::Committed(_) => OK,
-            Self::Rejected(refusal) => refusal.status(),
+            Self::Rejected(rejection) => rejection.status(),
             Self::Unknown(status) => status,
         }
     }
@@ -85,18 +85,18 @@ impl fmt::Debug for Reply {
 /// Where a `Done` that was dropped unrun goes, so that it runs nevertheless.
 pub(crate) trait DoneQueue: Send + Sync {
     /// Runs `ending` with `outcome` on the lane, after what is queued there.
-    fn enqueue(&self, ending: Ending, outcome: Outcome);
+    fn enqueue(&self, callback: Callback, outcome: Outcome);
 }
 
 /// Something to be told of an outcome.
-pub(crate) enum Ending {
+pub(crate) enum Callback {
     /// A closure of the application.
     Call(Box<dyn FnOnce(Outcome) + Send>),
     /// A waiting proposal.
     Wake(oneshot::Sender<Outcome>),
 }
 
-impl Ending {
+impl Callback {
     pub(crate) fn run(self, outcome: Outcome) {
         match self {
             Self::Call(call) => call(outcome),
@@ -108,38 +108,38 @@ impl Ending {
 
 /// Runs exactly once. Dropped unrun, once a node has taken it in, it runs with [`Outcome::Unknown`] on the lane.
 pub(crate) struct Done {
-    ending: Option<Ending>,
-    home: Option<Arc<dyn DoneQueue>>,
+    callback: Option<Callback>,
+    queue: Option<Arc<dyn DoneQueue>>,
 }
 
 impl Done {
     /// A closure to be told.
     pub(crate) fn new(call: impl FnOnce(Outcome) + Send + 'static) -> Self {
-        Self { ending: Some(Ending::Call(Box::new(call))), home: None }
+        Self { callback: Some(Callback::Call(Box::new(call))), queue: None }
     }
 
     pub(crate) fn wake(sender: oneshot::Sender<Outcome>) -> Self {
-        Self { ending: Some(Ending::Wake(sender)), home: None }
+        Self { callback: Some(Callback::Wake(sender)), queue: None }
     }
 
     /// From here on it runs, whatever happens.
-    pub(crate) fn taken_in(&mut self, home: &Arc<dyn DoneQueue>) {
-        self.home = Some(Arc::clone(home));
+    pub(crate) fn mark_accepted(&mut self, queue: &Arc<dyn DoneQueue>) {
+        self.queue = Some(Arc::clone(queue));
     }
 
     /// Runs it, here and now.
     pub(crate) fn run(mut self, outcome: Outcome) {
-        if let Some(ending) = self.ending.take() {
-            ending.run(outcome);
+        if let Some(callback) = self.callback.take() {
+            callback.run(outcome);
         }
     }
 }
 
 impl Drop for Done {
     fn drop(&mut self) {
-        if let (Some(ending), Some(home)) = (self.ending.take(), self.home.take()) {
+        if let (Some(callback), Some(queue)) = (self.callback.take(), self.queue.take()) {
             let text = "the node gave the task up without an answer";
-            home.enqueue(ending, Outcome::Unknown(Status::new(RaftError::ECANCELED, text)));
+            queue.enqueue(callback, Outcome::Unknown(Status::new(RaftError::ECANCELED, text)));
         }
     }
 }

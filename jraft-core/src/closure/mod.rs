@@ -8,9 +8,9 @@ mod rejection;
 mod task;
 
 pub use done::{Committed, Outcome, Reply};
-pub(crate) use done::{Done, DoneQueue, Ending};
-pub(crate) use reader::{ReadAnswer, Reader};
-pub(crate) use rejection::ENDED;
+pub(crate) use done::{Done, DoneQueue, Callback};
+pub(crate) use reader::{ReadResult, Reader};
+pub(crate) use rejection::NODE_SHUT_DOWN;
 pub use rejection::Rejection;
 pub(crate) use task::{AcceptedTask, Context};
 pub use task::{RejectedTask, Task};

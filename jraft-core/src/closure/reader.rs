@@ -9,31 +9,31 @@ use tokio::sync::oneshot;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
 /// What a reader is told: what this node has applied, or why it cannot know what to apply.
-pub(crate) type ReadAnswer = Result<LogIndex, Status>;
+pub(crate) type ReadResult = Result<LogIndex, Status>;
 
 /// One read that waits.
 pub(crate) struct Reader {
-    answer: oneshot::Sender<ReadAnswer>,
+    sender: oneshot::Sender<ReadResult>,
     option: ReadOnlyOption,
-    _place: Place,
+    _permit: Permit,
 }
 
 /// A place among the reads that may wait at a node. Given back when dropped.
-struct Place(Arc<AtomicUsize>);
+struct Permit(Arc<AtomicUsize>);
 
 impl Reader {
     /// A reader. If `most` wait already, its answer is given back.
     pub(crate) fn new(
-        answer: oneshot::Sender<ReadAnswer>,
+        sender: oneshot::Sender<ReadResult>,
         option: ReadOnlyOption,
-        waiting: &Arc<AtomicUsize>,
-        most: usize,
-    ) -> Result<Self, oneshot::Sender<ReadAnswer>> {
-        let place = Place(Arc::clone(waiting));
-        if waiting.fetch_add(1, Ordering::Relaxed) < most {
-            Ok(Self { answer, option, _place: place })
+        pending: &Arc<AtomicUsize>,
+        max_pending: usize,
+    ) -> Result<Self, oneshot::Sender<ReadResult>> {
+        let permit = Permit(Arc::clone(pending));
+        if pending.fetch_add(1, Ordering::Relaxed) < max_pending {
+            Ok(Self { sender, option, _permit: permit })
         } else {
-            Err(answer)
+            Err(sender)
         }
     }
 
@@ -42,8 +42,8 @@ impl Reader {
     }
 
     /// Tells the reader, who may have given up. Wakes a task of the application: not under a lock.
-    pub(crate) fn tell(self, answer: ReadAnswer) {
-        drop(self.answer.send(answer));
+    pub(crate) fn complete(self, result: ReadResult) {
+        drop(self.sender.send(result));
     }
 }
 
@@ -53,7 +53,7 @@ impl fmt::Debug for Reader {
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -21,7 +21,7 @@ pub enum Rejection {
         /// Why.
         status: Status,
         /// The same as a sentence.
-        text: Box<str>,
+        message: Box<str>,
     },
     /// This node belongs to no group: it was removed, or waits until it is added. Ask a member.
     NotMember {
@@ -45,14 +45,14 @@ pub enum Rejection {
 }
 
 /// What callers hear after the end of their node. A handle does not keep it alive, so `start(..).await?.handle().clone()` ends it at once.
-pub(crate) const ENDED: &str = "the node has shut down. Was its `RaftGroupService` dropped?";
+pub(crate) const NODE_SHUT_DOWN: &str = "the node has shut down. Was its `RaftGroupService` dropped?";
 
 impl Rejection {
     /// As a status says it, and the node that refuses.
     pub(crate) fn new(status: Status, node: &NodeStatus) -> Self {
         match status.error() {
             RaftError::EPERM => {
-                Self::outsider(node).unwrap_or_else(|| Self::follower(status, node))
+                Self::not_member(node).unwrap_or_else(|| Self::not_leader(status, node))
             }
             _ => Self::from_code(status),
         }
@@ -62,7 +62,7 @@ impl Rejection {
     pub(crate) fn remote(status: Status) -> Self {
         match status.error() {
             RaftError::EPERM | RaftError::EAGAIN => {
-                Self::NotLeader { leader: None, text: status.message().into(), status }
+                Self::NotLeader { leader: None, message: status.message().into(), status }
             }
             _ => Self::from_code(status),
         }
@@ -78,36 +78,36 @@ impl Rejection {
         }
     }
 
-    fn follower(status: Status, node: &NodeStatus) -> Self {
+    fn not_leader(status: Status, node: &NodeStatus) -> Self {
         let me = &node.id;
         let leader = node.leader.clone();
-        let text = match (&leader, node.error.as_ref().or(node.no_leader.as_ref())) {
+        let message = match (&leader, node.error.as_ref().or(node.no_leader.as_ref())) {
             // It leads, but not as the caller wants it.
             (Some(leader), _) if leader == me => status.message().to_owned(),
             (Some(leader), _) => format!("{me} does not lead; {leader} does"),
-            (None, Some(why)) if node.error.is_some() => {
-                format!("{me} has failed: {}", why.message())
+            (None, Some(reason)) if node.error.is_some() => {
+                format!("{me} has failed: {}", reason.message())
             }
-            (None, Some(why)) => format!("{me} has had {}", why.message()),
+            (None, Some(reason)) => format!("{me} has had {}", reason.message()),
             (None, None) => format!("{me} knows no leader"),
         };
-        Self::NotLeader { leader, status, text: text.into() }
+        Self::NotLeader { leader, status, message: message.into() }
     }
 
     /// What a node says to everything if it belongs to no group, so that its callers need not wait for a leader.
-    pub(crate) fn outsider(node: &NodeStatus) -> Option<Self> {
+    pub(crate) fn not_member(node: &NodeStatus) -> Option<Self> {
         let me = &node.id;
         let conf = &node.conf;
         let is_member = node.leader.is_some() || conf.contains(me) || conf.is_learner(me);
         if is_member || !node.role.is_active() {
             return None;
         }
-        let text = if conf.is_empty() {
+        let message = if conf.is_empty() {
             format!("{me} is no member of a group yet: it waits until the leader of one adds it")
         } else {
             format!("{me} is no member of {}; the members are {conf}", node.group)
         };
-        let status = Status::new(RaftError::EPERM, text);
+        let status = Status::new(RaftError::EPERM, message);
         Some(Self::NotMember { members: conf.clone(), status })
     }
 
@@ -126,7 +126,7 @@ impl Rejection {
     }
 
     pub(crate) fn shutting_down() -> Self {
-        Self::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, ENDED))
+        Self::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN))
     }
 
     /// What an HTTP service answers: 400 if the request is wrong, 413 if it is too large, and otherwise 503. Then its client may repeat it.
@@ -148,7 +148,7 @@ impl fmt::Debug for Rejection {
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { text, status, .. } => write!(f, "{text} ({})", status.error()),
+            Self::NotLeader { message, status, .. } => write!(f, "{message} ({})", status.error()),
             other => other.status().fmt(f),
         }
     }
@@ -157,8 +157,8 @@ impl fmt::Display for Rejection {
 impl std::error::Error for Rejection {}
 
 impl From<Rejection> for Status {
-    fn from(refusal: Rejection) -> Self {
-        refusal.status().clone()
+    fn from(rejection: Rejection) -> Self {
+        rejection.status().clone()
     }
 }
 
@@ -167,29 +167,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_read_sentences_with_the_code_behind_them() {
+    fn message_describes_node_state_and_ends_with_code() {
         let mut node = NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap());
         node.role = crate::node_status::Role::Follower;
-        let say = |node: &NodeStatus| {
+        let describe = |node: &NodeStatus| {
             Rejection::new(Status::new(RaftError::EPERM, "Is not leader."), node).to_string()
         };
-        let waits = "a:1 is no member of a group yet: it waits until the leader of one adds it";
-        assert_eq!(say(&node), format!("{waits} (EPERM)"));
+        let not_added = "a:1 is no member of a group yet: it waits until the leader of one adds it";
+        assert_eq!(describe(&node), format!("{not_added} (EPERM)"));
         node.conf = "b:1,c:1".parse().unwrap();
-        assert_eq!(say(&node), "a:1 is no member of g; the members are b:1,c:1 (EPERM)");
+        assert_eq!(describe(&node), "a:1 is no member of g; the members are b:1,c:1 (EPERM)");
         node.conf = "a:1,b:1".parse().unwrap();
-        assert_eq!(say(&node), "a:1 knows no leader (EPERM)");
+        assert_eq!(describe(&node), "a:1 knows no leader (EPERM)");
         node.no_leader = Some(Status::new(RaftError::EAGAIN, "no leader for 3 timeouts"));
-        assert_eq!(say(&node), "a:1 has had no leader for 3 timeouts (EPERM)");
+        assert_eq!(describe(&node), "a:1 has had no leader for 3 timeouts (EPERM)");
         node.error = Some(Status::new(RaftError::EIO, "bad disk"));
-        assert_eq!(say(&node), "a:1 has failed: bad disk (EPERM)");
+        assert_eq!(describe(&node), "a:1 has failed: bad disk (EPERM)");
         node.leader = Some("b:1".parse().unwrap());
-        assert_eq!(say(&node), "a:1 does not lead; b:1 does (EPERM)");
+        assert_eq!(describe(&node), "a:1 does not lead; b:1 does (EPERM)");
         node.leader = Some("a:1".parse().unwrap());
-        assert_eq!(say(&node), "Is not leader. (EPERM)");
+        assert_eq!(describe(&node), "Is not leader. (EPERM)");
     }
     #[test]
-    fn http_clients_repeat_only_what_may_succeed() {
+    fn http_status_is_retryable_unless_request_is_invalid() {
         let status = |error| {
             let node = NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap());
             Rejection::new(Status::new(error, ""), &node).http_status()

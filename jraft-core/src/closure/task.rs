@@ -84,27 +84,27 @@ pub struct RejectedTask {
     /// The task, as it was.
     pub task: Box<Task>,
     /// Why.
-    pub why: Rejection,
+    pub reason: Rejection,
 }
 
 impl RejectedTask {
     /// Runs the closure with [`Outcome::Rejected`], here and now: the reference's behaviour.
-    pub fn refuse(self) {
+    pub fn run_callback(self) {
         if let Some(done) = self.task.done {
-            done.run(Outcome::Rejected(self.why));
+            done.run(Outcome::Rejected(self.reason));
         }
     }
 }
 
 impl fmt::Debug for RejectedTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RejectedTask({})", self.why)
+        write!(f, "RejectedTask({})", self.reason)
     }
 }
 
 impl fmt::Display for RejectedTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the task was not taken in: {}", self.why)
+        write!(f, "the task was not taken in: {}", self.reason)
     }
 }
 

@@ -117,7 +117,7 @@ impl Processor {
         let done = Done::new(move |outcome| answer(&name, reply, &Ending::of(outcome)));
         let task = Task::new(payload).expected_term(term).with_done(done);
         if let Err(rejected) = passage.through(|| self.member.node.enqueue(task)) {
-            rejected.refuse();
+            rejected.run_callback();
         }
     }
 }
@@ -166,7 +166,7 @@ pub(super) async fn route(
         if matches!(seen.role, Role::Shutting | Role::Shutdown) {
             return Err(ProposeError::Rejected(Rejection::shutting_down()));
         }
-        if let Some(why) = Rejection::outsider(&seen).or_else(|| seen.error.map(Rejection::Failed))
+        if let Some(why) = Rejection::not_member(&seen).or_else(|| seen.error.map(Rejection::Failed))
         {
             return Err(ProposeError::Rejected(why));
         }

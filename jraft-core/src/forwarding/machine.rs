@@ -217,7 +217,7 @@ impl RoutedMachine {
 
 impl StateMachine for RoutedMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        while let run @ [_, ..] = entries.rest() {
+        while let run @ [_, ..] = entries.remaining() {
             self.apply_next(run, entries).map_err(|error| error.roll_back(0))?;
         }
         // It sees the state after the whole batch, so the halt names the last entry.

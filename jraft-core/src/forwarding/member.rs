@@ -133,7 +133,7 @@ impl Routing {
     pub(super) fn forget_old_difference(&self) {
         let node = self.node.lock().clone();
         if let Some(node) = node.filter(|node| !node.status().role.is_leader_like()) {
-            node.inner().compared(None);
+            node.inner().record_hash_check(None);
         }
     }
 

@@ -22,9 +22,9 @@ pub(crate) struct Slot {
 pub struct Entries<'a> {
     entries: &'a [LogEntry],
     slots: &'a mut [Slot],
-    handed_out: Option<LogId>,
+    last_yielded: Option<LogId>,
     committed: &'a mut dyn FnMut(LogIndex),
-    is_late: &'a dyn Fn() -> bool,
+    deadline_passed: &'a dyn Fn() -> bool,
     /// The commands within the entries, if those are envelopes.
     commands: Option<Commands<'a>>,
 }
@@ -43,26 +43,26 @@ impl<'a> Entries<'a> {
         entries: &'a [LogEntry],
         slots: &'a mut [Slot],
         committed: &'a mut dyn FnMut(LogIndex),
-        is_late: &'a dyn Fn() -> bool,
+        deadline_passed: &'a dyn Fn() -> bool,
     ) -> Self {
-        Self { entries, slots, handed_out: None, committed, is_late, commands: None }
+        Self { entries, slots, last_yielded: None, committed, deadline_passed, commands: None }
     }
 
     /// Publishes the entries handed out so far as applied, in the middle of a long batch: `Node::status` shows them. They
     /// cannot be rolled back any more. What waits on the lane, closures and reads, still comes after the batch.
     pub fn commit(&mut self) {
-        if let Some(id) = self.handed_out {
+        if let Some(id) = self.last_yielded {
             (self.committed)(id.index);
         }
     }
 
-    pub(crate) const fn handed_out(&self) -> Option<LogId> {
-        self.handed_out
+    pub(crate) const fn last_yielded(&self) -> Option<LogId> {
+        self.last_yielded
     }
 
     /// What is still to come; nothing if there is no time for it.
-    pub(crate) fn rest(&self) -> &'a [LogEntry] {
-        if (self.is_late)() { &[] } else { self.entries }
+    pub(crate) fn remaining(&self) -> &'a [LogEntry] {
+        if (self.deadline_passed)() { &[] } else { self.entries }
     }
 
     /// The commands in the next entries, for the state machine within a routed group.
@@ -71,9 +71,9 @@ impl<'a> Entries<'a> {
         Entries {
             entries: &self.entries[..count],
             slots: &mut self.slots[..count],
-            handed_out: None,
+            last_yielded: None,
             committed: &mut *self.committed,
-            is_late: self.is_late,
+            deadline_passed: self.deadline_passed,
             commands: Some(commands),
         }
     }
@@ -88,7 +88,7 @@ impl<'a> Entries<'a> {
         let (done, rest) = self.entries.split_at(count);
         self.entries = rest;
         self.slots = &mut mem::take(&mut self.slots)[count..];
-        self.handed_out = done.last().map(|entry| entry.id).or(self.handed_out);
+        self.last_yielded = done.last().map(|entry| entry.id).or(self.last_yielded);
     }
 }
 
@@ -96,20 +96,20 @@ impl<'a> Iterator for Entries<'a> {
     type Item = Entry<'a>;
 
     fn next(&mut self) -> Option<Entry<'a>> {
-        let (entry, rest) = self.rest().split_first()?;
+        let (entry, rest) = self.remaining().split_first()?;
         let (slot, slots) = mem::take(&mut self.slots).split_first_mut()?;
         self.entries = rest;
         self.slots = slots;
-        self.handed_out = Some(entry.id);
+        self.last_yielded = Some(entry.id);
         let Some(commands) = &mut self.commands else {
             let now = ApplyContext::new(entry.id, GroupTime(0), 1);
-            return Some(Entry { entry, slot, command: None, now, is_wanted: false });
+            return Some(Entry { entry, slot, command: None, now, reply_needed: false });
         };
-        let ((start, is_wanted), starts) = commands.starts.split_first()?;
+        let ((start, reply_needed), starts) = commands.starts.split_first()?;
         commands.starts = starts;
         let command = Some(entry.data.slice(*start..));
         let now = ApplyContext::new(entry.id, commands.time, commands.version);
-        Some(Entry { entry, slot, command, now, is_wanted: *is_wanted })
+        Some(Entry { entry, slot, command, now, reply_needed: *reply_needed })
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -126,7 +126,7 @@ pub struct Entry<'a> {
     /// The part of the payload that is for the state machine, if it is not all of it.
     command: Option<Bytes>,
     now: ApplyContext,
-    is_wanted: bool,
+    reply_needed: bool,
 }
 
 impl Entry<'_> {
@@ -157,8 +157,8 @@ impl Entry<'_> {
     }
 
     /// Whether a reply reaches anybody.
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.is_wanted || self.slot.task.as_ref().is_some_and(|task| task.done.is_some())
+    pub(crate) fn needs_reply(&self) -> bool {
+        self.reply_needed || self.slot.task.as_ref().is_some_and(|task| task.done.is_some())
     }
 
     /// What `Task::context` gave, on the node that proposed the entry.
@@ -169,7 +169,7 @@ impl Entry<'_> {
     /// Sends a reply to the caller that proposed the entry, if it was proposed on this node. Members of a routed group reply with [`Bytes`],
     /// and it reaches the caller on any member.
     pub fn reply<T: Send + 'static>(self, value: T) {
-        if self.is_awaited() {
+        if self.needs_reply() {
             self.slot.reply = Some(Box::new(value));
         }
     }

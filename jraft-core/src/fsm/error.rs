@@ -7,14 +7,14 @@ use crate::sync::panic_text;
 
 /// Why a state machine cannot go on. Made from any error by `?`.
 pub struct ApplyError {
-    text: String,
+    message: String,
     rolled_back: usize,
 }
 
 impl ApplyError {
     /// An error with this text.
-    pub fn new(text: impl Into<String>) -> Self {
-        Self { text: text.into(), rolled_back: 1 }
+    pub fn new(message: impl Into<String>) -> Self {
+        Self { message: message.into(), rolled_back: 1 }
     }
 
     /// The last `count` entries handed out are not applied, instead of the last one.
@@ -25,9 +25,9 @@ impl ApplyError {
 
     /// Describes a panic in `method` of the state machine.
     pub(crate) fn from_panic(method: &str, panic: &(dyn Any + Send)) -> Self {
-        let text = panic_text(panic);
+        let message = panic_text(panic);
         Self::new(format!(
-            "{method} panicked: {text} (where: see the standard error of the process)"
+            "{method} panicked: {message} (where: see the standard error of the process)"
         ))
     }
 
@@ -44,12 +44,12 @@ impl<E: std::error::Error + Send + Sync> From<E> for ApplyError {
 
 impl fmt::Debug for ApplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ApplyError({:?}, the last {} not applied)", self.text, self.rolled_back)
+        write!(f, "ApplyError({:?}, the last {} not applied)", self.message, self.rolled_back)
     }
 }
 
 impl fmt::Display for ApplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(&self.message)
     }
 }

@@ -25,7 +25,7 @@ pub trait StateMachine: Send + 'static {
 
     /// This node leads no longer. Called once after each [`Self::on_leader_start`], and never without one: a leader that
     /// falls before its first entry is committed is not told of either.
-    fn on_leader_stop(&mut self, _why: &Status) {}
+    fn on_leader_stop(&mut self, _reason: &Status) {}
 
     /// A leader was found.
     fn on_start_following(&mut self, _change: &LeaderChange) {}
@@ -58,7 +58,7 @@ pub trait StateMachine: Send + 'static {
 
     /// The node failed, or this state machine halts. Nothing more is applied. After a halt, only
     /// [`Self::on_shutdown`] is called.
-    fn on_error(&mut self, _why: &Status) {}
+    fn on_error(&mut self, _reason: &Status) {}
 
     /// The node shuts down; the last call.
     fn on_shutdown(&mut self) {}
@@ -74,8 +74,8 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
         (**self).on_leader_start(term);
     }
 
-    fn on_leader_stop(&mut self, why: &Status) {
-        (**self).on_leader_stop(why);
+    fn on_leader_stop(&mut self, reason: &Status) {
+        (**self).on_leader_stop(reason);
     }
 
     fn on_start_following(&mut self, change: &LeaderChange) {
@@ -98,8 +98,8 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
         (**self).on_snapshot_load(snapshot)
     }
 
-    fn on_error(&mut self, why: &Status) {
-        (**self).on_error(why);
+    fn on_error(&mut self, reason: &Status) {
+        (**self).on_error(reason);
     }
 
     fn on_shutdown(&mut self) {

@@ -12,11 +12,11 @@ use jraft_spi::{ConfigurationEntry, LogId};
 
 use super::error::ApplyError;
 
-type WriteDown = dyn FnOnce(&mut SnapshotWriter<'_>) -> Result<(), ApplyError> + Send;
+type SaveFn = dyn FnOnce(&mut SnapshotWriter<'_>) -> Result<(), ApplyError> + Send;
 
 /// The state of a state machine at one moment, and how to write it down. It runs on a thread of its own, while entries go on being
 /// applied.
-pub struct SaveSnapshot(Box<WriteDown>);
+pub struct SaveSnapshot(Box<SaveFn>);
 
 impl SaveSnapshot {
     /// `write` owns what it writes: a copy of the state, or its encoding.
@@ -45,33 +45,33 @@ impl fmt::Debug for SaveSnapshot {
 pub struct SnapshotWriter<'a> {
     draft: &'a mut dyn SnapshotDraft,
     /// Told of all bytes that are written; fails when the node ends.
-    account: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
+    on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
     files: Vec<SnapshotFile>,
     /// Why a file is not complete. A state machine may not look at the result of each write.
-    failed: Option<io::Error>,
+    flush_error: Option<io::Error>,
     /// Whether the state is only compared with that of other members.
-    is_comparison: bool,
+    is_hash_check: bool,
 }
 
 impl<'a> SnapshotWriter<'a> {
     /// For a state of which only its checksums matter.
-    pub(crate) fn to_compare(
+    pub(crate) fn for_hash_check(
         draft: &'a mut dyn SnapshotDraft,
-        account: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
+        on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
     ) -> Self {
-        Self { is_comparison: true, ..Self::new(draft, account) }
+        Self { is_hash_check: true, ..Self::new(draft, on_write) }
     }
 
     /// Whether the state is only compared with that of other members ([`CliService::check_hash`](crate::admin::CliService::check_hash)), and not kept.
-    pub const fn is_comparison(&self) -> bool {
-        self.is_comparison
+    pub const fn is_hash_check(&self) -> bool {
+        self.is_hash_check
     }
 
     pub(crate) fn new(
         draft: &'a mut dyn SnapshotDraft,
-        account: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
+        on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
     ) -> Self {
-        Self { draft, account, files: Vec::new(), failed: None, is_comparison: false }
+        Self { draft, on_write, files: Vec::new(), flush_error: None, is_hash_check: false }
     }
 
     /// Writes a whole file.
@@ -90,15 +90,15 @@ impl<'a> SnapshotWriter<'a> {
     /// As [`Self::write`].
     pub fn create(&mut self, name: &str) -> io::Result<FileWriter<'_>> {
         check_names([name].into_iter()).map_err(invalid)?;
-        let file = Checked {
+        let file = ChecksumWriter {
             file: self.draft.create(name)?,
-            account: self.account,
-            sum: FileChecksum::default(),
+            on_write: self.on_write,
+            checksum: FileChecksum::default(),
         };
         let files = &mut self.files;
-        let failed = &mut self.failed;
+        let flush_error = &mut self.flush_error;
         let name = name.to_owned();
-        Ok(FileWriter { file: io::BufWriter::with_capacity(BUFFER, file), name, files, failed })
+        Ok(FileWriter { file: io::BufWriter::with_capacity(BUFFER_BYTES, file), name, files, flush_error })
     }
 
     /// The directory of the snapshot, for a state machine that makes its files itself, as databases do. Nothing if the snapshot is not
@@ -126,7 +126,7 @@ impl<'a> SnapshotWriter<'a> {
 
     /// All files, if they are complete.
     pub(crate) fn finish(self) -> io::Result<Vec<SnapshotFile>> {
-        if let Some(error) = self.failed {
+        if let Some(error) = self.flush_error {
             return Err(error);
         }
         check_names(self.files.iter().map(|file| file.name.as_str())).map_err(invalid)?;
@@ -134,30 +134,30 @@ impl<'a> SnapshotWriter<'a> {
     }
 }
 
-fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, why)
+fn invalid(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, reason)
 }
 
 /// Writes a file of a snapshot.
 pub struct FileWriter<'a> {
-    file: io::BufWriter<Checked<'a>>,
+    file: io::BufWriter<ChecksumWriter<'a>>,
     name: String,
     files: &'a mut Vec<SnapshotFile>,
-    failed: &'a mut Option<io::Error>,
+    flush_error: &'a mut Option<io::Error>,
 }
 
 /// Counts and sums up what reaches the file.
-struct Checked<'a> {
+struct ChecksumWriter<'a> {
     file: Box<dyn Write + Send>,
-    account: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
-    sum: FileChecksum,
+    on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
+    checksum: FileChecksum,
 }
 
-impl Write for Checked<'_> {
+impl Write for ChecksumWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
-        self.sum.update(&bytes[..written]);
-        (self.account)(written)?;
+        self.checksum.update(&bytes[..written]);
+        (self.on_write)(written)?;
         Ok(written)
     }
 
@@ -179,9 +179,9 @@ impl Write for FileWriter<'_> {
 impl Drop for FileWriter<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.file.flush() {
-            self.failed.get_or_insert(error);
+            self.flush_error.get_or_insert(error);
         }
-        let content = Some(self.file.get_ref().sum.size_and_crc());
+        let content = Some(self.file.get_ref().checksum.size_and_crc());
         let name = std::mem::take(&mut self.name);
         self.files.push(SnapshotFile { name, size_and_crc: content, ..SnapshotFile::default() });
     }
@@ -235,8 +235,8 @@ impl SnapshotReader {
             let text = format!("the snapshot up to {} has no file {name:?}", self.last());
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
-        let file = Place { files: Arc::clone(&self.files), name: name.to_owned(), at: 0 };
-        Ok(FileReader(io::BufReader::with_capacity(BUFFER, file)))
+        let file = FileCursor { files: Arc::clone(&self.files), name: name.to_owned(), offset: 0 };
+        Ok(FileReader(io::BufReader::with_capacity(BUFFER_BYTES, file)))
     }
 
     /// The directory of the snapshot, if it is kept in the file system. Its files must stay as they are.
@@ -248,25 +248,25 @@ impl SnapshotReader {
 }
 
 /// Reads a file of a snapshot.
-pub struct FileReader(io::BufReader<Place>);
+pub struct FileReader(io::BufReader<FileCursor>);
 
-struct Place {
+struct FileCursor {
     files: Arc<dyn SnapshotFiles>,
     name: String,
-    at: u64,
+    offset: u64,
 }
 
-impl io::Read for Place {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let read = self.files.read_at(&self.name, self.at, into)?;
-        self.at += read as u64;
+impl io::Read for FileCursor {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let read = self.files.read_at(&self.name, self.offset, buf)?;
+        self.offset += read as u64;
         Ok(read)
     }
 }
 
 impl io::Read for FileReader {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.0.read(into)
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buf)
     }
 }
 
@@ -293,4 +293,4 @@ macro_rules! debug_by_name {
 debug_by_name!(SnapshotWriter<'_>, FileWriter<'_>, SnapshotReader, FileReader);
 
 /// Bytes that are written or read at a time.
-const BUFFER: usize = 128 << 10;
+const BUFFER_BYTES: usize = 128 << 10;

@@ -24,8 +24,8 @@ impl Add<Duration> for GroupTime {
     type Output = Self;
 
     /// Later by so much, and by less than a millisecond more if `by` has a fraction of one. Never beyond the last time.
-    fn add(self, by: Duration) -> Self {
-        let ms = by.as_nanos().div_ceil(1_000_000);
+    fn add(self, duration: Duration) -> Self {
+        let ms = duration.as_nanos().div_ceil(1_000_000);
         Self(self.0.saturating_add(u64::try_from(ms).unwrap_or(u64::MAX)))
     }
 }

@@ -195,7 +195,7 @@ impl NodeImpl {
     }
 
     async fn shut_down(self: &Arc<Self>) {
-        self.hand_over_before_stop().await;
+        self.prepare_shutdown().await;
         self.proposals.close();
         let patience = Duration::from_millis(self.options.shutdown_timeout_ms);
         let until = self.env.clock.now() + patience;

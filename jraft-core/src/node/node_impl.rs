@@ -20,7 +20,7 @@ use super::proposal_queue::{ProposalQueue, WhenFull};
 use super::readers::Readers;
 use super::timers::NodeTimers;
 use super::view::ViewCell;
-use crate::closure::{DoneQueue, ENDED, RejectedTask, Rejection, Task};
+use crate::closure::{DoneQueue, RejectedTask, Rejection, Task, NODE_SHUT_DOWN};
 use crate::node_status::NodeStatus;
 use crate::raft::state::effect::Responder;
 use crate::raft::state::event::Event;
@@ -127,7 +127,7 @@ impl NodeImpl {
         when_full: &WhenFull<'_>,
     ) -> Result<(), RejectedTask> {
         if let Err(why) = self.check_size(&task.data) {
-            return Err(RejectedTask { task: Box::new(task), why });
+            return Err(RejectedTask { task: Box::new(task), reason: why });
         }
         if self.options.raft.enable_log_entry_checksum && task.data_checksum.is_none() {
             task.data_checksum = Some(LogEntry::data_checksum(&task.data));
@@ -179,7 +179,7 @@ impl NodeImpl {
     ) -> Result<(), Rejection> {
         let (sender, answer) = oneshot::channel();
         self.inbox.offer(event(Responder(sender)));
-        let gone = |_| Err(Status::new(RaftError::ENODESHUTDOWN, ENDED));
+        let gone = |_| Err(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN));
         answer.await.unwrap_or_else(gone).map_err(|status| self.refusal(status))
     }
 

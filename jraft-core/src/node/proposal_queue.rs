@@ -9,7 +9,7 @@ use std::task::Waker;
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::{RaftError, Status};
 
-use crate::closure::{DoneQueue, Ending, Outcome, RejectedTask, Rejection, Task};
+use crate::closure::{DoneQueue, Callback, Outcome, RejectedTask, Rejection, Task};
 use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::sync::{Condvar, Mutex};
 
@@ -81,7 +81,7 @@ impl ProposalQueue {
             }
         }
         if queue.closed {
-            return Err(RejectedTask { task: Box::new(task), why: Rejection::shutting_down() });
+            return Err(RejectedTask { task: Box::new(task), reason: Rejection::shutting_down() });
         }
         queue.tasks.push(task);
         self.len.store(queue.tasks.len(), Ordering::Release);
@@ -118,7 +118,7 @@ impl ProposalQueue {
         // A reference counter for each batch. With one for all, every task would cost the threads that propose, decide and apply a
         // cache miss each.
         let home: Arc<dyn DoneQueue> = Arc::new(BatchHome(Arc::clone(&self.home)));
-        out.iter_mut().filter_map(|task| task.done.as_mut()).for_each(|done| done.taken_in(&home));
+        out.iter_mut().filter_map(|task| task.done.as_mut()).for_each(|done| done.mark_accepted(&home));
         since
     }
 
@@ -155,8 +155,8 @@ impl Drop for ProposalQueue {
 struct BatchHome(Arc<dyn DoneQueue>);
 
 impl DoneQueue for BatchHome {
-    fn enqueue(&self, ending: Ending, outcome: Outcome) {
-        self.0.enqueue(ending, outcome);
+    fn enqueue(&self, callback: Callback, outcome: Outcome) {
+        self.0.enqueue(callback, outcome);
     }
 }
 
@@ -165,5 +165,5 @@ fn full(task: Task) -> RejectedTask {
         RaftError::EBUSY,
         "Node is busy, has too many tasks (option `disruptor_buffer_size`).",
     );
-    RejectedTask { task: Box::new(task), why: Rejection::Busy(status) }
+    RejectedTask { task: Box::new(task), reason: Rejection::Busy(status) }
 }

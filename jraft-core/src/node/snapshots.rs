@@ -13,11 +13,11 @@ use tokio::sync::oneshot;
 use super::driver::NodeDriver;
 use super::file_service::OpenReader;
 use super::node_impl::NodeImpl;
-use crate::closure::ENDED;
 use crate::raft::state::effect::{RequestKind, SentRequest, SnapshotResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL;
 use crate::worker::snapshot::SnapshotCommand;
+use crate::closure::NODE_SHUT_DOWN;
 
 impl NodeImpl {
     /// Saves a snapshot of what is applied now. See `Node::snapshot`.
@@ -25,7 +25,7 @@ impl NodeImpl {
         let (sender, answer) = oneshot::channel();
         let applied = self.view.applied();
         self.inbox.offer(Event::SaveSnapshot(SnapshotResponder(sender), applied));
-        let gone = |_| Err(Status::new(RaftError::ESHUTDOWN, ENDED));
+        let gone = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
         answer.await.unwrap_or_else(gone)
     }
 

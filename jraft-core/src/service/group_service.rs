@@ -151,7 +151,7 @@ impl Member {
         }
         let inner = self.runtime.inner();
         // As long as it takes part, others must find it.
-        self.node.inner().hand_over_before_stop().await;
+        self.node.inner().prepare_shutdown().await;
         inner.manager.remove(&self.node);
         self.node.inner().shutdown().await;
         let port = self.port.lock().take();

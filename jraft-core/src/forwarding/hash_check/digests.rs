@@ -36,7 +36,7 @@ impl OwnDigests {
 pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, more: &[u8]) -> StateHash {
     let mut nowhere = Nowhere;
     let account = |_: usize| Ok(());
-    let mut writer = SnapshotWriter::to_compare(&mut nowhere, &account);
+    let mut writer = SnapshotWriter::for_hash_check(&mut nowhere, &account);
     let saved = save.run(&mut writer).map_err(|error| error.to_string());
     let saved = saved.and_then(|()| writer.write("jraft", more).map_err(|error| error.to_string()));
     match saved.and_then(|()| writer.finish().map_err(|error| error.to_string())) {

@@ -88,10 +88,10 @@ async fn report(leader: &Member, at: LogIndex) -> bool {
     let found = comparer.collect(&members, at).await;
     if found.has_diverged() {
         slog::error!(shared.env.log, "{}", found);
-        shared.compared(Some((at, found.to_string())));
+        shared.record_hash_check(Some((at, found.to_string())));
         comparer.broadcast_divergence(&members, &found).await;
     } else if found.is_consistent() {
-        shared.compared(None);
+        shared.record_hash_check(None);
     } else {
         slog::warn!(shared.env.log, "{}", found);
     }
@@ -109,7 +109,7 @@ impl UserProcessor for Compare {
 
     fn handle(&self, request: UserRequest, reply: Replier) {
         let node = &self.member.node;
-        match node.allow_tools().and_then(|()| decode(&request.body)) {
+        match node.check_cli_enabled().and_then(|()| decode(&request.body)) {
             Ok(HashCheckRequest::Poll) => {
                 let status = node.status();
                 let hashes = self.member.routing.digests.all();
@@ -128,7 +128,7 @@ impl UserProcessor for Compare {
                 });
             }
             Ok(HashCheckRequest::Diverged { index, message }) => {
-                node.inner().compared(Some((index, message)));
+                node.inner().record_hash_check(Some((index, message)));
                 reply.send(encode(&self.name, &()));
             }
             Err(error) => reply.send(Err(error)),

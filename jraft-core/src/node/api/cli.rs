@@ -11,14 +11,14 @@ use crate::raft::state::log_event::LogEvent;
 
 impl Node {
     /// Does what a tool asks for, unless `disable_cli` forbids it.
-    pub(super) async fn serve_tool(
+    pub(super) async fn serve_cli(
         self,
         command: CliCommand,
         by: String,
     ) -> Result<CliResponse, Status> {
-        self.allow_tools()?;
-        if let Some(wish) = wish(&command) {
-            self.note_wish(by, wish, self.would_end_its_lead(&command));
+        self.check_cli_enabled()?;
+        if let Some(action) = describe(&command) {
+            self.record_command(by, action, self.step_down_cause(&command));
         }
         type Change = ConfigurationChange;
         match command {
@@ -44,8 +44,8 @@ impl Node {
                 self.change_learners(learners, Change::set_learners).await
             }
             CliCommand::TransferLeader(to) => {
-                let within = Duration::from_millis(self.inner().options.election_timeout_ms);
-                self.inner().transfer_leadership(to, within, Cause::Transfer).await?;
+                let timeout = Duration::from_millis(self.inner().options.election_timeout_ms);
+                self.inner().transfer_leadership(to, timeout, Cause::Transfer).await?;
                 Ok(CliResponse::Done)
             }
             CliCommand::ResetPeer(peers) => {
@@ -60,16 +60,16 @@ impl Node {
     }
 
     /// Who wants to change something: for the log, and for questions that come later.
-    fn note_wish(&self, by: String, wish: String, ends: Option<Cause>) {
+    fn record_command(&self, by: String, action: String, step_down: Option<Cause>) {
         let node = self.inner();
         let by = if by.is_empty() { "a tool".to_owned() } else { by };
-        let note = LogEvent::AdminRequest { by, request: wish, ends };
-        slog::info!(node.env.log, "{}", note);
-        node.recorder.add(node.env.clock.now(), note);
+        let event = LogEvent::AdminRequest { by, request: wish: action, ends: step_down };
+        slog::info!(node.env.log, "{}", event);
+        node.recorder.add(node.env.clock.now(), event);
     }
 
     /// Why this node would lead no longer if it did what a tool wants.
-    fn would_end_its_lead(&self, command: &CliCommand) -> Option<Cause> {
+    fn step_down_cause(&self, command: &CliCommand) -> Option<Cause> {
         let me = &self.inner().id.peer;
         match command {
             CliCommand::TransferLeader(_) => Some(Cause::Transfer),
@@ -81,7 +81,7 @@ impl Node {
     }
 
     /// Fails if the option `disable_cli` is set.
-    pub(crate) fn allow_tools(&self) -> Result<(), Status> {
+    pub(crate) fn check_cli_enabled(&self) -> Result<(), Status> {
         if !self.inner().options.disable_cli {
             return Ok(());
         }
@@ -90,7 +90,7 @@ impl Node {
     }
 
     async fn change_voters(&self, change: ConfigurationChange) -> Result<PeerListChange, Status> {
-        let (old, new) = self.change_for_tool(change).await?;
+        let (old, new) = self.change_members_for_cli(change).await?;
         Ok(PeerListChange { old: old.peers().to_vec(), new: new.peers().to_vec() })
     }
 
@@ -102,14 +102,14 @@ impl Node {
         if learners.is_empty() {
             return Err(Status::new(RaftError::EINVAL, "no learners are named"));
         }
-        let (old, new) = self.change_for_tool(change(learners)).await?;
+        let (old, new) = self.change_members_for_cli(change(learners)).await?;
         let old = old.learners().to_vec();
         let new = new.learners().to_vec();
         Ok(CliResponse::Learners(PeerListChange { old, new }))
     }
 
     /// Changes the members: those before, and those after.
-    async fn change_for_tool(
+    async fn change_members_for_cli(
         &self,
         change: ConfigurationChange,
     ) -> Result<(Configuration, Configuration), Status> {
@@ -122,13 +122,13 @@ impl Node {
                     format!("it is not known whether the change is made: {}", status.message());
                 Err(Status::new(RaftError::ETIMEDOUT, text))
             }
-            Err(refused) => Err(refused.into()),
+            Err(rejected) => Err(rejected.into()),
         }
     }
 }
 
 /// What a tool wants to change, if it does not only look.
-fn wish(command: &CliCommand) -> Option<String> {
+fn describe(command: &CliCommand) -> Option<String> {
     let list = |peers: &[PeerId]| {
         let names: Vec<String> = peers.iter().map(PeerId::to_string).collect();
         names.join(",")

@@ -52,7 +52,7 @@ impl Node {
     pub fn apply(&self, task: Task) -> Result<(), RejectedTask> {
         match self.inner.check_raw_allowed() {
             Ok(()) => self.enqueue(task),
-            Err(why) => Err(RejectedTask { task: Box::new(task), why }),
+            Err(reason) => Err(RejectedTask { task: Box::new(task), reason }),
         }
     }
 
@@ -68,7 +68,7 @@ impl Node {
 
     /// Proposes, as a future: what the state machine gave to `Entry::reply` for this entry.
     ///
-    /// The proposal is queued when this returns: it needs no poll, and dropping the future gives up the answer, not the
+    /// The proposal is queued when this returns: it needs no poll, and dropping the future gives up the receiver, not the
     /// proposal. There is one exception, `apply_task_mode = Blocking` with a full queue. Then the future waits for room
     /// and queues the proposal when it is polled; dropped before that, it proposes nothing.
     ///
@@ -77,22 +77,22 @@ impl Node {
     pub fn propose<R: Send + 'static>(&self, data: impl Into<Bytes>) -> Proposal<R> {
         Proposal::new(match self.inner.check_raw_allowed() {
             Ok(()) => self.submit(data.into()),
-            Err(why) => Submitted::refused(Arc::clone(&self.inner), why),
+            Err(reason) => Submitted::rejected(Arc::clone(&self.inner), reason),
         })
     }
 
     /// Proposes a payload, also in a group that uses envelopes, and resolves to the whole outcome.
     pub(crate) fn submit(&self, data: Bytes) -> Submitted {
-        let (sender, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let task = Task::new(data).with_done(Done::wake(sender));
         match self.inner.push(task, &WhenFull::GiveBack) {
-            Ok(()) => Submitted::queued(Arc::clone(&self.inner), answer),
-            Err(RejectedTask { task, why }) => {
+            Ok(()) => Submitted::queued(Arc::clone(&self.inner), receiver),
+            Err(RejectedTask { task, reason }) => {
                 let waits = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
-                if waits && matches!(why, Rejection::Busy(_)) {
-                    return Submitted::waiting(Arc::clone(&self.inner), *task, answer);
+                if waits && matches!(reason, Rejection::Busy(_)) {
+                    return Submitted::waiting(Arc::clone(&self.inner), *task, receiver);
                 }
-                Submitted::refused(Arc::clone(&self.inner), why)
+                Submitted::rejected(Arc::clone(&self.inner), reason)
             }
         }
     }
@@ -159,9 +159,9 @@ impl Node {
     ///
     /// # Errors
     /// There is none `within` that time, or this node ends.
-    pub async fn wait_for_leader(&self, within: Duration) -> Result<PeerId, Rejection> {
+    pub async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Rejection> {
         let node = Arc::clone(&self.inner);
-        self.inner.wait_on_loop(async move { node.wait_for_leader(within).await }).await
+        self.inner.wait_on_loop(async move { node.wait_for_leader(timeout).await }).await
     }
 
     /// Resolves when this node has applied everything that was committed before the call: then a read of its state machine is
@@ -192,18 +192,18 @@ impl Node {
     /// last entries have reached the successor and that is elected: at most for an election timeout. If it is not elected
     /// `within` the given time, this node leads on.
     ///
-    /// Dropped, the future gives up the answer, not the transfer.
+    /// Dropped, the future gives up the receiver, not the transfer.
     ///
     /// # Errors
     /// This node does not lead, hands over already, changes the configuration, or leads on since the successor did not take over.
     pub async fn transfer_leadership(
         &self,
         to: Option<PeerId>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<PeerId, AdminError> {
         self.check_running()?;
         let node = Arc::clone(&self.inner);
-        let transfer = async move { Ok(node.transfer_leadership(to, within, Cause::Transfer).await) };
+        let transfer = async move { Ok(node.transfer_leadership(to, timeout, Cause::Transfer).await) };
         self.inner.wait_on_loop(transfer).await.map_err(AdminError::after_submit)?
     }
 
@@ -223,14 +223,14 @@ impl Node {
     /// Looks inside, for the checks of a simulator.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
-    pub fn inspect<R>(&self, look: impl FnOnce(&Inspector<'_>) -> R) -> R {
-        self.inner.peek(|state| look(&Inspector(state)))
+    pub fn inspect<R>(&self, f: impl FnOnce(&Inspector<'_>) -> R) -> R {
+        self.inner.peek(|state| f(&Inspector(state)))
     }
 
     /// How often the node has decided. While this number stays, `inspect` shows the same.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
-    pub fn turns(&self) -> u64 {
+    pub fn iterations(&self) -> u64 {
         self.inner.turns.load(std::sync::atomic::Ordering::Relaxed)
     }
 
@@ -274,7 +274,7 @@ impl Node {
             RaftRequest::GetLeader(_) => reply.send(self.get_leader()),
             RaftRequest::GetFile(request) => node.disks.files.get_file(request, reply),
             RaftRequest::Cli(request) => {
-                let served = self.clone().serve_tool(request.command, request.caller);
+                let served = self.clone().serve_cli(request.command, request.caller);
                 let task = async move { reply.send(served.await.map(RaftResponse::Cli)) };
                 node.env.spawn_on_loop("tool", task);
             }
@@ -283,13 +283,13 @@ impl Node {
     }
 
     fn get_leader(&self) -> Result<RaftResponse, Status> {
-        let seen = self.status();
-        let outsider = Rejection::outsider(&seen);
-        let unknown = || match outsider {
-            Some(why) => why.into(),
+        let status = self.status();
+        let not_member = Rejection::not_member(&status);
+        let unknown = || match not_member {
+            Some(reason) => reason.into(),
             None => Status::new(RaftError::EAGAIN, "Unknown leader"),
         };
-        seen.leader.map(RaftResponse::GetLeader).ok_or_else(unknown)
+        status.leader.map(RaftResponse::GetLeader).ok_or_else(unknown)
     }
 }
 

@@ -64,7 +64,7 @@ impl NodeManager {
     }
 
     /// SOFAJRaft's words, and whom the sender may have meant: `localhost` is not `127.0.0.1`.
-    fn text_for_unknown(&self, group: &GroupId, peer: &PeerId) -> String {
+    fn unknown_peer_message(&self, group: &GroupId, peer: &PeerId) -> String {
         let text = format!("Peer id not found: {peer}, group: {group}");
         match &self.nodes_of(group)[..] {
             [one] => format!("{text}; the node here calls itself {}", one.id()),
@@ -73,12 +73,12 @@ impl NodeManager {
     }
 
     /// For somebody who has asked for a group that has no node here.
-    fn groups_here(&self) -> String {
-        const MOST: usize = 3;
+    fn local_groups_hint(&self) -> String {
+        const MAX_LISTED: usize = 3;
         let nodes = self.nodes.read();
-        let mut names: Vec<String> = nodes.keys().take(MOST).map(GroupId::to_string).collect();
-        if nodes.len() > MOST {
-            names.push(format!("{} more", nodes.len() - MOST));
+        let mut names: Vec<String> = nodes.keys().take(MAX_LISTED).map(GroupId::to_string).collect();
+        if nodes.len() > MAX_LISTED {
+            names.push(format!("{} more", nodes.len() - MAX_LISTED));
         }
         match &names[..] {
             [] => "; no group has a node here".to_owned(),
@@ -94,20 +94,20 @@ impl NodeManager {
             let unknown = || {
                 missing(match request {
                     RaftRequest::Cli(_) if self.nodes_of(group).is_empty() => {
-                        format!("Empty nodes in group {group}{}", self.groups_here())
+                        format!("Empty nodes in group {group}{}", self.local_groups_hint())
                     }
                     RaftRequest::Cli(_) => format!("Fail to find node {peer} in group {group}"),
                     RaftRequest::GetLeader(_) if self.nodes_of(group).is_empty() => {
-                        self.text_for_unknown(group, peer) + &self.groups_here()
+                        self.unknown_peer_message(group, peer) + &self.local_groups_hint()
                     }
-                    _ => self.text_for_unknown(group, peer),
+                    _ => self.unknown_peer_message(group, peer),
                 })
             };
             return self.get(group, peer).map(Some).ok_or_else(unknown);
         }
         let mut nodes = self.nodes_of(group);
         match nodes.len() {
-            0 => Err(missing(format!("Empty nodes in group {group}{}", self.groups_here()))),
+            0 => Err(missing(format!("Empty nodes in group {group}{}", self.local_groups_hint()))),
             1 => Ok(nodes.pop()),
             several => {
                 let text = format!(

@@ -7,7 +7,7 @@ use jraft_spi::{Configuration, ConfigurationChange, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::handle::Node;
-use crate::closure::{ENDED, Rejection};
+use crate::closure::{Rejection, NODE_SHUT_DOWN};
 use crate::raft::state::effect::{ChangeError, ChangeResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
@@ -15,7 +15,7 @@ use crate::raft::state::reason::Reason;
 use super::admin_error::AdminError;
 
 /// How often it looks whether a change can begin.
-const LOOK: Duration = Duration::from_millis(5);
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Node {
     /// The members that are in force, or only those that have answered this leader lately.
@@ -25,7 +25,7 @@ impl Node {
     pub fn list_members(&self, only_alive: bool) -> Result<Configuration, Rejection> {
         let now = self.inner().env.clock.now();
         let members = self.inner().peek(|state| state.list_members(only_alive, now));
-        members.map_err(|why| self.refusal(&why))
+        members.map_err(|reason| self.refusal(&reason))
     }
 
     /// Changes the members, and resolves with the new ones when that is committed. Leaders only.
@@ -40,16 +40,16 @@ impl Node {
     ) -> Result<Configuration, AdminError> {
         self.check_running()?;
         self.wait_until_settled().await;
-        let (sender, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.inner().inbox.offer(Event::ChangeMembers(change, ChangeResponder(sender)));
-        match answer.await {
+        match receiver.await {
             Ok(Ok(conf)) => Ok(conf),
-            Ok(Err(ChangeError::Rejected(why))) => Err(AdminError::Rejected(self.refusal(&why))),
-            Ok(Err(ChangeError::Unknown(why))) => {
-                Err(AdminError::Unknown { status: why.status() })
+            Ok(Err(ChangeError::Rejected(reason))) => Err(AdminError::Rejected(self.refusal(&reason))),
+            Ok(Err(ChangeError::Unknown(reason))) => {
+                Err(AdminError::Unknown { status: reason.status() })
             }
             Err(_) => {
-                let status = Status::new(RaftError::ESHUTDOWN, ENDED);
+                let status = Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN);
                 Err(AdminError::Unknown { status })
             }
         }
@@ -61,11 +61,11 @@ impl Node {
             return;
         }
         let node = Arc::clone(self.inner());
-        let patience = Duration::from_millis(node.options.election_timeout_ms);
+        let timeout = Duration::from_millis(node.options.election_timeout_ms);
         let settled = self.inner().wait_on_loop(async move {
-            let end = node.env.clock.now() + patience;
-            while node.env.clock.now() < end && node.peek(NodeState::is_conf_settling) {
-                node.env.sleep(LOOK).await;
+            let deadline = node.env.clock.now() + timeout;
+            while node.env.clock.now() < deadline && node.peek(NodeState::is_conf_settling) {
+                node.env.sleep(SETTLE_POLL_INTERVAL).await;
             }
             Ok(())
         });
@@ -115,14 +115,14 @@ impl Node {
         self.check_running()?;
         let conf = conf
             .validate_ports()
-            .map_err(|why| self.refusal(&Reason::InvalidChange(why.to_string())))?;
+            .map_err(|reason| self.refusal(&Reason::InvalidChange(reason.to_string())))?;
         self.inner()
             .ask(|caller| Event::ResetPeers(conf, caller))
             .await
             .map_err(AdminError::after_submit)
     }
 
-    fn refusal(&self, why: &Reason) -> Rejection {
-        self.inner().refusal(why.status())
+    fn refusal(&self, reason: &Reason) -> Rejection {
+        self.inner().refusal(reason.status())
     }
 }

@@ -31,12 +31,12 @@ pub enum ProposeError {
         status: Status,
     },
     /// Committed and applied, but the state machine gave no reply of the wanted type.
-    #[error("committed at {at}, but without a reply of type {wanted}")]
+    #[error("committed at {at}, but without a reply of type {expected}")]
     NoReply {
         /// Where it stands in the log.
         at: LogId,
         /// The type that was asked for.
-        wanted: &'static str,
+        expected: &'static str,
     },
     /// The request was carried out before, and its reply is not kept any more
     /// ([`propose_once`](crate::task::RawHandle::propose_once)).
@@ -89,7 +89,7 @@ impl ProposeError {
     /// | 504 | perhaps it was carried out | may repeat it with the same id ([`propose_once`](crate::AppHandle::propose_once)) |
     pub fn http_status(&self) -> u16 {
         match self {
-            Self::Rejected(why) => why.http_status(),
+            Self::Rejected(reason) => reason.http_status(),
             Self::RequestIdReused { .. } => 400,
             Self::Unknown { status } if status.is(RaftError::ESTALE) => 409,
             Self::Unknown { .. } => 504,
@@ -100,15 +100,15 @@ impl ProposeError {
 
 /// Reads are refused or answered. So one error is enough for a function that reads and proposes.
 impl From<Rejection> for ProposeError {
-    fn from(why: Rejection) -> Self {
-        Self::Rejected(why)
+    fn from(reason: Rejection) -> Self {
+        Self::Rejected(reason)
     }
 }
 
 impl From<ProposeError> for Status {
     fn from(error: ProposeError) -> Self {
         match error {
-            ProposeError::Rejected(why) => why.into(),
+            ProposeError::Rejected(reason) => reason.into(),
             ProposeError::Unknown { status } => status,
             ProposeError::RequestIdReused { .. } => Self::new(RaftError::EINVAL, error.to_string()),
             ProposeError::NoReply { .. }
@@ -142,11 +142,11 @@ impl<R: Send + 'static> Future for Proposal<R> {
         Poll::Ready(match outcome {
             Outcome::Committed(mut committed) => {
                 let at = committed.id;
-                let wanted = std::any::type_name::<R>();
+                let expected = std::any::type_name::<R>();
                 let reply = committed.reply.take::<R>().or_else(unit);
-                reply.ok_or(ProposeError::NoReply { at, wanted })
+                reply.ok_or(ProposeError::NoReply { at, expected })
             }
-            Outcome::Rejected(why) => Err(ProposeError::Rejected(why)),
+            Outcome::Rejected(reason) => Err(ProposeError::Rejected(reason)),
             Outcome::Unknown(status) => Err(ProposeError::Unknown { status }),
         })
     }
@@ -164,37 +164,37 @@ fn unit<R: 'static>() -> Option<R> {
 /// A task under way, whatever it brings.
 #[derive(Debug)]
 pub(crate) struct Submitted {
-    step: Step,
+    state: SubmitState,
     node: Arc<NodeImpl>,
 }
 
 #[derive(Debug)]
-enum Step {
+enum SubmitState {
     /// Blocking mode, and the queue is full: waits for room under this number.
-    Waiting { task: Option<Task>, answer: oneshot::Receiver<Outcome>, number: u64 },
+    Waiting { task: Option<Task>, receiver: oneshot::Receiver<Outcome>, waiter_id: u64 },
     /// Taken in.
     Queued(oneshot::Receiver<Outcome>),
     /// Refused at once.
-    Refused(Option<Rejection>),
+    Rejected(Option<Rejection>),
 }
 
 impl Submitted {
-    pub(crate) const fn queued(node: Arc<NodeImpl>, answer: oneshot::Receiver<Outcome>) -> Self {
-        Self { step: Step::Queued(answer), node }
+    pub(crate) const fn queued(node: Arc<NodeImpl>, receiver: oneshot::Receiver<Outcome>) -> Self {
+        Self { state: SubmitState::Queued(receiver), node }
     }
 
-    pub(crate) const fn refused(node: Arc<NodeImpl>, why: Rejection) -> Self {
-        Self { step: Step::Refused(Some(why)), node }
+    pub(crate) const fn rejected(node: Arc<NodeImpl>, reason: Rejection) -> Self {
+        Self { state: SubmitState::Rejected(Some(reason)), node }
     }
 
     pub(crate) fn waiting(
         node: Arc<NodeImpl>,
         task: Task,
-        answer: oneshot::Receiver<Outcome>,
+        receiver: oneshot::Receiver<Outcome>,
     ) -> Self {
-        let number = node.proposals.number_future();
-        let step = Step::Waiting { task: Some(task), answer, number };
-        Self { step, node }
+        let waiter_id = node.proposals.number_future();
+        let state = SubmitState::Waiting { task: Some(task), receiver, waiter_id };
+        Self { state, node }
     }
 }
 
@@ -204,30 +204,30 @@ impl Future for Submitted {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
         loop {
             let this = &mut *self;
-            match &mut this.step {
-                Step::Refused(why) => {
-                    let why = why.take().expect("a future is not polled after its end");
-                    return Poll::Ready(Outcome::Rejected(why));
+            match &mut this.state {
+                SubmitState::Rejected(reason) => {
+                    let reason = reason.take().expect("a future is not polled after its end");
+                    return Poll::Ready(Outcome::Rejected(reason));
                 }
-                Step::Queued(answer) => {
-                    let outcome = ready!(Pin::new(answer).poll(context));
+                SubmitState::Queued(receiver) => {
+                    let outcome = ready!(Pin::new(receiver).poll(context));
                     return Poll::Ready(outcome.unwrap_or_else(|_| {
                         let text = "the node is gone";
                         Outcome::Unknown(Status::new(RaftError::ESHUTDOWN, text))
                     }));
                 }
-                Step::Waiting { task, answer, number } => {
+                SubmitState::Waiting { task, receiver, waiter_id } => {
                     let Some(waiting) = task.take() else { return Poll::Pending };
-                    match this.node.push(waiting, &WhenFull::Wake(*number, context.waker())) {
+                    match this.node.push(waiting, &WhenFull::Wake(*waiter_id, context.waker())) {
                         Ok(()) => {
                             let (_, unused) = oneshot::channel();
-                            this.step = Step::Queued(std::mem::replace(answer, unused));
+                            this.state = SubmitState::Queued(std::mem::replace(receiver, unused));
                         }
-                        Err(rejected) if matches!(rejected.why, Rejection::Busy(_)) => {
+                        Err(rejected) if matches!(rejected.reason, Rejection::Busy(_)) => {
                             *task = Some(*rejected.task);
                             return Poll::Pending;
                         }
-                        Err(rejected) => this.step = Step::Refused(Some(rejected.why)),
+                        Err(rejected) => this.state = SubmitState::Rejected(Some(rejected.reason)),
                     }
                 }
             }
@@ -238,8 +238,8 @@ impl Future for Submitted {
 impl Drop for Submitted {
     /// Given up while it waits for room, it must not leave its waker behind.
     fn drop(&mut self) {
-        if let Step::Waiting { number, .. } = self.step {
-            self.node.proposals.forget_future(number);
+        if let SubmitState::Waiting { waiter_id, .. } = self.state {
+            self.node.proposals.forget_future(waiter_id);
         }
     }
 }
@@ -249,12 +249,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn http_clients_repeat_an_unknown_request_only_under_an_id_that_counts() {
+    fn maps_errors_to_http_status() {
         let unknown = |error| ProposeError::Unknown { status: Status::new(error, "") };
         let errors = [RaftError::EINTERNAL, RaftError::ESTALE, RaftError::ETIMEDOUT].map(unknown);
         assert_eq!(errors.map(|error| error.http_status()), [504, 409, 504]);
         assert_eq!(ProposeError::RequestIdReused { at: LogIndex(1) }.http_status(), 400);
-        let gone = ProposeError::ReplyEvicted { at: LogIndex(1) };
-        assert_eq!(gone.http_status(), 500);
+        let evicted = ProposeError::ReplyEvicted { at: LogIndex(1) };
+        assert_eq!(evicted.http_status(), 500);
     }
 }

@@ -11,7 +11,7 @@ use jraft_spi::message::{RaftResponse, ReadIndexResponse};
 use jraft_spi::{LogIndex, RaftError, ReadOnlyOption, Status};
 use tokio::sync::oneshot;
 
-use crate::closure::{ENDED, ReadAnswer, Reader, Rejection};
+use crate::closure::{Reader, Rejection, NODE_SHUT_DOWN, ReadResult};
 use crate::node::node_impl::NodeImpl;
 use crate::node::readers::Batch;
 use crate::raft::state::effect::ReadResponder;
@@ -21,19 +21,19 @@ use crate::raft::state::reason::Reason;
 use crate::worker::fsm::queue::FsmCommand;
 
 /// For so long a read waits until its index is applied.
-const PATIENCE: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A read under way, made by [`Node::read_index`](crate::node::Node::read_index).
 #[must_use = "a read may begin when this has resolved"]
 pub struct ReadIndex {
-    answer: Coming,
+    state: ReadState,
     node: Arc<NodeImpl>,
 }
 
 /// The answer to a read.
-enum Coming {
-    Now(LogIndex),
-    Later(oneshot::Receiver<ReadAnswer>),
+enum ReadState {
+    Ready(LogIndex),
+    Pending(oneshot::Receiver<ReadResult>),
 }
 
 impl ReadIndex {
@@ -41,9 +41,9 @@ impl ReadIndex {
         let leased = if option == ReadOnlyOption::LeaseBased { node.leased_index() } else { None };
         if let Some(index) = leased {
             node.meters.callers.leased_reads.add(1);
-            return Self { answer: Coming::Now(index), node: Arc::clone(node) };
+            return Self { state: ReadState::Ready(index), node: Arc::clone(node) };
         }
-        let (sender, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         match Reader::new(sender, option, &node.readers.waiting, node.readers.most) {
             Ok(reader) => {
                 let reads = Event::Reads(vec![ReadResponder::Local(reader)]);
@@ -58,10 +58,10 @@ impl ReadIndex {
                 drop(sender.send(Err(busy)));
             }
         }
-        Self { answer: Coming::Later(answer), node: Arc::clone(node) }
+        Self { state: ReadState::Pending(receiver), node: Arc::clone(node) }
     }
 
-    fn refused(&self, status: Status) -> Rejection {
+    fn rejection(&self, status: Status) -> Rejection {
         self.node.refusal(status)
     }
 }
@@ -76,12 +76,12 @@ impl Future for ReadIndex {
     type Output = Result<LogIndex, Rejection>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = match &mut self.answer {
-            Coming::Now(index) => return Poll::Ready(Ok(*index)),
-            Coming::Later(answer) => std::task::ready!(Pin::new(answer).poll(context)),
+        let result = match &mut self.state {
+            ReadState::Ready(index) => return Poll::Ready(Ok(*index)),
+            ReadState::Pending(receiver) => std::task::ready!(Pin::new(receiver).poll(context)),
         };
-        let gone = |_| Err(Status::new(RaftError::ENODESHUTDOWN, ENDED));
-        Poll::Ready(answer.unwrap_or_else(gone).map_err(|status| self.refused(status)))
+        let shut_down = |_| Err(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN));
+        Poll::Ready(result.unwrap_or_else(shut_down).map_err(|status| self.rejection(status)))
     }
 }
 
@@ -89,10 +89,10 @@ impl NodeImpl {
     /// What a read must have seen, if the lease of this leader is enough and that is applied: no other thread has to hear of the read.
     /// Nothing if a decision is being made: then the next turn takes this read, together with others.
     fn leased_index(&self) -> Option<LogIndex> {
-        let look = |state: &NodeState| {
+        let leased = |state: &NodeState| {
             state.leased_index(self.env.clock.now()).filter(|_| state.halted().is_none())
         };
-        let index = self.glance(look)??;
+        let index = self.glance(leased)??;
         (index <= self.view.applied()).then_some(index)
     }
 
@@ -100,44 +100,44 @@ impl NodeImpl {
     pub(in crate::node) fn answer_reads(
         self: &Arc<Self>,
         to: Vec<ReadResponder>,
-        answer: Result<LogIndex, Reason>,
+        result: Result<LogIndex, Reason>,
     ) {
-        let answer = answer.map_err(|why| why.status());
-        let mut here = Vec::with_capacity(to.len());
+        let result = result.map_err(|reason| reason.status());
+        let mut local = Vec::with_capacity(to.len());
         for caller in to {
             match caller {
-                ReadResponder::Local(reader) => here.push(reader),
+                ReadResponder::Local(reader) => local.push(reader),
                 ReadResponder::Remote(reply) => {
-                    let answer = answer.clone().map(|index| {
+                    let result = result.clone().map(|index| {
                         RaftResponse::ReadIndex(ReadIndexResponse { index, success: true })
                     });
-                    reply.send(answer);
+                    reply.send(result);
                 }
             }
         }
         let meters = &self.meters.callers;
-        let counted = if answer.is_ok() { &meters.reads } else { &meters.failed_reads };
-        counted.add(here.len() as u64);
+        let counted = if result.is_ok() { &meters.reads } else { &meters.failed_reads };
+        counted.add(local.len() as u64);
         let applied = self.view.applied();
         // The state may hold a part of an entry that nobody may see.
-        let answer = self.view.why_halted().map_or(answer, Err);
-        match answer {
-            Ok(index) if index > applied && !here.is_empty() => {
+        let result = self.view.why_halted().map_or(result, Err);
+        match result {
+            Ok(index) if index > applied && !local.is_empty() => {
                 if NodeState::exceeds_read_lag(self.options.raft.max_read_index_lag, index, applied)
                 {
-                    return tell(here, &Err(Reason::ReadLagExceeded.status()));
+                    return complete_all(local, &Err(Reason::ReadLagExceeded.status()));
                 }
-                self.park(index, here);
+                self.park(index, local);
             }
-            answer => tell(here, &answer),
+            result => complete_all(local, &result),
         }
     }
 
     /// They wait until `index` is applied, or until they have waited too long.
     fn park(self: &Arc<Self>, index: LogIndex, readers: Vec<Reader>) {
         let batch = Arc::new(Batch::new(readers));
-        let deadline = (self.env.clock.now() + PATIENCE, index, Arc::downgrade(&batch));
-        let applied = move |result: Result<(), Status>| take(&batch, &result.map(|()| index));
+        let deadline = (self.env.clock.now() + APPLY_TIMEOUT, index, Arc::downgrade(&batch));
+        let applied = move |result: Result<(), Status>| complete_parked(&batch, &result.map(|()| index));
         self.fsm.push(FsmCommand::WhenApplied(index, Box::new(applied)));
         let mut parked = self.readers.parked.lock();
         parked.push_back(deadline);
@@ -148,8 +148,8 @@ impl NodeImpl {
             let env = self.env.clone();
             self.env.spawn_on_loop("late reads", async move {
                 loop {
-                    env.sleep(PATIENCE / 4).await;
-                    if !node.upgrade().is_some_and(|node| node.drop_late_reads()) {
+                    env.sleep(APPLY_TIMEOUT / 4).await;
+                    if !node.upgrade().is_some_and(|node| node.expire_parked_reads()) {
                         return;
                     }
                 }
@@ -158,31 +158,31 @@ impl NodeImpl {
     }
 
     /// False if none are left.
-    fn drop_late_reads(&self) -> bool {
+    fn expire_parked_reads(&self) -> bool {
         let now = self.env.clock.now();
-        let mut late = Vec::new();
+        let mut expired = Vec::new();
         let mut parked = self.readers.parked.lock();
         while let Some((_, needed, batch)) =
             parked.pop_front_if(|(until, _, batch)| *until <= now || batch.strong_count() == 0)
         {
-            late.extend(batch.upgrade().map(|batch| (batch, needed)));
+            expired.extend(batch.upgrade().map(|batch| (batch, needed)));
         }
-        let are_left = !parked.is_empty();
+        let any_parked = !parked.is_empty();
         drop(parked);
         let applied = self.view.applied();
-        for (batch, needed) in late {
-            take(&batch, &Err(Reason::ApplyTimedOut(needed, applied).status()));
+        for (batch, needed) in expired {
+            complete_parked(&batch, &Err(Reason::ApplyTimedOut(needed, applied).status()));
         }
-        are_left
+        any_parked
     }
 }
 
 /// Tells readers outside of the lock: they are tasks of the application.
-fn take(batch: &Batch, answer: &ReadAnswer) {
+fn complete_parked(batch: &Batch, result: &ReadResult) {
     let readers = std::mem::take(&mut *batch.lock());
-    tell(readers, answer);
+    complete_all(readers, result);
 }
 
-fn tell(readers: Vec<Reader>, answer: &ReadAnswer) {
-    readers.into_iter().for_each(|reader| reader.tell(answer.clone()));
+fn complete_all(readers: Vec<Reader>, result: &ReadResult) {
+    readers.into_iter().for_each(|reader| reader.complete(result.clone()));
 }

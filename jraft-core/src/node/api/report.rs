@@ -9,7 +9,7 @@ use crate::report::{NodeReport, in_millis};
 
 impl NodeImpl {
     /// The members were compared: where they have different states, and which of them, in words.
-    pub(crate) fn compared(&self, difference: Option<(LogIndex, String)>) {
+    pub(crate) fn record_hash_check(&self, difference: Option<(LogIndex, String)>) {
         if let Some((at, _)) = difference {
             self.inbox.offer(Event::StateDiverged(at));
         }

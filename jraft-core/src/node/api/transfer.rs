@@ -12,7 +12,7 @@ use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::event::Event;
 
 /// For so long at most a node that shuts down tries to hand over.
-const LONGEST_LEAVE: Duration = Duration::from_secs(2);
+const MAX_SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl NodeImpl {
     /// Runs `work` on the loop as long as the caller waits for it. It needs timers, and the caller may have an executor without any.
@@ -20,7 +20,7 @@ impl NodeImpl {
         &self,
         work: impl Future<Output = Result<T, Rejection>> + Send + 'static,
     ) -> Result<T, Rejection> {
-        let (mut sender, answer) = oneshot::channel();
+        let (mut sender, receiver) = oneshot::channel();
         self.env.spawn_on_loop("caller", async move {
             tokio::select! {
                 biased;
@@ -28,26 +28,26 @@ impl NodeImpl {
                 () = sender.closed() => {}
             }
         });
-        let gone = |_| {
+        let shut_down = |_| {
             let status = Status::new(RaftError::ENODESHUTDOWN, "the node's loop has ended");
             Err(Rejection::ShuttingDown(status))
         };
-        answer.await.unwrap_or_else(gone)
+        receiver.await.unwrap_or_else(shut_down)
     }
 
     /// See `Node::transfer_leadership`.
     pub(super) async fn transfer_leadership(
         &self,
         to: Option<PeerId>,
-        within: Duration,
+        timeout: Duration,
         cause: Cause,
     ) -> Result<PeerId, AdminError> {
-        let wanted = to.clone();
-        self.ask(|caller| Event::Transfer { to: wanted, within, cause, responder: caller })
+        let target = to.clone();
+        self.ask(|caller| Event::Transfer { to: target, within: timeout, cause, responder: caller })
             .await
             .map_err(AdminError::after_submit)?;
         // This node leads no longer. The successor says so when it is elected.
-        let leader = self.wait_for_leader(within).await;
+        let leader = self.wait_for_leader(timeout).await;
         let leader = leader.map_err(|error| AdminError::Unknown { status: error.into() })?;
         match to.filter(|to| *to != leader) {
             None => Ok(leader),
@@ -62,7 +62,7 @@ impl NodeImpl {
     }
 
     /// See `Node::wait_for_leader`.
-    pub(super) async fn wait_for_leader(&self, within: Duration) -> Result<PeerId, Rejection> {
+    pub(super) async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Rejection> {
         let mut watch = self.watch_leader();
         let found = watch.until(|status| match status.role {
             Role::Transferring | Role::Uninitialized => false,
@@ -71,18 +71,18 @@ impl NodeImpl {
         tokio::select! {
             biased;
             status = found => {
-                if let Some(why) = was_removed(&status) {
-                    return Err(why);
+                if let Some(reason) = was_removed(&status) {
+                    return Err(reason);
                 }
                 status.leader.filter(|_| status.role.is_active()).ok_or_else(|| {
                     let text = format!("{} is {}", status.id, status.role);
                     Rejection::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, text))
                 })
             }
-            () = self.env.sleep(within) => {
-                let mut text = format!("no leader within {} ms", within.as_millis());
-                if let Some(why) = self.view.status().no_leader {
-                    text += &format!(": {}", why.message());
+            () = self.env.sleep(timeout) => {
+                let mut text = format!("no leader within {} ms", timeout.as_millis());
+                if let Some(reason) = self.view.status().no_leader {
+                    text += &format!(": {}", reason.message());
                 }
                 Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, text)))
             }
@@ -91,20 +91,20 @@ impl NodeImpl {
 
     /// What a graceful shutdown does first, while this node still takes part: the last snapshot, if an option asks for it, and
     /// leadership. Until the successor leads, this node votes, and tells others where to go. All callers wait for the same end.
-    pub(crate) async fn hand_over_before_stop(&self) {
-        let mut taken = self.life.handed_over.lock().await;
-        if std::mem::replace(&mut *taken, true) {
+    pub(crate) async fn prepare_shutdown(&self) {
+        let mut is_done = self.life.handed_over.lock().await;
+        if std::mem::replace(&mut *is_done, true) {
             return;
         }
         self.save_last_snapshot().await;
         let status = self.view.status();
         let has_others = status.conf.peers().len() > 1;
-        let within = self.election_timeout().min(LONGEST_LEAVE);
+        let timeout = self.election_timeout().min(MAX_SHUTDOWN_TRANSFER_TIMEOUT);
         if status.role == Role::Leader
             && has_others
-            && let Err(why) = self.transfer_leadership(None, within, Cause::ShutDown).await
+            && let Err(reason) = self.transfer_leadership(None, timeout, Cause::ShutDown).await
         {
-            slog::info!(self.env.log, "shuts down without a successor"; "why" => %why);
+            slog::info!(self.env.log, "shuts down without a successor"; "why" => %reason);
         }
     }
 
@@ -115,5 +115,5 @@ impl NodeImpl {
 
 /// A node that was removed waits for no leader. One that was never added does: it may be added at any time.
 fn was_removed(node: &NodeStatus) -> Option<Rejection> {
-    Rejection::outsider(node).filter(|_| !node.conf.is_empty())
+    Rejection::not_member(node).filter(|_| !node.conf.is_empty())
 }

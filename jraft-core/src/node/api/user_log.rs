@@ -7,7 +7,7 @@ use jraft_spi::{EntryType, LogEntry, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::handle::Node;
-use crate::closure::ENDED;
+use crate::closure::NODE_SHUT_DOWN;
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 use crate::worker::disk_status;
@@ -97,7 +97,7 @@ impl Node {
             }
             let command = match node.envelope {
                 Some(command_of) => {
-                    command_of(entry.data).map_err(|why| unreadable(index, &why))?
+                    command_of(entry.data).map_err(|reason| unreadable(index, &reason))?
                 }
                 None => Some(entry.data),
             };
@@ -148,9 +148,9 @@ impl NodeImpl {
 }
 
 fn shut_down() -> UserLogError {
-    UserLogError::Failed(Status::new(RaftError::ENODESHUTDOWN, ENDED))
+    UserLogError::Failed(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN))
 }
 
-fn unreadable(index: LogIndex, why: &str) -> UserLogError {
-    UserLogError::Failed(Status::new(RaftError::EIO, format!("cannot read entry {index}: {why}")))
+fn unreadable(index: LogIndex, reason: &str) -> UserLogError {
+    UserLogError::Failed(Status::new(RaftError::EIO, format!("cannot read entry {index}: {reason}")))
 }

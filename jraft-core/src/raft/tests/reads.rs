@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::disk::{Image, voted};
 use super::net::{Load, Packet};
 use super::support::{Group, NAMES, log, peer};
-use crate::closure::{ReadAnswer, Reader};
+use crate::closure::{Reader, ReadResult};
 use crate::node_status::Role;
 use crate::raft::state::effect::{ReadResponder, TimerKind};
 use crate::raft::state::node_state::NodeState;
@@ -21,12 +21,12 @@ use crate::sync::atomic::AtomicUsize;
 pub(super) struct Waiting {
     /// What was committed anywhere when it came.
     floor: LogIndex,
-    answer: oneshot::Receiver<ReadAnswer>,
+    answer: oneshot::Receiver<ReadResult>,
     told: Told,
 }
 
 /// What a test knows of a read.
-pub(super) type Told = Arc<crate::sync::Mutex<Option<ReadAnswer>>>;
+pub(super) type Told = Arc<crate::sync::Mutex<Option<ReadResult>>>;
 
 impl Group {
     /// Reads on `i`.
@@ -54,7 +54,7 @@ impl Group {
         let answer = answer.clone().map_err(|why| why.status());
         for caller in to {
             match caller {
-                ReadResponder::Local(reader) => reader.tell(answer.clone()),
+                ReadResponder::Local(reader) => reader.complete(answer.clone()),
                 ReadResponder::Remote(reply) => {
                     let response = answer.clone().map(|index| {
                         RaftResponse::ReadIndex(ReadIndexResponse { index, success: true })

@@ -140,7 +140,7 @@ impl FsmWorker {
         sim_point!("before batch");
         let result = self.call("on_apply", |machine| machine.on_apply(&mut entries));
         sim_point!("after batch");
-        let handed_out = entries.handed_out();
+        let handed_out = entries.last_yielded();
         let left = entries.len();
         let handed_out = handed_out.map_or(before, |id| id.index);
         let result =

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use jraft_spi::{LogIndex, Status, Term};
 use tokio::sync::oneshot;
 
-use crate::closure::{AcceptedTask, Context, Done, DoneQueue, Ending, Outcome};
+use crate::closure::{AcceptedTask, Context, Done, DoneQueue, Callback, Outcome};
 use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::ids::JobId;
 use crate::raft::state::log::EntrySlice;
@@ -40,7 +40,7 @@ pub(crate) enum FsmCommand {
     /// Those up to this term have waited long enough.
     GiveUp(Term, Status),
     /// A task was dropped somewhere.
-    Dropped(Ending, Outcome),
+    Dropped(Callback, Outcome),
     /// Run `call` once everything up to the index is applied.
     WhenApplied(LogIndex, WhenApplied),
     /// Capture the state for a snapshot.
@@ -61,7 +61,7 @@ impl Work for FsmCommand {
                     done.run(outcome);
                 }
             }
-            Self::Dropped(ending, outcome) => ending.run(outcome),
+            Self::Dropped(callback, outcome) => callback.run(outcome),
             // Their closures come back as `Dropped`.
             Self::Apply(_)
             | Self::Orphans(_)
@@ -92,8 +92,8 @@ impl FsmThread {
     }
 
     pub(crate) fn push(&self, command: FsmCommand) {
-        let ending = usize::from(matches!(command, FsmCommand::End { .. }));
-        self.endings.fetch_add(ending, Ordering::SeqCst);
+        let callback = usize::from(matches!(command, FsmCommand::End { .. }));
+        self.endings.fetch_add(callback, Ordering::SeqCst);
         self.lane.push(command);
     }
 
@@ -110,8 +110,8 @@ impl FsmThread {
 }
 
 impl DoneQueue for FsmThread {
-    fn enqueue(&self, ending: Ending, outcome: Outcome) {
-        self.push(FsmCommand::Dropped(ending, outcome));
+    fn enqueue(&self, callback: Callback, outcome: Outcome) {
+        self.push(FsmCommand::Dropped(callback, outcome));
     }
 }
 

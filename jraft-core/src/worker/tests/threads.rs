@@ -81,12 +81,12 @@ fn a_done_runs_once_run_dropped_or_enqueued_while_the_lane_ends() {
         let done = |i: usize| {
             let count = runs[i].clone();
             let mut done = Done::new(move |_| count.add(1));
-            done.taken_in(&home);
+            done.mark_accepted(&home);
             done
         };
         let (sender, answer) = oneshot::channel();
         let mut waiting = Done::wake(sender);
-        waiting.taken_in(&home);
+        waiting.mark_accepted(&home);
         let (dropped, ended, applied) = (done(0), done(1), done(2));
         let lane = thread::spawn({
             let run = queue.lane.run(worker(&queue));

@@ -73,7 +73,7 @@ pub fn submit(
     let pid = observer.executor.pid(to);
     match node.apply(task(observer, history, pid, number, command, on_outcome)) {
         Ok(()) => history.accepted_by(number, pid),
-        Err(rejected) => rejected.refuse(),
+        Err(rejected) => rejected.run_callback(),
     }
     number
 }

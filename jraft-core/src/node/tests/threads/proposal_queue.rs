@@ -49,8 +49,8 @@ impl Door {
             Ok(true) => self.inbox.offer(()),
             Ok(false) => {}
             Err(ref rejected) => {
-                let full = matches!(rejected.why, Rejection::Busy(_));
-                assert!(full != matches!(rejected.why, Rejection::ShuttingDown(_)));
+                let full = matches!(rejected.reason, Rejection::Busy(_));
+                assert!(full != matches!(rejected.reason, Rejection::ShuttingDown(_)));
                 assert!(!full || matches!(how, How::GiveBack), "it does not wait");
                 assert_eq!(*rejected.task.data, [number]);
             }
@@ -64,7 +64,7 @@ impl Door {
         block_on(poll_fn(|context| {
             let pushed = task.take().unwrap();
             match self.proposals.push(pushed, &WhenFull::Wake(number, context.waker())) {
-                Err(rejected) if matches!(rejected.why, Rejection::Busy(_)) => {
+                Err(rejected) if matches!(rejected.reason, Rejection::Busy(_)) => {
                     task = Some(*rejected.task);
                     Poll::Pending
                 }

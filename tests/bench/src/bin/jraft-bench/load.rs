@@ -136,7 +136,7 @@ fn submit(node: &Node, args: &BenchArgs, measured: &Arc<Measured>, seen: &Arc<Se
             open.permits.give_back();
             open.measured.take(&outcome, submitted, open.seen.saves());
         });
-        node.apply(task).unwrap_or_else(RejectedTask::refuse);
+        node.apply(task).unwrap_or_else(RejectedTask::run_callback);
     }
 }
 
