@@ -1,7 +1,13 @@
-//! One type with one method becomes a service that survives the loss of machines. A write-ahead log, the network, snapshots and changes of members come with it.
-//! It is SOFAJRaft, Alipay's Raft library, in pure Rust.
+//! A Raft consensus library, ported from [SOFAJRaft](https://github.com/sofastack/sofa-jraft).
 //!
-//! Three nodes in one process; with `data_dir` instead of `in_memory` they are durable and talk over TCP:
+//! You supply a deterministic state machine, and the library replicates it. It includes leader
+//! election, a write-ahead log, a TCP transport that is compatible with SOFAJRaft, snapshots,
+//! membership changes and linearizable reads.
+//!
+//! # Example
+//!
+//! This runs a replicated counter on three nodes in one process. With `data_dir` in place of
+//! `in_memory`, the nodes persist their logs and communicate over TCP.
 //!
 //! ```
 //! # #[cfg(feature = "app")]
@@ -24,8 +30,11 @@
 //! block_on(async {
 //!     let (runtime, network, mut services) = (Runtime::new()?, Network::new(), Vec::new());
 //!     for me in ["a:1", "b:1", "c:1"] {
-//!         let builder = RaftGroupService::builder("demo", me).initial_conf("a:1,b:1,c:1").runtime(&runtime);
-//!         services.push(builder.in_memory(&network).start_app(Counter::default()).await?);
+//!         let builder = RaftGroupService::builder("demo", me)
+//!             .initial_conf("a:1,b:1,c:1")
+//!             .runtime(&runtime)
+//!             .in_memory(&network);
+//!         services.push(builder.start_app(Counter::default()).await?);
 //!     }
 //!     assert_eq!(services[0].handle().propose(5).await?, 5);
 //!     assert_eq!(services[2].handle().read(|counter| counter.0).await?, 5);
@@ -37,17 +46,29 @@
 //! # fn main() {}
 //! ```
 //!
-//! **Start here**: [`App`], [`RaftGroupService`], [`AppHandle`]. **Go on** with the [guide]: commands that clients may repeat, time, reads, effects, upgrades,
-//! members, operation, and what people who know SOFAJRaft want to know first.
+//! # Where to start
 //!
-//! | feature | adds |
-//! | ------- | ---- |
-//! | `bolt`, `wal`, `app` | the network, the log on disk, and `App`; all three are on by default |
-//! | `http` | a port with a page, metrics and health |
-//! | `tls` | certificates on all connections |
-//! | `tracing` | log lines as events of the crate `tracing` |
+//! - Implement [`App`], start it with [`RaftGroupService`], and use it through [`AppHandle`].
+//! - To work with raw bytes, or to share a group with SOFAJRaft nodes, implement [`StateMachine`].
+//!   [`RaftGroupBuilder`] compares the three ways to start a group.
+//! - [`Node`] has the status and the administrative operations of a node. [`NodeOptions`] and
+//!   [`RaftOptions`] configure it.
+//! - The [guide] covers retries, time, reads, upgrades, membership changes, operations, and
+//!   migration from SOFAJRaft.
+//!
+//! # Feature flags
+//!
+//! | feature | default | enables |
+//! | ------- | ------- | ------- |
+//! | `app` | yes | the typed [`App`] interface |
+//! | `bolt` | yes | the TCP transport |
+//! | `wal` | yes | the write-ahead log and snapshots on disk |
+//! | `http` | no | an HTTP server for the status page, Prometheus metrics and health checks |
+//! | `tls` | no | TLS for all connections, without a C compiler |
+//! | `tls-ring`, `tls-aws-lc` | no | TLS with `ring` or `aws-lc-rs` as the crypto provider |
+//! | `tracing` | no | logging through the `tracing` crate |
 
-// docs.rs shows which feature an item needs. Only its nightly compiler can do that.
+// Labels each item with its feature on docs.rs. Requires a nightly compiler.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "app")]
@@ -99,7 +120,7 @@ pub use service::{
 #[doc(inline)]
 pub use jraft_spi::env;
 
-/// Look after groups from outside: members, leaders, and why the leader changed.
+/// Remote administration: membership changes, leader lookup, and diagnosis of leader changes.
 pub mod admin {
     pub use crate::cli::{
         CliService, HashCheck, MemberRecords, MemberState, MemberStatus, RouteTable, StateHash,
@@ -112,7 +133,7 @@ pub mod admin {
     pub use jraft_spi::Cause;
 }
 
-/// Groups and their members: names, addresses, configurations.
+/// Group and node identifiers, addresses and configurations.
 pub mod members {
     #[doc(inline)]
     pub use jraft_spi::{
@@ -121,7 +142,7 @@ pub mod members {
     };
 }
 
-/// What options may be, and what is wrong with them. [`NodeOptions`] has them all.
+/// Option values and validation errors. The options themselves are in [`NodeOptions`].
 pub mod option {
     #[cfg(feature = "tls")]
     pub use crate::service::PlainRule;
@@ -131,7 +152,7 @@ pub mod option {
     };
 }
 
-/// Requests on the port of a node: those of your application, and a transport of your own.
+/// Application RPCs on a node's port, and the traits and messages for a custom transport.
 pub mod rpc {
     pub use crate::service::UserClient;
     #[doc(inline)]
@@ -142,14 +163,14 @@ pub mod rpc {
     pub use jraft_spi::{message, stats};
 }
 
-/// How a state machine saves and loads its state, and a place of your own for snapshots.
+/// Saving and loading snapshots, and the traits for a custom snapshot storage.
 pub mod snapshot {
     pub use crate::fsm::{FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter};
     #[doc(inline)]
     pub use jraft_spi::snapshot::*;
 }
 
-/// How a node is: its role, its leader, and what it waits for.
+/// The status of a node: its role, leader and progress.
 pub mod status {
     #[cfg(feature = "http")]
     pub use crate::monitor::StatusPort;
@@ -157,7 +178,7 @@ pub mod status {
     pub use crate::node_status::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
 }
 
-/// The entries of the log, and a log of your own.
+/// Log entries, and the traits for a custom log or metadata storage.
 pub mod storage {
     pub use crate::node::{UserLog, UserLogError};
     pub use crate::service::SharedLogEngine;
@@ -167,7 +188,7 @@ pub mod storage {
     pub use jraft_spi::{LogEntry, LogId, LogIndex, Term};
 }
 
-/// What becomes of a command: the futures and closures that tell it.
+/// The futures and results of proposals and reads, and the handle of a forwarding group.
 pub mod task {
     #[cfg(feature = "app")]
     pub use crate::app::AppProposal;
@@ -176,7 +197,7 @@ pub mod task {
     pub use crate::node::{Proposal, ReadIndex};
 }
 
-/// What a simulator needs.
+/// Hooks for `jraft-sim`. Not a stable API.
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod sim {

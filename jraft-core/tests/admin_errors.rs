@@ -18,11 +18,12 @@ fn transfer_reports_that_another_node_became_leader() {
     within(async {
         let (mut cluster, target) = cluster_with_stopped_target().await;
         let old = cluster.node(0).clone();
-        let (result, ()) = tokio::join!(old.transfer_leadership(Some(target.clone()), LIMIT), async {
-            cluster.stop(2).await;
-            until(|| !old.is_leader()).await;
-            cluster.start_node(2).await;
-        });
+        let (result, ()) =
+            tokio::join!(old.transfer_leadership(Some(target.clone()), LIMIT), async {
+                cluster.stop(2).await;
+                until(|| !old.is_leader()).await;
+                cluster.start_node(2).await;
+            });
         let Err(AdminError::OtherLeader { leader, .. }) = result else { panic!("{result:?}") };
         assert_ne!(leader, target);
     });

@@ -10,10 +10,13 @@ use jraft_core::members::GroupId;
 use jraft_core::memory::Network;
 use jraft_core::message::PeerListChange;
 use jraft_core::rpc::RaftServerService;
+use jraft_core::rpc::message::{
+    AppendEntriesResponse, BeforeAndAfter, CliCommand, CliRequest, CliResponse, RaftRequest,
+    RaftResponse, RequestVoteRequest, RequestVoteResponse,
+};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogId, LogIndex, Term};
 use jraft_core::{Node, PeerId, RaftError, RaftGroupService, Task};
-use jraft_core::rpc::message::{AppendEntriesResponse, BeforeAndAfter, CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse};
 
 use crate::support::by_hand::{Answer, ByHand};
 use crate::support::cluster::{Cluster, Disk, Recorder};

@@ -105,7 +105,8 @@ fn refusals_say_why_and_change_nothing() {
 
         let refused = follower.propose::<i64>(number(1)).await.unwrap_err();
         let ProposeError::Rejected(why) = refused else { panic!() };
-        let sentence = format!("{} does not lead; {} does (EPERM)", follower.id(), node.id());
+        let sentence =
+            format!("{} is not the leader; the leader is {} (EPERM)", follower.id(), node.id());
         assert_eq!(why.to_string(), sentence);
         let Rejection::NotLeader { status, leader: Some(known), .. } = why else { panic!("{why}") };
         assert!(status.is(RaftError::EPERM) && known == *node.id(), "{status}");

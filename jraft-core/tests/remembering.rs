@@ -31,7 +31,7 @@ fn who_asked_for_another_leader_is_told() {
             caller: "10.0.0.7 (alice)".to_owned(),
         });
         cluster.runtime.node_manager().handle_async(request).await.unwrap();
-        remembers(&node, "10.0.0.7 (alice) asks: hand over to the best follower").await;
+        remembers(&node, "10.0.0.7 (alice) asks: transfer leadership to the best follower").await;
         node.watch()
             .until(|status| status.leader.as_ref().is_some_and(|new| new != node.id()))
             .await;

@@ -128,7 +128,7 @@ fn text(peers: &[PeerId]) -> String {
 const ALL: &str = "a:1,b:1,c:1";
 
 /// SOFAJRaft's words, and what a person wants to know.
-const OTHER_GROUP: &str = "Empty nodes in group test; the node here belongs to group g";
+const OTHER_GROUP: &str = "Empty nodes in group test; this server hosts group g";
 
 #[test]
 fn t_rpc_17_and_20_and_21_and_22_a_request_finds_its_node_or_is_told_why_not() {
@@ -200,9 +200,9 @@ fn t_rpc_23_what_makes_no_sense_is_refused_with_the_reason() {
             (CliCommand::AddPeer(peer(follower)), &already[..]),
             (CliCommand::RemovePeer(peer("x:1")), "x:1 not found in current configuration"),
             (CliCommand::ChangePeers(vec![]), "a group needs at least one voter"),
-            (CliCommand::AddLearners(vec![]), "no learners are named"),
-            (CliCommand::RemoveLearners(vec![]), "no learners are named"),
-            (CliCommand::ResetLearners(vec![]), "no learners are named"),
+            (CliCommand::AddLearners(vec![]), "the list of learners is empty"),
+            (CliCommand::RemoveLearners(vec![]), "the list of learners is empty"),
+            (CliCommand::ResetLearners(vec![]), "the list of learners is empty"),
         ] {
             let refused = stage.ask("g", Some(&leader), command).await.unwrap_err();
             assert_eq!(refused, Status::new(RaftError::EINVAL, text));
@@ -428,9 +428,6 @@ fn a_change_that_the_leader_leaves_unfinished_is_unknown() {
         let alone = conf(&leader);
         let unknown = stage.cli.remove_peer(&id("g"), &alone, &peer(others[0])).await.unwrap_err();
         assert!(!unknown.is_rejected() && unknown.status().is(RaftError::ETIMEDOUT), "{unknown}");
-        assert!(
-            unknown.status().message().contains("not known whether the change is made"),
-            "{unknown}"
-        );
+        assert!(unknown.status().message().contains("may still commit"), "{unknown}");
     });
 }

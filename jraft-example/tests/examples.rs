@@ -386,7 +386,7 @@ async fn sender_of(members: &mut [Terminal], goods: &str, mail: &str) -> usize {
             match line.await.map(|line| line.unwrap().expect("a member does not end")) {
                 Some(line) if line == mail => return at,
                 // As long as there is no leader.
-                Some(line) if line.starts_with("refused: ") => member.write(goods).await,
+                Some(line) if line.starts_with("rejected: ") => member.write(goods).await,
                 _ => {}
             }
         }

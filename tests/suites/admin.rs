@@ -265,7 +265,7 @@ fn a_typo_in_the_name_of_a_group_is_told() {
     let admin = Admin { peers: cluster.address(0).to_owned() };
     let (exit, out, _) = admin.run(&["status"]);
     assert!(exit == 1 && out.starts_with("unit: No node of this group found"), "{out}");
-    assert!(out.contains("the node here belongs to group units"), "{out}");
+    assert!(out.contains("this server hosts group units"), "{out}");
     cluster.shutdown();
 }
 

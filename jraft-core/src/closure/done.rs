@@ -1,4 +1,4 @@
-//! `Done`: what an application wants to hear of a task. It runs exactly once, on the lane of the state machine.
+//! The outcome of a task, and the completion callback that receives it.
 
 use std::any::Any;
 use std::fmt;
@@ -9,28 +9,31 @@ use tokio::sync::oneshot;
 
 use super::rejection::Rejection;
 
-/// How a task ended. Closed on purpose: a fourth ending would be a new contract.
+/// The outcome of a [`Task`](crate::Task).
+///
+/// This enum is deliberately exhaustive: callers must handle all three cases.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Committed, and applied by this node's state machine.
+    /// The task was committed, and applied by this node's state machine.
     Committed(Committed),
-    /// Certainly not written: safe to try again.
+    /// The task did not commit and never will. It is safe to retry.
     Rejected(Rejection),
-    /// In the log of this node, and perhaps committed, now or later: do not repeat blindly.
+    /// The task may have been committed, or may commit later. Retry only if the command is
+    /// idempotent.
     Unknown(Status),
 }
 
-/// A task that was committed.
+/// The log position and the reply of a committed task.
 #[derive(Debug)]
 pub struct Committed {
-    /// Where it stands in the log.
+    /// The index and term of the log entry.
     pub id: LogId,
-    /// What the state machine answered.
+    /// The reply of the state machine.
     pub reply: Reply,
 }
 
 impl Outcome {
-    /// The status: OK when committed.
+    /// Returns the SOFAJRaft status of this outcome, which is OK if the task was committed.
     pub fn status(&self) -> &Status {
         const OK: &Status = &Status::ok();
         match self {
@@ -40,18 +43,18 @@ impl Outcome {
         }
     }
 
-    /// Whether it was committed.
+    /// Returns `true` if the task was committed and applied.
     pub const fn is_committed(&self) -> bool {
         matches!(self, Self::Committed(_))
     }
 
-    /// Whether it was certainly not written.
+    /// Returns `true` if the task did not commit and never will.
     pub const fn is_rejected(&self) -> bool {
         matches!(self, Self::Rejected(_))
     }
 }
 
-/// What the state machine gave to `Entry::reply`, of any type.
+/// The value that the state machine passed to [`Entry::reply`](crate::Entry::reply), if any.
 #[derive(Default)]
 pub struct Reply(Option<Box<dyn Any + Send>>);
 
@@ -64,7 +67,7 @@ impl Reply {
         self.0.is_none()
     }
 
-    /// The value, if there is one of this type that was not taken yet.
+    /// Takes the reply. Returns `None` if there is none, it was already taken, or it is not a `T`.
     pub fn take<T: 'static>(&mut self) -> Option<T> {
         match self.0.take()?.downcast() {
             Ok(value) => Some(*value),
@@ -82,17 +85,17 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// Where a `Done` that was dropped unrun goes, so that it runs nevertheless.
+/// Runs the callbacks of tasks that were dropped without an outcome.
 pub(crate) trait DoneQueue: Send + Sync {
-    /// Runs `ending` with `outcome` on the lane, after what is queued there.
+    /// Queues `callback` on the FSM worker, after the work that is already queued.
     fn enqueue(&self, callback: Callback, outcome: Outcome);
 }
 
-/// Something to be told of an outcome.
+/// The receiver of an outcome.
 pub(crate) enum Callback {
-    /// A closure of the application.
+    /// A closure passed to `Task::done`.
     Call(Box<dyn FnOnce(Outcome) + Send>),
-    /// A waiting proposal.
+    /// The channel of a `Proposal` future.
     Wake(oneshot::Sender<Outcome>),
 }
 
@@ -100,20 +103,22 @@ impl Callback {
     pub(crate) fn run(self, outcome: Outcome) {
         match self {
             Self::Call(call) => call(outcome),
-            // The caller dropped its future. The task was applied all the same.
+            // The caller may have dropped its future, which does not cancel the task.
             Self::Wake(sender) => drop(sender.send(outcome)),
         }
     }
 }
 
-/// Runs exactly once. Dropped unrun, once a node has taken it in, it runs with [`Outcome::Unknown`] on the lane.
+/// A completion callback that runs exactly once.
+///
+/// If it is dropped after a node accepted its task, it runs on the FSM worker with
+/// [`Outcome::Unknown`].
 pub(crate) struct Done {
     callback: Option<Callback>,
     queue: Option<Arc<dyn DoneQueue>>,
 }
 
 impl Done {
-    /// A closure to be told.
     pub(crate) fn new(call: impl FnOnce(Outcome) + Send + 'static) -> Self {
         Self { callback: Some(Callback::Call(Box::new(call))), queue: None }
     }
@@ -122,12 +127,12 @@ impl Done {
         Self { callback: Some(Callback::Wake(sender)), queue: None }
     }
 
-    /// From here on it runs, whatever happens.
+    /// Marks the task as accepted. From now on the callback runs even if it is dropped.
     pub(crate) fn mark_accepted(&mut self, queue: &Arc<dyn DoneQueue>) {
         self.queue = Some(Arc::clone(queue));
     }
 
-    /// Runs it, here and now.
+    /// Runs the callback on the current thread.
     pub(crate) fn run(mut self, outcome: Outcome) {
         if let Some(callback) = self.callback.take() {
             callback.run(outcome);
@@ -138,7 +143,7 @@ impl Done {
 impl Drop for Done {
     fn drop(&mut self) {
         if let (Some(callback), Some(queue)) = (self.callback.take(), self.queue.take()) {
-            let text = "the node gave the task up without an answer";
+            let text = "the node dropped the task before its outcome was known";
             queue.enqueue(callback, Outcome::Unknown(Status::new(RaftError::ECANCELED, text)));
         }
     }

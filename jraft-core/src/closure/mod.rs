@@ -1,14 +1,14 @@
-//! How a task ends: `Done` runs exactly once, with an `Outcome` of three kinds.
+//! Tasks, their outcomes, and the callbacks that complete proposals and reads.
 //!
-//! The reference's `Closure` and `Task`.
+//! Corresponds to SOFAJRaft's `Task` and `Closure`.
 
 mod done;
 mod reader;
 mod rejection;
 mod task;
 
+pub(crate) use done::{Callback, Done, DoneQueue};
 pub use done::{Committed, Outcome, Reply};
-pub(crate) use done::{Done, DoneQueue, Callback};
 pub(crate) use reader::{ReadResult, Reader};
 pub(crate) use rejection::NODE_SHUT_DOWN;
 pub use rejection::Rejection;

@@ -1,4 +1,4 @@
-//! `Reader`: who waits for the index of a read, and counts until it is told.
+//! A pending ReadIndex request of a local caller.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,21 +8,21 @@ use tokio::sync::oneshot;
 
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
-/// What a reader is told: what this node has applied, or why it cannot know what to apply.
+/// The read index, once this node has applied it, or the reason why the read failed.
 pub(crate) type ReadResult = Result<LogIndex, Status>;
 
-/// One read that waits.
+/// A pending read. It counts against the node's limit until it is completed or dropped.
 pub(crate) struct Reader {
     sender: oneshot::Sender<ReadResult>,
     option: ReadOnlyOption,
     _permit: Permit,
 }
 
-/// A place among the reads that may wait at a node. Given back when dropped.
+/// One unit of the limit on pending reads, released on drop.
 struct Permit(Arc<AtomicUsize>);
 
 impl Reader {
-    /// A reader. If `most` wait already, its answer is given back.
+    /// Registers a read, or returns `sender` if `max_pending` reads are already pending.
     pub(crate) fn new(
         sender: oneshot::Sender<ReadResult>,
         option: ReadOnlyOption,
@@ -41,7 +41,7 @@ impl Reader {
         self.option
     }
 
-    /// Tells the reader, who may have given up. Wakes a task of the application: not under a lock.
+    /// Completes the read. This wakes an application task, so do not call it under a lock.
     pub(crate) fn complete(self, result: ReadResult) {
         drop(self.sender.send(result));
     }

@@ -1,4 +1,4 @@
-//! `Rejection`: why a node did not do what it was asked for.
+//! The error for requests that had no effect.
 
 use std::fmt;
 
@@ -6,49 +6,54 @@ use jraft_spi::{Configuration, PeerId, RaftError, Status};
 
 use crate::node_status::NodeStatus;
 
-/// Why a call was refused. Nothing happened, so it may be repeated, where and when this says.
+/// The reason why a request was rejected.
 ///
-/// It prints a sentence, with the code of SOFAJRaft behind it. The [`Status`] inside has the code and the words of SOFAJRaft.
+/// A rejected request had no effect. The variant says whether, and where, a retry can succeed;
+/// [`status`](Self::status) returns the SOFAJRaft error code.
 ///
-/// `Debug` writes the same sentence: a `main` that returns a refusal prints it so.
+/// `Debug` prints the same text as `Display`, so the error is readable when `main` returns it.
 #[non_exhaustive]
 #[derive(Clone, PartialEq)]
 pub enum Rejection {
-    /// This node does not lead: ask the leader.
+    /// This node is not the leader. Retry on the leader.
     NotLeader {
-        /// The leader that this node knows.
+        /// The current leader, if this node knows it.
         leader: Option<PeerId>,
-        /// Why.
+        /// The SOFAJRaft error code and message.
         status: Status,
-        /// The same as a sentence.
+        /// A description that names the leader, or explains why there is none.
         message: Box<str>,
     },
-    /// This node belongs to no group: it was removed, or waits until it is added. Ask a member.
+    /// This node was removed from the group, or has not been added yet. Retry on a member.
     NotMember {
-        /// The members, as far as this node knows: perhaps none.
+        /// The last configuration that this node knows. It may be empty.
         members: Configuration,
-        /// Why.
+        /// The SOFAJRaft error code and message.
         status: Status,
     },
-    /// Not now: a queue or a disk is full, or leadership is being handed over. Try again soon.
+    /// A queue or the disk is full (backpressure), or a leadership transfer or membership change is
+    /// in progress. Retry after a short delay.
     Busy(Status),
-    /// The payload is larger than a frame may be.
+    /// The payload does not fit into one RPC frame (option `max_frame_bytes`).
     TooLarge(Status),
-    /// The request is wrong: to repeat it does not help.
+    /// The request is invalid. A retry would fail too.
     Invalid(Status),
-    /// This node shuts down: ask another one.
+    /// This node is shutting down or has shut down. Retry on another member.
     ShuttingDown(Status),
-    /// It did not happen in time.
+    /// The request timed out.
     Timeout(Status),
-    /// This node, or the one that it asked, has failed, or its state machine has halted.
+    /// Any other failure: for example, a node has failed or is unreachable, or its state machine
+    /// has halted.
     Failed(Status),
 }
 
-/// What callers hear after the end of their node. A handle does not keep it alive, so `start(..).await?.handle().clone()` ends it at once.
-pub(crate) const NODE_SHUT_DOWN: &str = "the node has shut down. Was its `RaftGroupService` dropped?";
+/// The error message for calls after shutdown. A handle does not keep its node alive, so
+/// `start(..).await?.handle().clone()` shuts the node down immediately.
+pub(crate) const NODE_SHUT_DOWN: &str =
+    "the node has shut down; was its `RaftGroupService` dropped?";
 
 impl Rejection {
-    /// As a status says it, and the node that refuses.
+    /// Classifies an error of the local node, using its status to name the leader or the members.
     pub(crate) fn new(status: Status, node: &NodeStatus) -> Self {
         match status.error() {
             RaftError::EPERM => {
@@ -82,19 +87,20 @@ impl Rejection {
         let me = &node.id;
         let leader = node.leader.clone();
         let message = match (&leader, node.error.as_ref().or(node.no_leader.as_ref())) {
-            // It leads, but not as the caller wants it.
+            // A leader can also return `EPERM`; its own message is then more specific.
             (Some(leader), _) if leader == me => status.message().to_owned(),
-            (Some(leader), _) => format!("{me} does not lead; {leader} does"),
+            (Some(leader), _) => format!("{me} is not the leader; the leader is {leader}"),
             (None, Some(reason)) if node.error.is_some() => {
                 format!("{me} has failed: {}", reason.message())
             }
             (None, Some(reason)) => format!("{me} has had {}", reason.message()),
-            (None, None) => format!("{me} knows no leader"),
+            (None, None) => format!("{me} is not the leader, and no leader is known"),
         };
         Self::NotLeader { leader, status, message: message.into() }
     }
 
-    /// What a node says to everything if it belongs to no group, so that its callers need not wait for a leader.
+    /// Returns `NotMember` if the node is not in its configuration and has no leader, so that
+    /// callers fail immediately instead of waiting for an election.
     pub(crate) fn not_member(node: &NodeStatus) -> Option<Self> {
         let me = &node.id;
         let conf = &node.conf;
@@ -103,15 +109,15 @@ impl Rejection {
             return None;
         }
         let message = if conf.is_empty() {
-            format!("{me} is no member of a group yet: it waits until the leader of one adds it")
+            format!("{me} is not a member of any group yet; a leader must add it")
         } else {
-            format!("{me} is no member of {}; the members are {conf}", node.group)
+            format!("{me} is not a member of group {}; the members are {conf}", node.group)
         };
         let status = Status::new(RaftError::EPERM, message);
         Some(Self::NotMember { members: conf.clone(), status })
     }
 
-    /// The code of SOFAJRaft, and mostly its words.
+    /// Returns the SOFAJRaft error code and message.
     pub const fn status(&self) -> &Status {
         match self {
             Self::NotLeader { status, .. }
@@ -129,7 +135,8 @@ impl Rejection {
         Self::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN))
     }
 
-    /// What an HTTP service answers: 400 if the request is wrong, 413 if it is too large, and otherwise 503. Then its client may repeat it.
+    /// Returns a suitable HTTP status code: 400 for `Invalid`, 413 for `TooLarge`, and otherwise
+    /// 503, which the client may retry.
     pub const fn http_status(&self) -> u16 {
         match self {
             Self::Invalid(_) => 400,
@@ -173,18 +180,21 @@ mod tests {
         let describe = |node: &NodeStatus| {
             Rejection::new(Status::new(RaftError::EPERM, "Is not leader."), node).to_string()
         };
-        let not_added = "a:1 is no member of a group yet: it waits until the leader of one adds it";
+        let not_added = "a:1 is not a member of any group yet; a leader must add it";
         assert_eq!(describe(&node), format!("{not_added} (EPERM)"));
         node.conf = "b:1,c:1".parse().unwrap();
-        assert_eq!(describe(&node), "a:1 is no member of g; the members are b:1,c:1 (EPERM)");
+        assert_eq!(
+            describe(&node),
+            "a:1 is not a member of group g; the members are b:1,c:1 (EPERM)"
+        );
         node.conf = "a:1,b:1".parse().unwrap();
-        assert_eq!(describe(&node), "a:1 knows no leader (EPERM)");
+        assert_eq!(describe(&node), "a:1 is not the leader, and no leader is known (EPERM)");
         node.no_leader = Some(Status::new(RaftError::EAGAIN, "no leader for 3 timeouts"));
         assert_eq!(describe(&node), "a:1 has had no leader for 3 timeouts (EPERM)");
         node.error = Some(Status::new(RaftError::EIO, "bad disk"));
         assert_eq!(describe(&node), "a:1 has failed: bad disk (EPERM)");
         node.leader = Some("b:1".parse().unwrap());
-        assert_eq!(describe(&node), "a:1 does not lead; b:1 does (EPERM)");
+        assert_eq!(describe(&node), "a:1 is not the leader; the leader is b:1 (EPERM)");
         node.leader = Some("a:1".parse().unwrap());
         assert_eq!(describe(&node), "Is not leader. (EPERM)");
     }

@@ -1,4 +1,4 @@
-//! `Task`: one proposal on its way into the log.
+//! A proposal, before and after it is appended to the log.
 
 use std::any::Any;
 use std::fmt;
@@ -12,11 +12,14 @@ use super::rejection::Rejection;
 /// See [`Task::context`].
 pub(crate) type Context = Box<dyn Any + Send>;
 
-/// One proposal. Dropped before a node took it in, nothing was promised and its closure does not run.
-#[must_use = "a task does nothing until it is given to Node::apply"]
+/// A command to replicate with [`Node::apply`](crate::Node::apply), and its completion callback.
+///
+/// If a task is dropped before a node accepts it, its callback does not run. Corresponds to
+/// SOFAJRaft's `Task`.
+#[must_use = "a task does nothing until it is passed to `Node::apply`"]
 pub struct Task {
     pub(crate) data: Bytes,
-    /// The checksum of the payload, if entries carry one: computed by who proposes, not under the lock of the node.
+    /// The payload checksum, if enabled. The proposing thread computes it, outside the node lock.
     pub(crate) data_checksum: Option<u64>,
     pub(crate) done: Option<Done>,
     pub(crate) expected_term: Option<Term>,
@@ -24,7 +27,7 @@ pub struct Task {
 }
 
 impl Task {
-    /// A task with this payload.
+    /// Creates a task with the payload `data`.
     pub fn new(data: impl Into<Bytes>) -> Self {
         Self {
             data: data.into(),
@@ -35,19 +38,22 @@ impl Task {
         }
     }
 
-    /// Told, once, how the task ended. Runs on the lane of the state machine: keep it short.
+    /// Sets the callback that receives the [`Outcome`], exactly once.
+    ///
+    /// The callback runs on the state machine's thread and delays later entries, so keep it short.
     pub fn done(mut self, call: impl FnOnce(Outcome) + Send + 'static) -> Self {
         self.done = Some(Done::new(call));
         self
     }
 
-    /// Refuses the task unless the node leads exactly this term.
+    /// Makes the node reject the task unless it is the leader in exactly `term`.
     pub const fn expected_term(mut self, term: Term) -> Self {
         self.expected_term = Some(term);
         self
     }
 
-    /// A value that `Entry::context` hands to the state machine of this node, and of this node only.
+    /// Attaches a value that the local state machine can read with
+    /// [`Entry::context`](crate::Entry::context). The value is not replicated.
     pub fn context<T: Send + 'static>(mut self, value: T) -> Self {
         self.context = Some(Box::new(value));
         self
@@ -65,7 +71,7 @@ impl fmt::Debug for Task {
     }
 }
 
-/// What is left of a task once its payload is in the log: whom to tell, and what to show the state machine.
+/// The callback and context of a task whose payload has been appended to the log.
 pub(crate) struct AcceptedTask {
     pub(crate) id: LogId,
     pub(crate) done: Option<Done>,
@@ -78,17 +84,18 @@ impl fmt::Debug for AcceptedTask {
     }
 }
 
-/// A task that was not taken in, and why. Nothing happened, the task can be tried again.
-#[must_use = "a rejected task is lost unless it is tried again or refused"]
+/// The error of [`Node::apply`](crate::Node::apply): the task was not queued and can be retried.
+#[must_use = "the task's callback does not run unless the task is retried or `run_callback` is called"]
 pub struct RejectedTask {
-    /// The task, as it was.
+    /// The unchanged task.
     pub task: Box<Task>,
-    /// Why.
+    /// Why the task was rejected.
     pub reason: Rejection,
 }
 
 impl RejectedTask {
-    /// Runs the closure with [`Outcome::Rejected`], here and now: the reference's behaviour.
+    /// Runs the task's callback with [`Outcome::Rejected`] on the current thread, as SOFAJRaft
+    /// does.
     pub fn run_callback(self) {
         if let Some(done) = self.task.done {
             done.run(Outcome::Rejected(self.reason));
@@ -104,7 +111,7 @@ impl fmt::Debug for RejectedTask {
 
 impl fmt::Display for RejectedTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the task was not taken in: {}", self.reason)
+        write!(f, "task rejected: {}", self.reason)
     }
 }
 

@@ -166,7 +166,8 @@ pub(super) async fn route(
         if matches!(seen.role, Role::Shutting | Role::Shutdown) {
             return Err(ProposeError::Rejected(Rejection::shutting_down()));
         }
-        if let Some(why) = Rejection::not_member(&seen).or_else(|| seen.error.map(Rejection::Failed))
+        if let Some(why) =
+            Rejection::not_member(&seen).or_else(|| seen.error.map(Rejection::Failed))
         {
             return Err(ProposeError::Rejected(why));
         }

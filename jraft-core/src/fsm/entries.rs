@@ -1,6 +1,7 @@
-//! `Entries`: the committed entries that a state machine is given, and how it answers them.
+//! The batch of committed entries that is passed to a state machine.
 //!
-//! The reference's `Iterator`; completions are run by the lane, a user cannot forget one.
+//! Corresponds to SOFAJRaft's `Iterator`, except that the FSM worker runs the completion callbacks,
+//! so a state machine cannot forget one.
 
 use std::any::Any;
 use std::mem;
@@ -11,28 +12,32 @@ use jraft_spi::{LogEntry, LogId, LogIndex};
 use super::time::{ApplyContext, GroupTime};
 use crate::closure::AcceptedTask;
 
-/// What belongs to one entry while it is applied.
+/// The local task and the reply of an entry that is being applied.
 #[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) task: Option<AcceptedTask>,
     pub(crate) reply: Option<Box<dyn Any + Send>>,
 }
 
-/// One batch, in log order: an iterator over user data only. It ends early if the node shuts down and its time is over.
+/// An iterator over a batch of committed commands, in log order.
+///
+/// Internal entries, such as configuration changes, are not included. The iterator ends early if
+/// the node is shutting down and its deadline for applying entries has passed.
 pub struct Entries<'a> {
     entries: &'a [LogEntry],
     slots: &'a mut [Slot],
     last_yielded: Option<LogId>,
     committed: &'a mut dyn FnMut(LogIndex),
     deadline_passed: &'a dyn Fn() -> bool,
-    /// The commands within the entries, if those are envelopes.
+    /// In a forwarding group, the position of the command in each envelope.
     commands: Option<Commands<'a>>,
 }
 
-/// What a routed group shows its state machine of some entries.
+/// Describes a run of commands in a forwarding group, all with the same group time and version.
 #[derive(Clone, Copy)]
 pub(crate) struct Commands<'a> {
-    /// Where the command begins in each entry, and whether somebody besides a task of this node wants the reply.
+    /// For each entry, the offset of the command in the payload, and whether a forwarding member or
+    /// the dedup table needs the reply.
     pub(crate) starts: &'a [(usize, bool)],
     pub(crate) time: GroupTime,
     pub(crate) version: u32,
@@ -48,8 +53,11 @@ impl<'a> Entries<'a> {
         Self { entries, slots, last_yielded: None, committed, deadline_passed, commands: None }
     }
 
-    /// Publishes the entries handed out so far as applied, in the middle of a long batch: `Node::status` shows them. They
-    /// cannot be rolled back any more. What waits on the lane, closures and reads, still comes after the batch.
+    /// Marks the entries yielded so far as applied, so that [`Node::status`](crate::Node::status)
+    /// shows progress during a long batch.
+    ///
+    /// These entries can no longer be [rolled back](crate::ApplyError::roll_back). Completion
+    /// callbacks and waiting reads still run after the whole batch.
     pub fn commit(&mut self) {
         if let Some(id) = self.last_yielded {
             (self.committed)(id.index);
@@ -60,12 +68,12 @@ impl<'a> Entries<'a> {
         self.last_yielded
     }
 
-    /// What is still to come; nothing if there is no time for it.
+    /// Returns the entries not yet yielded, or none if the shutdown deadline has passed.
     pub(crate) fn remaining(&self) -> &'a [LogEntry] {
         if (self.deadline_passed)() { &[] } else { self.entries }
     }
 
-    /// The commands in the next entries, for the state machine within a routed group.
+    /// Returns an iterator over the commands inside the next envelopes. Does not advance `self`.
     pub(crate) fn unwrapped<'b>(&'b mut self, commands: Commands<'b>) -> Entries<'b> {
         let count = commands.starts.len();
         Entries {
@@ -78,12 +86,13 @@ impl<'a> Entries<'a> {
         }
     }
 
-    /// The next slot. What is done with an entry is to be said with [`Self::skip`].
+    /// Returns the slots of the remaining entries. Call [`Self::skip`] for each entry that is
+    /// handled.
     pub(crate) fn slots(&mut self) -> &mut [Slot] {
         self.slots
     }
 
-    /// So many entries are handed out.
+    /// Advances past `count` entries as if they had been yielded.
     pub(crate) fn skip(&mut self, count: usize) {
         let (done, rest) = self.entries.split_at(count);
         self.entries = rest;
@@ -119,55 +128,60 @@ impl<'a> Iterator for Entries<'a> {
 
 impl ExactSizeIterator for Entries<'_> {}
 
-/// One committed entry.
+/// A committed command, yielded by [`Entries`].
 pub struct Entry<'a> {
     entry: &'a LogEntry,
     slot: &'a mut Slot,
-    /// The part of the payload that is for the state machine, if it is not all of it.
+    /// The payload without its envelope, in a forwarding group.
     command: Option<Bytes>,
     now: ApplyContext,
     reply_needed: bool,
 }
 
 impl Entry<'_> {
-    /// Where it stands in the log.
+    /// Returns the index and term of the entry.
     pub const fn id(&self) -> LogId {
         self.entry.id
     }
 
-    /// The payload.
+    /// Returns the command, as it was proposed.
     pub fn data(&self) -> &Bytes {
         self.command.as_ref().unwrap_or(&self.entry.data)
     }
 
-    /// The time of the group at this entry, the same on every member. Zero unless the group was started with
-    /// [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding).
+    /// Returns the group time at this entry, which is the same on every member.
+    ///
+    /// The time is zero in a group started with [`start`](crate::RaftGroupBuilder::start).
     pub const fn time(&self) -> GroupTime {
         self.now.time
     }
 
-    /// Its place in the log, and [`Self::time`].
+    /// Returns the log position, the group time and the application version of this entry.
     pub const fn apply_context(&self) -> ApplyContext {
         self.now
     }
 
-    /// Whether it was proposed through this node since it started, and somebody may wait for a reply.
+    /// Returns `true` if the entry was submitted to this node, as the leader, since its last start.
     pub const fn is_local(&self) -> bool {
         self.slot.task.is_some()
     }
 
-    /// Whether a reply reaches anybody.
+    /// Returns `true` if a reply would be used.
     pub(crate) fn needs_reply(&self) -> bool {
         self.reply_needed || self.slot.task.as_ref().is_some_and(|task| task.done.is_some())
     }
 
-    /// What `Task::context` gave, on the node that proposed the entry.
+    /// Returns the value attached with [`Task::context`](crate::Task::context), if the entry was
+    /// proposed on this node and the value is a `T`.
     pub fn context<T: 'static>(&self) -> Option<&T> {
         self.slot.task.as_ref()?.context.as_ref()?.downcast_ref()
     }
 
-    /// Sends a reply to the caller that proposed the entry, if it was proposed on this node. Members of a routed group reply with [`Bytes`],
-    /// and it reaches the caller on any member.
+    /// Sets the reply that the proposer receives after the batch is applied.
+    ///
+    /// In a group started with [`start`](crate::RaftGroupBuilder::start), the reply can have any
+    /// type, and is discarded unless the entry was proposed on this node. In a forwarding group it
+    /// must be [`Bytes`], and it reaches the proposer on any member.
     pub fn reply<T: Send + 'static>(self, value: T) {
         if self.needs_reply() {
             self.slot.reply = Some(Box::new(value));

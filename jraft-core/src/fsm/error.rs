@@ -1,34 +1,35 @@
-//! `ApplyError`: why a state machine cannot go on.
+//! The fatal error of a state machine.
 
 use std::any::Any;
 use std::fmt;
 
 use crate::sync::panic_text;
 
-/// Why a state machine cannot go on. Made from any error by `?`.
+/// An error that a state machine returns when it cannot apply an entry, or save or load a snapshot.
+///
+/// Any [`std::error::Error`] converts into it with `?`.
 pub struct ApplyError {
     message: String,
     rolled_back: usize,
 }
 
 impl ApplyError {
-    /// An error with this text.
+    /// Creates an error with the given message.
     pub fn new(message: impl Into<String>) -> Self {
         Self { message: message.into(), rolled_back: 1 }
     }
 
-    /// The last `count` entries handed out are not applied, instead of the last one.
+    /// Declares that the last `count` entries yielded by [`Entries`](crate::Entries) were not
+    /// applied. The default is 1.
     pub fn roll_back(mut self, count: usize) -> Self {
         self.rolled_back = count;
         self
     }
 
-    /// Describes a panic in `method` of the state machine.
+    /// Converts a panic in `method` of the state machine.
     pub(crate) fn from_panic(method: &str, panic: &(dyn Any + Send)) -> Self {
         let message = panic_text(panic);
-        Self::new(format!(
-            "{method} panicked: {message} (where: see the standard error of the process)"
-        ))
+        Self::new(format!("{method} panicked: {message} (see stderr for the location)"))
     }
 
     pub(crate) const fn rolled_back(&self) -> usize {
@@ -44,7 +45,7 @@ impl<E: std::error::Error + Send + Sync> From<E> for ApplyError {
 
 impl fmt::Debug for ApplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ApplyError({:?}, the last {} not applied)", self.message, self.rolled_back)
+        write!(f, "ApplyError({:?}, rolled back: {})", self.message, self.rolled_back)
     }
 }
 

@@ -1,4 +1,4 @@
-//! `StateMachine`: what an application is to the library.
+//! The traits that an application implements to be replicated.
 
 use jraft_spi::{Configuration, LogId, Status, Term};
 
@@ -8,63 +8,163 @@ use super::snapshot::{SaveSnapshot, SnapshotReader};
 use super::time::{ApplyContext, GroupTime};
 use crate::node_status::LeaderChange;
 
-/// A deterministic machine: replicas that apply the same entries are in the same state.
+/// A replicated state machine that works on raw bytes.
 ///
-/// All methods run on one lane, a plain thread of its own, in order and never concurrently; they may block. What they
-/// must not do is wait for a proposal of their own group. A call that lasts 5 s is logged, and after 10 s a leader hands over.
+/// It must be deterministic: replicas that apply the same entries must reach the same state. For a
+/// typed interface with automatic snapshots, see [`App`](crate::App). Corresponds to SOFAJRaft's
+/// `StateMachine`.
+///
+/// By default, all methods run in order on one dedicated thread, and may block. They must not wait
+/// for a proposal to their own group, which would deadlock. A call that takes 5 s is logged, and
+/// after 10 s a leader transfers its leadership.
+///
+/// # Examples
+/// A counter with snapshots:
+///
+/// ```
+/// use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+/// use jraft_core::{ApplyError, Entries, StateMachine};
+///
+/// struct Counter(i64);
+///
+/// impl StateMachine for Counter {
+///     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+///         for entry in entries {
+///             self.0 += i64::from_be_bytes(entry.data()[..].try_into()?);
+///             entry.reply(self.0);
+///         }
+///         Ok(())
+///     }
+///
+///     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+///         let bytes = self.0.to_be_bytes();
+///         Some(SaveSnapshot::new(move |writer| Ok(writer.write("count", &bytes)?)))
+///     }
+///
+///     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+///         self.0 = i64::from_be_bytes(snapshot.read("count")?[..].try_into()?);
+///         Ok(())
+///     }
+/// }
+/// ```
 pub trait StateMachine: Send + 'static {
-    /// Applies committed entries, in log order, each once per start of the node.
+    /// Applies a batch of committed entries, in log order.
     ///
-    /// `Ok` means that all of them are applied. An error says that the entry handed out last is *not*. It halts this state machine, and so
-    /// does a panic: see [`NodeStatus::halted`](crate::status::NodeStatus::halted). An error of the business is a reply, not an `Err`, since all
-    /// replicas must take the same path.
+    /// Each entry is passed once while the node runs. After a restart, the entries after the latest
+    /// snapshot are passed again.
+    ///
+    /// # Examples
+    /// An expected failure is a reply, because all replicas must handle it the same way:
+    ///
+    /// ```
+    /// # use jraft_core::{ApplyError, Entries, StateMachine};
+    /// # struct Account { balance: u64 }
+    /// # impl StateMachine for Account {
+    /// fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+    ///     for entry in entries {
+    ///         let amount = u64::from_be_bytes(entry.data()[..].try_into()?);
+    ///         let remaining = self.balance.checked_sub(amount);
+    ///         self.balance = remaining.unwrap_or(self.balance);
+    ///         entry.reply(remaining.ok_or("insufficient funds"));
+    ///     }
+    ///     Ok(())
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Return an [`ApplyError`] only if this replica cannot continue. The last yielded entry then
+    /// counts as not applied (see [`ApplyError::roll_back`]), and the state machine
+    /// [halts](crate::status::NodeStatus::halted) until the node restarts. A panic also halts it.
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError>;
 
-    /// This node leads, and everything committed before is applied.
+    /// Called when this node has become the leader and has applied all entries of earlier terms.
     fn on_leader_start(&mut self, _term: Term) {}
 
-    /// This node leads no longer. Called once after each [`Self::on_leader_start`], and never without one: a leader that
-    /// falls before its first entry is committed is not told of either.
+    /// Called when this node stops serving as the leader, once after each
+    /// [`Self::on_leader_start`].
+    ///
+    /// If a leader steps down before its first entry is committed, neither method is called.
     fn on_leader_stop(&mut self, _reason: &Status) {}
 
-    /// A leader was found.
+    /// Called when this node starts to follow a leader.
     fn on_start_following(&mut self, _change: &LeaderChange) {}
 
-    /// The leader was lost.
+    /// Called when this node stops following a leader.
     fn on_stop_following(&mut self, _change: &LeaderChange) {}
 
-    /// A stable configuration was committed at `at`.
+    /// Called when a configuration that is not joint has been committed, with the ID of its entry.
     fn on_configuration_committed(&mut self, _conf: &Configuration, _at: LogId) {}
 
-    /// Captures the state as it is now, for a snapshot up to the last applied entry. The next entries wait until this returns. Writing
-    /// the state down happens later, on another thread: see [`SaveSnapshot`].
+    /// Captures the current state for a snapshot up to the last applied entry.
     ///
-    /// `None`, the default, says that this state machine has no snapshots. Then the log is never compacted, and a restarted node applies
-    /// it from its first entry.
+    /// No entries are applied until this returns, so only copy or encode the state here. The
+    /// returned [`SaveSnapshot`] writes the files on another thread.
+    ///
+    /// The default returns `None`, which disables snapshots: the log is never compacted, and a
+    /// restarted node replays all of it.
+    ///
+    /// # Examples
+    /// ```
+    /// # use jraft_core::{ApplyError, Entries, StateMachine, snapshot::SaveSnapshot};
+    /// # use std::io::Write;
+    /// # struct Journal { lines: Vec<String> }
+    /// # impl StateMachine for Journal {
+    /// # fn on_apply(&mut self, _: &mut Entries<'_>) -> Result<(), ApplyError> { Ok(()) }
+    /// fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+    ///     let lines = self.lines.clone();
+    ///     Some(SaveSnapshot::new(move |writer| {
+    ///         let mut file = writer.create("journal")?;
+    ///         for line in lines {
+    ///             writeln!(file, "{line}")?;
+    ///         }
+    ///         Ok(())
+    ///     }))
+    /// }
+    /// # }
+    /// ```
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         None
     }
 
-    /// Replaces the whole state by that of a snapshot: at the start of the node, or when it lacks entries that its leader has compacted.
+    /// Replaces the entire state with that of a snapshot.
+    ///
+    /// Called at startup, and when this node needs entries that the leader has already compacted.
+    ///
+    /// # Examples
+    /// ```
+    /// # use jraft_core::{ApplyError, Entries, StateMachine, snapshot::SnapshotReader};
+    /// # use std::io::BufRead;
+    /// # struct Journal { lines: Vec<String> }
+    /// # impl StateMachine for Journal {
+    /// # fn on_apply(&mut self, _: &mut Entries<'_>) -> Result<(), ApplyError> { Ok(()) }
+    /// fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+    ///     self.lines = snapshot.open("journal")?.lines().collect::<Result<_, _>>()?;
+    ///     Ok(())
+    /// }
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// The state is not the snapshot's. At its start the node fails. Later the state machine halts.
+    /// Return an [`ApplyError`] if the snapshot cannot be loaded; the default always does. At
+    /// startup this fails the node, and later it halts the state machine.
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let last = snapshot.last();
         Err(ApplyError::new(format!(
-            "there is a snapshot up to {last}, and this state machine has no `on_snapshot_load`"
+            "cannot load the snapshot at {last}: the state machine does not implement \
+             `on_snapshot_load`"
         )))
     }
 
-    /// The node failed, or this state machine halts. Nothing more is applied. After a halt, only
-    /// [`Self::on_shutdown`] is called.
+    /// Called when the node fails or this state machine halts. No more entries are applied, and
+    /// after a halt only [`Self::on_shutdown`] is called.
     fn on_error(&mut self, _reason: &Status) {}
 
-    /// The node shuts down; the last call.
+    /// Called when the node shuts down. This is the last call.
     fn on_shutdown(&mut self) {}
 }
 
-/// Forwards every method by hand: a forgotten one would silently be the default.
+// Forward every method: a missing one would silently use the default.
 impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         (**self).on_apply(entries)
@@ -110,8 +210,9 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 /// A state machine for [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding), with hooks
 /// for the [group time](GroupTime).
 ///
-/// Only forwarding groups record the time in their log, so [`start`](crate::RaftGroupBuilder::start)
-/// never calls these hooks. If the state does not depend on time, an empty `impl` is enough.
+/// Only forwarding groups record the time in their log, so
+/// [`start`](crate::RaftGroupBuilder::start) never calls these hooks. If the state does not depend
+/// on time, an empty `impl` is enough.
 ///
 /// The state machine must [reply](crate::Entry::reply) with [`Bytes`](bytes::Bytes), or not at all.
 ///
@@ -120,7 +221,8 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 ///
 /// ```
 /// use std::time::Duration;
-/// use jraft_core::{ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, StateMachine};
+/// use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime};
+/// use jraft_core::{ForwardingStateMachine, StateMachine};
 ///
 /// struct Lock {
 ///     expires: Option<GroupTime>,
@@ -146,7 +248,7 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 /// }
 /// ```
 pub trait ForwardingStateMachine: StateMachine {
-    /// Called whenever the group time advances, before the command of that entry (if any) is applied.
+    /// Called whenever the group time advances, before the command of that entry is applied.
     ///
     /// Every member calls it at the same entry, so it may change the state. A panic halts the state
     /// machine.

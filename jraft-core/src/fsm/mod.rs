@@ -1,4 +1,6 @@
-//! The user's state machine (`com.alipay.sofa.jraft.StateMachine`) and what it is given.
+//! The application's state machine and the types passed to it.
+//!
+//! Corresponds to SOFAJRaft's `StateMachine`. The code that calls it is in `worker::fsm`.
 
 mod entries;
 mod error;

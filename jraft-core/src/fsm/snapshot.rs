@@ -1,4 +1,4 @@
-//! What a state machine writes its snapshots to, and reads them from (`SnapshotWriter`, `SnapshotReader`).
+//! Snapshot file access for state machines (SOFAJRaft's `SnapshotWriter` and `SnapshotReader`).
 
 use std::fmt;
 use std::io::{self, Write};
@@ -14,22 +14,24 @@ use super::error::ApplyError;
 
 type SaveFn = dyn FnOnce(&mut SnapshotWriter<'_>) -> Result<(), ApplyError> + Send;
 
-/// The state of a state machine at one moment, and how to write it down. It runs on a thread of its own, while entries go on being
-/// applied.
+/// A captured state and the closure that writes it to a snapshot.
+///
+/// Returned by [`StateMachine::on_snapshot_save`](crate::StateMachine::on_snapshot_save). The
+/// closure runs on a background thread while entries continue to be applied.
 pub struct SaveSnapshot(Box<SaveFn>);
 
 impl SaveSnapshot {
-    /// `write` owns what it writes: a copy of the state, or its encoding.
+    /// Wraps `write`, which must own a copy or an encoding of the state.
     pub fn new(
         write: impl FnOnce(&mut SnapshotWriter<'_>) -> Result<(), ApplyError> + Send + 'static,
     ) -> Self {
         Self(Box::new(write))
     }
 
-    /// Writes it down: for a state machine that has another one within it.
+    /// Runs the closure. Use this in a state machine that wraps another one.
     ///
     /// # Errors
-    /// A file cannot be written, or the state has no encoding.
+    /// Returns the closure's [`ApplyError`], for example if a file cannot be written.
     pub fn run(self, writer: &mut SnapshotWriter<'_>) -> Result<(), ApplyError> {
         (self.0)(writer)
     }
@@ -41,28 +43,29 @@ impl fmt::Debug for SaveSnapshot {
     }
 }
 
-/// Takes the files of a new snapshot. They count when all of them are on the disk, and not before.
+/// Creates the files of a new snapshot, which takes effect only when all of them are durable.
 pub struct SnapshotWriter<'a> {
     draft: &'a mut dyn SnapshotDraft,
-    /// Told of all bytes that are written; fails when the node ends.
+    /// Called with the size of each write. Fails when the node shuts down.
     on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
     files: Vec<SnapshotFile>,
-    /// Why a file is not complete. A state machine may not look at the result of each write.
+    /// The first error from flushing a dropped `FileWriter`, which the state machine cannot
+    /// observe.
     flush_error: Option<io::Error>,
-    /// Whether the state is only compared with that of other members.
+    /// Whether only the checksums are used, for a state hash check.
     is_hash_check: bool,
 }
 
 impl<'a> SnapshotWriter<'a> {
-    /// For a state of which only its checksums matter.
+    /// Creates a writer for a state hash check.
     pub(crate) fn for_hash_check(
         draft: &'a mut dyn SnapshotDraft,
         on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
     ) -> Self {
         Self { is_hash_check: true, ..Self::new(draft, on_write) }
     }
-
-    /// Whether the state is only compared with that of other members ([`CliService::check_hash`](crate::admin::CliService::check_hash)), and not kept.
+    /// Returns `true` if the files are only hashed, to compare the state with that of other
+    /// members, and are not stored.
     pub const fn is_hash_check(&self) -> bool {
         self.is_hash_check
     }
@@ -74,20 +77,23 @@ impl<'a> SnapshotWriter<'a> {
         Self { draft, on_write, files: Vec::new(), flush_error: None, is_hash_check: false }
     }
 
-    /// Writes a whole file.
+    /// Writes the file `name` with the contents `bytes`.
     ///
     /// # Errors
-    /// The name leads out of the snapshot or is taken, the disk is full or fails, the node ends.
+    /// Returns [`io::ErrorKind::InvalidInput`] if `name` is not a valid path inside the snapshot.
+    /// Also fails if the name is already used, the disk is full or fails, or the node shuts down.
     pub fn write(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut file = self.create(name)?;
         file.write_all(bytes)?;
         file.flush()
     }
 
-    /// Makes a file, to be written piece by piece. It is complete when the writer is dropped. Small pieces are gathered.
+    /// Creates the file `name` and returns a buffered writer. Dropping the writer completes the
+    /// file.
     ///
     /// # Errors
-    /// As [`Self::write`].
+    /// Returns [`io::ErrorKind::InvalidInput`] if `name` is not a valid path inside the snapshot.
+    /// Also fails if the name is already used or the file cannot be created.
     pub fn create(&mut self, name: &str) -> io::Result<FileWriter<'_>> {
         check_names([name].into_iter()).map_err(invalid)?;
         let file = ChecksumWriter {
@@ -98,21 +104,29 @@ impl<'a> SnapshotWriter<'a> {
         let files = &mut self.files;
         let flush_error = &mut self.flush_error;
         let name = name.to_owned();
-        Ok(FileWriter { file: io::BufWriter::with_capacity(BUFFER_BYTES, file), name, files, flush_error })
+        Ok(FileWriter {
+            file: io::BufWriter::with_capacity(BUFFER_BYTES, file),
+            name,
+            files,
+            flush_error,
+        })
     }
 
-    /// The directory of the snapshot, for a state machine that makes its files itself, as databases do. Nothing if the snapshot is not
-    /// kept in the file system. Each of these files must be named with [`Self::add`].
+    /// Returns the snapshot directory, or `None` if the snapshot is not stored in a file system.
     ///
-    /// A hard link to a live file is enough if that file is never changed in place. The library leaves files with other names as they are.
+    /// Use this if a database writes its own checkpoint, and register each file with [`Self::add`].
+    /// A hard link to a live file is sufficient if that file is never modified in place: the
+    /// library does not truncate a file that has other links.
     pub fn dir(&self) -> Option<&Path> {
         self.draft.dir()
     }
 
-    /// Adds a file that was made in [`Self::dir`]. It is read once, for its checksum.
+    /// Registers a file that was created in [`Self::dir`], and reads it once to compute its
+    /// checksum.
     ///
     /// # Errors
-    /// There is no such file, or it cannot be read.
+    /// Returns [`io::ErrorKind::InvalidInput`] if `name` is not a valid path inside the snapshot.
+    /// Also fails if the file does not exist or cannot be read.
     pub fn add(&mut self, name: &str) -> io::Result<()> {
         check_names([name].into_iter()).map_err(invalid)?;
         let content = Some(FileChecksum::from_reader(self.draft.read(name)?)?);
@@ -124,7 +138,7 @@ impl<'a> SnapshotWriter<'a> {
         Ok(())
     }
 
-    /// All files, if they are complete.
+    /// Returns the list of files, or an error if one is incomplete or the names conflict.
     pub(crate) fn finish(self) -> io::Result<Vec<SnapshotFile>> {
         if let Some(error) = self.flush_error {
             return Err(error);
@@ -138,7 +152,7 @@ fn invalid(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::E
     io::Error::new(io::ErrorKind::InvalidInput, reason)
 }
 
-/// Writes a file of a snapshot.
+/// A buffered writer for one snapshot file, returned by [`SnapshotWriter::create`].
 pub struct FileWriter<'a> {
     file: io::BufWriter<ChecksumWriter<'a>>,
     name: String,
@@ -146,7 +160,7 @@ pub struct FileWriter<'a> {
     flush_error: &'a mut Option<io::Error>,
 }
 
-/// Counts and sums up what reaches the file.
+/// Computes the checksum of the written bytes and reports their number.
 struct ChecksumWriter<'a> {
     file: Box<dyn Write + Send>,
     on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
@@ -187,7 +201,7 @@ impl Drop for FileWriter<'_> {
     }
 }
 
-/// A snapshot to be loaded. Its files were checked before.
+/// A snapshot to load. The checksums of its files have already been verified.
 pub struct SnapshotReader {
     files: Arc<dyn SnapshotFiles>,
 }
@@ -201,53 +215,55 @@ impl SnapshotReader {
         self.files.table()
     }
 
-    /// The last entry that the snapshot holds.
+    /// Returns the ID of the last entry that the snapshot includes.
     pub fn last(&self) -> LogId {
         self.table().last.id
     }
 
-    /// The members of the group after that entry.
+    /// Returns the configuration as of the last included entry.
     pub fn members(&self) -> &ConfigurationEntry {
         &self.table().last
     }
 
-    /// The names of the files.
+    /// Returns the names of the snapshot's files.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.table().files.iter().map(|file| file.name.as_str())
     }
 
-    /// Reads a whole file.
+    /// Reads the entire file `name`.
     ///
     /// # Errors
-    /// There is no such file, or it cannot be read.
+    /// Returns [`io::ErrorKind::NotFound`] if the snapshot has no such file, or the error of the
+    /// read.
     pub fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut self.open(name)?, &mut bytes)?;
         Ok(bytes)
     }
 
-    /// Reads a file piece by piece. Small pieces are read ahead.
+    /// Opens the file `name` for buffered reading.
     ///
     /// # Errors
-    /// There is no such file.
+    /// Returns [`io::ErrorKind::NotFound`] if the snapshot has no such file.
     pub fn open(&self, name: &str) -> io::Result<FileReader> {
         if self.table().find(name).is_none() {
-            let text = format!("the snapshot up to {} has no file {name:?}", self.last());
+            let text = format!("the snapshot at {} has no file {name:?}", self.last());
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         let file = FileCursor { files: Arc::clone(&self.files), name: name.to_owned(), offset: 0 };
         Ok(FileReader(io::BufReader::with_capacity(BUFFER_BYTES, file)))
     }
 
-    /// The directory of the snapshot, if it is kept in the file system. Its files must stay as they are.
+    /// Returns the snapshot directory, or `None` if the snapshot is not stored in a file system.
     ///
-    /// A newer snapshot replaces this one, and its files are then emptied and removed. Copy or hard-link what you need longer.
+    /// Do not modify the files. They are truncated and deleted when a newer snapshot replaces this
+    /// one, so copy or hard-link those that you need for longer.
     pub fn dir(&self) -> Option<&Path> {
         self.files.dir()
     }
 }
 
-/// Reads a file of a snapshot.
+/// A buffered reader for one snapshot file, returned by [`SnapshotReader::open`].
 pub struct FileReader(io::BufReader<FileCursor>);
 
 struct FileCursor {
@@ -292,5 +308,4 @@ macro_rules! debug_by_name {
 
 debug_by_name!(SnapshotWriter<'_>, FileWriter<'_>, SnapshotReader, FileReader);
 
-/// Bytes that are written or read at a time.
 const BUFFER_BYTES: usize = 128 << 10;

@@ -1,4 +1,4 @@
-//! The time of a group: what its log says, not what a clock says.
+//! Group time: a deterministic clock that is replicated through the log.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::report::in_millis;
 
-/// A time that all members of a group agree on, in milliseconds since 1970.
+/// A timestamp that all members of a group agree on, in milliseconds since the Unix epoch.
 ///
-/// The leader writes it into the log, at most every 100 ms. It is the median of the voters' clocks, so one wrong clock does not move it, and it
-/// never goes back. While nobody leads, it stands still.
+/// The leader writes it to the log, at most every 100 ms. It is the median of the voters' clocks,
+/// so a single wrong clock does not affect it. It never decreases, and does not advance without a
+/// leader.
 ///
-/// Groups that were started with [`start`](crate::RaftGroupBuilder::start) have no time: it is zero.
+/// It is always zero in a group started with [`start`](crate::RaftGroupBuilder::start).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -23,7 +24,7 @@ pub struct GroupTime(pub u64);
 impl Add<Duration> for GroupTime {
     type Output = Self;
 
-    /// Later by so much, and by less than a millisecond more if `by` has a fraction of one. Never beyond the last time.
+    /// Adds `duration`, rounded up to whole milliseconds. Saturates on overflow.
     fn add(self, duration: Duration) -> Self {
         let ms = duration.as_nanos().div_ceil(1_000_000);
         Self(self.0.saturating_add(u64::try_from(ms).unwrap_or(u64::MAX)))
@@ -33,7 +34,7 @@ impl Add<Duration> for GroupTime {
 impl Sub for GroupTime {
     type Output = Duration;
 
-    /// How much later this one is; nothing if it is earlier.
+    /// Returns the time since `earlier`, or zero if `earlier` is later.
     fn sub(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -52,21 +53,26 @@ impl fmt::Display for GroupTime {
     }
 }
 
-/// When a command is applied: the same on every member.
+/// The log position, time and application version at which a command is applied.
+///
+/// All fields are the same on every member.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ApplyContext {
-    /// The entry of the command. Its index grows with each command, so it can be a fencing token.
+    /// The ID of the log entry. Its index increases with each command, so it can serve as a fencing
+    /// token.
     pub id: LogId,
-    /// The time of the group.
+    /// The group time at this entry.
     pub time: GroupTime,
-    /// The version of the program that all members run ([`App::VERSION`](crate::App::VERSION)), as the log says. A new program applies the commands
-    /// before this point again after a restart, so where it does something else than the old one, it has to ask for this number.
+    /// The [`App::VERSION`](crate::App::VERSION) that all members support at this point in the log.
+    ///
+    /// An upgraded binary replays older commands after its restart, so it must check this version
+    /// wherever its behaviour differs from that of the previous one.
     pub version: u32,
 }
 
 impl ApplyContext {
-    /// For tests of an application.
+    /// Creates a context, for testing an application without a group.
     pub const fn new(id: LogId, time: GroupTime, version: u32) -> Self {
         Self { id, time, version }
     }

@@ -20,7 +20,7 @@ use super::proposal_queue::{ProposalQueue, WhenFull};
 use super::readers::Readers;
 use super::timers::NodeTimers;
 use super::view::ViewCell;
-use crate::closure::{DoneQueue, RejectedTask, Rejection, Task, NODE_SHUT_DOWN};
+use crate::closure::{DoneQueue, NODE_SHUT_DOWN, RejectedTask, Rejection, Task};
 use crate::node_status::NodeStatus;
 use crate::raft::state::effect::Responder;
 use crate::raft::state::event::Event;

@@ -9,7 +9,7 @@ use std::task::Waker;
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::{RaftError, Status};
 
-use crate::closure::{DoneQueue, Callback, Outcome, RejectedTask, Rejection, Task};
+use crate::closure::{Callback, DoneQueue, Outcome, RejectedTask, Rejection, Task};
 use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::sync::{Condvar, Mutex};
 
@@ -118,7 +118,9 @@ impl ProposalQueue {
         // A reference counter for each batch. With one for all, every task would cost the threads that propose, decide and apply a
         // cache miss each.
         let home: Arc<dyn DoneQueue> = Arc::new(BatchHome(Arc::clone(&self.home)));
-        out.iter_mut().filter_map(|task| task.done.as_mut()).for_each(|done| done.mark_accepted(&home));
+        out.iter_mut()
+            .filter_map(|task| task.done.as_mut())
+            .for_each(|done| done.mark_accepted(&home));
         since
     }
 

@@ -314,7 +314,7 @@ fn callers_hear_that_the_service_of_their_handle_was_dropped() {
         let proposed = handle.propose(1).await.unwrap_err().to_string();
         let read = handle.read(|count| count.0).await.unwrap_err().to_string();
         for why in [proposed, read] {
-            assert!(why.contains("Was its `RaftGroupService` dropped?"), "{why}");
+            assert!(why.contains("was its `RaftGroupService` dropped?"), "{why}");
         }
         host.runtime.shutdown().await;
     });

@@ -1,4 +1,4 @@
-//! What tools ask of a node over the network (`BaseCliRequestProcessor` and those that extend it).
+//! Serves the administrative RPCs (SOFAJRaft's `BaseCliRequestProcessor` and its subclasses).
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::handle::Node;
 use crate::raft::state::log_event::LogEvent;
 
 impl Node {
-    /// Does what a tool asks for, unless `disable_cli` forbids it.
+    /// Executes an administrative command, unless `disable_cli` is set.
     pub(super) async fn serve_cli(
         self,
         command: CliCommand,
@@ -59,16 +59,16 @@ impl Node {
         }
     }
 
-    /// Who wants to change something: for the log, and for questions that come later.
+    /// Logs who requested a change, and records it for diagnosing a later leader change.
     fn record_command(&self, by: String, action: String, step_down: Option<Cause>) {
         let node = self.inner();
-        let by = if by.is_empty() { "a tool".to_owned() } else { by };
+        let by = if by.is_empty() { "an admin client".to_owned() } else { by };
         let event = LogEvent::AdminRequest { by, request: wish: action, ends: step_down };
         slog::info!(node.env.log, "{}", event);
         node.recorder.add(node.env.clock.now(), event);
     }
 
-    /// Why this node would lead no longer if it did what a tool wants.
+    /// Returns why this node would step down if `command` succeeded, or `None` if it would not.
     fn step_down_cause(&self, command: &CliCommand) -> Option<Cause> {
         let me = &self.inner().id.peer;
         match command {
@@ -80,7 +80,7 @@ impl Node {
         }
     }
 
-    /// Fails if the option `disable_cli` is set.
+    /// Fails with `EACCES` if the option `disable_cli` is set.
     pub(crate) fn check_cli_enabled(&self) -> Result<(), Status> {
         if !self.inner().options.disable_cli {
             return Ok(());
@@ -100,7 +100,7 @@ impl Node {
         change: fn(Vec<PeerId>) -> ConfigurationChange,
     ) -> Result<CliResponse, Status> {
         if learners.is_empty() {
-            return Err(Status::new(RaftError::EINVAL, "no learners are named"));
+            return Err(Status::new(RaftError::EINVAL, "the list of learners is empty"));
         }
         let (old, new) = self.change_members_for_cli(change(learners)).await?;
         let old = old.learners().to_vec();
@@ -108,7 +108,7 @@ impl Node {
         Ok(CliResponse::Learners(PeerListChange { old, new }))
     }
 
-    /// Changes the members: those before, and those after.
+    /// Runs a membership change, and returns the old and the new configuration.
     async fn change_members_for_cli(
         &self,
         change: ConfigurationChange,
@@ -116,10 +116,10 @@ impl Node {
         let old = self.status().conf;
         match self.change_members(change).await {
             Ok(new) => Ok((old, new)),
-            // The code must tell a tool that the change may still be made. SOFAJRaft answers EPERM, as for a change that was refused.
+            // `ETIMEDOUT` means that the change may still commit. SOFAJRaft returns `EPERM`, which
+            // a client cannot distinguish from a rejection.
             Err(AdminError::Unknown { status }) => {
-                let text =
-                    format!("it is not known whether the change is made: {}", status.message());
+                let text = format!("the membership change may still commit: {}", status.message());
                 Err(Status::new(RaftError::ETIMEDOUT, text))
             }
             Err(rejected) => Err(rejected.into()),
@@ -127,7 +127,7 @@ impl Node {
     }
 }
 
-/// What a tool wants to change, if it does not only look.
+/// Describes `command` for the log. Returns `None` if it is read-only.
 fn describe(command: &CliCommand) -> Option<String> {
     let list = |peers: &[PeerId]| {
         let names: Vec<String> = peers.iter().map(PeerId::to_string).collect();
@@ -137,13 +137,13 @@ fn describe(command: &CliCommand) -> Option<String> {
         CliCommand::GetPeers { .. } => return None,
         CliCommand::AddPeer(peer) => format!("add {peer}"),
         CliCommand::RemovePeer(peer) => format!("remove {peer}"),
-        CliCommand::ChangePeers(peers) => format!("the voters shall be {}", list(peers)),
-        CliCommand::AddLearners(peers) => format!("add the learners {}", list(peers)),
-        CliCommand::RemoveLearners(peers) => format!("remove the learners {}", list(peers)),
-        CliCommand::ResetLearners(peers) => format!("the learners shall be {}", list(peers)),
-        CliCommand::TransferLeader(Some(peer)) => format!("hand over to {peer}"),
-        CliCommand::TransferLeader(None) => "hand over to the best follower".to_owned(),
-        CliCommand::ResetPeer(peers) => format!("believe that the members are {}", list(peers)),
+        CliCommand::ChangePeers(peers) => format!("set the voters to {}", list(peers)),
+        CliCommand::AddLearners(peers) => format!("add learners {}", list(peers)),
+        CliCommand::RemoveLearners(peers) => format!("remove learners {}", list(peers)),
+        CliCommand::ResetLearners(peers) => format!("set the learners to {}", list(peers)),
+        CliCommand::TransferLeader(Some(peer)) => format!("transfer leadership to {peer}"),
+        CliCommand::TransferLeader(None) => "transfer leadership to the best follower".to_owned(),
+        CliCommand::ResetPeer(peers) => format!("force the configuration {}", list(peers)),
         CliCommand::Snapshot => "save a snapshot".to_owned(),
     })
 }

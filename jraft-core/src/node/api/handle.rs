@@ -1,4 +1,4 @@
-//! `Node`: what an application holds of a node (`com.alipay.sofa.jraft.Node`).
+//! The `Node` handle and its methods for proposals, reads, status, snapshots and transfers.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_spi::message::{RaftRequest, RaftResponse};
-use jraft_spi::{ApplyTaskMode, Cause, GroupId, LogId, LogIndex, NodeOptions, PeerId, RaftError, ReadOnlyOption, Status};
+use jraft_spi::{
+    ApplyTaskMode, Cause, GroupId, LogId, LogIndex, NodeOptions, PeerId, RaftError, ReadOnlyOption,
+    Status,
+};
 use tokio::sync::oneshot;
 
 use super::admin_error::AdminError;
@@ -26,7 +29,11 @@ use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::event::Event;
 use crate::worker::fsm::queue::FsmCommand;
 
-/// A handle of a node: cheap to clone, any thread may use it, dropping it stops nothing.
+/// A handle to one member of a Raft group.
+///
+/// Get it from [`RaftGroupService::node`](crate::RaftGroupService::node). It is cheap to clone and
+/// can be used from any thread. It does not keep the node running, and dropping it does not stop
+/// the node. Corresponds to SOFAJRaft's `Node`.
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<NodeImpl>,
@@ -41,14 +48,34 @@ impl Node {
         &self.inner
     }
 
-    /// Proposes. The task is queued when this returns, its closure tells how it ended.
+    /// Queues a task for replication. The task's callback receives the [`Outcome`](crate::Outcome).
     ///
-    /// Never waits, unless `apply_task_mode` is `Blocking`: then a full queue is waited for.
+    /// Does not block, unless the queue is full and `apply_task_mode` is `Blocking`. To await the
+    /// result instead, use [`propose`](Self::propose).
+    ///
+    /// # Examples
+    /// ```
+    /// # use jraft_core::{Node, Outcome, Task};
+    /// # fn example(node: &Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let task = Task::new("increment").done(|outcome| match outcome {
+    ///     Outcome::Committed(committed) => println!("committed at {}", committed.id),
+    ///     Outcome::Rejected(reason) => println!("safe to retry: {reason}"),
+    ///     Outcome::Unknown(status) => println!("may have committed: {status}"),
+    /// });
+    /// node.apply(task)?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// Gives the task back when the queue is full (EBUSY), the node shuts down (ENODESHUTDOWN), or the payload is
-    /// larger than a frame may be (EINVAL): nothing happened. A group started with `start_app` or
-    /// `start_forwarding` rejects every task with [`Rejection::Invalid`]; propose through its handle.
+    /// Returns the task, without running its callback, with one of these reasons:
+    /// - [`Rejection::Busy`] if the queue is full (backpressure).
+    /// - [`Rejection::TooLarge`] if the payload does not fit into an RPC frame.
+    /// - [`Rejection::ShuttingDown`] if the node is shutting down.
+    /// - [`Rejection::Invalid`] if the group was started with `start_app` or `start_forwarding`.
+    ///   Propose through the group's handle instead.
+    ///
+    /// Other rejections, such as [`Rejection::NotLeader`], are passed to the callback.
     pub fn apply(&self, task: Task) -> Result<(), RejectedTask> {
         match self.inner.check_raw_allowed() {
             Ok(()) => self.enqueue(task),
@@ -56,24 +83,46 @@ impl Node {
         }
     }
 
-    /// Queues a task like [`apply`](Self::apply), also in a group that uses envelopes.
+    /// Queues a task like [`apply`](Self::apply), but is also allowed in a forwarding group.
     pub(crate) fn enqueue(&self, task: Task) -> Result<(), RejectedTask> {
         let blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
-        // On a loop or a lane, waiting could be waiting for oneself.
+        // Blocking the event loop or a worker thread could deadlock.
         if blocking && !self.inner.is_own_thread() {
             return self.inner.push(task, &WhenFull::Wait);
         }
         self.inner.push(task, &WhenFull::GiveBack)
     }
 
-    /// Proposes, as a future: what the state machine gave to `Entry::reply` for this entry.
+    /// Proposes a command, and returns a future for the state machine's reply.
     ///
-    /// The proposal is queued when this returns: it needs no poll, and dropping the future gives up the receiver, not the
-    /// proposal. There is one exception, `apply_task_mode = Blocking` with a full queue. Then the future waits for room
-    /// and queues the proposal when it is polled; dropped before that, it proposes nothing.
+    /// `R` is the type that the state machine passes to [`Entry::reply`](crate::Entry::reply). With
+    /// `R = ()`, any reply or none is accepted.
     ///
-    /// In a group started with `start_app` or `start_forwarding`, the future fails with
-    /// [`Rejection::Invalid`]; propose through the group's handle.
+    /// # Examples
+    /// ```
+    /// # use jraft_core::{Node, ProposeError};
+    /// # async fn example(node: &Node) -> Result<(), ProposeError> {
+    /// let total: i64 = node.propose(5_i64.to_be_bytes().to_vec()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// - [`ProposeError::Rejected`] if the command did not commit, for example on a follower. The
+    ///   reason is always [`Rejection::Invalid`] in a group started with `start_app` or
+    ///   `start_forwarding`; propose through the group's handle instead.
+    /// - [`ProposeError::Unknown`] if the command may have committed.
+    /// - [`ProposeError::NoReply`] if it was applied, but the reply is missing or not an `R`.
+    ///
+    /// [`ProposeError::Rejected`]: crate::ProposeError::Rejected
+    /// [`ProposeError::Unknown`]: crate::ProposeError::Unknown
+    /// [`ProposeError::NoReply`]: crate::ProposeError::NoReply
+    ///
+    /// # Cancel safety
+    /// The command is queued when this method returns, so dropping the future discards only the
+    /// reply. The exception is a full queue with `apply_task_mode = Blocking`: the future then
+    /// queues the command when it is polled and there is capacity, and dropping it before that
+    /// cancels the proposal.
     pub fn propose<R: Send + 'static>(&self, data: impl Into<Bytes>) -> Proposal<R> {
         Proposal::new(match self.inner.check_raw_allowed() {
             Ok(()) => self.submit(data.into()),
@@ -81,7 +130,7 @@ impl Node {
         })
     }
 
-    /// Proposes a payload, also in a group that uses envelopes, and resolves to the whole outcome.
+    /// Proposes `data` and resolves to its `Outcome`. Also allowed in a forwarding group.
     pub(crate) fn submit(&self, data: Bytes) -> Submitted {
         let (sender, receiver) = oneshot::channel();
         let task = Task::new(data).with_done(Done::wake(sender));
@@ -97,12 +146,12 @@ impl Node {
         }
     }
 
-    /// The group.
+    /// Returns the name of the group.
     pub fn group(&self) -> &GroupId {
         &self.inner.id.group
     }
 
-    /// This node.
+    /// Returns the ID of this node.
     pub fn id(&self) -> &PeerId {
         &self.inner.id.peer
     }
@@ -112,90 +161,181 @@ impl Node {
         &self.inner.options
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Returns `true` if this node considers itself the leader.
+    ///
+    /// A partitioned node may already have been replaced. For linearizable reads, use
+    /// [`read_index`](Self::read_index).
     pub fn is_leader(&self) -> bool {
         self.inner.view.role() == Role::Leader
     }
 
-    /// The leader that this node knows.
+    /// Returns the current leader, if this node knows one.
     pub fn leader(&self) -> Option<PeerId> {
         self.inner.view.leader()
     }
 
-    /// A copy of the published view.
+    /// Returns this node's role, term, leader, configuration and log positions.
+    ///
+    /// # Examples
+    /// ```
+    /// # fn example(node: &jraft_core::Node) {
+    /// let status = node.status();
+    /// println!("{} in term {}, applied index {}", status.role, status.term, status.applied);
+    /// # }
+    /// ```
     pub fn status(&self) -> NodeStatus {
         self.inner.view.status()
     }
 
-    /// What this node remembers: the last 1024 things that it decided or noticed about leaders, members, disks and snapshots, and how much it did in
-    /// each 10 s of the last hour; the oldest one first. They are in memory, and begin with the process. [`explain`](crate::admin::explain) makes sense of them.
+    /// Returns the contents of the flight recorder, oldest first.
+    ///
+    /// These are the last 1024 events about elections, membership, disks and snapshots, and a load
+    /// sample for every 10 s of the last hour. They are not persisted. Use
+    /// [`explain`](crate::admin::explain) to diagnose leader changes from them.
     pub fn recorder(&self) -> Vec<Record> {
         self.inner.records(usize::MAX, usize::MAX)
     }
 
-    /// Follows the published view. It changes with each batch of entries, so a task that waits for long costs a busy node speed:
-    /// [`watch_leader`](Self::watch_leader) wakes it less often.
+    /// Subscribes to changes of the [`status`](Self::status).
+    ///
+    /// The status changes with every batch of entries, so a long-lived subscriber slows down a busy
+    /// node. Prefer [`watch_leader`](Self::watch_leader) where it is sufficient.
     pub fn watch(&self) -> StatusWatch {
         StatusWatch::new(Arc::clone(&self.inner.view))
     }
 
-    /// The same, but only changes of the role and of the leader count.
+    /// Subscribes to changes of this node's role and of the leader.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn example(node: &jraft_core::Node) {
+    /// let status = node.watch_leader().changed().await;
+    /// println!("the leader is now {:?}", status.leader);
+    /// # }
+    /// ```
     pub fn watch_leader(&self) -> StatusWatch {
         self.inner.watch_leader()
     }
 
-    /// Saves a snapshot of everything that is applied now, and resolves with its last entry. Entries go on being applied meanwhile. If
-    /// one is being saved already, it is that one. If nothing was applied since the last one, it is the last one.
+    /// Saves a snapshot of the applied state, and returns the ID of its last entry.
+    ///
+    /// Entries continue to be applied meanwhile. If a snapshot is already being saved, this waits
+    /// for that one. If nothing was applied since the latest snapshot, this returns its ID.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn example(node: &jraft_core::Node) -> Result<(), jraft_core::AdminError> {
+    /// let last = node.snapshot().await?;
+    /// println!("the snapshot includes index {}", last.index);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// This node has no snapshots (EINVAL), installs one of its leader (EBUSY), or the snapshot could not be written.
+    /// - [`AdminError::Rejected`] with [`Rejection::Invalid`] if the node does not support
+    ///   snapshots, with [`Rejection::Busy`] while it installs one from the leader, or with
+    ///   [`Rejection::Failed`] if the snapshot cannot be written.
+    /// - [`AdminError::Unknown`] if the node shuts down during the call.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a snapshot that has been requested.
     pub async fn snapshot(&self) -> Result<LogId, AdminError> {
         self.check_running()?;
         let saved = self.inner.snapshot().await;
         saved.map_err(|status| AdminError::after_submit(self.inner.refusal(status)))
     }
 
-    /// Resolves with the leader as soon as this node knows one that takes tasks.
+    /// Waits until this node knows a leader that accepts proposals, and returns its ID.
+    ///
+    /// # Examples
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(node: &jraft_core::Node) -> Result<(), jraft_core::Rejection> {
+    /// let leader = node.wait_for_leader(Duration::from_secs(10)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// There is none `within` that time, or this node ends.
+    /// Returns [`Rejection::Timeout`] after `timeout`, [`Rejection::NotMember`] if this node was
+    /// removed from the group, or [`Rejection::ShuttingDown`] if it fails or shuts down.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: waiting has no side effects.
     pub async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Rejection> {
         let node = Arc::clone(&self.inner);
         self.inner.wait_on_loop(async move { node.wait_for_leader(timeout).await }).await
     }
 
-    /// Resolves when this node has applied everything that was committed before the call: then a read of its state machine is
-    /// linearizable, on any member. Nothing is written to the log. The read is queued when this returns.
+    /// Waits until this node has applied everything that was committed before the call.
     ///
-    /// The index is what had to be applied. The state may be newer.
+    /// A read of the state machine that starts afterwards is linearizable, on any member. The
+    /// future returns the index that had to be applied; the state may be newer. Nothing is written
+    /// to the log (ReadIndex, Raft thesis 6.4).
+    ///
+    /// # Examples
+    /// ```
+    /// # use std::sync::Mutex;
+    /// # use jraft_core::{Node, Rejection};
+    /// // `total` is shared with the state machine.
+    /// async fn read(node: &Node, total: &Mutex<i64>) -> Result<i64, Rejection> {
+    ///     node.read_index().await?;
+    ///     Ok(*total.lock().unwrap())
+    /// }
+    /// ```
     ///
     /// # Errors
-    /// No leader is known, or the leader did not answer in time. Nothing happened: a read may always be repeated.
+    /// Returns [`Rejection::NotLeader`] if no leader is known, [`Rejection::Busy`] if too many
+    /// reads are pending, or another [`Rejection`] if the leader does not respond, the index is not
+    /// applied in time, or the state machine has halted. A read is always safe to retry.
+    ///
+    /// # Cancel safety
+    /// The read is queued when this method returns. Dropping the future has no side effects.
     pub fn read_index(&self) -> ReadIndex {
         self.read_index_with(self.inner.options.raft.read_only_options)
     }
 
-    /// The same, with a say in how the leader makes sure that it is still the leader.
+    /// Performs a [`read_index`](Self::read_index) with an explicit way to confirm leadership.
     ///
-    /// `LeaseBased` needs a group whose members have this option, too ([`RaftOptions::read_only_options`](crate::RaftOptions)). While the
-    /// leader has no lease, such a read is a safe one.
+    /// [`ReadOnlyOption::LeaseBased`] requires the members to have the same value in
+    /// [`RaftOptions::read_only_options`](crate::RaftOptions). While the leader holds no lease, the
+    /// read falls back to a quorum check.
     ///
     /// # Errors
-    /// As [`read_index`](Self::read_index).
+    /// Returns [`Rejection::NotLeader`] if no leader is known, and otherwise the same
+    /// [`Rejection`]s as `read_index`.
     pub fn read_index_with(&self, option: ReadOnlyOption) -> ReadIndex {
         ReadIndex::new(&self.inner, option)
     }
 
-    /// Hands leadership over to `to`, or to the follower that has most of the log, and resolves with the new leader.
+    /// Transfers leadership to `to`, or to the most up-to-date follower, and returns the new
+    /// leader.
     ///
-    /// This node leads as before while the successor lacks entries. Then it refuses tasks for a moment ([`Rejection::Busy`]), until the
-    /// last entries have reached the successor and that is elected: at most for an election timeout. If it is not elected
-    /// `within` the given time, this node leads on.
+    /// This node keeps serving while the target catches up. It then rejects proposals with
+    /// [`Rejection::Busy`], for at most one election timeout, until the target has the last entries
+    /// and is elected. If this node is still the leader after `timeout`, it resumes serving. After
+    /// it steps down, it waits up to `timeout` again to learn the new leader.
     ///
-    /// Dropped, the future gives up the receiver, not the transfer.
+    /// # Examples
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(node: &jraft_core::Node) -> Result<(), jraft_core::AdminError> {
+    /// let leader = node.transfer_leadership(None, Duration::from_secs(5)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// This node does not lead, hands over already, changes the configuration, or leads on since the successor did not take over.
+    /// - [`AdminError::Rejected`] if this node is not the leader, `to` is not a voter, another
+    ///   transfer or a membership change is in progress, or the target did not catch up or declined
+    ///   to campaign.
+    /// - [`AdminError::OtherLeader`] if this node stepped down and a node other than `to` was
+    ///   elected.
+    /// - [`AdminError::Unknown`] if the target was asked to campaign, or this node stepped down,
+    ///   but no new leader was seen in time.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a transfer that has started.
     pub async fn transfer_leadership(
         &self,
         to: Option<PeerId>,
@@ -203,7 +343,8 @@ impl Node {
     ) -> Result<PeerId, AdminError> {
         self.check_running()?;
         let node = Arc::clone(&self.inner);
-        let transfer = async move { Ok(node.transfer_leadership(to, timeout, Cause::Transfer).await) };
+        let transfer =
+            async move { Ok(node.transfer_leadership(to, timeout, Cause::Transfer).await) };
         self.inner.wait_on_loop(transfer).await.map_err(AdminError::after_submit)?
     }
 
@@ -215,37 +356,41 @@ impl Node {
         Ok(())
     }
 
-    /// Shuts the node down; all callers wait for the same end. Goes on in the background when dropped.
+    /// Shuts the node down and waits until it has stopped. Concurrent callers all wait.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped after its first poll, the shutdown continues in the background.
     pub async fn shutdown(&self) {
         self.inner.shutdown().await;
     }
 
-    /// Looks inside, for the checks of a simulator.
+    /// Gives the simulator's invariant checks read access to the Raft state.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn inspect<R>(&self, f: impl FnOnce(&Inspector<'_>) -> R) -> R {
         self.inner.peek(|state| f(&Inspector(state)))
     }
 
-    /// How often the node has decided. While this number stays, `inspect` shows the same.
+    /// Returns the number of event loop iterations. The state changes only when it increases.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn iterations(&self) -> u64 {
         self.inner.turns.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Syncs that reached the disk of this node's log, term and vote; those of all groups, if several share a log engine.
+    /// Returns the number of fsyncs of the log and the Raft metadata. Groups that share a log
+    /// engine share this count.
     pub fn fsyncs(&self) -> u64 {
         self.inner.disks.lane.syncs()
     }
 
-    /// The last entry that this node has applied.
+    /// Returns the applied index.
     #[cfg_attr(not(feature = "app"), allow(dead_code))]
     pub(crate) fn applied(&self) -> LogIndex {
         self.inner.view.applied()
     }
 
-    /// Runs `call` on the lane once everything up to `index` is applied here.
+    /// Runs `call` on the FSM worker once this node has applied `index`.
     #[cfg_attr(not(feature = "app"), allow(dead_code))]
     pub(crate) fn when_applied(
         &self,
@@ -255,7 +400,7 @@ impl Node {
         self.inner.fsm.push(FsmCommand::WhenApplied(index, Box::new(call)));
     }
 
-    /// A request of the protocol for this node.
+    /// Validates an incoming RPC, and either serves it or queues it for the event loop.
     pub(crate) fn handle(&self, request: RaftRequest, reply: ReplyTo) {
         let node = &self.inner;
         let arrived = node.env.clock.now();

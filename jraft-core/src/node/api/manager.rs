@@ -1,4 +1,4 @@
-//! `NodeManager`: the nodes of a runtime, and the way of a request to one of them.
+//! The registry of nodes, which routes incoming RPCs (SOFAJRaft's `NodeManager`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,22 +13,24 @@ use crate::node::leader_probe::Inquiries;
 use crate::raft::state::effect::ReplyTo;
 use crate::sync::RwLock;
 
-/// The registry of a runtime (not of the process).
+/// The registry of the nodes in one [`Runtime`](crate::Runtime).
+///
+/// Unlike SOFAJRaft's `NodeManager`, it is not a process-wide singleton.
 #[derive(Debug, Default)]
 pub struct NodeManager {
     nodes: RwLock<BTreeMap<GroupId, BTreeMap<PeerId, Node>>>,
-    /// The snapshots that other nodes read here.
+    /// Serves snapshot files to other nodes.
     pub(crate) files: Arc<FileService>,
     inquiries: Arc<Inquiries>,
 }
 
 impl NodeManager {
-    /// The node of a group with this identity.
+    /// Returns the node `peer` of `group`, if it runs in this runtime.
     pub fn get(&self, group: &GroupId, peer: &PeerId) -> Option<Node> {
         self.nodes.read().get(group)?.get(peer).cloned()
     }
 
-    /// All nodes of a group.
+    /// Returns the nodes of `group` that run in this runtime.
     pub fn nodes_of(&self, group: &GroupId) -> Vec<Node> {
         self.nodes
             .read()
@@ -37,12 +39,12 @@ impl NodeManager {
             .unwrap_or_default()
     }
 
-    /// All nodes.
+    /// Returns all nodes that run in this runtime.
     pub fn all(&self) -> Vec<Node> {
         self.nodes.read().values().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    /// Registers a node. False if one of the same identity is there.
+    /// Registers a node. Returns `false` if one with the same group and ID is already registered.
     pub(crate) fn add(&self, node: &Node) -> bool {
         let mut nodes = self.nodes.write();
         let group = nodes.entry(node.group().clone()).or_default();
@@ -63,27 +65,29 @@ impl NodeManager {
         }
     }
 
-    /// SOFAJRaft's words, and whom the sender may have meant: `localhost` is not `127.0.0.1`.
+    /// Returns SOFAJRaft's message for an unknown peer. It adds the local node's ID, because mixing
+    /// up `localhost` and `127.0.0.1` is a common mistake.
     fn unknown_peer_message(&self, group: &GroupId, peer: &PeerId) -> String {
         let text = format!("Peer id not found: {peer}, group: {group}");
         match &self.nodes_of(group)[..] {
-            [one] => format!("{text}; the node here calls itself {}", one.id()),
+            [one] => format!("{text}; the local node is {}", one.id()),
             _ => text,
         }
     }
 
-    /// For somebody who has asked for a group that has no node here.
+    /// Lists the local groups, as a suffix for the error about an unknown group.
     fn local_groups_hint(&self) -> String {
         const MAX_LISTED: usize = 3;
         let nodes = self.nodes.read();
-        let mut names: Vec<String> = nodes.keys().take(MAX_LISTED).map(GroupId::to_string).collect();
+        let mut names: Vec<String> =
+            nodes.keys().take(MAX_LISTED).map(GroupId::to_string).collect();
         if nodes.len() > MAX_LISTED {
             names.push(format!("{} more", nodes.len() - MAX_LISTED));
         }
         match &names[..] {
-            [] => "; no group has a node here".to_owned(),
-            [one] => format!("; the node here belongs to group {one}"),
-            several => format!("; the nodes here belong to groups {}", several.join(", ")),
+            [] => "; this server hosts no groups".to_owned(),
+            [one] => format!("; this server hosts group {one}"),
+            several => format!("; this server hosts groups {}", several.join(", ")),
         }
     }
 
@@ -132,7 +136,8 @@ impl RaftServerService for NodeManager {
     }
 
     fn on_leader_disconnected(&self, leader: &Endpoint) {
-        // A node that knows no leader may still have to decide about the last request of this one, and would follow it then.
+        // Include nodes without a leader: a request from this leader may still be queued, and would
+        // make them follow it.
         let may_follow = |node: &Node| node.leader().is_none_or(|peer| peer.endpoint() == leader);
         self.inquiries.begin(leader, self.all().into_iter().filter(may_follow).collect());
     }

@@ -1,4 +1,4 @@
-//! Who belongs to the group, and changing that: the part of `Node` that administrators use.
+//! The methods of `Node` that list and change the members of the group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,26 +14,45 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use super::admin_error::AdminError;
 
-/// How often it looks whether a change can begin.
+/// How often a membership change checks whether a new leader has committed its first entry.
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Node {
-    /// The members that are in force, or only those that have answered this leader lately.
+    /// Returns the current configuration. With `only_alive`, omits members that have not responded
+    /// to this leader recently.
     ///
     /// # Errors
-    /// This node does not lead.
+    /// Returns [`Rejection::NotLeader`] or [`Rejection::NotMember`] if this node is not the leader.
     pub fn list_members(&self, only_alive: bool) -> Result<Configuration, Rejection> {
         let now = self.inner().env.clock.now();
         let members = self.inner().peek(|state| state.list_members(only_alive, now));
         members.map_err(|reason| self.refusal(&reason))
     }
 
-    /// Changes the members, and resolves with the new ones when that is committed. Leaders only.
+    /// Changes the membership, and returns the new configuration once it is committed.
     ///
-    /// New voters get the log first, and count when they have caught up. The group goes on meanwhile. One change at a time.
+    /// Call this on the leader. New voters first catch up with the log, and only then count towards
+    /// the quorum. The group keeps serving meanwhile. Only one change can run at a time.
+    ///
+    /// # Examples
+    /// ```
+    /// # use jraft_core::{Node, PeerId, members::ConfigurationChange};
+    /// # async fn example(node: &Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let learner: PeerId = "node4.example:8081".parse()?;
+    /// let conf = node.change_members(ConfigurationChange::add_learners([learner])).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// Refused: the members stay as they are. Unknown: this node leads no longer; the next leader finishes what is in its log.
+    /// - [`AdminError::Rejected`] if the configuration is unchanged: this node is not the leader,
+    ///   another change is in progress, the change is invalid, or a new voter did not catch up.
+    /// - [`AdminError::Unknown`] if this node lost leadership or shut down. The next leader
+    ///   completes the change if it is in its log.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has started. Use
+    /// [`cancel_change`](Self::cancel_change) for that.
     pub async fn change_members(
         &self,
         change: ConfigurationChange,
@@ -55,7 +74,8 @@ impl Node {
         }
     }
 
-    /// A leader changes no members before its first entry is committed. Callers who have just moved the leadership need not know that.
+    /// Waits up to one election timeout for a new leader to commit its first entry. Before that, it
+    /// would reject a membership change, for example right after a leadership transfer.
     async fn wait_until_settled(&self) {
         if !self.inner().peek(NodeState::is_conf_settling) {
             return;
@@ -69,48 +89,100 @@ impl Node {
             }
             Ok(())
         });
-        // If it does not settle, or the node ends, the change is refused with a reason.
+        // After a timeout or a shutdown, the change itself fails with a more specific error.
         drop(settled.await);
     }
 
-    /// Adds a voter. See [`Self::change_members`].
+    /// Adds a voter with [`change_members`](Self::change_members), and returns the new
+    /// configuration.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn example(node: &jraft_core::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let conf = node.add_peer("node4.example:8081".parse()?).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// As there.
+    /// Returns [`AdminError::Rejected`] if the change was not made, for example on a follower.
+    /// Returns [`AdminError::Unknown`] if leadership was lost; the change may still commit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has started.
     pub async fn add_peer(&self, peer: PeerId) -> Result<Configuration, AdminError> {
         self.change_members(ConfigurationChange::add_peers([peer])).await
     }
 
-    /// Removes a voter. A leader that removes itself hands over. See [`Self::change_members`].
+    /// Removes a voter with [`change_members`](Self::change_members), and returns the new
+    /// configuration. A leader that removes itself transfers its leadership.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn example(node: &jraft_core::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let conf = node.remove_peer("node1.example:8081".parse()?).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// As there.
+    /// Returns [`AdminError::Rejected`] if the change was not made, for example on a follower.
+    /// Returns [`AdminError::Unknown`] if leadership was lost; the change may still commit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has started.
     pub async fn remove_peer(&self, peer: PeerId) -> Result<Configuration, AdminError> {
         self.change_members(ConfigurationChange::remove_peers([peer])).await
     }
 
-    /// Makes these the voters; the learners stay. See [`Self::change_members`].
+    /// Replaces the voters with [`change_members`](Self::change_members), and returns the new
+    /// configuration. The learners are kept.
     ///
     /// # Errors
-    /// As there.
+    /// Returns [`AdminError::Rejected`] if the change was not made, for example on a follower.
+    /// Returns [`AdminError::Unknown`] if leadership was lost; the change may still commit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has started.
     pub async fn change_peers(&self, peers: Vec<PeerId>) -> Result<Configuration, AdminError> {
         self.change_members(ConfigurationChange::set_peers(peers)).await
     }
 
-    /// Gives up a change whose new voters do not catch up.
+    /// Cancels a membership change that is still waiting for new voters to catch up.
     ///
     /// # Errors
-    /// This node does not lead, or the change is in the log already: then it takes its course.
+    /// Returns [`AdminError::Rejected`] if this node is not the leader, or the change is already in
+    /// the log. Returns [`AdminError::Unknown`] if the node shuts down during the call.
+    ///
+    /// # Cancel safety
+    /// The request is submitted on the first poll. Dropping the future does not withdraw it.
     pub async fn cancel_change(&self) -> Result<(), AdminError> {
         self.check_running()?;
         self.inner().ask(Event::CancelChange).await.map_err(AdminError::after_submit)
     }
 
-    /// Makes these the members without asking the others. **Only if most of the members are lost for ever.** What only they had is lost,
-    /// though it was acknowledged. If some of them live on and elect a leader, there are two groups.
+    /// Forces a new configuration on this node, without consensus.
+    ///
+    /// **Use this only after permanent quorum loss.** Acknowledged writes that only the lost
+    /// members had are lost. If those members come back and elect a leader, the result is a split
+    /// brain.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn example(survivor: &jraft_core::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// survivor.reset_peers("node1.example:8081".parse()?).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// The group has a living leader, which can change the members; or this node is not among them, or does not take part.
+    /// - [`AdminError::Rejected`] if the group has a live leader (use
+    ///   [`change_members`](Self::change_members) instead), `conf` is invalid or does not contain
+    ///   this node, or the node has failed.
+    /// - [`AdminError::Unknown`] if the node shuts down during the call.
+    ///
+    /// # Cancel safety
+    /// The request is submitted on the first poll. Dropping the future does not withdraw it.
     pub async fn reset_peers(&self, conf: Configuration) -> Result<(), AdminError> {
         self.check_running()?;
         let conf = conf

@@ -1,4 +1,7 @@
-//! TODO
+//! The public API of a node (SOFAJRaft's `Node` interface), and the entry point for its RPCs.
+//!
+//! Calls run on the caller's thread. They read the published status or the Raft state, or queue
+//! work for the event loop and wait for its response. They never modify the Raft state themselves.
 
 pub(crate) mod admin_error;
 pub(crate) mod cli;

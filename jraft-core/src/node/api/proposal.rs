@@ -1,4 +1,4 @@
-//! `Proposal`: a task as a future.
+//! The future of a proposal, and its error.
 
 use std::any::TypeId;
 use std::fmt;
@@ -15,34 +15,36 @@ use crate::closure::{Outcome, Rejection, Task};
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
 
-/// Why a proposal brought no reply.
+/// An error of a proposal. The variant says whether the command was applied.
 ///
-/// `Debug` writes the same sentence as `Display`: a `main` that returns this error prints it so.
+/// `Debug` prints the same text as `Display`, so the error is readable when `main` returns it.
 #[non_exhaustive]
 #[derive(Clone, thiserror::Error)]
 pub enum ProposeError {
-    /// Certainly not written: safe to try again.
-    #[error("refused: {0}")]
+    /// The command did not commit and never will. It is safe to retry.
+    #[error("rejected: {0}")]
     Rejected(Rejection),
-    /// Perhaps written.
+    /// The command may have been committed, or may commit later. Retry only with the same request
+    /// ID, or if the command is idempotent.
     #[error("outcome unknown: {status}")]
     Unknown {
-        /// Why.
+        /// Why the outcome is unknown. `ESTALE` means that the request ID is too old for the dedup
+        /// table.
         status: Status,
     },
-    /// Committed and applied, but the state machine gave no reply of the wanted type.
+    /// The command was applied, but the state machine set no reply of the expected type.
     #[error("committed at {at}, but without a reply of type {expected}")]
     NoReply {
-        /// Where it stands in the log.
+        /// The ID of the command's log entry.
         at: LogId,
-        /// The type that was asked for.
+        /// The name of the expected type.
         expected: &'static str,
     },
-    /// The request was carried out before, and its reply is not kept any more
-    /// ([`propose_once`](crate::task::RawHandle::propose_once)).
-    #[error("committed at {at} before; its reply is not kept any more")]
+    /// An earlier [`propose_once`](crate::task::RawHandle::propose_once) with this request ID was
+    /// applied, but its reply is no longer stored.
+    #[error("already applied at index {at}, but the reply was evicted")]
     ReplyEvicted {
-        /// The index of its entry.
+        /// The index at which the command was applied.
         at: LogIndex,
     },
     /// The request ID was already used for a different command. This command was not applied.
@@ -73,20 +75,20 @@ impl fmt::Debug for ProposeError {
 }
 
 impl ProposeError {
-    /// Whether the proposal was certainly not written, so that it may be repeated blindly.
+    /// Returns `true` for [`Rejected`](Self::Rejected), which is always safe to retry.
     pub const fn is_rejected(&self) -> bool {
         matches!(self, Self::Rejected(_))
     }
 
-    /// What an HTTP service answers.
+    /// Returns a suitable HTTP status code.
     ///
-    /// | status | what happened | its client |
-    /// | ------ | ------------- | ---------- |
-    /// | 400, 413 | nothing: the request is wrong, or its id belongs to another one | must not repeat it |
-    /// | 409 | its id is so old that nobody knows what happened | must not repeat it |
-    /// | 500 | it was carried out, and the reply is lost | need not repeat it |
-    /// | 503 | nothing | may repeat it |
-    /// | 504 | perhaps it was carried out | may repeat it with the same id ([`propose_once`](crate::AppHandle::propose_once)) |
+    /// | status | meaning | should the client retry? |
+    /// | ------ | ------- | ------------------------ |
+    /// | 400, 413 | not applied: invalid, too large, or the request ID was reused | no |
+    /// | 409 | outcome unknown: the request ID is too old | no |
+    /// | 500 | applied, but the reply is unavailable | no |
+    /// | 503 | not applied | yes |
+    /// | 504 | outcome unknown | with the same request ID |
     pub fn http_status(&self) -> u16 {
         match self {
             Self::Rejected(reason) => reason.http_status(),
@@ -98,7 +100,7 @@ impl ProposeError {
     }
 }
 
-/// Reads are refused or answered. So one error is enough for a function that reads and proposes.
+/// Lets a function that both reads and proposes use one error type.
 impl From<Rejection> for ProposeError {
     fn from(reason: Rejection) -> Self {
         Self::Rejected(reason)
@@ -120,8 +122,9 @@ impl From<ProposeError> for Status {
     }
 }
 
-/// A proposal under way, made by [`Node::propose`](crate::node::Node::propose), which says when it is queued and what dropping it means.
-#[must_use = "dropping a proposal loses its result, and withdraws it if it still waits for room"]
+/// The future returned by [`Node::propose`](crate::Node::propose). Resolves to the state machine's
+/// reply.
+#[must_use = "dropping a proposal discards its result, and cancels it if it is not queued yet"]
 #[derive(Debug)]
 pub struct Proposal<R> {
     submitted: Submitted,
@@ -152,7 +155,7 @@ impl<R: Send + 'static> Future for Proposal<R> {
     }
 }
 
-/// `R = ()` accepts any reply, and none.
+/// Returns `Some(())` if `R` is `()`, which accepts any reply or none.
 fn unit<R: 'static>() -> Option<R> {
     if TypeId::of::<R>() != TypeId::of::<()>() {
         return None;
@@ -161,7 +164,7 @@ fn unit<R: 'static>() -> Option<R> {
     unit.downcast::<R>().ok().map(|unit| *unit)
 }
 
-/// A task under way, whatever it brings.
+/// A future for the [`Outcome`] of a task.
 #[derive(Debug)]
 pub(crate) struct Submitted {
     state: SubmitState,
@@ -170,11 +173,14 @@ pub(crate) struct Submitted {
 
 #[derive(Debug)]
 enum SubmitState {
-    /// Blocking mode, and the queue is full: waits for room under this number.
-    Waiting { task: Option<Task>, receiver: oneshot::Receiver<Outcome>, waiter_id: u64 },
-    /// Taken in.
+    /// The queue is full in blocking mode. `waiter_id` identifies the waker in the queue.
+    Waiting {
+        task: Option<Task>,
+        receiver: oneshot::Receiver<Outcome>,
+        waiter_id: u64,
+    },
     Queued(oneshot::Receiver<Outcome>),
-    /// Refused at once.
+    /// Rejected without being queued.
     Rejected(Option<Rejection>),
 }
 
@@ -206,13 +212,13 @@ impl Future for Submitted {
             let this = &mut *self;
             match &mut this.state {
                 SubmitState::Rejected(reason) => {
-                    let reason = reason.take().expect("a future is not polled after its end");
+                    let reason = reason.take().expect("future polled after completion");
                     return Poll::Ready(Outcome::Rejected(reason));
                 }
                 SubmitState::Queued(receiver) => {
                     let outcome = ready!(Pin::new(receiver).poll(context));
                     return Poll::Ready(outcome.unwrap_or_else(|_| {
-                        let text = "the node is gone";
+                        let text = "the node has shut down";
                         Outcome::Unknown(Status::new(RaftError::ESHUTDOWN, text))
                     }));
                 }
@@ -236,7 +242,7 @@ impl Future for Submitted {
 }
 
 impl Drop for Submitted {
-    /// Given up while it waits for room, it must not leave its waker behind.
+    /// Removes the waker of a proposal that is still waiting for queue capacity.
     fn drop(&mut self) {
         if let SubmitState::Waiting { waiter_id, .. } = self.state {
             self.node.proposals.forget_future(waiter_id);

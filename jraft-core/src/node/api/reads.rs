@@ -1,4 +1,8 @@
-//! `ReadIndex`: waits until this node has applied what a read must see (`ReadOnlyServiceImpl`).
+//! The caller's side of linearizable reads (SOFAJRaft's `ReadOnlyServiceImpl`).
+//!
+//! A read is queued for the event loop, where `raft::handler::read` determines its read index. It
+//! is then parked until this node has applied that index. A lease read on the leader bypasses the
+//! event loop if the state lock is free and the index is already applied.
 
 use std::fmt;
 use std::future::Future;
@@ -20,17 +24,17 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::worker::fsm::queue::FsmCommand;
 
-/// For so long a read waits until its index is applied.
+/// How long a read waits for its index to be applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A read under way, made by [`Node::read_index`](crate::node::Node::read_index).
-#[must_use = "a read may begin when this has resolved"]
+/// The future returned by [`Node::read_index`](crate::Node::read_index). Resolves to the read index
+/// once this node has applied it.
+#[must_use = "a read is linearizable only after this future has resolved"]
 pub struct ReadIndex {
     state: ReadState,
     node: Arc<NodeImpl>,
 }
 
-/// The answer to a read.
 enum ReadState {
     Ready(LogIndex),
     Pending(oneshot::Receiver<ReadResult>),
@@ -47,7 +51,7 @@ impl ReadIndex {
         match Reader::new(sender, option, &node.readers.waiting, node.readers.most) {
             Ok(reader) => {
                 let reads = Event::Reads(vec![ReadResponder::Local(reader)]);
-                // Reads that come together are answered together.
+                // Concurrent reads are batched into one event, so they share one quorum check.
                 drop(node.inbox.push_or_join(reads, Event::join));
             }
             Err(sender) => {
@@ -86,8 +90,10 @@ impl Future for ReadIndex {
 }
 
 impl NodeImpl {
-    /// What a read must have seen, if the lease of this leader is enough and that is applied: no other thread has to hear of the read.
-    /// Nothing if a decision is being made: then the next turn takes this read, together with others.
+    /// Returns the read index if this leader holds a lease and has already applied that index.
+    ///
+    /// Returns `None` if the state is locked. The next iteration then batches this read with
+    /// others.
     fn leased_index(&self) -> Option<LogIndex> {
         let leased = |state: &NodeState| {
             state.leased_index(self.env.clock.now()).filter(|_| state.halted().is_none())
@@ -96,7 +102,7 @@ impl NodeImpl {
         (index <= self.view.applied()).then_some(index)
     }
 
-    /// Tells readers what was found out. Those of this node wait until it has applied that.
+    /// Delivers a read index or an error. Local readers first wait until the index is applied.
     pub(in crate::node) fn answer_reads(
         self: &Arc<Self>,
         to: Vec<ReadResponder>,
@@ -119,7 +125,7 @@ impl NodeImpl {
         let counted = if result.is_ok() { &meters.reads } else { &meters.failed_reads };
         counted.add(local.len() as u64);
         let applied = self.view.applied();
-        // The state may hold a part of an entry that nobody may see.
+        // A halted state machine may contain a partially applied entry, which must not be visible.
         let result = self.view.why_halted().map_or(result, Err);
         match result {
             Ok(index) if index > applied && !local.is_empty() => {
@@ -133,11 +139,12 @@ impl NodeImpl {
         }
     }
 
-    /// They wait until `index` is applied, or until they have waited too long.
+    /// Parks `readers` until `index` is applied or [`APPLY_TIMEOUT`] has passed.
     fn park(self: &Arc<Self>, index: LogIndex, readers: Vec<Reader>) {
         let batch = Arc::new(Batch::new(readers));
         let deadline = (self.env.clock.now() + APPLY_TIMEOUT, index, Arc::downgrade(&batch));
-        let applied = move |result: Result<(), Status>| complete_parked(&batch, &result.map(|()| index));
+        let applied =
+            move |result: Result<(), Status>| complete_parked(&batch, &result.map(|()| index));
         self.fsm.push(FsmCommand::WhenApplied(index, Box::new(applied)));
         let mut parked = self.readers.parked.lock();
         parked.push_back(deadline);
@@ -157,7 +164,7 @@ impl NodeImpl {
         }
     }
 
-    /// False if none are left.
+    /// Fails the parked reads that have timed out. Returns `true` if any reads remain parked.
     fn expire_parked_reads(&self) -> bool {
         let now = self.env.clock.now();
         let mut expired = Vec::new();
@@ -177,7 +184,7 @@ impl NodeImpl {
     }
 }
 
-/// Tells readers outside of the lock: they are tasks of the application.
+/// Completes a parked batch outside its lock, because this wakes application tasks.
 fn complete_parked(batch: &Batch, result: &ReadResult) {
     let readers = std::mem::take(&mut *batch.lock());
     complete_all(readers, result);

@@ -1,4 +1,4 @@
-//! What a node says of how it is: its state, its view and its meters in one value.
+//! Assembles a `NodeReport` from the Raft state, the published status and the metrics.
 
 use jraft_spi::LogIndex;
 
@@ -8,7 +8,7 @@ use crate::raft::state::event::Event;
 use crate::report::{NodeReport, in_millis};
 
 impl NodeImpl {
-    /// The members were compared: where they have different states, and which of them, in words.
+    /// Records the result of a state hash check: the index and a description of a mismatch, if any.
     pub(crate) fn record_hash_check(&self, difference: Option<(LogIndex, String)>) {
         if let Some((at, _)) = difference {
             self.inbox.offer(Event::StateDiverged(at));
@@ -18,7 +18,9 @@ impl NodeImpl {
 }
 
 impl Node {
-    /// How this node is: a copy of all that it knows. Asking once a second costs a busy node nothing that can be measured.
+    /// Returns a detailed report: replication progress, metrics and non-default options.
+    ///
+    /// Calling this once per second has no measurable effect on a busy node.
     pub fn report(&self) -> NodeReport {
         let node = self.inner();
         let now = node.env.clock.now();

@@ -1,4 +1,6 @@
-//! Who leads, and handing that over, as callers see it.
+//! The caller's side of leadership transfer and of waiting for a leader.
+//!
+//! The transfer protocol itself is in `raft::handler::election::transfer`.
 
 use std::time::Duration;
 
@@ -11,11 +13,12 @@ use crate::node::node_impl::NodeImpl;
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::event::Event;
 
-/// For so long at most a node that shuts down tries to hand over.
+/// The maximum timeout of the leadership transfer before a shutdown.
 const MAX_SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl NodeImpl {
-    /// Runs `work` on the loop as long as the caller waits for it. It needs timers, and the caller may have an executor without any.
+    /// Runs `work` on the event loop, because it needs timers that the caller's executor may lack.
+    /// Dropping the returned future cancels `work`.
     pub(crate) async fn wait_on_loop<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Rejection>> + Send + 'static,
@@ -29,13 +32,13 @@ impl NodeImpl {
             }
         });
         let shut_down = |_| {
-            let status = Status::new(RaftError::ENODESHUTDOWN, "the node's loop has ended");
+            let status = Status::new(RaftError::ENODESHUTDOWN, "the event loop has stopped");
             Err(Rejection::ShuttingDown(status))
         };
         receiver.await.unwrap_or_else(shut_down)
     }
 
-    /// See `Node::transfer_leadership`.
+    /// Implements `Node::transfer_leadership`.
     pub(super) async fn transfer_leadership(
         &self,
         to: Option<PeerId>,
@@ -46,13 +49,14 @@ impl NodeImpl {
         self.ask(|caller| Event::Transfer { to: target, within: timeout, cause, responder: caller })
             .await
             .map_err(AdminError::after_submit)?;
-        // This node leads no longer. The successor says so when it is elected.
+        // Unless the target is this node, it has now stepped down, so an error is no longer a
+        // rejection.
         let leader = self.wait_for_leader(timeout).await;
         let leader = leader.map_err(|error| AdminError::Unknown { status: error.into() })?;
         match to.filter(|to| *to != leader) {
             None => Ok(leader),
             Some(to) => {
-                let text = format!("{leader} leads now, not {to}");
+                let text = format!("{leader} became the leader instead of {to}");
                 Err(AdminError::OtherLeader {
                     leader,
                     status: Status::new(RaftError::ECANCELED, text),
@@ -61,7 +65,7 @@ impl NodeImpl {
         }
     }
 
-    /// See `Node::wait_for_leader`.
+    /// Implements `Node::wait_for_leader`.
     pub(super) async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Rejection> {
         let mut watch = self.watch_leader();
         let found = watch.until(|status| match status.role {
@@ -89,8 +93,10 @@ impl NodeImpl {
         }
     }
 
-    /// What a graceful shutdown does first, while this node still takes part: the last snapshot, if an option asks for it, and
-    /// leadership. Until the successor leads, this node votes, and tells others where to go. All callers wait for the same end.
+    /// Starts a graceful shutdown: saves a final snapshot if configured, and transfers leadership.
+    ///
+    /// The node stays active meanwhile, so it can vote for its successor and redirect clients.
+    /// Concurrent callers all wait for the first one.
     pub(crate) async fn prepare_shutdown(&self) {
         let mut is_done = self.life.handed_over.lock().await;
         if std::mem::replace(&mut *is_done, true) {
@@ -104,7 +110,7 @@ impl NodeImpl {
             && has_others
             && let Err(reason) = self.transfer_leadership(None, timeout, Cause::ShutDown).await
         {
-            slog::info!(self.env.log, "shuts down without a successor"; "why" => %reason);
+            slog::info!(self.env.log, "leadership transfer before shutdown failed"; "error" => %reason);
         }
     }
 
@@ -113,7 +119,8 @@ impl NodeImpl {
     }
 }
 
-/// A node that was removed waits for no leader. One that was never added does: it may be added at any time.
+/// Returns `NotMember` if the node was removed. A node that was never added keeps waiting for a
+/// leader, because it may be added at any time.
 fn was_removed(node: &NodeStatus) -> Option<Rejection> {
     Rejection::not_member(node).filter(|_| !node.conf.is_empty())
 }

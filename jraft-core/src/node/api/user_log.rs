@@ -69,16 +69,24 @@ impl Node {
     /// include everything that the group has committed. Entries that are no longer in memory are
     /// read on a background thread, so the future never blocks and runs on any executor.
     ///
-    /// In a group started with `start_app` or [`start_forwarding`], the envelope around the command is
-    /// removed, and the entries that the library writes for itself are skipped. The command of an
-    /// `App` is returned as MessagePack; decode it with `rmp_serde::from_slice`. A request that was
-    /// retried with `propose_once` is applied once, but each attempt that reached the log is
+    /// In a group started with `start_app` or [`start_forwarding`], the envelope around the command
+    /// is removed, and the entries that the library writes for itself are skipped. The command of
+    /// an `App` is returned as MessagePack; decode it with `rmp_serde::from_slice`. A request that
+    /// was retried with `propose_once` is applied once, but each attempt that reached the log is
     /// returned.
     ///
     /// Follows SOFAJRaft's `Node.readCommittedUserLog`.
     ///
     /// # Errors
-    /// See [`UserLogError`]. A failed read does not affect the node.
+    /// - [`UserLogError::InvalidIndex`] or [`UserLogError::NotApplied`] if `index` is 0 or greater
+    ///   than the applied index.
+    /// - [`UserLogError::Compacted`] if the entry is no longer in the log.
+    /// - [`UserLogError::NoUserLog`] if only internal entries follow.
+    /// - [`UserLogError::Failed`] if the node has shut down or the entry cannot be read. A failed
+    ///   read does not affect the node.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: a read has no side effects.
     ///
     /// [`start_forwarding`]: crate::RaftGroupBuilder::start_forwarding
     pub async fn read_committed_user_log(&self, index: LogIndex) -> Result<UserLog, UserLogError> {
@@ -110,7 +118,7 @@ impl Node {
 }
 
 impl NodeImpl {
-    /// Looks in memory first: a leader can apply an entry before its own disk has it.
+    /// Checks memory first: a leader can apply an entry before it has persisted the entry itself.
     async fn applied_entry(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
         self.check_readable(index)?;
         if let Some(entry) = self.peek(|state| state.entry_in_memory(index)) {
@@ -118,7 +126,7 @@ impl NodeImpl {
         }
         let read = self.read_from_disk(index).await;
         if read.is_err() {
-            // Compaction or a shutdown may have overtaken the read.
+            // Compaction or a shutdown may have raced with the read.
             self.check_readable(index)?;
         }
         read
@@ -143,7 +151,7 @@ impl NodeImpl {
         let entries = response.await.map_err(|_| shut_down())?;
         let entries = entries.map_err(|error| unreadable(index, disk_status(&error).message()))?;
         let entry = entries.into_iter().find(|entry| entry.id.index == index);
-        entry.ok_or_else(|| unreadable(index, "the log storage does not have it"))
+        entry.ok_or_else(|| unreadable(index, "entry not found in the log storage"))
     }
 }
 
@@ -152,5 +160,8 @@ fn shut_down() -> UserLogError {
 }
 
 fn unreadable(index: LogIndex, reason: &str) -> UserLogError {
-    UserLogError::Failed(Status::new(RaftError::EIO, format!("cannot read entry {index}: {reason}")))
+    UserLogError::Failed(Status::new(
+        RaftError::EIO,
+        format!("cannot read entry {index}: {reason}"),
+    ))
 }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::disk::{Image, voted};
 use super::net::{Load, Packet};
 use super::support::{Group, NAMES, log, peer};
-use crate::closure::{Reader, ReadResult};
+use crate::closure::{ReadResult, Reader};
 use crate::node_status::Role;
 use crate::raft::state::effect::{ReadResponder, TimerKind};
 use crate::raft::state::node_state::NodeState;

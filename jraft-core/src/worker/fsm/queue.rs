@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use jraft_spi::{LogIndex, Status, Term};
 use tokio::sync::oneshot;
 
-use crate::closure::{AcceptedTask, Context, Done, DoneQueue, Callback, Outcome};
+use crate::closure::{AcceptedTask, Callback, Context, Done, DoneQueue, Outcome};
 use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::ids::JobId;
 use crate::raft::state::log::EntrySlice;
