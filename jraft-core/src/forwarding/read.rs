@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use jraft_spi::LogIndex;
-use jraft_spi::status::NodeStatus;
+use crate::node_status::NodeStatus;
 
 use super::forward::{FIRST_PAUSE, LONGEST_PAUSE};
 use super::handle::RawHandle;
