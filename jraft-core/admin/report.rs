@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use jraft_core::{AdminError, PeerId, RaftError, Status};
+use jraft_core::{AdminError, PeerId, Status};
 use serde_json::{Value, json};
 
 /// What was done, in both forms.

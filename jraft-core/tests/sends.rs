@@ -9,7 +9,7 @@ use std::path::Path;
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::rpc::UserClient;
 use jraft_core::status::StatusWatch;
-use jraft_core::task::{Proposal, RawProposal, ReadIndex};
+use jraft_core::task::{Proposal, RawHandle, RawProposal, ReadIndex};
 use jraft_core::{Node, RaftGroupBuilder, Runtime};
 
 use crate::support::counter::Counter;
@@ -85,7 +85,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
         RaftGroupBuilder::start_forwarding(any(), any::<Box<dyn jraft_core::ForwardingStateMachine>>());
         RaftGroupService::shutdown(any());
         RaftGroupService::stopped(any());
-        jraft_core::task::RawHandle::read_barrier(any());
+        RawHandle::read_barrier(any());
         RouteTable::refresh_configuration(any(), any(), any());
         RouteTable::refresh_leader(any(), any(), any());
         Runtime::shutdown(any());

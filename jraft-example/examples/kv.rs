@@ -79,7 +79,8 @@ async fn watch(store: Member, Path(key): Path<String>) -> Answer {
 }
 
 async fn snapshot(store: Member) -> Answer {
-    let last = store.node().snapshot().await.map_err(failed)?;
+    let last = store.node().snapshot().await;
+    let last = last.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")))?;
     Ok(format!("saved up to entry {}\n", last.index))
 }
 

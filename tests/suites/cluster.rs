@@ -33,7 +33,7 @@ fn t_node_1_init_shutdown() {
         world.block_on(service.shutdown());
         assert_eq!(node.status().role, Role::Shutdown);
         let refused = node.apply(Task::new(vec![0; 8])).unwrap_err();
-        assert!(matches!(refused.why, Rejection::ShuttingDown(_)), "{refused}");
+        assert!(matches!(refused.reason, Rejection::ShuttingDown(_)), "{refused}");
     }
 }
 

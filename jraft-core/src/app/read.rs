@@ -8,7 +8,6 @@ use tokio::sync::oneshot;
 use super::state::Unread;
 use super::{App, AppHandle};
 use crate::closure::Rejection;
-use crate::node_status::NodeStatus;
 
 impl<A: App> AppHandle<A> {
     /// Reads the state as it is after everything that was acknowledged before the call: linearizable, on any member. Nothing is

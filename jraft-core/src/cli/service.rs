@@ -9,14 +9,14 @@ use jraft_spi::rpc::{RaftClientService, RpcError};
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 use serde::de::DeserializeOwned;
 
+use crate::closure::Rejection;
 use crate::memory::Network;
+use crate::node::AdminError;
 use crate::node_status::NodeStatus;
 use crate::report::NodeReport;
 use crate::service::admin::codec::{decode, encode};
 use crate::service::admin::processors::{REPORT, Target};
 use crate::service::{Runtime, UserClient};
-use crate::closure::Rejection;
-use crate::node::AdminError;
 
 /// How long a node may take to answer a question.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use jraft_spi::LogIndex;
 use crate::node_status::NodeStatus;
+use jraft_spi::LogIndex;
 
 use super::forward::{FIRST_PAUSE, LONGEST_PAUSE};
 use super::handle::RawHandle;

@@ -300,7 +300,10 @@ impl StateMachine for Machine {
             let command = Command::decode(entry.data())
                 .ok_or_else(|| ApplyError::new("the entry is not a proposed command"))?;
             let app_reply = if command.call == Call::App {
-                self.step_app(&Step::Command(entry.apply_context(), entry.data().slice(COMMAND_BYTES..)))?
+                self.step_app(&Step::Command(
+                    entry.apply_context(),
+                    entry.data().slice(COMMAND_BYTES..),
+                ))?
             } else {
                 None
             };
