@@ -8,7 +8,7 @@ use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::env::ready;
 use jraft_core::members::GroupId;
 use jraft_core::memory::Network;
-use jraft_core::message::PeerListChange;
+use jraft_core::rpc::message::PeerListChange;
 use jraft_core::rpc::RaftServerService;
 use jraft_core::rpc::message::{
     AppendEntriesResponse, BeforeAndAfter, CliCommand, CliRequest, CliResponse, RaftRequest,

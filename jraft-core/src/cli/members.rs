@@ -54,7 +54,7 @@ impl MemberStatus {
         let status = &report.status;
         // The same result as that of a `GetLeader` request.
         let leader = status.leader.clone().ok_or_else(|| {
-            Rejection::outsider(status).map_or_else(|| no_leader_known(&peer), Status::from)
+            Rejection::not_member(status).map_or_else(|| no_leader_known(&peer), Status::from)
         });
         let members = report.is_leader().then(|| status.conf.clone());
         Self { peer, leader, report: Some(Box::new(report)), members, denied: None }

@@ -57,7 +57,7 @@ impl<T: Serialize> QueryProcessor<T> {
         let node = self.manager.get(&group, &peer).ok_or_else(|| {
             Status::new(RaftError::ENOENT, format!("Fail to find node {peer} in group {group}"))
         })?;
-        node.allow_tools()?;
+        node.check_cli_enabled()?;
         encode(self.name, &(self.query)(&node))
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use jraft_core::sim::apply_alone;
 use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyContext, GroupTime, StateMachine};
+use jraft_core::{ApplyContext, GroupTime, ForwardingStateMachine};
 use parking_lot::Mutex;
 
 use super::sessions::Session;
@@ -25,7 +25,7 @@ use crate::value::Value;
 /// One instance of an application's state machine, with the invariants that its test defines.
 pub trait AppUnderTest: Send {
     /// Returns the state machine.
-    fn machine(&mut self) -> &mut dyn StateMachine;
+    fn machine(&mut self) -> &mut dyn ForwardingStateMachine;
 
     /// Returns the group time of its next wakeup.
     fn wake_at(&self) -> Option<GroupTime>;

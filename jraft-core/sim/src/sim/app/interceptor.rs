@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use jraft_core::sim::{ClientInterceptor, Tell};
 use jraft_core::task::{RawHandle, RawProposal};
-use jraft_core::{ProposeError, RaftError, Rejection, RequestId};
+use jraft_core::{ProposeError, Rejection, RequestId};
 use parking_lot::Mutex;
 
 use super::checker::hash_of;
@@ -127,9 +127,5 @@ impl ClientInterceptor for Interceptor {
 /// Returns whether a retry failed because of the client: the reply was too large for the dedup
 /// table, or the request ID was reused for another command.
 fn is_client_error(error: &ProposeError) -> bool {
-    match error {
-        ProposeError::ReplyGone { .. } => true,
-        ProposeError::Unknown { status } => status.is(RaftError::EINVAL),
-        _ => false,
-    }
+    matches!(error, ProposeError::ReplyEvicted { .. } | ProposeError::RequestIdReused { .. })
 }

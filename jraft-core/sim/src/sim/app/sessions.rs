@@ -4,12 +4,13 @@
 //! One execution of that code is a *session*. Each client runs sessions one after another, until
 //! its process dies.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use jraft_core::env::BoxFuture;
 use jraft_core::task::RawHandle;
 use tokio::runtime::{Builder, Runtime};
@@ -79,7 +80,7 @@ impl Client {
             let rng = SimRng::new(executor.seed, &format!("session {session} of {name}"));
             let (run, member) = (Arc::clone(&self.session), member.clone());
             let session = Box::pin(async move { run(member, rng).await });
-            let begun = GuardedSession { session, runtime: Arc::clone(&runtime) };
+            let begun = run_guarded(session, &runtime);
             let ended = tokio::select! {
                 biased;
                 ended = begun => ended,
@@ -122,27 +123,19 @@ fn without_tripwire<T>(call: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Wraps a session, and turns panics and nondeterministic calls into errors.
-struct GuardedSession {
-    session: BoxFuture<'static, ()>,
-    runtime: Arc<Runtime>,
-}
-
-impl Future for GuardedSession {
-    type Output = Result<(), String>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { session, runtime } = &mut *self;
+/// Runs a session inside `runtime`, and turns panics and nondeterministic calls into errors.
+async fn run_guarded(session: BoxFuture<'static, ()>, runtime: &Runtime) -> Result<(), String> {
+    let mut session = AssertUnwindSafe(session).catch_unwind();
+    poll_fn(|context| {
         let guard = runtime.enter();
-        let polled = catch_unwind(AssertUnwindSafe(|| session.as_mut().poll(context)));
+        let polled = session.poll_unpin(context);
         drop(guard);
         if let Some(call) = jraft_tripwire::caught() {
             return Poll::Ready(Err(format!(
                 "nondeterministic call: accessed {call}, so runs cannot be replayed"
             )));
         }
-        polled.map(|polled| polled.map(Ok)).unwrap_or_else(|_| {
-            Poll::Ready(Err(format!("panic: {}", panics::take().unwrap_or_default())))
-        })
-    }
+        polled.map_err(|_| format!("panic: {}", panics::take().unwrap_or_default()))
+    })
+    .await
 }

@@ -6,7 +6,7 @@ pub mod timeline;
 use std::sync::{Arc, OnceLock};
 
 use jraft_core::Node;
-use jraft_core::message::{RaftRequest, RaftResponse};
+use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::task::RawHandle;
 use parking_lot::Mutex;
 
@@ -126,7 +126,7 @@ impl Observer {
         let mut nodes = self.nodes.lock();
         let registered =
             nodes[node].as_mut().filter(|registered| self.executor.is_alive(registered.pid))?;
-        let steps = registered.node.turns();
+        let steps = registered.node.iterations();
         (registered.steps.replace(steps) != Some(steps)).then(|| registered.node.clone())
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, SnapshotWriter};
 use jraft_core::storage::{LogEntry, LogId, LogIndex};
-use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime, StateMachine};
+use jraft_core::{ForwardingStateMachine, ApplyContext, ApplyError, Entries, GroupTime, StateMachine};
 
 use super::command::{COMMAND_BYTES, Call, Command, Output, words};
 use crate::checks::Seen;
@@ -329,20 +329,6 @@ impl StateMachine for Machine {
         Ok(())
     }
 
-    fn on_time(&mut self, now: &ApplyContext) {
-        self.advance_time(now.id, now.time);
-        // A violation has already been reported to the executor.
-        let _ = self.step_app(&Step::Time(*now));
-        self.published.lock().clone_from(&self.table);
-    }
-
-    fn wake_at(&self) -> Option<GroupTime> {
-        if let Some(app) = &self.app {
-            return app.wake_at();
-        }
-        self.table.alarm.is_set().then_some(GroupTime(self.table.alarm.due))
-    }
-
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let table = self.table.clone();
         let Some(app) = &mut self.app else {
@@ -377,6 +363,22 @@ impl StateMachine for Machine {
         }
         self.published.lock().clone_from(&self.table);
         Ok(())
+    }
+}
+
+impl ForwardingStateMachine for Machine {
+    fn on_time(&mut self, now: &ApplyContext) {
+        self.advance_time(now.id, now.time);
+        // A violation has already been reported to the executor.
+        let _ = self.step_app(&Step::Time(*now));
+        self.published.lock().clone_from(&self.table);
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        if let Some(app) = &self.app {
+            return app.wake_at();
+        }
+        self.table.alarm.is_set().then_some(GroupTime(self.table.alarm.due))
     }
 }
 
