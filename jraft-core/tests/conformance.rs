@@ -11,7 +11,7 @@ use jraft_core::memory::Network;
 use jraft_core::rpc::message::PeerListChange;
 use jraft_core::rpc::RaftServerService;
 use jraft_core::rpc::message::{
-    AppendEntriesResponse, BeforeAndAfter, CliCommand, CliRequest, CliResponse, RaftRequest,
+    AppendEntriesResponse, CliCommand, CliRequest, CliResponse, RaftRequest,
     RaftResponse, RequestVoteRequest, RequestVoteResponse,
 };
 use jraft_core::status::Role;

@@ -149,11 +149,10 @@ async fn is_refused<T>(call: impl Future<Output = Result<T, impl Into<AdminError
         () = tick(2000) => panic!("it takes too long"),
     };
     let why: AdminError = why.into();
-    assert!(why.is_rejected(), "{why}");
     let text = why.to_string();
     assert!(text.contains(&format!("halted at entry {at}: ")), "{text}");
     assert!(text.contains("unknown variant `Double`"), "{text}");
-    assert!(matches!(why, Rejection::Failed(_)), "{text}");
+    assert!(matches!(why, AdminError::Rejected(Rejection::Failed(_))), "{text}");
 }
 
 #[test]
