@@ -8,11 +8,11 @@ use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::env::ready;
 use jraft_core::members::GroupId;
 use jraft_core::memory::Network;
-use jraft_core::rpc::message::PeerListChange;
 use jraft_core::rpc::RaftServerService;
+use jraft_core::rpc::message::PeerListChange;
 use jraft_core::rpc::message::{
-    AppendEntriesResponse, CliCommand, CliRequest, CliResponse, RaftRequest,
-    RaftResponse, RequestVoteRequest, RequestVoteResponse,
+    AppendEntriesResponse, CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse,
+    RequestVoteRequest, RequestVoteResponse,
 };
 use jraft_core::status::Role;
 use jraft_core::storage::{LogId, LogIndex, Term};

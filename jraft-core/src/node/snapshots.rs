@@ -13,11 +13,11 @@ use tokio::sync::oneshot;
 use super::driver::NodeDriver;
 use super::file_service::OpenReader;
 use super::node_impl::NodeImpl;
+use crate::closure::NODE_SHUT_DOWN;
 use crate::raft::state::effect::{RequestKind, SentRequest, SnapshotResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL;
 use crate::worker::snapshot::SnapshotCommand;
-use crate::closure::NODE_SHUT_DOWN;
 
 impl NodeImpl {
     /// Saves a snapshot of what is applied now. See `Node::snapshot`.

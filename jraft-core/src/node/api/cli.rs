@@ -63,7 +63,7 @@ impl Node {
     fn record_command(&self, by: String, action: String, step_down: Option<Cause>) {
         let node = self.inner();
         let by = if by.is_empty() { "an admin client".to_owned() } else { by };
-        let event = LogEvent::AdminRequest { by, request: wish: action, ends: step_down };
+        let event = LogEvent::AdminRequest { by, request: action, ends: step_down };
         slog::info!(node.env.log, "{}", event);
         node.recorder.add(node.env.clock.now(), event);
     }

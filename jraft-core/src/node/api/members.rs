@@ -6,13 +6,13 @@ use std::time::Duration;
 use jraft_spi::{Configuration, ConfigurationChange, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
+use super::admin_error::AdminError;
 use super::handle::Node;
-use crate::closure::{Rejection, NODE_SHUT_DOWN};
+use crate::closure::{NODE_SHUT_DOWN, Rejection};
 use crate::raft::state::effect::{ChangeError, ChangeResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use super::admin_error::AdminError;
 
 /// How often a membership change checks whether a new leader has committed its first entry.
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -63,7 +63,9 @@ impl Node {
         self.inner().inbox.offer(Event::ChangeMembers(change, ChangeResponder(sender)));
         match receiver.await {
             Ok(Ok(conf)) => Ok(conf),
-            Ok(Err(ChangeError::Rejected(reason))) => Err(AdminError::Rejected(self.refusal(&reason))),
+            Ok(Err(ChangeError::Rejected(reason))) => {
+                Err(AdminError::Rejected(self.refusal(&reason)))
+            }
             Ok(Err(ChangeError::Unknown(reason))) => {
                 Err(AdminError::Unknown { status: reason.status() })
             }

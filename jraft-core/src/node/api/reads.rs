@@ -15,7 +15,7 @@ use jraft_spi::message::{RaftResponse, ReadIndexResponse};
 use jraft_spi::{LogIndex, RaftError, ReadOnlyOption, Status};
 use tokio::sync::oneshot;
 
-use crate::closure::{Reader, Rejection, NODE_SHUT_DOWN, ReadResult};
+use crate::closure::{NODE_SHUT_DOWN, ReadResult, Reader, Rejection};
 use crate::node::node_impl::NodeImpl;
 use crate::node::readers::Batch;
 use crate::raft::state::effect::ReadResponder;

@@ -46,9 +46,14 @@ impl NodeImpl {
         cause: Cause,
     ) -> Result<PeerId, AdminError> {
         let target = to.clone();
-        self.ask(|caller| Event::Transfer { to: target, within: timeout, cause, responder: caller })
-            .await
-            .map_err(AdminError::after_submit)?;
+        self.ask(|caller| Event::Transfer {
+            to: target,
+            within: timeout,
+            cause,
+            responder: caller,
+        })
+        .await
+        .map_err(AdminError::after_submit)?;
         // Unless the target is this node, it has now stepped down, so an error is no longer a
         // rejection.
         let leader = self.wait_for_leader(timeout).await;

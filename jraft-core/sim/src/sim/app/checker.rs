@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use jraft_core::sim::apply_alone;
 use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyContext, GroupTime, ForwardingStateMachine};
+use jraft_core::{ApplyContext, ForwardingStateMachine, GroupTime};
 use parking_lot::Mutex;
 
 use super::sessions::Session;

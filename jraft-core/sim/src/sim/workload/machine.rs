@@ -9,7 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, SnapshotWriter};
 use jraft_core::storage::{LogEntry, LogId, LogIndex};
-use jraft_core::{ForwardingStateMachine, ApplyContext, ApplyError, Entries, GroupTime, StateMachine};
+use jraft_core::{
+    ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, StateMachine,
+};
 
 use super::command::{COMMAND_BYTES, Call, Command, Output, words};
 use crate::checks::Seen;
