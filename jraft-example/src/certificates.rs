@@ -59,7 +59,7 @@ impl Certificates {
     /// The same for a node that says who may do what.
     pub fn runtime_with(&self, rights: &Rights) -> RuntimeBuilder {
         let Some(files) = self.files() else { return Runtime::builder() };
-        let rule = if rights.accept_plain { PlainRule::Accept } else { PlainRule::Refuse };
+        let rule = if rights.accept_plain { PlainRule::Accept } else { PlainRule::Reject };
         let files = files.admins(&rights.admins);
         Runtime::builder().tls(files.plain(rule).connect_plain(rights.connect_plain))
     }

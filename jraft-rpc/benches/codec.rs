@@ -88,7 +88,7 @@ fn over_tcp_on_one_loop() {
             while began.elapsed() < Duration::from_millis(800) {
                 while waiting.len() < open {
                     let payloads = (0..count).map(|_| Bytes::from(vec![7; size])).collect();
-                    waiting.push_back(client.call(&server.at, append_of(1, payloads), LONG));
+                    waiting.push_back(client.call(&server.at, append_of(1, payloads), TIMEOUT));
                 }
                 let answer: Result<RaftResponse, RpcError> = waiting.pop_front().unwrap().await;
                 answer.unwrap();
@@ -108,7 +108,7 @@ fn over_tcp_on_one_loop() {
 
 /// The CPU time of this thread, which other processes do not disturb; on Linux only.
 fn cpu_time() -> Duration {
-    let told = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let nanos = told.split(' ').next().and_then(|nanos| nanos.parse().ok());
+    let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let nanos = stat.split(' ').next().and_then(|nanos| nanos.parse().ok());
     Duration::from_nanos(nanos.unwrap_or_default())
 }

@@ -14,8 +14,8 @@ use slog::{Logger, info, warn};
 use crate::client::BoltClient;
 use crate::io::{Accept, Net};
 use crate::log_limit::LogLimit;
-use crate::server::{Context, Listener, Meters, Totals, listen_error};
-use crate::sightings::Sightings;
+use crate::server::{Context, Listener, PortMetrics, PortLimits, listen_error};
+use crate::observed_addrs::ObservedAddrs;
 
 /// The bolt transport over some network.
 #[derive(Clone)]
@@ -23,19 +23,19 @@ pub struct BoltRpcFactory {
     env: Env,
     net: Arc<dyn Net>,
     options: RpcOptions,
-    sightings: Sightings,
+    observed_addrs: ObservedAddrs,
 }
 
 impl BoltRpcFactory {
     /// A transport whose tasks run on the loop of `env`.
     pub fn new(env: Env, net: Arc<dyn Net>, options: RpcOptions) -> Self {
-        Self { env, net, options, sightings: Sightings::default() }
+        Self { env, net, options, observed_addrs: ObservedAddrs::default() }
     }
 
     /// Shares what is known of members with other transports of this process.
     #[must_use]
-    pub fn with_sightings(mut self, sightings: &Sightings) -> Self {
-        self.sightings = sightings.clone();
+    pub fn with_observed_addrs(mut self, observed_addrs: &ObservedAddrs) -> Self {
+        self.observed_addrs = observed_addrs.clone();
         self
     }
 }
@@ -44,7 +44,7 @@ impl RaftRpcFactory for BoltRpcFactory {
     fn client(&self) -> Arc<dyn RaftClientService> {
         let env = self.env.clone();
         let net = Arc::clone(&self.net);
-        Arc::new(BoltClient::new(env, net, self.options.clone(), self.sightings.clone()))
+        Arc::new(BoltClient::new(env, net, self.options.clone(), self.observed_addrs.clone()))
     }
 
     fn listen(
@@ -56,21 +56,21 @@ impl RaftRpcFactory for BoltRpcFactory {
         let env = self.env.clone();
         let options = self.options.clone();
         let at = at.clone();
-        let sightings = self.sightings.clone();
+        let observed_addrs = self.observed_addrs.clone();
         let opened = self.net.listen(&at);
         Box::pin(async move {
             let accept = opened.await.map_err(|error| listen_error(&at, &error))?;
-            tell_where(&env.log, &at, &*accept);
-            let totals = Totals::new(&options, accept.most_connections());
+            log_listen_addresses(&env.log, &at, &*accept);
+            let limits = PortLimits::new(&options, accept.connection_limit());
             let context = Context {
                 env,
                 options,
                 raft,
                 user,
-                door: accept.door(),
-                sightings,
-                totals,
-                meters: Meters::default(),
+                acceptor: accept.acceptor(),
+                observed_addrs,
+                limits,
+                metrics: PortMetrics::default(),
                 log_limit: LogLimit::default(),
             };
             Ok(Box::new(Listener::start(&at, accept, context)) as Box<dyn RpcListener>)
@@ -79,12 +79,12 @@ impl RaftRpcFactory for BoltRpcFactory {
 }
 
 /// Logs who can reach the port. Without TLS, those who can may do everything.
-fn tell_where(log: &Logger, at: &Endpoint, accept: &dyn Accept) {
+fn log_listen_addresses(log: &Logger, at: &Endpoint, accept: &dyn Accept) {
     let addresses = accept.addresses();
     let on: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let on = on.join(", ");
-    if let Some(door) = accept.door() {
-        return info!(log, "listens"; "on" => on, "with" => door.rules());
+    if let Some(acceptor) = accept.acceptor() {
+        return info!(log, "listens"; "on" => on, "with" => acceptor.describe_policy());
     }
     let Some(first) = addresses.first() else { return };
     let is_named = at.host().parse::<IpAddr>().is_err() && at.host() != "localhost";

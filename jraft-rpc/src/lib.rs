@@ -7,7 +7,7 @@
 //! Where it differs from the reference, on purpose:
 //! - A port is opened on the address of its endpoint, not on all ([`io::TcpNet`]).
 //! - A client has two connections to an endpoint, so that heartbeats and votes do not wait behind entries.
-//! - A member whose name leads to an old address is looked for where it calls from ([`Sightings`]).
+//! - A member whose name leads to an old address is looked for where it calls from ([`ObservedAddrs`]).
 //! - Only protocol V1 is spoken, as by every SOFAJRaft node; V2 closes the connection.
 //! - Frames, queues, connections and open requests have limits ([`RpcOptions`](jraft_spi::RpcOptions) and constants).
 //! - Failures of bolt itself carry a status and no Java exception.
@@ -22,11 +22,11 @@ mod client;
 pub mod convert;
 mod factory;
 pub mod io;
-mod link;
+mod stream_io;
 mod log_limit;
 mod out_queue;
 mod server;
-mod sightings;
+mod observed_addrs;
 
 pub use factory::BoltRpcFactory;
-pub use sightings::Sightings;
+pub use observed_addrs::ObservedAddrs;

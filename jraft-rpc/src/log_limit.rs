@@ -13,49 +13,49 @@ pub(crate) struct LogLimit(Mutex<State>);
 struct State {
     next: MonoTime,
     /// Between the last line and `next`.
-    pause: Duration,
+    interval: Duration,
     suppressed: u64,
 }
 
 impl LogLimit {
     /// Whether a line may be written now; then tells how many were not since the last.
-    pub(crate) fn pass(&self, now: MonoTime) -> Option<u64> {
+    pub(crate) fn try_acquire(&self, now: MonoTime) -> Option<u64> {
         let mut state = self.0.lock();
         if now < state.next {
             state.suppressed += 1;
             return None;
         }
-        let goes_on = now < state.next + state.pause;
-        state.pause = if goes_on { (state.pause * 2).min(LONGEST) } else { PAUSE };
-        state.next = now + state.pause;
+        let is_continuous = now < state.next + state.interval;
+        state.interval = if is_continuous { (state.interval * 2).min(MAX_INTERVAL) } else { MIN_INTERVAL };
+        state.next = now + state.interval;
         Some(std::mem::take(&mut state.suppressed))
     }
 }
 
-const PAUSE: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(10);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn counts_what_it_keeps_back() {
+    fn counts_suppressed_lines() {
         let log_limit = LogLimit::default();
         let at = |ms: u64| MonoTime::from_nanos(ms * 1_000_000);
-        assert_eq!(log_limit.pass(at(5)), Some(0));
-        assert_eq!(log_limit.pass(at(6)), None);
-        assert_eq!(log_limit.pass(at(1004)), None);
-        assert_eq!(log_limit.pass(at(1005)), Some(2));
+        assert_eq!(log_limit.try_acquire(at(5)), Some(0));
+        assert_eq!(log_limit.try_acquire(at(6)), None);
+        assert_eq!(log_limit.try_acquire(at(1004)), None);
+        assert_eq!(log_limit.try_acquire(at(1005)), Some(2));
     }
 
     #[test]
-    fn writes_seldom_what_goes_on_for_long() {
+    fn backs_off_during_continuous_errors() {
         let log_limit = LogLimit::default();
         let at = |seconds: u64| MonoTime::from_nanos(seconds * 1_000_000_000);
-        let lines = (1..=100).filter(|&second| log_limit.pass(at(second)).is_some()).count();
+        let lines = (1..=100).filter(|&second| log_limit.try_acquire(at(second)).is_some()).count();
         assert_eq!(lines, 13, "after 1, 2, 4 and 8 s, and then each 10 s");
-        assert_eq!(log_limit.pass(at(200)), Some(4));
-        assert_eq!(log_limit.pass(at(201)), Some(0), "it was quiet for long");
+        assert_eq!(log_limit.try_acquire(at(200)), Some(4));
+        assert_eq!(log_limit.try_acquire(at(201)), Some(0), "it was quiet for long");
     }
 }

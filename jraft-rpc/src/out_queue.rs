@@ -53,7 +53,7 @@ impl OutQueue {
     }
 
     /// Bytes that were taken are written.
-    pub(crate) const fn wrote(&mut self, bytes: usize) {
+    pub(crate) const fn mark_written(&mut self, bytes: usize) {
         self.in_flight = self.in_flight.saturating_sub(bytes);
     }
 
@@ -83,11 +83,11 @@ pub(crate) async fn write_some(
         *slice = IoSlice::new(chunk);
         used += 1;
     }
-    let wrote = to.write_vectored(&slices[..used]).await?;
-    if wrote == 0 {
+    let written = to.write_vectored(&slices[..used]).await?;
+    if written == 0 {
         return Err(io::ErrorKind::WriteZero.into());
     }
-    let mut left = wrote;
+    let mut left = written;
     while let Some(chunk) = chunks.front_mut() {
         if chunk.len() > left {
             chunk.advance(left);
@@ -96,7 +96,7 @@ pub(crate) async fn write_some(
         left -= chunk.len();
         chunks.pop_front();
     }
-    Ok(wrote)
+    Ok(written)
 }
 
 /// Pieces below this are cheaper to copy than to write on their own.
@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(taken.iter().map(Bytes::len).collect::<Vec<_>>(), [4, MIN_CHUNK, 2]);
         assert_eq!(taken[1].as_ptr(), large.as_ptr());
         assert_eq!(queue.unsent(), 6 + MIN_CHUNK);
-        queue.wrote(6 + MIN_CHUNK);
+        queue.mark_written(6 + MIN_CHUNK);
         assert_eq!(queue.unsent(), 0);
         assert!(queue.take().is_empty());
     }

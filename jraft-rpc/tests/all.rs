@@ -4,17 +4,17 @@
 mod calls;
 mod client;
 mod codec;
-mod heartbeats;
-mod hostile;
+mod heartbeat_fields;
+mod malformed_input;
 mod limits;
 mod messages;
-mod places;
-mod ports;
-mod silence;
+mod slots;
+mod listen;
+mod liveness;
 mod snapshots;
 mod support;
 #[cfg(feature = "tls")]
 mod tls;
-mod traffic;
+mod stats;
 mod two_connections;
 mod vectors;

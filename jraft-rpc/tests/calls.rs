@@ -13,12 +13,12 @@ fn nets() -> [Arc<dyn Net>; 2] {
 }
 
 #[test]
-fn t_rpc_9_and_12_and_15_and_16_every_message_comes_back() {
+fn raft_requests_round_trip() {
     for net in nets() {
         run(async {
             let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
             let client = server.factory.client();
-            let call = |request| client.call(&server.at, request, LONG);
+            let call = |request| client.call(&server.at, request, TIMEOUT);
             assert_eq!(call(RaftRequest::Ping).await, Ok(RaftResponse::Ping));
             let granted = RequestVoteResponse {
                 term: Term(7),
@@ -28,8 +28,8 @@ fn t_rpc_9_and_12_and_15_and_16_every_message_comes_back() {
                 report: Default::default(),
             };
             assert_eq!(call(vote("counter", 7)).await, Ok(RaftResponse::RequestVote(granted)));
-            let refused = Status::new(RaftError::ENOENT, "no such group");
-            assert_eq!(call(vote("refused", 7)).await, Err(RpcError::Remote(refused)));
+            let rejected = Status::new(RaftError::ENOENT, "no such group");
+            assert_eq!(call(vote("refused", 7)).await, Err(RpcError::Remote(rejected)));
             assert_eq!(call(append(5, 0)).await, Ok(appended(5)));
             assert_eq!(call(append(5, 3)).await, Ok(appended(5)));
             let now = RaftRequest::TimeoutNow(TimeoutNowRequest {
@@ -57,20 +57,20 @@ fn t_rpc_9_and_12_and_15_and_16_every_message_comes_back() {
 }
 
 #[test]
-fn requests_of_the_application_go_by_name() {
+fn dispatches_user_requests_by_name() {
     for net in nets() {
         run(async {
             let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
             let client = server.factory.client();
             let invoke = |name: &str, body: &'static [u8]| {
-                client.invoke(&server.at, UserMessage::new(name, body), LONG)
+                client.invoke(&server.at, UserMessage::new(name, body), TIMEOUT)
             };
             let echoed = UserMessage::new("test.Echoed", &b"hello"[..]);
             assert_eq!(invoke("test.Echo", b"hello").await, Ok(echoed));
             let empty = UserMessage::new("test.Echoed", &b""[..]);
             assert_eq!(invoke("test.Echo", b"").await, Ok(empty));
-            let refused = Status::new(RaftError::EPERM, "refused");
-            assert_eq!(invoke("test.Echo", b"refuse").await, Err(RpcError::Remote(refused)));
+            let rejected = Status::new(RaftError::EPERM, "refused");
+            assert_eq!(invoke("test.Echo", b"refuse").await, Err(RpcError::Remote(rejected)));
             let error = invoke("test.Echo", b"drop").await.unwrap_err();
             assert!(error.to_string().contains("was dropped without a response"), "{error}");
             let error = invoke("test.Echo", b"large").await.unwrap_err();
@@ -84,7 +84,7 @@ fn requests_of_the_application_go_by_name() {
 }
 
 #[test]
-fn entries_of_a_pair_are_answered_in_order_and_heartbeats_do_not_wait() {
+fn append_responses_are_ordered_and_heartbeats_bypass_them() {
     for net in nets() {
         run(async {
             let server = Server::start(net, FakeNode::holding(), RpcOptions::default()).await;
@@ -93,21 +93,21 @@ fn entries_of_a_pair_are_answered_in_order_and_heartbeats_do_not_wait() {
             let mut waits = Vec::new();
             for first in [1, 2, 3] {
                 let (answer, order) =
-                    (client.call(&server.at, append(first, 1), LONG), order.clone());
+                    (client.call(&server.at, append(first, 1), TIMEOUT), order.clone());
                 waits.push(spawn(async move {
                     assert_eq!(answer.await, Ok(appended(first)));
                     order.lock().push(first);
                 }));
             }
-            until("all arrive", || server.node.held.lock().len() == 3).await;
+            wait_until("all arrive", || server.node.held.lock().len() == 3).await;
             assert_eq!(server.node.seen_indexes(), [1, 2, 3]);
-            assert_eq!(client.call(&server.at, append(9, 0), LONG).await, Ok(appended(9)));
+            assert_eq!(client.call(&server.at, append(9, 0), TIMEOUT).await, Ok(appended(9)));
             server.node.release(3);
             server.node.release(2);
             wait_ms(20).await;
             assert!(order.lock().is_empty());
             server.node.release(1);
-            until("all answered", || order.lock().len() == 3).await;
+            wait_until("all answered", || order.lock().len() == 3).await;
             assert_eq!(*order.lock(), [1, 2, 3]);
             drop(waits);
         });

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::by_hand::*;
+use crate::support::mock_server::*;
 use crate::support::*;
 use bytes::Bytes;
 use jraft_rpc::BoltRpcFactory;
@@ -23,84 +23,84 @@ fn the_first_calls_wait_for_the_connection() {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
         let (first, second) = (setup.ping(), setup.ping());
-        let mut other = Other::accept(&mut *accept).await;
+        let mut server = MockServer::accept(&mut *accept).await;
         for _ in 0..2 {
-            let id = other.request_id().await;
-            other.pong(id).await;
+            let id = server.request_id().await;
+            server.pong(id).await;
         }
         assert_eq!((first.await, second.await), (Ok(RaftResponse::Ping), Ok(RaftResponse::Ping)));
     });
 }
 
 #[test]
-fn t_rpc_6_and_13_without_a_server_calls_fail_at_once_and_attempts_go_on_in_the_background() {
+fn calls_fail_fast_while_reconnecting_in_background() {
     run_paused(async {
         let setup = Setup::new();
         let error = setup.ping().await.unwrap_err();
         assert!(error.is_not_sent(), "{error}");
         assert_eq!(error.to_string(), "not connected to a:1: connection refused");
-        let began = Instant::now_here();
+        let began = Instant::test_now();
         for _ in 0..100 {
             assert!(setup.ping().await.unwrap_err().is_not_sent());
         }
         assert_eq!(began.elapsed(), Duration::ZERO, "calls do not wait for the next attempt");
         wait_ms(4000).await;
-        setup.assert_pauses(&[50, 100, 200, 400, 800, 1000]);
+        setup.assert_retry_delays(&[50, 100, 200, 400, 800, 1000]);
         // The server comes: connected within a second, without a call.
         let mut accept = setup.listen().await;
-        let mut other = Other::accept(&mut *accept).await;
+        let mut server = MockServer::accept(&mut *accept).await;
         let answer = setup.ping();
-        let id = other.request_id().await;
-        other.pong(id).await;
+        let id = server.request_id().await;
+        server.pong(id).await;
         assert_eq!(answer.await, Ok(RaftResponse::Ping));
     });
 }
 
 #[test]
-fn t_rpc_14_a_lost_connection_fails_its_calls_and_is_made_anew_at_once() {
+fn lost_connection_fails_calls_and_reconnects() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
         let (first, second) = (setup.ping(), setup.ping());
-        let mut other = Other::accept(&mut *accept).await;
-        let id = other.request_id().await;
-        other.pong(id).await;
+        let mut server = MockServer::accept(&mut *accept).await;
+        let id = server.request_id().await;
+        server.pong(id).await;
         assert_eq!(first.await, Ok(RaftResponse::Ping));
-        drop(other);
+        drop(server);
         let lost = second.await.unwrap_err();
         assert!(matches!(lost, RpcError::ConnectionLost { .. }) && !lost.is_not_sent(), "{lost}");
         // Calls wait for the new connection.
         let third = setup.ping();
-        let mut other = Other::accept(&mut *accept).await;
-        let id = other.request_id().await;
-        other.pong(id).await;
+        let mut server = MockServer::accept(&mut *accept).await;
+        let id = server.request_id().await;
+        server.pong(id).await;
         assert_eq!(third.await, Ok(RaftResponse::Ping));
-        setup.assert_pauses(&[50]);
+        setup.assert_retry_delays(&[50]);
     });
 }
 
 #[test]
-fn calls_wait_for_the_attempt_right_after_a_loss_and_not_for_later_ones() {
+fn calls_wait_only_for_first_reconnect_attempt() {
     run_paused(async {
         let setup = Setup::new();
         setup.net.state.lock().slow = true;
         let mut accept = setup.listen().await;
         let first = setup.ping();
-        let mut other = Other::accept(&mut *accept).await;
-        let id = other.request_id().await;
-        other.pong(id).await;
+        let mut server = MockServer::accept(&mut *accept).await;
+        let id = server.request_id().await;
+        server.pong(id).await;
         first.await.unwrap();
-        drop(other);
+        drop(server);
         // Virtual time: the client has noticed the loss when this returns.
         wait_ms(1).await;
         let second = setup.ping();
-        let mut other = Other::accept(&mut *accept).await;
-        let id = other.request_id().await;
-        other.pong(id).await;
+        let mut server = MockServer::accept(&mut *accept).await;
+        let id = server.request_id().await;
+        server.pong(id).await;
         assert_eq!(second.await, Ok(RaftResponse::Ping));
-        drop((other, accept));
-        until("refused", || setup.attempts_ms().len() == 4).await;
-        let began = Instant::now_here();
+        drop((server, accept));
+        wait_until("refused", || setup.attempts_ms().len() == 4).await;
+        let began = Instant::test_now();
         assert!(setup.ping().await.unwrap_err().is_not_sent());
         assert_eq!(began.elapsed(), Duration::ZERO);
     });
@@ -116,39 +116,39 @@ fn connections_that_are_closed_at_once_count_as_failures() {
             drop(accept.accept().await.unwrap());
         }
         assert!(call.await.is_err());
-        setup.assert_pauses(&[50, 100, 200, 400]);
+        setup.assert_retry_delays(&[50, 100, 200, 400]);
     });
 }
 
 /// Another service on the port may speak first, and an HTTP server answers with its own error.
 #[test]
-fn a_port_that_does_not_speak_bolt_is_left_alone_for_longer_and_longer() {
+fn backs_off_from_non_bolt_server() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
         let _call = setup.ping();
         for _ in 0..5 {
-            let mut other = Other::accept(&mut *accept).await;
+            let mut server = MockServer::accept(&mut *accept).await;
             wait_ms(1).await;
-            other.send(b"SSH-2.0-OpenSSH_9.6\r\n").await;
+            server.send(b"SSH-2.0-OpenSSH_9.6\r\n").await;
         }
-        setup.assert_pauses(&[50, 100, 200, 400]);
+        setup.assert_retry_delays(&[50, 100, 200, 400]);
     });
 }
 
 #[test]
-fn a_connection_that_nobody_uses_is_made_anew_by_the_next_call() {
+fn idle_connection_reconnects_on_next_call() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
         for attempts in 1..=3 {
             let call = setup.ping();
-            let mut other = Other::accept(&mut *accept).await;
-            let id = other.request_id().await;
-            other.pong(id).await;
+            let mut server = MockServer::accept(&mut *accept).await;
+            let id = server.request_id().await;
+            server.pong(id).await;
             assert_eq!(call.await, Ok(RaftResponse::Ping));
             wait_ms(2000).await;
-            drop(other);
+            drop(server);
             wait_ms(20_000).await;
             assert_eq!(setup.attempts_ms().len(), attempts);
         }
@@ -156,7 +156,7 @@ fn a_connection_that_nobody_uses_is_made_anew_by_the_next_call() {
 }
 
 #[test]
-fn nobody_connects_for_an_endpoint_that_is_not_used_any_more() {
+fn stops_retrying_unused_endpoint() {
     run_paused(async {
         let setup = Setup::new();
         assert!(setup.ping().await.is_err());
@@ -166,19 +166,19 @@ fn nobody_connects_for_an_endpoint_that_is_not_used_any_more() {
         assert_eq!(setup.attempts_ms().len(), attempts);
         let mut accept = setup.listen().await;
         let call = setup.ping();
-        let mut other = Other::accept(&mut *accept).await;
-        let id = other.request_id().await;
-        other.pong(id).await;
+        let mut server = MockServer::accept(&mut *accept).await;
+        let id = server.request_id().await;
+        server.pong(id).await;
         assert_eq!(call.await, Ok(RaftResponse::Ping), "the next call begins anew");
     });
 }
 
 #[test]
-fn connecting_has_a_limit_and_so_have_the_calls_that_wait_for_it() {
+fn connect_times_out_and_bounds_queued_calls() {
     run_paused(async {
         let setup = Setup::new();
         setup.net.state.lock().hangs = true;
-        let began = Instant::now_here();
+        let began = Instant::test_now();
         let short = setup.client.call(&setup.at, RaftRequest::Ping, Duration::from_millis(300));
         let long = setup.ping();
         assert!(matches!(short.await, Err(RpcError::TimedOut { .. })));
@@ -191,7 +191,7 @@ fn connecting_has_a_limit_and_so_have_the_calls_that_wait_for_it() {
         setup.net.state.lock().hangs = true;
         let body = Bytes::from(vec![0; 1 << 20]);
         let calls: Vec<_> = (0..10)
-            .map(|_| setup.client.invoke(&setup.at, UserMessage::new("x", body.clone()), LONG))
+            .map(|_| setup.client.invoke(&setup.at, UserMessage::new("x", body.clone()), TIMEOUT))
             .collect();
         let mut overflows = 0;
         for call in calls {
@@ -204,17 +204,17 @@ fn connecting_has_a_limit_and_so_have_the_calls_that_wait_for_it() {
 }
 
 #[test]
-fn t_rpc_11_calls_time_out_each_at_its_own_time_and_late_answers_are_dropped() {
+fn calls_time_out_individually_and_late_responses_are_dropped() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
-        let began = Instant::now_here();
+        let began = Instant::test_now();
         let call = |ms| setup.client.call(&setup.at, RaftRequest::Ping, Duration::from_millis(ms));
         let calls = [call(5000), call(500), call(1500), call(70_000)];
-        let mut other = Other::accept(&mut *accept).await;
+        let mut server = MockServer::accept(&mut *accept).await;
         let mut ids = Vec::new();
         for _ in 0..4 {
-            ids.push(other.request_id().await);
+            ids.push(server.request_id().await);
         }
         let [slow, fast, middle, longest] = calls;
         let timed_out = |ms| RpcError::TimedOut {
@@ -224,14 +224,14 @@ fn t_rpc_11_calls_time_out_each_at_its_own_time_and_late_answers_are_dropped() {
         assert_eq!(fast.await, Err(timed_out(500)));
         assert_eq!(began.elapsed().as_millis(), 500);
         assert_eq!(middle.await, Err(timed_out(1500)));
-        other.pong(ids[1]).await;
-        other.pong(4711).await;
+        server.pong(ids[1]).await;
+        server.pong(4711).await;
         assert_eq!(slow.await, Err(timed_out(5000)));
         assert_eq!(began.elapsed().as_millis(), 5000);
-        other.pong(ids[3]).await;
+        server.pong(ids[3]).await;
         assert_eq!(longest.await, Ok(RaftResponse::Ping));
         // A call that is made later and expires earlier.
-        let (_slow, began) = (call(5000), Instant::now_here());
+        let (_slow, began) = (call(5000), Instant::test_now());
         wait_ms(10).await;
         assert_eq!(call(300).await, Err(timed_out(300)));
         assert_eq!(began.elapsed().as_millis(), 310);
@@ -239,14 +239,14 @@ fn t_rpc_11_calls_time_out_each_at_its_own_time_and_late_answers_are_dropped() {
 }
 
 #[test]
-fn requests_leave_in_the_order_of_the_calls_from_any_thread() {
+fn sends_requests_in_call_order_from_any_thread() {
     run(async {
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
         let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
         let client = server.factory.client();
         let mut calls = Vec::new();
         for first in 1..=2000 {
-            calls.push(client.call(&server.at, append(first, 1 + first % 3), LONG));
+            calls.push(client.call(&server.at, append(first, 1 + first % 3), TIMEOUT));
             if first % 500 == 0 {
                 wait_ms(1).await;
             }
@@ -261,7 +261,7 @@ fn requests_leave_in_the_order_of_the_calls_from_any_thread() {
         #[allow(clippy::disallowed_methods, reason = "a foreign thread is what this tests")]
         let thread = std::thread::spawn(move || {
             (3001..=3500)
-                .map(|first| other_client.call(&at, append(first, 1), LONG))
+                .map(|first| other_client.call(&at, append(first, 1), TIMEOUT))
                 .collect::<Vec<_>>()
         });
         let calls = loop {
@@ -278,18 +278,18 @@ fn requests_leave_in_the_order_of_the_calls_from_any_thread() {
 }
 
 #[test]
-fn a_reader_that_stops_makes_calls_fail_instead_of_filling_the_memory() {
+fn stalled_server_causes_backpressure() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
-        let connected = setup.client.invoke(&setup.at, UserMessage::new("x", ""), LONG);
-        let mut other = Other::accept(&mut *accept).await;
-        let id = other.request_id().await;
-        other.pong(id).await;
+        let connected = setup.client.invoke(&setup.at, UserMessage::new("x", ""), TIMEOUT);
+        let mut server = MockServer::accept(&mut *accept).await;
+        let id = server.request_id().await;
+        server.pong(id).await;
         connected.await.unwrap();
         let body = Bytes::from(vec![0; 1 << 20]);
         let calls: Vec<_> = (0..200)
-            .map(|_| setup.client.invoke(&setup.at, UserMessage::new("x", body.clone()), LONG))
+            .map(|_| setup.client.invoke(&setup.at, UserMessage::new("x", body.clone()), TIMEOUT))
             .collect();
         let (mut overflows, mut others) = (0, 0);
         for call in calls {
@@ -304,17 +304,17 @@ fn a_reader_that_stops_makes_calls_fail_instead_of_filling_the_memory() {
         assert_eq!((overflows, others), (136, 64));
         // It reads again: everything recovers.
         for _ in 0..64 {
-            other.request_id().await;
+            server.request_id().await;
         }
-        let answer = setup.client.invoke(&setup.at, UserMessage::new("x", ""), LONG);
-        let id = other.request_id().await;
-        other.pong(id).await;
+        let answer = setup.client.invoke(&setup.at, UserMessage::new("x", ""), TIMEOUT);
+        let id = server.request_id().await;
+        server.pong(id).await;
         assert!(answer.await.is_ok());
     });
 }
 
 #[test]
-fn t_rpc_10_a_request_over_the_frame_limit_is_not_sent() {
+fn oversized_request_is_not_sent() {
     run_paused(async {
         let mut options = RpcOptions::default();
         options.max_frame_bytes = 2000;
@@ -322,52 +322,52 @@ fn t_rpc_10_a_request_over_the_frame_limit_is_not_sent() {
         let server = Server::start(net, Arc::default(), options).await;
         let client = server.factory.client();
         let send =
-            |len| client.invoke(&server.at, UserMessage::new("test.Echo", vec![7; len]), LONG);
+            |len| client.invoke(&server.at, UserMessage::new("test.Echo", vec![7; len]), TIMEOUT);
         assert!(send(2000).await.is_ok());
         let error = send(2001).await.unwrap_err();
         assert!(error.is_not_sent() && error.to_string().contains("max_frame_bytes"), "{error}");
         let name = "x".repeat(32_768);
-        let error = client.invoke(&server.at, UserMessage::new(name, ""), LONG).await.unwrap_err();
+        let error = client.invoke(&server.at, UserMessage::new(name, ""), TIMEOUT).await.unwrap_err();
         assert!(error.is_not_sent(), "{error}");
         assert!(send(1).await.is_ok());
     });
 }
 
 #[test]
-fn answers_that_are_none_close_the_connection() {
+fn malformed_response_closes_connection() {
     run_paused(async {
         for bytes in [&b"HTTP/1.1 400 Bad Request\r\n"[..], &[2, 1], &[1, 1, 0, 1]] {
             let setup = Setup::new();
             let mut accept = setup.listen().await;
             let call = setup.ping();
-            let mut other = Other::accept(&mut *accept).await;
-            other.request_id().await;
-            other.send(bytes).await;
+            let mut server = MockServer::accept(&mut *accept).await;
+            server.request_id().await;
+            server.send(bytes).await;
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })), "{bytes:?}");
         }
     });
 }
 
 #[test]
-fn t_rpc_7_the_end_of_the_client_closes_its_connections_and_fails_its_calls() {
+fn dropping_client_closes_connections_and_fails_calls() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
         let call = setup.ping();
-        let mut other = Other::accept(&mut *accept).await;
-        other.request_id().await;
+        let mut server = MockServer::accept(&mut *accept).await;
+        server.request_id().await;
         drop(setup.client);
         assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
-        assert_eq!(other.frame().await, None);
+        assert_eq!(server.frame().await, None);
     });
 }
 
 /// The logger may have ended before: a log line would be a panic then.
 #[test]
-fn the_end_of_the_client_and_that_of_its_loop_are_not_logged() {
+fn shutdown_is_not_logged() {
     let (lines, mut logged) = tokio::sync::mpsc::unbounded_channel();
-    let its_loop = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let clients = its_loop.block_on(async {
+    let event_loop = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let clients = event_loop.block_on(async {
         let log = slog::Logger::root(slog::Drain::fuse(Lines(lines)), slog::o!());
         let net = PipeNet::new();
         let (at, shared): (_, Arc<dyn Net>) = ("a:1".parse().unwrap(), Arc::new(net.clone()));
@@ -376,35 +376,35 @@ fn the_end_of_the_client_and_that_of_its_loop_are_not_logged() {
         let _listening = factory.listen(&at, node, users()).await.unwrap();
         let clients = [factory.client(), factory.client()];
         for client in &clients {
-            assert!(client.call(&at, RaftRequest::Ping, LONG).await.is_ok());
-            assert!(client.call(&at, append(1, 1), LONG).await.is_ok());
+            assert!(client.call(&at, RaftRequest::Ping, TIMEOUT).await.is_ok());
+            assert!(client.call(&at, append(1, 1), TIMEOUT).await.is_ok());
             let expected = ["heartbeats", "entries"].map(|it| format!("connected for={it} to=a:1"));
             assert_eq!([logged.try_recv().unwrap(), logged.try_recv().unwrap()], expected);
         }
         clients
     });
-    let [client, other] = clients;
+    let [client, server] = clients;
     drop(client);
-    drop(its_loop);
-    drop(other);
+    drop(event_loop);
+    drop(server);
     assert!(logged.try_recv().is_err());
 }
 
 #[test]
-fn the_end_of_the_loop_fails_the_calls_of_its_client() {
-    let its_loop = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (setup, call, other) = its_loop.block_on(async {
+fn stopping_event_loop_fails_calls() {
+    let event_loop = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (setup, call, server) = event_loop.block_on(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
         let call = setup.ping();
-        let mut other = Other::accept(&mut *accept).await;
-        other.request_id().await;
-        (setup, call, other)
+        let mut server = MockServer::accept(&mut *accept).await;
+        server.request_id().await;
+        (setup, call, server)
     });
-    drop(its_loop);
+    drop(event_loop);
     run(async {
         assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
-        drop(other);
+        drop(server);
         for _ in 0..2 {
             let error = setup.ping().await.unwrap_err();
             assert!(error.is_not_sent(), "{error}");
@@ -425,8 +425,8 @@ fn a_closed_port_closes_its_connections_and_can_be_opened_again() {
             let node = FakeNode::holding();
             let server = Server::start_at(&at, Arc::clone(&net), node, RpcOptions::default()).await;
             let client = server.factory.client();
-            let call = client.call(&server.at, append(1, 1), LONG);
-            until("it arrives", || server.node.held.lock().len() == 1).await;
+            let call = client.call(&server.at, append(1, 1), TIMEOUT);
+            wait_until("it arrives", || server.node.held.lock().len() == 1).await;
             let node: Arc<FakeNode> = Arc::default();
             let twice = server.factory.listen(&server.at, node, users()).await;
             let error = twice.err().unwrap().to_string();
@@ -434,9 +434,9 @@ fn a_closed_port_closes_its_connections_and_can_be_opened_again() {
             assert!(error.starts_with(&text), "{error}");
             server.listening.close().await;
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
-            assert!(client.call(&server.at, RaftRequest::Ping, LONG).await.is_err());
+            assert!(client.call(&server.at, RaftRequest::Ping, TIMEOUT).await.is_err());
             let again = Server::start_at(&at, net, Arc::default(), RpcOptions::default()).await;
-            while let Err(error) = client.call(&again.at, RaftRequest::Ping, LONG).await {
+            while let Err(error) = client.call(&again.at, RaftRequest::Ping, TIMEOUT).await {
                 assert!(error.is_not_sent(), "{error}");
                 wait_ms(10).await;
             }
@@ -445,12 +445,12 @@ fn a_closed_port_closes_its_connections_and_can_be_opened_again() {
 }
 
 /// A network with one name, which leads to this address.
-struct OneName {
+struct SingleNameNet {
     pipes: PipeNet,
     address: Mutex<&'static str>,
 }
 
-impl Net for OneName {
+impl Net for SingleNameNet {
     fn connect(&self, _: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         self.pipes.connect(&self.address.lock().parse().unwrap())
     }
@@ -466,10 +466,10 @@ impl Net for OneName {
 
 /// Containers that start again may get each other's addresses, and a name may lead to an old one for a while.
 #[test]
-fn a_client_leaves_a_process_without_the_node_when_the_name_leads_elsewhere() {
+fn reconnects_when_node_is_missing_and_dns_changed() {
     run_paused(async {
         let [old, new] = ["127.0.0.1:1", "127.0.0.2:1"];
-        let net = Arc::new(OneName { pipes: PipeNet::new(), address: Mutex::new(old) });
+        let net = Arc::new(SingleNameNet { pipes: PipeNet::new(), address: Mutex::new(old) });
         let start = async |at| {
             let net = Arc::clone(&net) as Arc<dyn Net>;
             Server::start_at(at, net, Arc::default(), RpcOptions::default()).await
@@ -478,7 +478,7 @@ fn a_client_leaves_a_process_without_the_node_when_the_name_leads_elsewhere() {
         let client = other.factory.client();
         let member = "member:1".parse().unwrap();
         // The processes know no group of this name.
-        let call = async || client.call(&member, vote("refused", 7), LONG).await.unwrap_err();
+        let call = async || client.call(&member, vote("refused", 7), TIMEOUT).await.unwrap_err();
         call().await;
         *net.address.lock() = new;
         while right.node.seen.lock().is_empty() {
@@ -493,17 +493,17 @@ fn a_client_leaves_a_process_without_the_node_when_the_name_leads_elsewhere() {
 
 /// A container that starts again has a new address, and its name leads to the old one for a while, where nobody answers.
 #[test]
-fn a_member_that_asks_for_votes_is_found_where_it_calls_from() {
+fn reaches_candidate_at_its_observed_address() {
     run(async {
         let net: Arc<dyn Net> = Arc::new(TcpNet);
         let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
         let client = server.factory.client();
         let member: Endpoint = format!("member.invalid:{}", server.at.port()).parse().unwrap();
-        let ping = || client.call(&member, RaftRequest::Ping, LONG);
+        let ping = || client.call(&member, RaftRequest::Ping, TIMEOUT);
         assert!(ping().await.unwrap_err().is_not_sent());
         let RaftRequest::RequestVote(mut request) = vote("counter", 7) else { unreachable!() };
         request.server = member.clone().into();
-        client.call(&server.at, RaftRequest::RequestVote(request), LONG).await.unwrap();
+        client.call(&server.at, RaftRequest::RequestVote(request), TIMEOUT).await.unwrap();
         while let Err(error) = ping().await {
             assert!(error.is_not_sent(), "{error}");
             wait_ms(10).await;

@@ -1,6 +1,6 @@
 //! Frames, and the codec against bad bytes: never a panic, refused as early as can be told.
 
-use crate::support::by_hand::success;
+use crate::support::mock_server::success;
 use crate::support::*;
 use bytes::{Bytes, BytesMut};
 use jraft_rpc::bolt::{Accepts, BoltCodec, Class, Frame, FrameError, RequestFrame};
@@ -20,23 +20,23 @@ fn frame_of(request: &RaftRequest) -> Bytes {
 }
 
 #[test]
-fn a_frame_split_at_every_byte_is_the_same_frame() {
+fn decodes_frame_split_at_any_byte() {
     let frame = frame_of(&append(5, 3));
-    let whole = decode(&frame).unwrap();
-    assert!(whole.is_some() && frame.len() > 200);
+    let expected = decode(&frame).unwrap();
+    assert!(expected.is_some() && frame.len() > 200);
     for at in 1..frame.len() {
         let mut codec = BoltCodec::new(Accepts::Requests, LIMIT);
         let mut buffer = BytesMut::from(&frame[..at]);
         assert_eq!(codec.decode(&mut buffer).unwrap(), None, "{at}");
         assert_eq!(buffer, frame[..at]);
         buffer.extend_from_slice(&frame[at..]);
-        assert_eq!(codec.decode(&mut buffer).unwrap(), whole, "{at}");
+        assert_eq!(codec.decode(&mut buffer).unwrap(), expected, "{at}");
         assert!(buffer.is_empty());
     }
 }
 
 #[test]
-fn glued_frames_come_apart() {
+fn decodes_concatenated_frames() {
     let frame = frame_of(&append(5, 3));
     let heartbeat = encode(Frame::Heartbeat { id: 9 });
     let mut buffer = BytesMut::from(&[&frame[..], &frame, &heartbeat].concat()[..]);
@@ -62,7 +62,7 @@ fn a_flipped_bit_never_panics() {
 }
 
 #[test]
-fn refuses_a_bad_fixed_part_as_soon_as_it_is_there() {
+fn rejects_invalid_fixed_header_early() {
     let start = [1, 1, 0, 1, 1, 0, 0, 0, 7, 1, 0, 0, 19, 0x88];
     let with = |tail: &[u8]| [&start[..], tail].concat();
     let not_bolt = |text: &str| FrameError::NotBolt { looks_like: text.to_owned() };
@@ -74,11 +74,11 @@ fn refuses_a_bad_fixed_part_as_soon_as_it_is_there() {
         (b"GET / HTTP/1.1\r\n".to_vec(), not_bolt("an HTTP request")),
         (b"PRI * HTTP/2.0\r\n".to_vec(), not_bolt("HTTP/2 or gRPC")),
         (vec![0x16, 3, 1, 2, 0], not_bolt("a TLS handshake, and this port has no certificate")),
-        (vec![0x15, 3, 3, 0, 2, 2, 10], FrameError::OnlyTls),
+        (vec![0x15, 3, 3, 0, 2, 2, 10], FrameError::TlsRequired),
         (b"SSH-2.0-OpenSSH".to_vec(), not_bolt("SSH")),
-        (vec![2], FrameError::ProtocolTwo),
+        (vec![2], FrameError::UnsupportedV2),
         (vec![1, 3], FrameError::UnknownType(3)),
-        (vec![1, 0], FrameError::WrongSide(0)),
+        (vec![1, 0], FrameError::UnexpectedType(0)),
         (vec![1, 1, 0, 2], FrameError::UnknownCommand { kind: 1, command: 2 }),
         (vec![1, 2, 1, 0], FrameError::UnknownCommand { kind: 2, command: 256 }),
         (with(&[0xff, 0xff, 0, 0, 0, 0, 0, 0]), negative("class name", -1)),
@@ -90,8 +90,8 @@ fn refuses_a_bad_fixed_part_as_soon_as_it_is_there() {
     for (bytes, error) in cases {
         let mut buffer = BytesMut::from(&bytes[..]);
         for _ in 0..2 {
-            let refused = BoltCodec::new(Accepts::Requests, LIMIT).decode(&mut buffer);
-            assert_eq!(refused.unwrap_err().downcast::<FrameError>().unwrap(), error);
+            let rejected = BoltCodec::new(Accepts::Requests, LIMIT).decode(&mut buffer);
+            assert_eq!(rejected.unwrap_err().downcast::<FrameError>().unwrap(), error);
             assert_eq!(buffer, bytes[..], "it stays an error");
             assert!(buffer.capacity() < 100, "{error}");
         }
@@ -105,7 +105,7 @@ fn refuses_a_bad_fixed_part_as_soon_as_it_is_there() {
 }
 
 #[test]
-fn a_length_alone_costs_no_memory() {
+fn declared_length_does_not_allocate() {
     let mut codec = BoltCodec::new(Accepts::Requests, 64 << 20);
     let mut start = vec![1, 1, 0, 1, 1, 0, 0, 0, 7, 1, 0, 0, 19, 0x88, 0, 0, 0, 0];
     start.extend_from_slice(&(64_u32 << 20).to_be_bytes());
@@ -118,16 +118,16 @@ fn a_length_alone_costs_no_memory() {
 }
 
 #[test]
-fn an_unknown_response_status_closes() {
+fn rejects_unknown_response_status() {
     let mut bytes = encode(success(7, "", b""));
     bytes[11] = 0x20;
-    let refused = crate::support::decode(Accepts::Responses, LIMIT, &bytes);
-    assert_eq!(refused, Err(FrameError::UnknownStatus(0x20)));
+    let rejected = crate::support::decode(Accepts::Responses, LIMIT, &bytes);
+    assert_eq!(rejected, Err(FrameError::UnknownStatus(0x20)));
 }
 
 proptest! {
     #[test]
-    fn any_bytes_are_a_frame_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         drop(decode(&bytes));
         let content = Bytes::from(bytes);
         for class in Class::ALL {
@@ -136,7 +136,7 @@ proptest! {
     }
 
     #[test]
-    fn any_content_of_a_valid_frame_is_decoded_or_refused(
+    fn corrupt_content_never_panics(
         at in 0..200_usize, patch in proptest::collection::vec(any::<u8>(), 1..6),
     ) {
         let mut bytes = frame_of(&append(5, 3)).to_vec();
@@ -150,7 +150,7 @@ proptest! {
 }
 
 #[test]
-fn a_request_begins_with_22_bytes_and_its_parts_have_limits() {
+fn encodes_fixed_header_and_enforces_part_limits() {
     let frame = |class: &[u8], header: &[u8], content: &[u8]| {
         let [class, header, content] = [class, header, content].map(Bytes::copy_from_slice);
         let (id, one_way, codec, timeout_ms) = (1, true, 1, -1);
@@ -168,7 +168,7 @@ fn a_request_begins_with_22_bytes_and_its_parts_have_limits() {
         ),
     ] {
         let mut out = BytesMut::new();
-        let refused = BoltCodec::new(Accepts::Responses, LIMIT).encode(frame, &mut out);
-        assert_eq!((refused.unwrap_err().to_string().as_str(), out.len()), (text, 0));
+        let rejected = BoltCodec::new(Accepts::Responses, LIMIT).encode(frame, &mut out);
+        assert_eq!((rejected.unwrap_err().to_string().as_str(), out.len()), (text, 0));
     }
 }

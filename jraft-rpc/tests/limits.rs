@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::by_hand::NowHere;
+use crate::support::mock_server::TestNow;
 use crate::support::*;
 use jraft_rpc::convert::{encode_request, encode_user_request};
 use jraft_rpc::io::{Accept, Accepted, Net, PipeNet, Stream};
@@ -23,17 +23,17 @@ fn ping(id: i32) -> Vec<u8> {
 }
 
 #[test]
-fn requests_that_the_application_never_answers_free_their_places() {
+fn expired_user_requests_free_capacity() {
     run_paused(async {
         let mut options = RpcOptions::default();
         options.max_open_requests_per_connection = 2;
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let mut raw = server.raw().await;
         for id in 1..=4 {
-            let keep = encode_user_request(UserMessage::new("test.Echo", "keep"));
-            raw.send(&keep.to_frame(id, 500)).await;
+            let held_request = encode_user_request(UserMessage::new("test.Echo", "keep"));
+            raw.send(&held_request.to_frame(id, 500)).await;
         }
-        let began = Instant::now_here();
+        let began = Instant::test_now();
         raw.send(&ping(5)).await;
         assert_eq!(raw.response().await.id, 5, "the expired ones are not answered");
         assert!((5..=15).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
@@ -41,7 +41,7 @@ fn requests_that_the_application_never_answers_free_their_places() {
 }
 
 #[test]
-fn a_connection_that_waits_for_its_answers_is_not_idle() {
+fn connection_awaiting_responses_is_not_idle() {
     run_paused(async {
         let mut options = RpcOptions::default();
         options.max_open_requests_per_connection = 1;
@@ -57,9 +57,9 @@ fn a_connection_that_waits_for_its_answers_is_not_idle() {
 
 /// Answers when the test wants it.
 #[derive(Default)]
-struct Later(Mutex<Option<Replier>>);
+struct DeferredProcessor(Mutex<Option<Replier>>);
 
-impl UserProcessor for Later {
+impl UserProcessor for DeferredProcessor {
     fn request_name(&self) -> &'static str {
         "test.Later"
     }
@@ -72,23 +72,23 @@ impl UserProcessor for Later {
 }
 
 #[test]
-fn a_frame_that_waits_for_room_is_not_late() {
+fn backpressured_frame_is_not_stuck() {
     run_paused(async {
-        let (later, net, node) =
-            (Arc::<Later>::default(), PipeNet::new(), Arc::<FakeNode>::default());
+        let (deferred, net, node) =
+            (Arc::<DeferredProcessor>::default(), PipeNet::new(), Arc::<FakeNode>::default());
         let shared: Arc<dyn Net> = Arc::new(net.clone());
         let factory = jraft_rpc::BoltRpcFactory::new(env(), shared, RpcOptions::default());
-        let processor = Arc::clone(&later) as Arc<dyn UserProcessor>;
-        let users = Arc::new(Users([("test.Later".to_owned(), processor)].into()));
+        let processor = Arc::clone(&deferred) as Arc<dyn UserProcessor>;
+        let users = Arc::new(Processors([("test.Later".to_owned(), processor)].into()));
         let listening = factory.listen(&"a:1".parse().unwrap(), node, users).await.unwrap();
-        let mut raw = Raw::new(net.connect(listening.endpoint()).await.unwrap());
+        let mut raw = RawClient::new(net.connect(listening.endpoint()).await.unwrap());
         let request = encode_user_request(UserMessage::new("test.Later", ""));
         raw.send(&request.to_frame(1, 300_000)).await;
         // The start of a request is read, then there is no room for it: a large answer waits to be read.
         let second = ping(2);
         raw.send(&second[..30]).await;
         wait_ms(10).await;
-        let reply = later.0.lock().take().unwrap();
+        let reply = deferred.0.lock().take().unwrap();
         reply.send(Ok(UserMessage::new("x", vec![0; 6 << 20])));
         raw.send(&second[30..]).await;
         wait_ms(60_000).await;
@@ -97,7 +97,7 @@ fn a_frame_that_waits_for_room_is_not_late() {
 }
 
 #[test]
-fn all_connections_together_hold_a_limited_amount_of_memory() {
+fn limits_memory_across_connections() {
     run_paused(async {
         let mut options = RpcOptions::default();
         options.max_frame_bytes = 1 << 20;
@@ -107,11 +107,11 @@ fn all_connections_together_hold_a_limited_amount_of_memory() {
         let large = large.to_frame(7, 1);
         let head = large.slice(..large.len() - content_len);
         let taken = Arc::new(Mutex::new(0));
-        let began = Instant::now_here();
-        let mut strangers = Vec::new();
+        let began = Instant::test_now();
+        let mut senders = Vec::new();
         for _ in 0..40 {
             let (mut raw, head, taken) = (server.raw().await, head.clone(), Arc::clone(&taken));
-            strangers.push(spawn(async move {
+            senders.push(spawn(async move {
                 raw.send(&head).await;
                 // All but the last byte.
                 let mut left = content_len - 1;
@@ -132,21 +132,21 @@ fn all_connections_together_hold_a_limited_amount_of_memory() {
         // Small requests, and those of members, are taken all the same.
         let client = server.factory.client();
         let echo =
-            |len| client.invoke(&server.at, UserMessage::new("test.Echo", vec![0; len]), LONG);
+            |len| client.invoke(&server.at, UserMessage::new("test.Echo", vec![0; len]), TIMEOUT);
         assert!(echo(1000).await.is_ok());
-        assert_eq!(client.call(&server.at, append(1, 1), LONG).await, Ok(appended(1)));
+        assert_eq!(client.call(&server.at, append(1, 1), TIMEOUT).await, Ok(appended(1)));
         let entry = append_of(2, vec![vec![0; 1 << 19].into()]);
-        assert_eq!(client.call(&server.at, entry, LONG).await, Ok(appended(2)));
+        assert_eq!(client.call(&server.at, entry, TIMEOUT).await, Ok(appended(2)));
         // Frames without progress end their connections, and the memory is free again.
-        for stranger in strangers {
-            stranger.await.unwrap();
+        for sender in senders {
+            sender.await.unwrap();
         }
         assert!((30..=70).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
         assert!(
             server
                 .factory
                 .client()
-                .invoke(&server.at, UserMessage::new("test.Echo", vec![0; 1 << 19]), LONG)
+                .invoke(&server.at, UserMessage::new("test.Echo", vec![0; 1 << 19]), TIMEOUT)
                 .await
                 .is_ok()
         );
@@ -155,9 +155,9 @@ fn all_connections_together_hold_a_limited_amount_of_memory() {
 
 /// A port on which errors come before connections.
 #[derive(Clone)]
-struct Failing(PipeNet, Arc<Mutex<VecDeque<io::Error>>>);
+struct FailingNet(PipeNet, Arc<Mutex<VecDeque<io::Error>>>);
 
-impl Net for Failing {
+impl Net for FailingNet {
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         self.0.connect(to)
     }
@@ -183,16 +183,16 @@ impl Accept for FailingAccept {
 }
 
 #[test]
-fn a_connection_that_ended_before_it_was_accepted_costs_the_others_nothing() {
+fn aborted_connection_does_not_delay_accept() {
     run_paused(async {
         // EMFILE stands for a system that has no more files, which needs a pause.
         let out_of_files = || io::Error::from_raw_os_error(24);
         let aborted = || io::Error::from(io::ErrorKind::ConnectionAborted);
         for (error, pause_ms) in [(aborted as fn() -> io::Error, 0), (out_of_files, 300)] {
             let net =
-                Failing(PipeNet::new(), Arc::new(Mutex::new((0..3).map(|_| error()).collect())));
+                FailingNet(PipeNet::new(), Arc::new(Mutex::new((0..3).map(|_| error()).collect())));
             let server = Server::start(Arc::new(net), Arc::default(), RpcOptions::default()).await;
-            let began = Instant::now_here();
+            let began = Instant::test_now();
             let mut raw = server.raw().await;
             raw.send(&ping(1)).await;
             assert_eq!(raw.response().await.id, 1);
@@ -202,9 +202,9 @@ fn a_connection_that_ended_before_it_was_accepted_costs_the_others_nothing() {
 }
 
 #[test]
-fn without_files_a_silent_connection_makes_room() {
+fn evicts_silent_connection_when_out_of_descriptors() {
     run_paused(async {
-        let net = Failing(PipeNet::new(), Arc::default());
+        let net = FailingNet(PipeNet::new(), Arc::default());
         let server =
             Server::start(Arc::new(net.clone()), Arc::default(), RpcOptions::default()).await;
         let (mut silent, mut busy) = (server.raw().await, server.raw().await);
@@ -213,7 +213,7 @@ fn without_files_a_silent_connection_makes_room() {
         assert_eq!(busy.response().await.id, 1);
         // Taken by the second call from here.
         net.1.lock().push_back(io::Error::from_raw_os_error(24));
-        let began = Instant::now_here();
+        let began = Instant::test_now();
         drop(server.raw().await);
         assert_eq!(silent.frame().await, None);
         assert!(began.elapsed().as_secs() < 1, "{:?}", began.elapsed());

@@ -1,11 +1,11 @@
 //! Messages: they come back as they were sent, and what makes no message is refused with the reason.
 
-use crate::support::by_hand::success;
+use crate::support::mock_server::success;
 use crate::support::*;
 use bytes::Bytes;
 use jraft_rpc::bolt::{Accepts, Class, Frame, ResponseFrame, ResponseStatus};
 use jraft_rpc::convert::{
-    Expected, MAX_ENTRIES, Rejection, ResponseError, decode_request, decode_response,
+    Expected, MAX_ENTRIES, DecodeError, ResponseError, decode_request, decode_response,
     decode_user_response, encode_error, encode_request, encode_response,
 };
 use jraft_spi::message::*;
@@ -21,7 +21,7 @@ fn response_of(bytes: &[u8]) -> ResponseFrame {
     }
 }
 
-fn request_of(bytes: &[u8]) -> Result<RaftRequest, Rejection> {
+fn request_of(bytes: &[u8]) -> Result<RaftRequest, DecodeError> {
     let decoded = decode(Accepts::Requests, 1 << 20, bytes);
     let Ok(Some(Frame::Request(frame))) = decoded else { panic!("no frame") };
     let class = Class::find(&frame.class).unwrap();
@@ -74,8 +74,8 @@ fn decode_append(content: Proto) -> Result<AppendEntriesRequest, String> {
     match decode_request(Class::AppendEntriesRequest, &header.0, &content.0.into()) {
         Ok(RaftRequest::AppendEntries(append)) => Ok(append),
         Ok(other) => panic!("{other:?}"),
-        Err(Rejection::Unparsable(why)) => Err(format!("unparsable: {why}")),
-        Err(Rejection::Invalid(status)) => {
+        Err(DecodeError::Unparsable(why)) => Err(format!("unparsable: {why}")),
+        Err(DecodeError::Invalid(status)) => {
             assert!(status.is(RaftError::EINVAL));
             Err(status.message().to_owned())
         }
@@ -83,7 +83,7 @@ fn decode_append(content: Proto) -> Result<AppendEntriesRequest, String> {
 }
 
 #[test]
-fn bad_entries_are_refused_with_a_reason() {
+fn rejects_invalid_entries() {
     let (data, meta) = (Some(&b"hello"[..]), Proto::meta);
     let conf = |kind| meta(kind, 0).bytes(3, "a:1");
     let case = |metas: &[Proto], data| decode_append(Proto::default().append(4, metas, data));
@@ -133,7 +133,7 @@ fn bad_entries_are_refused_with_a_reason() {
 }
 
 #[test]
-fn an_entry_is_the_same_in_whatever_order_its_fields_come() {
+fn decodes_entry_fields_in_any_order() {
     let usual = Proto::meta(2, 5).number(6, u64::MAX);
     let others = [
         Proto::default().number(6, u64::MAX).number(4, 5).number(2, 2).number(1, 1),
@@ -157,7 +157,7 @@ fn an_entry_is_the_same_in_whatever_order_its_fields_come() {
 }
 
 #[test]
-fn bad_numbers_and_names_are_refused_with_a_reason() {
+fn rejects_invalid_append_fields() {
     let case = |prev, metas: &[Proto]| decode_append(Proto::default().append(prev, metas, None));
     let last = i64::MAX as u64;
     assert_eq!(case(last - 1, &[Proto::meta(2, 0)]).unwrap().entries.entries()[0].id.index.0, last);
@@ -187,7 +187,7 @@ fn bad_numbers_and_names_are_refused_with_a_reason() {
 
 /// A node that adopts such a term has no higher term for an election, and keeps it for ever.
 #[test]
-fn terms_that_no_election_made_are_refused_in_every_message() {
+fn rejects_terms_above_maximum() {
     let last = Term::MAX.0;
     let ids = || Proto::default().ids();
     let vote = |term, of_log| ids().number(4, term).number(5, of_log).number(6, 0).number(7, 0);
@@ -196,7 +196,7 @@ fn terms_that_no_election_made_are_refused_in_every_message() {
         let body = ids().number(4, term).number(5, prev).number(6, 0);
         body.bytes(7, entry(of_entry).0).number(8, 0)
     };
-    let ask = |class, body: &Proto| decode_request(class, &ids().0, &body.0.clone().into());
+    let request = |class, body: &Proto| decode_request(class, &ids().0, &body.0.clone().into());
     let answer = |class: Class, expected, term| {
         let content = Proto::default().number(1, term).number(2, 1).0;
         let frame = response_of(&encode(success(1, class.name(), &content)));
@@ -217,23 +217,23 @@ fn terms_that_no_election_made_are_refused_in_every_message() {
             (Class::TimeoutNowRequest, ids().number(4, term), "term"),
         ] {
             let why = format!("{field} is beyond the last term, {last}: {term}");
-            let invalid = Err(Rejection::Invalid(Status::new(RaftError::EINVAL, why)));
-            assert_eq!(ask(class, &body), invalid, "{class:?}");
+            let invalid = Err(DecodeError::Invalid(Status::new(RaftError::EINVAL, why)));
+            assert_eq!(request(class, &body), invalid, "{class:?}");
         }
         for (class, expected) in answers {
             assert!(matches!(answer(class, expected, term), Err(ResponseError::Unexpected(_))));
         }
     }
-    assert!(ask(Class::RequestVoteRequest, &vote(last, last)).is_ok());
-    assert!(ask(Class::AppendEntriesRequest, &append(last, last, last)).is_ok());
-    assert!(ask(Class::TimeoutNowRequest, &ids().number(4, last)).is_ok());
+    assert!(request(Class::RequestVoteRequest, &vote(last, last)).is_ok());
+    assert!(request(Class::AppendEntriesRequest, &append(last, last, last)).is_ok());
+    assert!(request(Class::TimeoutNowRequest, &ids().number(4, last)).is_ok());
     for (class, expected) in answers {
         assert!(answer(class, expected, last).is_ok());
     }
 }
 
 #[test]
-fn more_entries_than_the_limit_are_refused() {
+fn rejects_too_many_entries_or_peers() {
     let metas = vec![Proto::meta(1, 0); MAX_ENTRIES];
     assert_eq!(
         decode_append(Proto::default().append(0, &metas, None)).unwrap().entries.len(),
@@ -251,12 +251,12 @@ fn more_entries_than_the_limit_are_refused() {
 }
 
 #[test]
-fn t_rpc_15_bad_groups_and_peers_are_refused_with_a_reason() {
+fn rejects_invalid_group_and_peer_ids() {
     let vote = |group: &str, server: &str, peer: &str| {
         let ids = Proto::default().bytes(1, group).bytes(2, server).bytes(3, peer);
         let rest = ids.number(4, 1).number(5, 0).number(6, 0).number(7, 1);
         match decode_request(Class::RequestVoteRequest, &[], &rest.0.into()) {
-            Err(Rejection::Invalid(status)) => status.message().to_owned(),
+            Err(DecodeError::Invalid(status)) => status.message().to_owned(),
             other => format!("{other:?}"),
         }
     };
@@ -273,39 +273,39 @@ fn t_rpc_15_bad_groups_and_peers_are_refused_with_a_reason() {
 }
 
 #[test]
-fn only_a_bare_exception_says_that_no_processor_has_the_name() {
-    let told = |status, class: &'static [u8], content: &'static [u8]| {
+fn only_empty_server_exception_means_no_processor() {
+    let error_of = |status, class: &'static [u8], content: &'static [u8]| {
         let (class, content) = (Bytes::from_static(class), Bytes::from_static(content));
         let frame = ResponseFrame { id: 1, codec: 1, status, class, header: Bytes::new(), content };
         let Err(ResponseError::Remote(status)) = decode_user_response(&frame) else { panic!() };
         status.error()
     };
-    assert_eq!(told(ResponseStatus::SERVER_EXCEPTION, b"", b""), RaftError::ENOENT);
-    assert_eq!(told(ResponseStatus::NO_PROCESSOR, b"", b""), RaftError::ENOENT);
+    assert_eq!(error_of(ResponseStatus::SERVER_EXCEPTION, b"", b""), RaftError::ENOENT);
+    assert_eq!(error_of(ResponseStatus::NO_PROCESSOR, b"", b""), RaftError::ENOENT);
     // A Java server answers this also if a processor threw.
     let java = b"com.alipay.remoting.rpc.exception.RpcServerException";
-    assert_eq!(told(ResponseStatus::SERVER_EXCEPTION, java, b"O"), RaftError::EINTERNAL);
-    assert_eq!(told(ResponseStatus::SERVER_EXCEPTION, java, b""), RaftError::EINTERNAL);
+    assert_eq!(error_of(ResponseStatus::SERVER_EXCEPTION, java, b"O"), RaftError::EINTERNAL);
+    assert_eq!(error_of(ResponseStatus::SERVER_EXCEPTION, java, b""), RaftError::EINTERNAL);
     let busy = ResponseStatus::from_number(4).unwrap();
-    assert_eq!(told(busy, b"", b""), RaftError::EINTERNAL);
+    assert_eq!(error_of(busy, b"", b""), RaftError::EINTERNAL);
 }
 
 #[test]
-fn t_rpc_41_errors_reach_the_caller() {
+fn error_responses_reach_the_caller() {
     let of_class = |class, content: Vec<u8>| response_of(&encode(success(1, class, &content)));
     let busy = Status::new(RaftError::EBUSY, "later");
-    let told = |status: &Status| {
+    let error_frame = |status: &Status| {
         let mut bytes = Vec::new();
         encode_error(&mut bytes, 1, 1, status);
         response_of(&bytes)
     };
-    let error = told(&busy);
+    let error = error_frame(&busy);
     let remote = Err(ResponseError::Remote(busy.clone()));
     assert_eq!(decode_response(Expected::AppendEntries, &error), remote);
     assert_eq!(decode_response(Expected::Ping, &error), remote);
     assert_eq!(decode_user_response(&error), Err(ResponseError::Remote(busy)));
     // A status of code 0 must not look like an answer.
-    let ok = told(&Status::ok());
+    let ok = error_frame(&Status::ok());
     assert!(matches!(decode_response(Expected::Ping, &ok), Err(ResponseError::Remote(_))));
     // Field 99, as over gRPC.
     let error = Proto::default().number(1, 1002).bytes(2, "again");
@@ -364,7 +364,7 @@ fn entry() -> impl Strategy<Value = LogEntry> {
 
 proptest! {
     #[test]
-    fn appends_come_back(
+    fn append_requests_round_trip(
         mut entries in proptest::collection::vec(entry(), 0..20),
         prev in 0..u64::from(u32::MAX), term in 0..=Term::MAX.0, probe in any::<bool>(),
     ) {
@@ -384,7 +384,7 @@ proptest! {
     }
 
     #[test]
-    fn responses_come_back(term in 0..=Term::MAX.0, yes: bool, incarnation: u64, lease: u64, last in proptest::option::of(0..u64::MAX / 2)) {
+    fn responses_round_trip(term in 0..=Term::MAX.0, yes: bool, incarnation: u64, lease: u64, last in proptest::option::of(0..u64::MAX / 2)) {
         let last = last.map(LogIndex);
         let term = Term(term);
         for response in [

@@ -1,11 +1,11 @@
 //! InstallSnapshot and GetFile: what is sent comes back, and what makes no sense is refused with a reason.
 
-use crate::support::by_hand::success;
+use crate::support::mock_server::success;
 use crate::support::{decode, encode};
 use bytes::Bytes;
 use jraft_rpc::bolt::{Accepts, Class, Frame, ResponseFrame};
 use jraft_rpc::convert::{
-    Expected, Rejection, ResponseError, decode_request, decode_response, encode_request,
+    Expected, DecodeError, ResponseError, decode_request, decode_response, encode_request,
     encode_response,
 };
 use jraft_spi::message::*;
@@ -48,18 +48,18 @@ fn changed<M: Message + Default>(request: &RaftRequest, change: impl FnOnce(&mut
 
 fn refusal(class: Class, content: &Bytes) -> String {
     match decode_request(class, &[], content) {
-        Err(Rejection::Unparsable(why)) => format!("unparsable: {why}"),
-        Err(Rejection::Invalid(status)) => status.to_string(),
+        Err(DecodeError::Unparsable(why)) => format!("unparsable: {why}"),
+        Err(DecodeError::Invalid(status)) => status.to_string(),
         other => panic!("not refused: {other:?}"),
     }
 }
 
-fn refused_install(change: impl FnOnce(&mut pb::InstallSnapshotRequest)) -> String {
+fn install_error(change: impl FnOnce(&mut pb::InstallSnapshotRequest)) -> String {
     let content = changed(&RaftRequest::InstallSnapshot(install()), change);
     refusal(Class::InstallSnapshotRequest, &content)
 }
 
-fn refused_get_file(change: impl FnOnce(&mut pb::GetFileRequest)) -> String {
+fn get_file_error(change: impl FnOnce(&mut pb::GetFileRequest)) -> String {
     let content = changed(&RaftRequest::GetFile(get_file()), change);
     refusal(Class::GetFileRequest, &content)
 }
@@ -76,7 +76,7 @@ fn answer(class: Class, message: &impl Message) -> ResponseFrame {
 }
 
 #[test]
-fn requests_come_back() {
+fn requests_round_trip() {
     let mut empty = get_file();
     (empty.reader_id, empty.offset, empty.count) = (0, 0, i64::MAX as u64);
     for (class, request) in [
@@ -95,7 +95,7 @@ fn requests_come_back() {
 
 /// A Java follower adds `read_size` to its offset, and asks for ever if that is 0. At the end of a file it wants -1.
 #[test]
-fn answers_come_back_and_tell_a_java_follower_how_far_they_go() {
+fn responses_round_trip_and_set_read_size() {
     let part = |data: &'static [u8], eof| GetFileResponse { data: Bytes::from_static(data), eof };
     for (response, expected, read_size) in [
         (RaftResponse::GetFile(part(b"hello", false)), Expected::GetFile, Some(5)),
@@ -123,18 +123,18 @@ fn answers_come_back_and_tell_a_java_follower_how_far_they_go() {
 }
 
 #[test]
-fn an_install_that_makes_no_sense_is_refused_with_a_reason() {
+fn rejects_invalid_install_snapshot_request() {
     let invalid = |why: &str| format!("{why} (EINVAL)");
     let missing = |field: &str| {
         format!("unparsable: InstallSnapshotRequest: the required field {field} is missing")
     };
-    assert_eq!(refused_install(|install| install.meta = None), missing("meta"));
-    assert_eq!(refused_install(|install| install.uri = None), missing("uri"));
-    assert_eq!(refused_install(|install| install.term = None), missing("term"));
-    assert_eq!(refused_install(|install| install.group_id = None), missing("group_id"));
-    assert_eq!(refused_install(|install| install.term = Some(-1)), invalid("term is negative: -1"));
+    assert_eq!(install_error(|install| install.meta = None), missing("meta"));
+    assert_eq!(install_error(|install| install.uri = None), missing("uri"));
+    assert_eq!(install_error(|install| install.term = None), missing("term"));
+    assert_eq!(install_error(|install| install.group_id = None), missing("group_id"));
+    assert_eq!(install_error(|install| install.term = Some(-1)), invalid("term is negative: -1"));
     let meta = |change: fn(&mut pb::SnapshotMeta)| {
-        refused_install(|install| change(install.meta.as_mut().unwrap()))
+        install_error(|install| change(install.meta.as_mut().unwrap()))
     };
     let snapshot = |why: &str| invalid(&format!("the snapshot: {why}"));
     let index = "negative last included index -1";
@@ -149,41 +149,41 @@ fn an_install_that_makes_no_sense_is_refused_with_a_reason() {
     );
     let many = snapshot("more than 4096 members");
     assert_eq!(meta(|meta| meta.learners = vec!["a:1".into(); 5000]), many);
-    let bomb = refused_install(|install| {
+    let bomb = install_error(|install| {
         install.meta.as_mut().unwrap().peers = vec![String::new(); 1 << 19];
     });
     assert!(bomb.contains("a request to install of 10"), "{bomb}");
     for uri in ["", "file:///etc/passwd", "remote://a:1", "remote://a:1/-5", "remote://:/5"] {
-        let why = refused_install(|install| install.uri = Some(uri.to_owned()));
+        let why = install_error(|install| install.uri = Some(uri.to_owned()));
         assert!(why.contains(&format!("snapshot uri {uri:?}: ")), "{why}");
     }
-    let long = refused_install(|install| install.uri = Some("remote://".repeat(10_000)));
+    let long = install_error(|install| install.uri = Some("remote://".repeat(10_000)));
     assert!(long.len() < 300, "{long}");
 }
 
 #[test]
-fn a_get_file_that_makes_no_sense_is_refused_with_a_reason() {
+fn rejects_invalid_get_file_request() {
     let invalid = |why: &str| format!("Invalid request: {why} (EREQUEST)");
     let missing =
         |field: &str| format!("unparsable: GetFileRequest: the required field {field} is missing");
-    assert_eq!(refused_get_file(|get| get.reader_id = None), missing("reader_id"));
-    assert_eq!(refused_get_file(|get| get.filename = None), missing("filename"));
-    assert_eq!(refused_get_file(|get| get.offset = None), missing("offset"));
-    assert_eq!(refused_get_file(|get| get.count = None), missing("count"));
+    assert_eq!(get_file_error(|get| get.reader_id = None), missing("reader_id"));
+    assert_eq!(get_file_error(|get| get.filename = None), missing("filename"));
+    assert_eq!(get_file_error(|get| get.offset = None), missing("offset"));
+    assert_eq!(get_file_error(|get| get.count = None), missing("count"));
     (0..2).for_each(|less| {
-        let why = refused_get_file(|get| (get.offset, get.count) = (Some(3), Some(-less)));
+        let why = get_file_error(|get| (get.offset, get.count) = (Some(3), Some(-less)));
         assert_eq!(why, invalid(&format!("no bytes, offset=3, count={}", -less)));
     });
-    let why = refused_get_file(|get| get.offset = Some(-1));
+    let why = get_file_error(|get| get.offset = Some(-1));
     assert_eq!(why, invalid("a negative offset, offset=-1, count=131072"));
-    let why = refused_get_file(|get| get.filename = Some("x".repeat(70_000)));
+    let why = get_file_error(|get| get.filename = Some("x".repeat(70_000)));
     let offset = i64::MAX;
     let long = format!("a file name of 70000 bytes, offset={offset}, count=131072");
     assert_eq!(why, invalid(&long));
 }
 
 #[test]
-fn answers_that_make_no_sense_are_errors() {
+fn rejects_invalid_responses() {
     let error = pb::ErrorResponse { error_code: Some(1002), error_msg: Some("throttled".into()) };
     let error_response = Some(error);
     let part = pb::GetFileResponse {

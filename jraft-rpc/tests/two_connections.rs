@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::by_hand::*;
+use crate::support::mock_server::*;
 use crate::support::*;
 use bytes::Bytes;
 use jraft_rpc::bolt::Frame;
@@ -11,18 +11,18 @@ use jraft_spi::rpc::*;
 use tokio::time::Instant;
 
 /// Both connections, the one for entries first.
-async fn connect(setup: &Setup) -> (Box<dyn jraft_rpc::io::Accept>, Other, Other) {
+async fn connect(setup: &Setup) -> (Box<dyn jraft_rpc::io::Accept>, MockServer, MockServer) {
     let mut accept = setup.listen().await;
     let mut both = Vec::new();
-    for kind in [Kind::Entries, Kind::Ping] {
-        let call = setup.ask(kind, LONG);
-        let mut other = Other::accept(&mut *accept).await;
-        let id = other.request_id().await;
-        other.answer(kind, id).await;
+    for kind in [CallKind::Entries, CallKind::Ping] {
+        let call = setup.send(kind, TIMEOUT);
+        let mut server = MockServer::accept(&mut *accept).await;
+        let id = server.request_id().await;
+        server.respond(kind, id).await;
         assert_eq!(call.await, Ok(()));
-        both.push(other);
+        both.push(server);
     }
-    let [entries, heartbeats] = <[Other; 2]>::try_from(both).ok().unwrap();
+    let [entries, heartbeats] = <[MockServer; 2]>::try_from(both).ok().unwrap();
     (accept, entries, heartbeats)
 }
 
@@ -31,14 +31,14 @@ fn heartbeats_and_votes_do_not_wait_behind_entries() {
     run_paused(async {
         let setup = Setup::new();
         let (_accept, mut entries, mut heartbeats) = connect(&setup).await;
-        let call = |request| setup.client.call(&setup.at, request, LONG);
+        let call = |request| setup.client.call(&setup.at, request, TIMEOUT);
         // This is never read: it fills the connection.
         let large = call(append_of(1, vec![Bytes::from(vec![7; 8 << 20])]));
         let RaftRequest::AppendEntries(mut probe) = append(3, 0) else { unreachable!() };
         probe.kind = AppendKind::Probe;
         let probe = call(RaftRequest::AppendEntries(probe));
-        let user = setup.client.invoke(&setup.at, UserMessage::new("x", ""), LONG);
-        let began = Instant::now_here();
+        let user = setup.client.invoke(&setup.at, UserMessage::new("x", ""), TIMEOUT);
+        let began = Instant::test_now();
         let heartbeat = append(9, 0);
         let get_leader = GetLeaderRequest { group: "counter".parse().unwrap(), peer: None };
         for request in [heartbeat, vote("counter", 7), RaftRequest::GetLeader(get_leader)] {
@@ -52,7 +52,7 @@ fn heartbeats_and_votes_do_not_wait_behind_entries() {
         assert_eq!(began.elapsed(), Duration::ZERO);
         for answer in [large, probe] {
             let id = entries.request_id().await;
-            entries.answer(Kind::Entries, id).await;
+            entries.respond(CallKind::Entries, id).await;
             assert_eq!(answer.await, Ok(appended(1)));
         }
         let id = entries.request_id().await;
@@ -63,15 +63,15 @@ fn heartbeats_and_votes_do_not_wait_behind_entries() {
 }
 
 #[test]
-fn a_client_that_needs_one_connection_makes_one() {
+fn opens_each_connection_lazily() {
     run_paused(async {
-        for kind in [Kind::User, Kind::Ping] {
+        for kind in [CallKind::User, CallKind::Ping] {
             let setup = Setup::new();
             let mut accept = setup.listen().await;
-            let call = setup.ask(kind, LONG);
-            let mut other = Other::accept(&mut *accept).await;
-            let id = other.request_id().await;
-            other.answer(kind, id).await;
+            let call = setup.send(kind, TIMEOUT);
+            let mut server = MockServer::accept(&mut *accept).await;
+            let id = server.request_id().await;
+            server.respond(kind, id).await;
             assert_eq!(call.await, Ok(()));
             wait_ms(10_000).await;
             assert_eq!(setup.attempts_ms(), [0]);
@@ -80,18 +80,18 @@ fn a_client_that_needs_one_connection_makes_one() {
 }
 
 #[test]
-fn silence_on_one_connection_makes_the_client_ask_on_the_other() {
+fn silence_on_one_connection_triggers_heartbeat_on_the_other() {
     run_paused(async {
-        for (silent, dies) in [(Kind::Ping, true), (Kind::Entries, true), (Kind::Ping, false)] {
+        for (silent, dies) in [(CallKind::Ping, true), (CallKind::Entries, true), (CallKind::Ping, false)] {
             let setup = Setup::new();
             let (_accept, mut entries, mut heartbeats) = connect(&setup).await;
-            let (asked, other) = match silent {
-                Kind::Entries => (&mut entries, &mut heartbeats),
+            let (stalled, other) = match silent {
+                CallKind::Entries => (&mut entries, &mut heartbeats),
                 _ => (&mut heartbeats, &mut entries),
             };
-            let began = Instant::now_here();
-            let call = setup.ask(silent, Duration::from_secs(60));
-            asked.request_id().await;
+            let began = Instant::test_now();
+            let call = setup.send(silent, Duration::from_secs(60));
+            stalled.request_id().await;
             let Some(Frame::Heartbeat { id }) = other.frame().await else { panic!() };
             assert_eq!(began.elapsed().as_millis(), 3000);
             if !dies {
@@ -105,7 +105,7 @@ fn silence_on_one_connection_makes_the_client_ask_on_the_other() {
             if dies {
                 assert_eq!(other.frame().await, None);
             }
-            drop(setup.ask(if silent == Kind::Ping { Kind::Entries } else { Kind::Ping }, LONG));
+            drop(setup.send(if silent == CallKind::Ping { CallKind::Entries } else { CallKind::Ping }, TIMEOUT));
             wait_ms(1).await;
             assert_eq!(setup.attempts_ms().len(), if dies { 4 } else { 3 });
         }
@@ -114,17 +114,17 @@ fn silence_on_one_connection_makes_the_client_ask_on_the_other() {
 
 /// A member whose machine has vanished came back under another address. Nothing says so on a connection that rests.
 #[test]
-fn a_new_connection_that_answers_casts_doubt_on_the_old_one() {
+fn response_on_new_connection_triggers_check_of_old_one() {
     run_paused(async {
         let setup = Setup::new();
         let (mut accept, mut entries, heartbeats) = connect(&setup).await;
         wait_ms(5000).await;
         drop(heartbeats);
         wait_ms(1).await;
-        let call = setup.ask(Kind::Ping, LONG);
-        let mut heartbeats = Other::accept(&mut *accept).await;
+        let call = setup.send(CallKind::Ping, TIMEOUT);
+        let mut heartbeats = MockServer::accept(&mut *accept).await;
         let id = heartbeats.request_id().await;
-        let began = Instant::now_here();
+        let began = Instant::test_now();
         heartbeats.pong(id).await;
         assert_eq!(call.await, Ok(()));
         assert!(matches!(entries.frame().await, Some(Frame::Heartbeat { .. })));
@@ -134,26 +134,26 @@ fn a_new_connection_that_answers_casts_doubt_on_the_old_one() {
 }
 
 #[test]
-fn a_partition_ends_a_connection_with_megabytes_under_way_as_soon_as_the_other() {
+fn partition_closes_both_connections_despite_data_in_flight() {
     run_paused(async {
-        for other_answers in [false, true] {
+        for sibling_responds in [false, true] {
             let setup = Setup::new();
             setup.net.state.lock().buffer = 4 << 20;
             let (_accept, _entries, mut heartbeats) = connect(&setup).await;
-            let began = Instant::now_here();
+            let began = Instant::test_now();
             let entry = vec![Bytes::from(vec![7; 16 << 20])];
             let entries =
                 setup.client.call(&setup.at, append_of(1, entry), Duration::from_secs(60));
             let acks = spawn(async move {
                 while let Some(Frame::Heartbeat { id }) = heartbeats.frame().await {
-                    if other_answers {
+                    if sibling_responds {
                         heartbeats.ack(id).await;
                     }
                 }
             });
             assert!(matches!(entries.await, Err(RpcError::ConnectionLost { .. })));
             // If the other one answers, the line may just be slow.
-            let expected = if other_answers { 8000..=10_000 } else { 4000..=4000 };
+            let expected = if sibling_responds { 8000..=10_000 } else { 4000..=4000 };
             assert!(expected.contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
             acks.abort();
         }
@@ -161,24 +161,24 @@ fn a_partition_ends_a_connection_with_megabytes_under_way_as_soon_as_the_other()
 }
 
 #[test]
-fn an_answer_on_one_connection_ends_the_wait_of_the_other() {
+fn response_on_one_connection_ends_backoff_of_the_other() {
     run_paused(async {
         let setup = Setup::new();
         // Far into the back-off of both.
-        assert!(setup.ask(Kind::Entries, LONG).await.is_err());
+        assert!(setup.send(CallKind::Entries, TIMEOUT).await.is_err());
         wait_ms(500).await;
-        assert!(setup.ask(Kind::Ping, LONG).await.is_err());
+        assert!(setup.send(CallKind::Ping, TIMEOUT).await.is_err());
         wait_ms(4000).await;
         let before = setup.attempts_ms().len();
         let mut accept = setup.listen().await;
-        let mut first = Other::accept(&mut *accept).await;
+        let mut first = MockServer::accept(&mut *accept).await;
         assert_eq!(setup.attempts_ms().len(), before + 1);
         // One of them fails, as it has no connection yet.
-        drop((setup.ask(Kind::Ping, LONG), setup.ask(Kind::Entries, LONG)));
+        drop((setup.send(CallKind::Ping, TIMEOUT), setup.send(CallKind::Entries, TIMEOUT)));
         let id = first.request_id().await;
         first.pong(id).await;
-        let began = Instant::now_here();
-        Other::accept(&mut *accept).await;
+        let began = Instant::test_now();
+        MockServer::accept(&mut *accept).await;
         assert_eq!(began.elapsed(), Duration::ZERO);
     });
 }
@@ -189,17 +189,17 @@ fn after_a_response_on_one_connection_calls_wait_for_the_other_to_reconnect() {
     run_paused(async {
         let setup = Setup::new();
         // The second connection is in its backoff when the first one connects.
-        assert!(setup.ask(Kind::Ping, LONG).await.is_err());
+        assert!(setup.send(CallKind::Ping, TIMEOUT).await.is_err());
         let mut accept = setup.listen().await;
-        let call = setup.ask(Kind::Entries, LONG);
-        let mut entries = Other::accept(&mut *accept).await;
+        let call = setup.send(CallKind::Entries, TIMEOUT);
+        let mut entries = MockServer::accept(&mut *accept).await;
         let id = entries.request_id().await;
-        entries.answer(Kind::Entries, id).await;
+        entries.respond(CallKind::Entries, id).await;
         assert_eq!(call.await, Ok(()));
 
-        let call = setup.ask(Kind::Ping, LONG);
+        let call = setup.send(CallKind::Ping, TIMEOUT);
         let server = spawn(async move {
-            let mut heartbeats = Other::accept(&mut *accept).await;
+            let mut heartbeats = MockServer::accept(&mut *accept).await;
             let id = heartbeats.request_id().await;
             heartbeats.pong(id).await;
         });
@@ -208,8 +208,8 @@ fn after_a_response_on_one_connection_calls_wait_for_the_other_to_reconnect() {
         // After the next failed attempt, calls fail immediately again.
         server.await.unwrap();
         wait_ms(100).await;
-        let began = Instant::now_here();
-        assert!(setup.ask(Kind::Ping, LONG).await.unwrap_err().is_not_sent());
+        let began = Instant::test_now();
+        assert!(setup.send(CallKind::Ping, TIMEOUT).await.unwrap_err().is_not_sent());
         assert_eq!(began.elapsed(), Duration::ZERO);
     });
 }

@@ -10,7 +10,7 @@ use jraft_rpc::bolt::{
     Accepts, BoltCodec, Class, Frame, FrameError, RequestFrame, ResponseFrame, ResponseStatus,
 };
 use jraft_rpc::convert::{
-    Expected, Rejection, ResponseError, decode_request, decode_response, encode_error,
+    Expected, DecodeError, ResponseError, decode_request, decode_response, encode_error,
     encode_request, encode_response,
 };
 use jraft_spi::message::{
@@ -81,7 +81,7 @@ fn recorded(protocol: &str) -> Vec<Recorded> {
 }
 
 #[test]
-fn every_frame_has_the_recorded_fixed_part() {
+fn every_frame_has_the_recorded_fixed_header() {
     let mut seen = 0;
     for file in recorded("v1") {
         let values = match file.decode().unwrap().unwrap() {
@@ -97,11 +97,11 @@ fn every_frame_has_the_recorded_fixed_part() {
 }
 
 #[test]
-fn frames_of_protocol_two_are_refused() {
+fn rejects_protocol_v2_frames() {
     let files = recorded("v2");
     assert_eq!(files.len(), 2 * 11);
     for file in files {
-        assert_eq!(file.decode(), Err(FrameError::ProtocolTwo), "{}", file.name);
+        assert_eq!(file.decode(), Err(FrameError::UnsupportedV2), "{}", file.name);
     }
 }
 
@@ -114,7 +114,7 @@ fn every_frame_encodes_to_the_recorded_bytes() {
 
 #[test]
 fn requests_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
-    let (mut ours, mut refused) = (0, Vec::new());
+    let (mut ours, mut rejected) = (0, Vec::new());
     for file in recorded("v1") {
         let Ok(Some(Frame::Request(frame))) = file.decode() else { continue };
         let Some(class) = Class::find(&frame.class) else { continue };
@@ -126,7 +126,7 @@ fn requests_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
         let request = match decode_request(class, header, &frame.content) {
             Ok(request) => request,
             Err(refusal) => {
-                refused.push((file.name.split_once('/').unwrap().1.to_owned(), refusal));
+                rejected.push((file.name.split_once('/').unwrap().1.to_owned(), refusal));
                 continue;
             }
         };
@@ -158,15 +158,15 @@ fn requests_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
         ours += 1;
     }
     assert_eq!(ours, 77 + 76);
-    check_refused(refused);
+    check_rejected(rejected);
 }
 
-fn check_refused(refused: Vec<(String, Rejection)>) {
-    let mut texts = refused
+fn check_rejected(rejected: Vec<(String, DecodeError)>) {
+    let mut texts = rejected
         .into_iter()
         .map(|(name, refusal)| match refusal {
-            Rejection::Unparsable(why) => format!("{name}: unparsable: {why}"),
-            Rejection::Invalid(status) => format!("{name}: {status}"),
+            DecodeError::Unparsable(why) => format!("{name}: unparsable: {why}"),
+            DecodeError::Invalid(status) => format!("{name}: {status}"),
         })
         .collect::<Vec<_>>();
     texts.sort();
@@ -423,7 +423,7 @@ fn hex(data: &[u8]) -> String {
 fn describe_response(response: &RaftResponse) -> Values {
     let mut lines = Lines::default();
     match response {
-        RaftResponse::Cli(response) => describe_answer(&mut lines, response),
+        RaftResponse::Cli(response) => describe_cli_response(&mut lines, response),
         RaftResponse::Ping => {
             lines.add("content.errorCode", 0);
             lines.text("content.errorMsg", "OK");
@@ -462,7 +462,7 @@ fn describe_response(response: &RaftResponse) -> Values {
     lines.0
 }
 
-fn describe_answer(lines: &mut Lines, answer: &CliResponse) {
+fn describe_cli_response(lines: &mut Lines, answer: &CliResponse) {
     let (names, [first, second]) = match answer {
         CliResponse::Done => return lines.add("content.errorCode", 0),
         CliResponse::Members(conf) => (["peers", "learners"], [conf.peers(), conf.learners()]),

@@ -35,7 +35,7 @@ fn every_request_is_allowed_exactly_as_security_md_says() {
         let (_node, transport) = world.start(0, 1, &NAMES).await;
         let classes = Class::ALL.iter().filter(|class| class.is_request());
         let mut requests: BTreeMap<_, _> =
-            classes.map(|class| (class.short().to_owned(), class.name().to_owned())).collect();
+            classes.map(|class| (class.short_name().to_owned(), class.name().to_owned())).collect();
         for name in transport.processors.get().unwrap().names() {
             // Some names end in "/<group>/<peer>".
             requests.insert(name.split('/').next().unwrap().to_owned(), name);
@@ -223,7 +223,7 @@ impl World {
     }
 
     fn files(&self, names: &[&str]) -> TlsFiles {
-        self.ca.equip(&self.directory(&names.concat()), names)
+        self.ca.issue_files(&self.directory(&names.concat()), names)
     }
 
     fn transport(&self, files: TlsFiles) -> Arc<Transport> {

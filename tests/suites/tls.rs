@@ -55,7 +55,7 @@ impl Certificates {
     }
 
     fn files(&self, name: &str) -> TlsFiles {
-        self.authority.equip(&self.path(name), &[HOST, name])
+        self.authority.issue_files(&self.path(name), &[HOST, name])
     }
 }
 
@@ -273,7 +273,7 @@ fn flood(
                     drop(stream.write_all(&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc]).await);
                     return std::future::pending().await;
                 }
-                drop(net.introduce(stream, &to).await);
+                drop(net.client_handshake(stream, &to).await);
                 handshakes.fetch_add(1, Ordering::Relaxed);
                 clock.sleep(pause).await;
             }
@@ -343,7 +343,7 @@ fn get(files: TlsFiles, port: &StatusPort, path: &'static str) -> String {
     client.env().spawn_on_loop("browser", async move {
         let stream = net.connect(&to).await.unwrap();
         let mut answer = String::new();
-        if let Ok(mut stream) = net.introduce(stream, &to).await {
+        if let Ok(mut stream) = net.client_handshake(stream, &to).await {
             let request = format!("GET {path} HTTP/1.1\r\nHost: {to}\r\n\r\n");
             drop(stream.write_all(request.as_bytes()).await);
             drop(stream.read_to_string(&mut answer).await);
@@ -451,7 +451,7 @@ fn manifest(file: &str) -> Vec<Value> {
 #[ignore = "builds the programs again"]
 fn kubernetes_sees_whether_a_pod_with_tls_is_well() {
     let certificates = Certificates::new();
-    drop(certificates.authority.equip(&certificates.path("tls"), &["orders", HOST]));
+    drop(certificates.authority.issue_files(&certificates.path("tls"), &["orders", HOST]));
     let files = certificates.path("tls").display().to_string();
     let set = manifest("kubernetes.yaml").into_iter().find(|one| one["kind"] == "StatefulSet");
     let container = &set.unwrap()["spec"]["template"]["spec"]["containers"][0];

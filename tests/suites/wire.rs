@@ -1,6 +1,6 @@
 //! A live group of three gets bytes from strangers: their own connection suffers, nothing else does.
 //!
-//! What the transport alone does with hostile bytes is tested in `jraft-rpc/tests/hostile.rs`; here a node is behind it.
+//! What the transport alone does with hostile bytes is tested in `jraft-rpc/tests/malformed_input.rs`; here a node is behind it.
 //! That suite also covers TCP. These tests run on virtual time.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]

@@ -48,7 +48,7 @@ fn imports(files: &[Source], folder: &str) -> Imports {
     found
 }
 
-/// `server/places.rs` is `crate::server::places`, and `server/mod.rs` is `crate::server`.
+/// `server/slots.rs` is `crate::server::places`, and `server/mod.rs` is `crate::server`.
 fn module_of(name: &str) -> String {
     let names = name.trim_end_matches(".rs").split('/');
     let names = names.filter(|name| !["mod", "lib", "main"].contains(name));

@@ -64,7 +64,7 @@ classes! {
 
 impl Class {
     /// The name without package and outer class, for texts.
-    pub fn short(self) -> &'static str {
+    pub fn short_name(self) -> &'static str {
         self.name().rsplit('$').next().unwrap_or_default()
     }
 
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_of_the_reference() {
+    fn names_match_sofajraft() {
         for class in Class::ALL {
             assert_eq!(Class::find(class.name().as_bytes()), Some(*class));
         }
@@ -88,7 +88,7 @@ mod tests {
         assert_eq!(Class::AppendEntriesResponse.name().len(), 59);
         assert_eq!(Class::GetLeaderRequest.name().len(), 54);
         assert_eq!(Class::LearnersOpResponse.name().len(), 56);
-        assert_eq!(Class::PingRequest.short(), "PingRequest");
+        assert_eq!(Class::PingRequest.short_name(), "PingRequest");
     }
 
     #[test]

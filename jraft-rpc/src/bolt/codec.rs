@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
 
 use super::frame::{Accepts, Frame, RequestFrame, ResponseFrame};
-use super::head::{CODEC_HESSIAN, Head, Kind, check_limits};
+use super::fixed_header::{CODEC_HESSIAN, FixedHeader, FrameKind, check_limits};
 
 /// Reads and writes the frames of one side of a connection: see the [example](super).
 ///
@@ -31,12 +31,12 @@ impl Decoder for BoltCodec {
 
     /// The next frame; until it is complete, makes room for what is missing.
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
-        let head = Head::read(buffer, self.accepts, self.max_content)?;
-        let missing = head.map_or(0, |head| head.frame_len().saturating_sub(buffer.len()));
-        match head {
-            Some(head) if missing == 0 => Ok(Some(take(buffer, head))),
+        let fixed = FixedHeader::read(buffer, self.accepts, self.max_content)?;
+        let missing = fixed.map_or(0, |fixed| fixed.frame_len().saturating_sub(buffer.len()));
+        match fixed {
+            Some(fixed) if missing == 0 => Ok(Some(split_frame(buffer, fixed))),
             _ => {
-                make_room(buffer, missing);
+                reserve_for_read(buffer, missing);
                 Ok(None)
             }
         }
@@ -50,48 +50,48 @@ impl Encoder<Frame> for BoltCodec {
         let (kind, id, codec, parts) = match frame {
             Frame::Request(frame) => {
                 let RequestFrame { id, one_way, codec, timeout_ms, class, header, content } = frame;
-                (Kind::Request { one_way, timeout_ms }, id, codec, [class, header, content])
+                (FrameKind::Request { one_way, timeout_ms }, id, codec, [class, header, content])
             }
             Frame::Response(frame) => {
                 let ResponseFrame { id, codec, status, class, header, content } = frame;
-                (Kind::Response(status), id, codec, [class, header, content])
+                (FrameKind::Response(status), id, codec, [class, header, content])
             }
-            Frame::Heartbeat { id } => (Kind::Heartbeat, id, CODEC_HESSIAN, Default::default()),
+            Frame::Heartbeat { id } => (FrameKind::Heartbeat, id, CODEC_HESSIAN, Default::default()),
             Frame::HeartbeatAck { id } => {
-                (Kind::HeartbeatAck, id, CODEC_HESSIAN, Default::default())
+                (FrameKind::HeartbeatAck, id, CODEC_HESSIAN, Default::default())
             }
         };
         let lens = parts.each_ref().map(Bytes::len);
         check_limits(lens, self.max_content)?;
-        let head = Head { kind, id, codec, lens };
-        out.reserve(head.frame_len());
-        head.put(out);
+        let fixed = FixedHeader { kind, id, codec, lens };
+        out.reserve(fixed.frame_len());
+        fixed.put(out);
         parts.iter().for_each(|part| out.extend_from_slice(part));
         Ok(())
     }
 }
 
 /// Cuts a complete frame off. Its parts are slices of the buffer.
-fn take(buffer: &mut BytesMut, head: Head) -> Frame {
-    let mut rest = buffer.split_to(head.frame_len()).freeze();
-    rest.advance(head.len());
-    let [class, header, content] = head.lens.map(|len| rest.split_to(len));
-    let Head { kind, id, codec, .. } = head;
+fn split_frame(buffer: &mut BytesMut, fixed: FixedHeader) -> Frame {
+    let mut rest = buffer.split_to(fixed.frame_len()).freeze();
+    rest.advance(fixed.len());
+    let [class, header, content] = fixed.lens.map(|len| rest.split_to(len));
+    let FixedHeader { kind, id, codec, .. } = fixed;
     match kind {
-        Kind::Request { one_way, timeout_ms } => {
+        FrameKind::Request { one_way, timeout_ms } => {
             Frame::Request(RequestFrame { id, one_way, codec, timeout_ms, class, header, content })
         }
-        Kind::Response(status) => {
+        FrameKind::Response(status) => {
             Frame::Response(ResponseFrame { id, codec, status, class, header, content })
         }
-        Kind::Heartbeat => Frame::Heartbeat { id },
-        Kind::HeartbeatAck => Frame::HeartbeatAck { id },
+        FrameKind::Heartbeat => Frame::Heartbeat { id },
+        FrameKind::HeartbeatAck => Frame::HeartbeatAck { id },
     }
 }
 
 /// Makes room for the next read: for the rest of a frame of known length, but never for much more than has come, so that a
 /// length alone costs no memory. That is also faster than all the room at once, by a third for a frame of 512 KiB.
-fn make_room(buffer: &mut BytesMut, missing: usize) {
+fn reserve_for_read(buffer: &mut BytesMut, missing: usize) {
     let wanted = missing.min(buffer.len().max(READ_BYTES));
     if buffer.capacity() - buffer.len() < wanted.max(MIN_SPARE) {
         buffer.reserve(wanted.max(READ_BYTES));

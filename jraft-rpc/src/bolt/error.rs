@@ -16,16 +16,16 @@ pub enum FrameError {
     #[error(
         "not bolt: it looks like TLS. That port takes nothing else, and this process has no certificate"
     )]
-    OnlyTls,
+    TlsRequired,
     /// Bolt's second protocol, which no SOFAJRaft node speaks.
     #[error("bolt protocol V2 is not supported, only V1")]
-    ProtocolTwo,
+    UnsupportedV2,
     /// The type byte is unknown.
     #[error("unknown frame type {0}")]
     UnknownType(u8),
     /// A request where only responses can arrive, or the reverse.
     #[error("a frame of type {0} has no place on this side of a connection")]
-    WrongSide(u8),
+    UnexpectedType(u8),
     /// The command code is unknown, or does not go with the type.
     #[error("command code {command} in a frame of type {kind}")]
     UnknownCommand {
@@ -43,7 +43,7 @@ pub enum FrameError {
         len: i32,
     },
     /// A part is longer than the limit.
-    #[error("{part} of {len} bytes, the limit is {limit}{}", option_of(.part))]
+    #[error("{part} of {len} bytes, the limit is {limit}{}", option_hint(.part))]
     TooLong {
         /// Which part.
         part: &'static str,
@@ -58,7 +58,7 @@ pub enum FrameError {
 }
 
 /// The other limits are those of the format.
-fn option_of(part: &str) -> &'static str {
+fn option_hint(part: &str) -> &'static str {
     if part == CONTENT { " (option `max_frame_bytes`)" } else { "" }
 }
 

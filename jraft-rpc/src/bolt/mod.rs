@@ -27,7 +27,7 @@ mod class_names;
 mod codec;
 mod error;
 mod frame;
-mod head;
+mod fixed_header;
 mod status;
 
 pub use class_names::Class;
@@ -38,4 +38,4 @@ pub use status::ResponseStatus;
 
 #[cfg(feature = "tls")]
 pub(crate) use error::looks_like;
-pub(crate) use head::{CODEC_HESSIAN, Head, Kind, MAX_PART};
+pub(crate) use fixed_header::{CODEC_HESSIAN, FixedHeader, FrameKind, MAX_PART_LEN};

@@ -15,20 +15,20 @@ impl Backoff {
     }
 
     /// The wait after one more failure.
-    pub(super) fn failed(&mut self) -> Duration {
-        let wait = SHORTEST.saturating_mul(1 << self.failures.min(10)).min(LONGEST);
+    pub(super) fn next_delay(&mut self) -> Duration {
+        let wait = MIN_DELAY.saturating_mul(1 << self.failures.min(10)).min(MAX_DELAY);
         self.failures += 1;
         self.jitter(wait)
     }
 
     /// A connection was of use.
-    pub(super) const fn succeeded(&mut self) {
+    pub(super) const fn reset(&mut self) {
         self.failures = 0;
     }
 
     /// What lies between any two attempts.
-    pub(super) fn shortest(&mut self) -> Duration {
-        self.jitter(SHORTEST)
+    pub(super) fn min_delay(&mut self) -> Duration {
+        self.jitter(MIN_DELAY)
     }
 
     fn jitter(&mut self, wait: Duration) -> Duration {
@@ -37,31 +37,31 @@ impl Backoff {
     }
 }
 
-const SHORTEST: Duration = Duration::from_millis(50);
-const LONGEST: Duration = Duration::from_secs(1);
+const MIN_DELAY: Duration = Duration::from_millis(50);
+const MAX_DELAY: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn doubles_to_a_second_and_starts_anew() {
+    fn doubles_up_to_one_second_and_resets() {
         let mut backoff = Backoff::new(Box::new(|| 0));
-        let waits: Vec<_> = (0..7).map(|_| backoff.failed().as_millis()).collect();
+        let waits: Vec<_> = (0..7).map(|_| backoff.next_delay().as_millis()).collect();
         assert_eq!(waits, [50, 100, 200, 400, 800, 1000, 1000]);
-        backoff.succeeded();
-        assert_eq!(backoff.failed().as_millis(), 50);
+        backoff.reset();
+        assert_eq!(backoff.next_delay().as_millis(), 50);
     }
 
     #[test]
-    fn waits_are_up_to_a_quarter_longer() {
+    fn jitter_adds_at_most_a_quarter() {
         let mut next = 0;
         let mut backoff = Backoff::new(Box::new(move || {
             next += 1;
             next
         }));
-        let waits: Vec<_> = (0..25).map(|_| backoff.shortest()).collect();
-        assert_eq!(waits.iter().min(), Some(&SHORTEST));
+        let waits: Vec<_> = (0..25).map(|_| backoff.min_delay()).collect();
+        assert_eq!(waits.iter().min(), Some(&MIN_DELAY));
         assert_eq!(waits.iter().max(), Some(&Duration::from_millis(62)));
     }
 }

@@ -4,8 +4,8 @@ mod backoff;
 mod connection;
 mod peer;
 mod probe;
-mod serve;
-mod table;
+mod session;
+mod pending_calls;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use tokio::sync::oneshot;
 
 use crate::convert::{Expected, encode_request, encode_user_request};
 use crate::io::Net;
-use crate::sightings::Sightings;
+use crate::observed_addrs::ObservedAddrs;
 use connection::Shared;
-use peer::{Peer, Way};
-use table::Waiter;
+use peer::{Peer, TrafficClass};
+use pending_calls::Waiter;
 
 /// A client with connections of its own. Dropping it closes them.
 pub(crate) struct BoltClient {
@@ -38,9 +38,9 @@ impl BoltClient {
         env: Env,
         net: Arc<dyn Net>,
         options: RpcOptions,
-        sightings: Sightings,
+        observed_addrs: ObservedAddrs,
     ) -> Self {
-        let shared = Shared { env, net, options, sightings, next_id: AtomicI32::new(1) };
+        let shared = Shared { env, net, options, observed_addrs, next_id: AtomicI32::new(1) };
         Self { shared: Arc::new(shared), peers: Mutex::default() }
     }
 
@@ -65,12 +65,12 @@ impl RaftClientService for BoltClient {
         request: RaftRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        let way = Way::of(&request);
+        let class = TrafficClass::of(&request);
         let encoded = encode_request(&request, self.shared.env.wall_ms().cast_signed());
-        let (answer, answered) = oneshot::channel();
-        let waiter = Waiter::Raft(Expected::of(&request), answer);
-        self.peer(to).send(way, encoded, waiter, timeout);
-        wait(to.clone(), answered)
+        let (sender, receiver) = oneshot::channel();
+        let waiter = Waiter::Raft(Expected::of(&request), sender);
+        self.peer(to).send(class, encoded, waiter, timeout);
+        wait(to.clone(), receiver)
     }
 
     fn invoke(
@@ -79,10 +79,10 @@ impl RaftClientService for BoltClient {
         request: UserMessage,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let encoded = encode_user_request(request);
-        self.peer(to).send(Way::Bulk, encoded, Waiter::User(answer), timeout);
-        wait(to.clone(), answered)
+        self.peer(to).send(TrafficClass::Bulk, encoded, Waiter::User(sender), timeout);
+        wait(to.clone(), receiver)
     }
 
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
@@ -102,16 +102,16 @@ impl Drop for BoltClient {
 
 fn wait<T: Send + 'static>(
     to: Endpoint,
-    answered: oneshot::Receiver<Result<T, RpcError>>,
+    receiver: oneshot::Receiver<Result<T, RpcError>>,
 ) -> BoxFuture<'static, Result<T, RpcError>> {
     Box::pin(async move {
-        let gone = |_| {
+        let on_dropped = |_| {
             Err(RpcError::ConnectionLost {
                 to,
                 reason: "the loop of the client has ended".to_owned(),
             })
         };
-        answered.await.unwrap_or_else(gone)
+        receiver.await.unwrap_or_else(on_dropped)
     })
 }
 

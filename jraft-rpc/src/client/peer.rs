@@ -13,7 +13,7 @@ use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::stats::PeerStats;
 
 use super::connection::{Connection, Shared, Signals};
-use super::table::Waiter;
+use super::pending_calls::Waiter;
 use crate::convert::EncodedRequest;
 
 /// See the [module](self).
@@ -26,12 +26,12 @@ pub(super) struct Peer {
 
 /// Which of the two carries a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum TrafficClass {
     Bulk,
     Urgent,
 }
 
-impl Way {
+impl TrafficClass {
     pub(super) const fn of(request: &RaftRequest) -> Self {
         match request {
             RaftRequest::AppendEntries(append) => match append.kind {
@@ -53,7 +53,7 @@ impl Peer {
     pub(super) fn new(shared: &Arc<Shared>, to: &Endpoint) -> Self {
         let signals = [Arc::<Signals>::default(), Arc::default()];
         let connection =
-            |carries, signals| Connection::new(Arc::clone(shared), to.clone(), carries, signals);
+            |traffic_class, signals| Connection::new(Arc::clone(shared), to.clone(), traffic_class, signals);
         Self {
             bulk: connection("entries", [&signals[0], &signals[1]]),
             urgent: connection("heartbeats", [&signals[1], &signals[0]]),
@@ -63,14 +63,14 @@ impl Peer {
     /// Queues a call, or ends it at once. A connection is made by its first call.
     pub(super) fn send(
         &self,
-        way: Way,
+        class: TrafficClass,
         request: EncodedRequest,
         waiter: Waiter,
         timeout: Duration,
     ) {
-        let connection = match way {
-            Way::Bulk => &self.bulk,
-            Way::Urgent => &self.urgent,
+        let connection = match class {
+            TrafficClass::Bulk => &self.bulk,
+            TrafficClass::Urgent => &self.urgent,
         };
         connection.send(request, waiter, timeout);
     }

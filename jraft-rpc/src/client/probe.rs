@@ -15,31 +15,31 @@ use super::connection::Shared;
 /// A process that ends closes its connections before its port. In between, the system still accepts a connection, and ends it together with
 /// the port. So a connection that ends says nothing, and the next one is tried. One that lasts was accepted by a living process.
 pub(super) async fn refusal(shared: Arc<Shared>, to: Endpoint) -> Option<MonoTime> {
-    let late = shared.env.sleep(PATIENCE);
+    let timeout = shared.env.sleep(PROBE_TIMEOUT);
     let refused = async {
-        let mut pause = FIRST_PAUSE;
+        let mut delay = MIN_RETRY_DELAY;
         loop {
-            let tried = shared.env.clock.now();
+            let attempted_at = shared.env.clock.now();
             match shared.net.connect(&to).await {
                 Ok(mut stream) => drop(stream.read(&mut [0]).await),
                 Err(error) => {
-                    return (error.kind() == ErrorKind::ConnectionRefused).then_some(tried);
+                    return (error.kind() == ErrorKind::ConnectionRefused).then_some(attempted_at);
                 }
             }
-            shared.env.sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            shared.env.sleep(delay).await;
+            delay = (delay * 2).min(MAX_RETRY_DELAY);
         }
     };
     tokio::select! {
         biased;
         refused = refused => refused,
-        () = late => None,
+        () = timeout => None,
     }
 }
 
 /// How long a refusal may take.
-const PATIENCE: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause between two connections; it doubles.
-const FIRST_PAUSE: Duration = Duration::from_millis(1);
-/// See [`FIRST_PAUSE`].
-const LONGEST_PAUSE: Duration = Duration::from_millis(16);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
+/// See [`MIN_RETRY_DELAY`].
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(16);

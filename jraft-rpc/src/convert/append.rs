@@ -8,10 +8,10 @@ use jraft_spi::message::{
 };
 use jraft_spi::{ClusterId, EntryPeers, EntryType, LogEntry, LogId, LogIndex, PeerId, Term};
 
-use super::Rejection;
+use super::DecodeError;
 use super::encoded::EncodedRequest;
 use super::fields::{group, index, negative, peer, required, term};
-use super::wire::{Reader, number_of, put_number, put_text, put_varint, varint_len};
+use super::wire::{Reader, strip_varint_field, put_varint_field, put_string, put_varint, varint_len};
 use crate::bolt::Class;
 
 /// The most entries of one request. A Java leader sends 1,024 at most.
@@ -21,53 +21,53 @@ pub const MAX_PEERS: usize = 4096;
 
 /// Encodes a request. Metas and payloads are encoded once for all peers and not copied here.
 pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
-    let mut first = Vec::with_capacity(256);
-    put_text(&mut first, 0x0a, request.group.as_str());
-    put_text(&mut first, 0x12, &request.server.to_string());
-    put_text(&mut first, 0x1a, &request.peer.to_string());
+    let mut fields = Vec::with_capacity(256);
+    put_string(&mut fields, 0x0a, request.group.as_str());
+    put_string(&mut fields, 0x12, &request.server.to_string());
+    put_string(&mut fields, 0x1a, &request.peer.to_string());
     // The bolt header is the same three fields.
-    let header_len = first.len();
-    put_number(&mut first, 0x20, request.term.0);
-    put_number(&mut first, 0x28, request.prev.term.0);
-    put_number(&mut first, 0x30, request.prev.index.0);
-    let split = first.len();
-    put_number(&mut first, 0x40, request.committed.0);
+    let header_len = fields.len();
+    put_varint_field(&mut fields, 0x20, request.term.0);
+    put_varint_field(&mut fields, 0x28, request.prev.term.0);
+    put_varint_field(&mut fields, 0x30, request.prev.index.0);
+    let split = fields.len();
+    put_varint_field(&mut fields, 0x40, request.committed.0);
     if let Some(lease) = request.lease {
-        put_own(&mut first, LEASE_NUMBER_KEY, lease.number);
-        put_own(&mut first, LEASE_MS_KEY, lease.ms);
+        put_extension(&mut fields, LEASE_NUMBER_KEY, lease.number);
+        put_extension(&mut fields, LEASE_MS_KEY, lease.ms);
     }
-    request.cluster_id.to_wire().for_each(|number| put_own(&mut first, CLUSTER_ID_KEY, number));
+    request.cluster_id.to_wire().for_each(|number| put_extension(&mut fields, CLUSTER_ID_KEY, number));
     let (metas, data) = match request.kind {
         AppendKind::Heartbeat => {
-            put_readable(&mut first, request.versions);
+            put_supported_versions(&mut fields, request.versions);
             (Bytes::new(), Bytes::new())
         }
         AppendKind::Probe => {
-            put_number(&mut first, 0x4a, 0);
+            put_varint_field(&mut fields, 0x4a, 0);
             (Bytes::new(), Bytes::new())
         }
         AppendKind::Entries => {
             let batch = request.entries.encoded(encode_batch);
             if !batch.data.is_empty() {
-                put_number(&mut first, 0x4a, batch.data.len() as u64);
+                put_varint_field(&mut fields, 0x4a, batch.data.len() as u64);
             }
             (batch.metas.clone(), batch.data.clone())
         }
     };
     let class = Class::AppendEntriesRequest.name().into();
-    EncodedRequest { class, header_len, first, split, metas, data }
+    EncodedRequest { class, header_len, fields, split, metas, data }
 }
 
 /// Encodes the parts of a request that do not depend on the peer.
 pub fn encode_batch(entries: &[LogEntry]) -> EncodedBatch {
     let mut metas = Vec::with_capacity(24 * entries.len());
     let mut total = 0;
-    let mut filled = entries.iter().filter(|entry| !entry.data.is_empty());
+    let mut with_data = entries.iter().filter(|entry| !entry.data.is_empty());
     for entry in entries {
         total += entry.data.len();
         put_meta(&mut metas, entry);
     }
-    let data = match (filled.next(), filled.next()) {
+    let data = match (with_data.next(), with_data.next()) {
         (None, _) => Bytes::new(),
         (Some(only), None) => only.data.clone(),
         _ => {
@@ -99,43 +99,43 @@ fn put_meta(out: &mut Vec<u8>, entry: &LogEntry) {
 fn put_meta_fields(out: &mut Vec<u8>, entry: &LogEntry) {
     let list = |out: &mut Vec<u8>, tag, pick: fn(&EntryPeers) -> &[PeerId]| {
         let peers = entry.conf.as_deref().map_or(&[][..], pick);
-        peers.iter().for_each(|peer| put_text(out, tag, &peer.to_string()));
+        peers.iter().for_each(|peer| put_string(out, tag, &peer.to_string()));
     };
-    put_number(out, 0x08, entry.id.term.0);
-    put_number(out, 0x10, entry.kind as u64);
+    put_varint_field(out, 0x08, entry.id.term.0);
+    put_varint_field(out, 0x10, entry.kind as u64);
     list(out, 0x1a, |conf| &conf.peers);
-    put_number(out, 0x20, entry.data.len() as u64);
+    put_varint_field(out, 0x20, entry.data.len() as u64);
     list(out, 0x2a, |conf| &conf.old_peers);
     if let Some(checksum) = entry.checksum {
-        put_number(out, 0x30, checksum);
+        put_varint_field(out, 0x30, checksum);
     }
     list(out, 0x3a, |conf| &conf.learners);
     list(out, 0x42, |conf| &conf.old_learners);
     for incarnation in entry.conf.iter().flat_map(|conf| &conf.incarnations) {
-        put_own(out, INCARNATION_KEY, *incarnation);
+        put_extension(out, INCARNATION_KEY, *incarnation);
     }
 }
 
 /// What is left out counts as 1.
-fn put_readable(
+fn put_supported_versions(
     out: &mut Vec<u8>,
     SupportedVersions { protocol_version: level, app_version }: SupportedVersions,
 ) {
     for (key, number) in [(LEVEL_KEY, level), (APP_VERSION_KEY, app_version)] {
         if number > 1 {
-            put_own(out, key, number.into());
+            put_extension(out, key, number.into());
         }
     }
 }
 
 /// A number in one of the fields of this library.
-fn put_own(out: &mut Vec<u8>, key: [u8; 2], number: u64) {
+fn put_extension(out: &mut Vec<u8>, key: [u8; 2], number: u64) {
     out.extend_from_slice(&key);
     put_varint(out, number);
 }
 
 /// Decodes a request and compares it with its bolt header. Payloads are slices of `content`.
-pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequest, Rejection> {
+pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequest, DecodeError> {
     let body = Body::read(content)?;
     let [group_id, server_id, peer_id] = body.ids;
     let group = group(group_id)?;
@@ -145,7 +145,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
     let prev_term = term("prev_log_term", body.prev_term)?;
     let prev = LogId::new(index("prev_log_index", body.prev_index)?, prev_term);
     let committed = index("committed_index", body.committed)?;
-    body.compare_header(header)?;
+    body.check_header(header)?;
     let kind = match (body.entries.is_empty(), &body.data) {
         (false, _) => AppendKind::Entries,
         (true, Some(_)) => AppendKind::Probe,
@@ -153,7 +153,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
     };
     let data = body.data.map_or_else(Bytes::new, |range| content.slice(range));
     let mut entries = body.entries;
-    place(&mut entries, &body.lens, prev, &data)?;
+    assign_indexes_and_data(&mut entries, &body.lens, prev, &data)?;
     Ok(AppendEntriesRequest {
         group,
         server,
@@ -170,30 +170,30 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
 }
 
 /// Gives each entry its index and its slice of the data.
-fn place(
+fn assign_indexes_and_data(
     entries: &mut [LogEntry],
     lens: &[usize],
     prev: LogId,
     data: &Bytes,
-) -> Result<(), Rejection> {
+) -> Result<(), DecodeError> {
     if prev.index.0 + entries.len() as u64 > i64::MAX as u64 {
-        return Err(Rejection::invalid("prev_log_index and the entries pass the last index"));
+        return Err(DecodeError::invalid("prev_log_index and the entries pass the last index"));
     }
-    let mut at = 0_usize;
+    let mut offset = 0_usize;
     let mut next = prev.index;
     for (entry, len) in entries.iter_mut().zip(lens) {
         next = next.next();
         entry.id.index = next;
         if *len > 0 {
-            let end = at.checked_add(*len).filter(|end| *end <= data.len());
+            let end = offset.checked_add(*len).filter(|end| *end <= data.len());
             let end =
-                end.ok_or_else(|| Rejection::invalid("data is shorter than the sum of data_len"))?;
-            entry.data = data.slice(at..end);
-            at = end;
+                end.ok_or_else(|| DecodeError::invalid("data is shorter than the sum of data_len"))?;
+            entry.data = data.slice(offset..end);
+            offset = end;
         }
     }
-    if at != data.len() {
-        return Err(Rejection::invalid("data is longer than the sum of data_len"));
+    if offset != data.len() {
+        return Err(DecodeError::invalid("data is longer than the sum of data_len"));
     }
     Ok(())
 }
@@ -219,7 +219,7 @@ struct Body<'a> {
 }
 
 impl<'a> Body<'a> {
-    fn read(content: &'a [u8]) -> Result<Self, Rejection> {
+    fn read(content: &'a [u8]) -> Result<Self, DecodeError> {
         let mut body = Self::default();
         let mut lease_number = None;
         let mut lease_ms = None;
@@ -227,15 +227,15 @@ impl<'a> Body<'a> {
         let mut reader = Reader::new(content);
         while let Some(key) = reader.key()? {
             match key.field {
-                1 => body.ids[0] = Some(reader.text(key)?),
-                2 => body.ids[1] = Some(reader.text(key)?),
-                3 => body.ids[2] = Some(reader.text(key)?),
+                1 => body.ids[0] = Some(reader.string(key)?),
+                2 => body.ids[1] = Some(reader.string(key)?),
+                3 => body.ids[2] = Some(reader.string(key)?),
                 4 => body.term = Some(reader.int64(key)?),
                 5 => body.prev_term = Some(reader.int64(key)?),
                 6 => body.prev_index = Some(reader.int64(key)?),
                 7 => {
                     let range = reader.range(key)?;
-                    body.add_meta(reader.inner(&range), reader.left())?;
+                    body.add_meta(reader.inner(&range), reader.remaining())?;
                 }
                 8 => body.committed = Some(reader.int64(key)?),
                 9 => body.data = Some(reader.range(key)?),
@@ -255,18 +255,18 @@ impl<'a> Body<'a> {
         Ok(body)
     }
 
-    fn add_meta(&mut self, meta: Reader<'_>, left: usize) -> Result<(), Rejection> {
+    fn add_meta(&mut self, meta: Reader<'_>, remaining: usize) -> Result<(), DecodeError> {
         if self.entries.len() == MAX_ENTRIES {
-            return Err(Rejection::invalid(format!("more than {MAX_ENTRIES} entries")));
+            return Err(DecodeError::invalid(format!("more than {MAX_ENTRIES} entries")));
         }
         if self.entries.is_empty() {
             // All of about the length of the first. A guess must not cost more than what was received.
-            let guess = (left / (meta.left() + 2) + 1).min(1024);
+            let guess = (remaining / (meta.remaining() + 2) + 1).min(1024);
             self.entries.reserve(guess);
             self.lens.reserve(guess);
         }
-        let (entry, len) = match read_command(meta.rest()) {
-            Some(command) => command,
+        let (entry, len) = match read_data_meta(meta.rest()) {
+            Some(decoded) => decoded,
             None => read_meta(meta)?,
         };
         self.entries.push(entry);
@@ -275,19 +275,19 @@ impl<'a> Body<'a> {
     }
 
     /// The header must name what the body names.
-    fn compare_header(&self, header: &[u8]) -> Result<(), Rejection> {
+    fn check_header(&self, header: &[u8]) -> Result<(), DecodeError> {
         let mut ids = [None; 3];
         let mut reader = Reader::new(header);
         while let Some(key) = reader.key()? {
             match key.field {
-                1..=3 => ids[key.field as usize - 1] = Some(reader.text(key)?),
+                1..=3 => ids[key.field as usize - 1] = Some(reader.string(key)?),
                 _ => reader.skip(key)?,
             }
         }
         if ids == self.ids {
             return Ok(());
         }
-        Err(Rejection::invalid(
+        Err(DecodeError::invalid(
             "the bolt header names another group, sender or peer than the request",
         ))
     }
@@ -310,11 +310,11 @@ const CLUSTER_ID_KEY: [u8; 2] = [0xc8, 0x06];
 /// Reads the meta of a command if its fields are those that leaders write, in their order. Nearly every meta is one, and this takes half as
 /// long as to read it field by field.
 #[inline]
-fn read_command(meta: &[u8]) -> Option<(LogEntry, usize)> {
-    let (term, meta) = number_of(0x08, meta)?;
-    let (kind, meta) = number_of(0x10, meta)?;
-    let (data_len, meta) = number_of(0x20, meta)?;
-    let (checksum, meta) = match number_of(0x30, meta) {
+fn read_data_meta(meta: &[u8]) -> Option<(LogEntry, usize)> {
+    let (term, meta) = strip_varint_field(0x08, meta)?;
+    let (kind, meta) = strip_varint_field(0x10, meta)?;
+    let (data_len, meta) = strip_varint_field(0x20, meta)?;
+    let (checksum, meta) = match strip_varint_field(0x30, meta) {
         Some((checksum, rest)) => (Some(checksum), rest),
         None => (None, meta),
     };
@@ -328,7 +328,7 @@ fn read_command(meta: &[u8]) -> Option<(LogEntry, usize)> {
     Some((entry, data_len))
 }
 
-fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), Rejection> {
+fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), DecodeError> {
     let mut entry_term = None;
     let mut kind = None;
     let mut data_len = 0;
@@ -345,17 +345,17 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), Rejection> {
             field @ (3 | 5 | 7 | 8) => {
                 peers += 1;
                 if peers > MAX_PEERS {
-                    return Err(Rejection::invalid(format!(
+                    return Err(DecodeError::invalid(format!(
                         "more than {MAX_PEERS} peers in an entry"
                     )));
                 }
-                add_peer(conf.get_or_insert_default(), field, reader.text(key)?)?;
+                add_peer(conf.get_or_insert_default(), field, reader.string(key)?)?;
             }
             INCARNATION => {
                 let incarnation = reader.int64(key)?.cast_unsigned();
                 let incarnations = &mut conf.get_or_insert_default().incarnations;
                 if incarnations.len() == MAX_PEERS {
-                    return Err(Rejection::invalid(format!("more than {MAX_PEERS} incarnations")));
+                    return Err(DecodeError::invalid(format!("more than {MAX_PEERS} incarnations")));
                 }
                 incarnations.push(incarnation);
             }
@@ -365,12 +365,12 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), Rejection> {
     let id = LogId::new(LogIndex::ZERO, term("term of an entry", entry_term)?);
     let kind = required("type of an entry", kind)?;
     let data_len = usize::try_from(data_len).map_err(|_| negative("data_len", data_len))?;
-    let mut entry = entry_of(kind, id, conf)?;
+    let mut entry = build_entry(kind, id, conf)?;
     entry.checksum = checksum;
     Ok((entry, data_len))
 }
 
-fn entry_of(kind: EntryType, id: LogId, conf: Option<EntryPeers>) -> Result<LogEntry, Rejection> {
+fn build_entry(kind: EntryType, id: LogId, conf: Option<EntryPeers>) -> Result<LogEntry, DecodeError> {
     match (kind, conf) {
         (EntryType::Data, None) => Ok(LogEntry::data(id, Bytes::new())),
         (EntryType::NoOp, None) => Ok(LogEntry::no_op(id)),
@@ -378,12 +378,12 @@ fn entry_of(kind: EntryType, id: LogId, conf: Option<EntryPeers>) -> Result<LogE
             Ok(LogEntry::configuration(id, conf))
         }
         (EntryType::Configuration, _) => {
-            Err(Rejection::invalid("a configuration entry without peers"))
+            Err(DecodeError::invalid("a configuration entry without peers"))
         }
         (EntryType::Data | EntryType::NoOp, Some(_)) => {
-            Err(Rejection::invalid("peers in an entry that is no configuration"))
+            Err(DecodeError::invalid("peers in an entry that is no configuration"))
         }
-        (EntryType::Unknown, _) => Err(Rejection::invalid("an entry of type UNKNOWN")),
+        (EntryType::Unknown, _) => Err(DecodeError::invalid("an entry of type UNKNOWN")),
     }
 }
 
@@ -392,7 +392,7 @@ fn known_kind(number: i64) -> Option<EntryType> {
     EntryType::try_from(number as i32).ok()
 }
 
-fn add_peer(conf: &mut EntryPeers, field: u64, text: &str) -> Result<(), Rejection> {
+fn add_peer(conf: &mut EntryPeers, field: u64, text: &str) -> Result<(), DecodeError> {
     let list = match field {
         3 => &mut conf.peers,
         5 => &mut conf.old_peers,

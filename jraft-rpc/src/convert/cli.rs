@@ -6,10 +6,10 @@ use jraft_spi::snapshot::MAX_META_BYTES;
 use jraft_spi::{Configuration, PeerId, pb};
 use prost::Message;
 
-use super::Rejection;
+use super::DecodeError;
 use super::append::MAX_PEERS;
 use super::encoded::EncodedRequest;
-use super::fields::{any_peer, group, parse, peer};
+use super::fields::{optional_peer, group, parse, peer};
 use crate::bolt::Class;
 
 pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
@@ -17,62 +17,62 @@ pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
     // Java calls the addressed node leader_id where only a leader can do it.
     let leader_id = request.peer.as_ref().map(PeerId::to_string);
     match &request.command {
-        CliCommand::GetPeers { only_alive } => EncodedRequest::plain(
+        CliCommand::GetPeers { only_alive } => EncodedRequest::from_message(
             Class::GetPeersRequest,
             &pb::GetPeersRequest { group_id, leader_id, only_alive: Some(*only_alive) },
         ),
-        CliCommand::AddPeer(peer) => EncodedRequest::plain(
+        CliCommand::AddPeer(peer) => EncodedRequest::from_message(
             Class::AddPeerRequest,
             &pb::AddPeerRequest { group_id, leader_id, peer_id: Some(peer.to_string()) },
         ),
-        CliCommand::RemovePeer(peer) => EncodedRequest::plain(
+        CliCommand::RemovePeer(peer) => EncodedRequest::from_message(
             Class::RemovePeerRequest,
             &pb::RemovePeerRequest { group_id, leader_id, peer_id: Some(peer.to_string()) },
         ),
-        CliCommand::ChangePeers(peers) => EncodedRequest::plain(
+        CliCommand::ChangePeers(peers) => EncodedRequest::from_message(
             Class::ChangePeersRequest,
-            &pb::ChangePeersRequest { group_id, leader_id, new_peers: texts(peers) },
+            &pb::ChangePeersRequest { group_id, leader_id, new_peers: to_strings(peers) },
         ),
-        CliCommand::AddLearners(learners) => EncodedRequest::plain(
+        CliCommand::AddLearners(learners) => EncodedRequest::from_message(
             Class::AddLearnersRequest,
-            &pb::AddLearnersRequest { group_id, leader_id, learners: texts(learners) },
+            &pb::AddLearnersRequest { group_id, leader_id, learners: to_strings(learners) },
         ),
-        CliCommand::RemoveLearners(learners) => EncodedRequest::plain(
+        CliCommand::RemoveLearners(learners) => EncodedRequest::from_message(
             Class::RemoveLearnersRequest,
-            &pb::RemoveLearnersRequest { group_id, leader_id, learners: texts(learners) },
+            &pb::RemoveLearnersRequest { group_id, leader_id, learners: to_strings(learners) },
         ),
-        CliCommand::ResetLearners(learners) => EncodedRequest::plain(
+        CliCommand::ResetLearners(learners) => EncodedRequest::from_message(
             Class::ResetLearnersRequest,
-            &pb::ResetLearnersRequest { group_id, leader_id, learners: texts(learners) },
+            &pb::ResetLearnersRequest { group_id, leader_id, learners: to_strings(learners) },
         ),
         CliCommand::TransferLeader(to) => {
             let peer_id = to.as_ref().map(PeerId::to_string);
             let transfer = pb::TransferLeaderRequest { group_id, leader_id, peer_id };
-            EncodedRequest::plain(Class::TransferLeaderRequest, &transfer)
+            EncodedRequest::from_message(Class::TransferLeaderRequest, &transfer)
         }
-        CliCommand::ResetPeer(peers) => EncodedRequest::plain(
+        CliCommand::ResetPeer(peers) => EncodedRequest::from_message(
             Class::ResetPeerRequest,
             &pb::ResetPeerRequest {
                 group_id,
                 peer_id: leader_id,
                 old_peers: Vec::new(),
-                new_peers: texts(peers),
+                new_peers: to_strings(peers),
             },
         ),
-        CliCommand::Snapshot => EncodedRequest::plain(
+        CliCommand::Snapshot => EncodedRequest::from_message(
             Class::SnapshotRequest,
             &pb::SnapshotRequest { group_id, peer_id: leader_id },
         ),
     }
 }
 
-pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Rejection> {
+pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, DecodeError> {
     check_size(content)?;
     let (group_id, to, command) = match class {
         Class::GetPeersRequest => {
             let get: pb::GetPeersRequest = parse(content)?;
             let only_alive = get.only_alive.unwrap_or_default();
-            let to = any_peer("leader_id", get.leader_id.as_deref())?;
+            let to = optional_peer("leader_id", get.leader_id.as_deref())?;
             (get.group_id, to, CliCommand::GetPeers { only_alive })
         }
         Class::AddPeerRequest => {
@@ -107,7 +107,7 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Reject
         }
         Class::TransferLeaderRequest => {
             let transfer: pb::TransferLeaderRequest = parse(content)?;
-            let to = any_peer("peer_id", transfer.peer_id.as_deref())?;
+            let to = optional_peer("peer_id", transfer.peer_id.as_deref())?;
             (transfer.group_id, leader(transfer.leader_id)?, CliCommand::TransferLeader(to))
         }
         Class::ResetPeerRequest => {
@@ -118,15 +118,15 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Reject
         }
         Class::SnapshotRequest => {
             let save: pb::SnapshotRequest = parse(content)?;
-            (save.group_id, any_peer("peer_id", save.peer_id.as_deref())?, CliCommand::Snapshot)
+            (save.group_id, optional_peer("peer_id", save.peer_id.as_deref())?, CliCommand::Snapshot)
         }
-        _ => return Err(Rejection::invalid("no request of a tool")),
+        _ => return Err(DecodeError::invalid("no request of a tool")),
     };
     Ok(CliRequest { group: group(group_id.as_deref())?, peer: to, command, caller: String::new() })
 }
 
 /// The class of the answer.
-pub(super) const fn answer_class(command: &CliCommand) -> Class {
+pub(super) const fn response_class(command: &CliCommand) -> Class {
     match command {
         CliCommand::GetPeers { .. } => Class::GetPeersResponse,
         CliCommand::AddPeer(_) => Class::AddPeerResponse,
@@ -141,14 +141,14 @@ pub(super) const fn answer_class(command: &CliCommand) -> Class {
     }
 }
 
-fn leader(text: Option<String>) -> Result<Option<PeerId>, Rejection> {
+fn leader(text: Option<String>) -> Result<Option<PeerId>, DecodeError> {
     peer("leader_id", text.as_deref()).map(Some)
 }
 
 /// An empty text is two bytes here, and 24 in memory.
-fn check_size(content: &Bytes) -> Result<(), Rejection> {
+fn check_size(content: &Bytes) -> Result<(), DecodeError> {
     if content.len() > MAX_META_BYTES {
-        return Err(Rejection::invalid(format!(
+        return Err(DecodeError::invalid(format!(
             "a message to or from a tool of {} bytes",
             content.len()
         )));
@@ -156,15 +156,15 @@ fn check_size(content: &Bytes) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn peers(field: &str, texts: &[String]) -> Result<Vec<PeerId>, Rejection> {
-    if texts.len() > MAX_PEERS {
-        let text = format!("{field} has {} peers; {MAX_PEERS} are allowed", texts.len());
-        return Err(Rejection::invalid(text));
+fn peers(field: &str, ids: &[String]) -> Result<Vec<PeerId>, DecodeError> {
+    if ids.len() > MAX_PEERS {
+        let text = format!("{field} has {} peers; {MAX_PEERS} are allowed", ids.len());
+        return Err(DecodeError::invalid(text));
     }
-    texts.iter().map(|text| peer(field, Some(text))).collect()
+    ids.iter().map(|text| peer(field, Some(text))).collect()
 }
 
-fn texts(peers: &[PeerId]) -> Vec<String> {
+fn ids(peers: &[PeerId]) -> Vec<String> {
     peers.iter().map(PeerId::to_string).collect()
 }
 
@@ -180,7 +180,7 @@ pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
     };
     // A Java client never gets its callback for an empty body. An error of code 0 is none.
     let error_response = (first.is_empty() && second.is_empty()).then(done);
-    let lists = Lists { old_learners: texts(first), new_learners: texts(second), error_response };
+    let lists = Lists { old_learners: ids(first), new_learners: ids(second), error_response };
     (class, lists.encode_to_vec())
 }
 
@@ -188,7 +188,7 @@ pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
 pub(super) fn decode_response(
     class: Class,
     content: &Bytes,
-) -> Result<(CliResponse, Option<pb::ErrorResponse>), Rejection> {
+) -> Result<(CliResponse, Option<pb::ErrorResponse>), DecodeError> {
     if class == Class::ErrorResponse {
         return Ok((CliResponse::Done, None));
     }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::bolt::{CODEC_HESSIAN, Class, Head, Kind};
+use crate::bolt::{CODEC_HESSIAN, Class, FixedHeader, FrameKind};
 use crate::out_queue::OutQueue;
 
 /// A request as bytes, but for its id: in parts, of which the large ones are not copied.
@@ -15,7 +15,7 @@ pub struct EncodedRequest {
     /// The bolt header is the start of the content; this long.
     pub(super) header_len: usize,
     /// Content before and after `metas`; divided at `split`.
-    pub(super) first: Vec<u8>,
+    pub(super) fields: Vec<u8>,
     pub(super) split: usize,
     pub(super) metas: Bytes,
     pub(super) data: Bytes,
@@ -29,18 +29,18 @@ impl EncodedRequest {
 
     /// Length of the content.
     pub fn content_len(&self) -> usize {
-        self.first.len() + self.metas.len() + self.data.len()
+        self.fields.len() + self.metas.len() + self.data.len()
     }
 
     /// Appends the frame.
     pub(crate) fn put(self, out: &mut OutQueue, id: i32, timeout_ms: i32) {
-        let kind = Kind::Request { one_way: false, timeout_ms };
+        let kind = FrameKind::Request { one_way: false, timeout_ms };
         let lens = [self.class.len(), self.header_len, self.content_len()];
-        let (before, after) = self.first.split_at(self.split);
+        let (before, after) = self.fields.split_at(self.split);
         let tail = out.tail();
-        Head { kind, id, codec: CODEC_HESSIAN, lens }.put(tail);
+        FixedHeader { kind, id, codec: CODEC_HESSIAN, lens }.put(tail);
         tail.extend_from_slice(self.class.as_bytes());
-        tail.extend_from_slice(&self.first[..self.header_len]);
+        tail.extend_from_slice(&self.fields[..self.header_len]);
         tail.extend_from_slice(before);
         out.put_bytes(self.metas);
         out.tail().extend_from_slice(after);
@@ -54,11 +54,11 @@ impl EncodedRequest {
         out.concat()
     }
 
-    pub(super) fn plain(class: Class, message: &impl Message) -> Self {
-        Self::whole(class.name().into(), message.encode_to_vec().into())
+    pub(super) fn from_message(class: Class, message: &impl Message) -> Self {
+        Self::from_content(class.name().into(), message.encode_to_vec().into())
     }
 
-    pub(super) const fn whole(class: Cow<'static, str>, data: Bytes) -> Self {
-        Self { class, header_len: 0, first: Vec::new(), split: 0, metas: Bytes::new(), data }
+    pub(super) const fn from_content(class: Cow<'static, str>, data: Bytes) -> Self {
+        Self { class, header_len: 0, fields: Vec::new(), split: 0, metas: Bytes::new(), data }
     }
 }

@@ -4,51 +4,51 @@ use bytes::Bytes;
 use jraft_spi::{GroupId, LogIndex, PeerId, Term};
 use prost::Message;
 
-use super::Rejection;
+use super::DecodeError;
 
-pub(super) fn parse<M: Message + Default>(content: &Bytes) -> Result<M, Rejection> {
-    M::decode(content.clone()).map_err(|error| Rejection::Unparsable(error.to_string()))
+pub(super) fn parse<M: Message + Default>(content: &Bytes) -> Result<M, DecodeError> {
+    M::decode(content.clone()).map_err(|error| DecodeError::Unparsable(error.to_string()))
 }
 
 /// A field without which Java refuses a message.
-pub(super) fn required<T>(field: &str, value: Option<T>) -> Result<T, Rejection> {
-    value.ok_or_else(|| Rejection::Unparsable(format!("the required field {field} is missing")))
+pub(super) fn required<T>(field: &str, value: Option<T>) -> Result<T, DecodeError> {
+    value.ok_or_else(|| DecodeError::Unparsable(format!("the required field {field} is missing")))
 }
 
-pub(super) fn group(text: Option<&str>) -> Result<GroupId, Rejection> {
+pub(super) fn group(text: Option<&str>) -> Result<GroupId, DecodeError> {
     required("group_id", text)?
         .parse()
-        .map_err(|error| Rejection::invalid(format!("group_id: {error}")))
+        .map_err(|error| DecodeError::invalid(format!("group_id: {error}")))
 }
 
-pub(super) fn peer(field: &str, text: Option<&str>) -> Result<PeerId, Rejection> {
-    required(field, text)?.parse().map_err(|error| Rejection::invalid(format!("{field}: {error}")))
+pub(super) fn peer(field: &str, text: Option<&str>) -> Result<PeerId, DecodeError> {
+    required(field, text)?.parse().map_err(|error| DecodeError::invalid(format!("{field}: {error}")))
 }
 
 /// A peer that may be left out. An empty text is one that was never set.
-pub(super) fn any_peer(field: &str, text: Option<&str>) -> Result<Option<PeerId>, Rejection> {
+pub(super) fn optional_peer(field: &str, text: Option<&str>) -> Result<Option<PeerId>, DecodeError> {
     let text = text.filter(|text| !text.is_empty());
     text.map(|text| peer(field, Some(text))).transpose()
 }
 
 /// A term of a peer. Once adopted it is kept for ever, so one that no election can have made is refused here.
-pub(super) fn term(field: &str, value: Option<i64>) -> Result<Term, Rejection> {
+pub(super) fn term(field: &str, value: Option<i64>) -> Result<Term, DecodeError> {
     let value = required(field, value)?;
     let term = u64::try_from(value).map(Term).map_err(|_| negative(field, value))?;
     if term > Term::MAX {
         let last = Term::MAX;
-        return Err(Rejection::invalid(format!(
+        return Err(DecodeError::invalid(format!(
             "{field} is beyond the last term, {last}: {value}"
         )));
     }
     Ok(term)
 }
 
-pub(super) fn index(field: &str, value: Option<i64>) -> Result<LogIndex, Rejection> {
+pub(super) fn index(field: &str, value: Option<i64>) -> Result<LogIndex, DecodeError> {
     let value = required(field, value)?;
     u64::try_from(value).map(LogIndex).map_err(|_| negative(field, value))
 }
 
-pub(super) fn negative(field: &str, value: i64) -> Rejection {
-    Rejection::invalid(format!("{field} is negative: {value}"))
+pub(super) fn negative(field: &str, value: i64) -> DecodeError {
+    DecodeError::invalid(format!("{field} is negative: {value}"))
 }

@@ -21,14 +21,14 @@ pub use response::{
 
 /// Why bytes make no request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rejection {
+pub enum DecodeError {
     /// Not protobuf, or a required field is missing: answered at the level of bolt, as the reference does.
     Unparsable(String),
     /// A message that says something impossible: answered with this status.
     Invalid(Status),
 }
 
-impl Rejection {
+impl DecodeError {
     pub(crate) fn unparsable(why: impl Into<String>) -> Self {
         Self::Unparsable(why.into())
     }

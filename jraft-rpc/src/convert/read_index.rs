@@ -4,9 +4,9 @@ use bytes::Bytes;
 use jraft_spi::message::{ReadIndexRequest, ReadIndexResponse};
 use jraft_spi::{ReadOnlyOption, pb};
 
-use super::Rejection;
+use super::DecodeError;
 use super::encoded::EncodedRequest;
-use super::fields::{any_peer, group, parse, peer};
+use super::fields::{optional_peer, group, parse, peer};
 use crate::bolt::Class;
 
 pub(super) fn encode(read: &ReadIndexRequest) -> EncodedRequest {
@@ -14,7 +14,7 @@ pub(super) fn encode(read: &ReadIndexRequest) -> EncodedRequest {
         ReadOnlyOption::Safe => pb::ReadOnlyType::ReadOnlySafe,
         ReadOnlyOption::LeaseBased => pb::ReadOnlyType::ReadOnlyLeaseBased,
     };
-    EncodedRequest::plain(
+    EncodedRequest::from_message(
         Class::ReadIndexRequest,
         &pb::ReadIndexRequest {
             group_id: Some(read.group.to_string()),
@@ -27,7 +27,7 @@ pub(super) fn encode(read: &ReadIndexRequest) -> EncodedRequest {
     )
 }
 
-pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, Rejection> {
+pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, DecodeError> {
     let read: pb::ReadIndexRequest = parse(content)?;
     // Old versions have no such field, and mean `Safe`.
     let option = match read.read_only_options() {
@@ -35,7 +35,7 @@ pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, Rejection> {
         pb::ReadOnlyType::ReadOnlyLeaseBased => ReadOnlyOption::LeaseBased,
     };
     Ok(ReadIndexRequest {
-        peer: any_peer("peer_id", read.peer_id.as_deref())?,
+        peer: optional_peer("peer_id", read.peer_id.as_deref())?,
         group: group(read.group_id.as_deref())?,
         server: peer("server_id", read.server_id.as_deref())?,
         option,

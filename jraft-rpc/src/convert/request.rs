@@ -6,8 +6,8 @@ use jraft_spi::rpc::UserMessage;
 use jraft_spi::{Cause, ClusterId, LogId, PeerId, pb};
 
 use super::encoded::EncodedRequest;
-use super::fields::{any_peer, group, index, parse, peer, required, term};
-use super::{Rejection, append, cli, read_index, snapshot};
+use super::fields::{optional_peer, group, index, parse, peer, required, term};
+use super::{DecodeError, append, cli, read_index, snapshot};
 use crate::bolt::Class;
 
 /// Encodes a request. `wall_ms` is the wall clock in milliseconds, which pings carry and servers ignore.
@@ -15,9 +15,9 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
     match request {
         RaftRequest::Ping => {
             let ping = pb::PingRequest { send_timestamp: Some(wall_ms) };
-            EncodedRequest::plain(Class::PingRequest, &ping)
+            EncodedRequest::from_message(Class::PingRequest, &ping)
         }
-        RaftRequest::RequestVote(vote) => EncodedRequest::plain(
+        RaftRequest::RequestVote(vote) => EncodedRequest::from_message(
             Class::RequestVoteRequest,
             &pb::RequestVoteRequest {
                 group_id: Some(vote.group.to_string()),
@@ -32,7 +32,7 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
             },
         ),
         RaftRequest::AppendEntries(append) => append::encode(append),
-        RaftRequest::TimeoutNow(now) => EncodedRequest::plain(
+        RaftRequest::TimeoutNow(now) => EncodedRequest::from_message(
             Class::TimeoutNowRequest,
             &pb::TimeoutNowRequest {
                 group_id: Some(now.group.to_string()),
@@ -43,7 +43,7 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
                 cause: (now.cause != Cause::Unknown).then(|| now.cause.to_string()),
             },
         ),
-        RaftRequest::GetLeader(get) => EncodedRequest::plain(
+        RaftRequest::GetLeader(get) => EncodedRequest::from_message(
             Class::GetLeaderRequest,
             &pb::GetLeaderRequest {
                 group_id: Some(get.group.to_string()),
@@ -59,7 +59,7 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
 
 /// Encodes a request of the application.
 pub fn encode_user_request(request: UserMessage) -> EncodedRequest {
-    EncodedRequest::whole(request.name.into(), request.body)
+    EncodedRequest::from_content(request.name.into(), request.body)
 }
 
 /// Decodes a request of a known class.
@@ -67,7 +67,7 @@ pub fn decode_request(
     class: Class,
     header: &[u8],
     content: &Bytes,
-) -> Result<RaftRequest, Rejection> {
+) -> Result<RaftRequest, DecodeError> {
     let decoded = match class {
         Class::AppendEntriesRequest => {
             append::decode(header, content).map(RaftRequest::AppendEntries)
@@ -84,17 +84,17 @@ pub fn decode_request(
         _ => cli::decode(class, content).map(RaftRequest::Cli),
     };
     decoded.map_err(|refusal| match refusal {
-        Rejection::Unparsable(why) => Rejection::Unparsable(format!("{}: {why}", class.short())),
+        DecodeError::Unparsable(why) => DecodeError::Unparsable(format!("{}: {why}", class.short_name())),
         other => other,
     })
 }
 
-fn decode_ping(content: &Bytes) -> Result<(), Rejection> {
+fn decode_ping(content: &Bytes) -> Result<(), DecodeError> {
     let ping: pb::PingRequest = parse(content)?;
     required("send_timestamp", ping.send_timestamp).map(drop)
 }
 
-fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, Rejection> {
+fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, DecodeError> {
     let vote: pb::RequestVoteRequest = parse(content)?;
     Ok(RequestVoteRequest {
         peer: peer("peer_id", vote.peer_id.as_deref())?,
@@ -111,7 +111,7 @@ fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, Rejection> {
     })
 }
 
-fn decode_timeout_now(content: &Bytes) -> Result<TimeoutNowRequest, Rejection> {
+fn decode_timeout_now(content: &Bytes) -> Result<TimeoutNowRequest, DecodeError> {
     let now: pb::TimeoutNowRequest = parse(content)?;
     Ok(TimeoutNowRequest {
         peer: peer("peer_id", now.peer_id.as_deref())?,
@@ -123,8 +123,8 @@ fn decode_timeout_now(content: &Bytes) -> Result<TimeoutNowRequest, Rejection> {
     })
 }
 
-fn decode_get_leader(content: &Bytes) -> Result<GetLeaderRequest, Rejection> {
+fn decode_get_leader(content: &Bytes) -> Result<GetLeaderRequest, DecodeError> {
     let get: pb::GetLeaderRequest = parse(content)?;
-    let peer = any_peer("peer_id", get.peer_id.as_deref())?;
+    let peer = optional_peer("peer_id", get.peer_id.as_deref())?;
     Ok(GetLeaderRequest { peer, group: group(get.group_id.as_deref())? })
 }

@@ -11,8 +11,8 @@ use jraft_spi::{LogIndex, RaftError, Status, pb};
 use prost::Message;
 
 use super::fields::{index, parse, peer, required, term};
-use super::{Rejection, cli, read_index, snapshot};
-use crate::bolt::{Class, Head, ResponseFrame, ResponseStatus};
+use super::{DecodeError, cli, read_index, snapshot};
+use crate::bolt::{Class, FixedHeader, ResponseFrame, ResponseStatus};
 
 /// Appends the frame of an answer.
 pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &RaftResponse) {
@@ -80,7 +80,7 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
         }
         RaftResponse::Cli(response) => {
             let (class, content) = cli::encode_response(response);
-            Head::put_success(out, id, codec, class.name(), content.len());
+            FixedHeader::put_success(out, id, codec, class.name(), content.len());
             out.put_slice(&content);
         }
     }
@@ -102,7 +102,7 @@ pub fn encode_error(out: &mut impl BufMut, id: i32, codec: u8, status: &Status) 
 fn put(out: &mut impl BufMut, id: i32, codec: u8, class: Class, message: &impl Message) {
     let len = message.encoded_len();
     debug_assert!(len > 0, "a Java client never gets its callback for an empty body");
-    Head::put_success(out, id, codec, class.name(), len);
+    FixedHeader::put_success(out, id, codec, class.name(), len);
     message.encode_raw(out);
 }
 
@@ -141,7 +141,7 @@ impl Expected {
             RaftRequest::ReadIndex(_) => Self::ReadIndex,
             RaftRequest::InstallSnapshot(_) => Self::InstallSnapshot,
             RaftRequest::GetFile(_) => Self::GetFile,
-            RaftRequest::Cli(request) => Self::Cli(cli::answer_class(&request.command)),
+            RaftRequest::Cli(request) => Self::Cli(cli::response_class(&request.command)),
         }
     }
 
@@ -169,11 +169,11 @@ pub enum ResponseError {
     Unexpected(String),
 }
 
-impl From<Rejection> for ResponseError {
-    fn from(refusal: Rejection) -> Self {
+impl From<DecodeError> for ResponseError {
+    fn from(refusal: DecodeError) -> Self {
         match refusal {
-            Rejection::Unparsable(why) => Self::Unexpected(why),
-            Rejection::Invalid(status) => Self::Unexpected(status.message().to_owned()),
+            DecodeError::Unparsable(why) => Self::Unexpected(why),
+            DecodeError::Invalid(status) => Self::Unexpected(status.message().to_owned()),
         }
     }
 }
@@ -192,12 +192,12 @@ pub fn decode_response(
         Expected::Ping => Ok(RaftResponse::Ping),
         Expected::Cli(class) => {
             let (response, error) = cli::decode_response(class, content)?;
-            refuse_field_99(error)?;
+            check_error_response(error)?;
             Ok(RaftResponse::Cli(response))
         }
         Expected::RequestVote => {
             let vote: pb::RequestVoteResponse = parse(content)?;
-            refuse_field_99(vote.error_response)?;
+            check_error_response(vote.error_response)?;
             Ok(RaftResponse::RequestVote(RequestVoteResponse {
                 term: term("term", vote.term)?,
                 granted: required("granted", vote.granted)?,
@@ -215,33 +215,33 @@ pub fn decode_response(
         Expected::AppendEntries => decode_append(content),
         Expected::TimeoutNow => {
             let now: pb::TimeoutNowResponse = parse(content)?;
-            refuse_field_99(now.error_response)?;
+            check_error_response(now.error_response)?;
             let term = term("term", now.term)?;
             let success = required("success", now.success)?;
             Ok(RaftResponse::TimeoutNow(TimeoutNowResponse { term, success }))
         }
         Expected::GetLeader => {
             let leader: pb::GetLeaderResponse = parse(content)?;
-            refuse_field_99(leader.error_response)?;
+            check_error_response(leader.error_response)?;
             Ok(RaftResponse::GetLeader(peer("leader_id", leader.leader_id.as_deref())?))
         }
         Expected::ReadIndex => {
             let read: pb::ReadIndexResponse = parse(content)?;
-            refuse_field_99(read.error_response)?;
+            check_error_response(read.error_response)?;
             let index = index("index", read.index)?;
             let success = required("success", read.success)?;
             Ok(RaftResponse::ReadIndex(ReadIndexResponse { index, success }))
         }
         Expected::InstallSnapshot => {
             let install: pb::InstallSnapshotResponse = parse(content)?;
-            refuse_field_99(install.error_response)?;
+            check_error_response(install.error_response)?;
             let term = term("term", install.term)?;
             let success = required("success", install.success)?;
             Ok(RaftResponse::InstallSnapshot(InstallSnapshotResponse { term, success }))
         }
         Expected::GetFile => {
             let part: pb::GetFileResponse = parse(content)?;
-            refuse_field_99(part.error_response)?;
+            check_error_response(part.error_response)?;
             let eof = required("eof", part.eof)?;
             let data = required("data", part.data)?;
             Ok(RaftResponse::GetFile(GetFileResponse { data, eof }))
@@ -251,7 +251,7 @@ pub fn decode_response(
 
 fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
     let append: pb::AppendEntriesResponse = parse(content)?;
-    refuse_field_99(append.error_response)?;
+    check_error_response(append.error_response)?;
     let last = append.last_log_index.map(|last| index("last_log_index", Some(last))).transpose()?;
     let fields = ReportFields {
         level: append.protocol_version,
@@ -303,18 +303,18 @@ impl ReportFields {
         MemberReport {
             versions: SupportedVersions::from_numbers(level, app_version),
             wall_ms: self.wall_ms.unwrap_or_default(),
-            halted_at: self.halted_at.map(|index| LogIndex(index.min(LAST_INDEX))),
+            halted_at: self.halted_at.map(|index| LogIndex(index.min(MAX_INDEX))),
             applied: None,
         }
     }
 }
 
 /// No log goes further: an index is a signed number on the wire.
-const LAST_INDEX: u64 = i64::MAX as u64;
+const MAX_INDEX: u64 = i64::MAX as u64;
 
 /// Decodes the answer to a request of the application: any message that is not a failure.
 pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, ResponseError> {
-    if says_no_processor(frame) {
+    if is_no_processor(frame) {
         let text = format!(
             "the program there does not know this request: is it another one than you meant? (bolt status {})",
             frame.status
@@ -332,7 +332,7 @@ pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, Respon
 ///
 /// Our servers answer a bare SERVER_EXCEPTION in this case only. That of a Java server carries an exception, whether a
 /// processor threw or is missing, and so proves nothing.
-fn says_no_processor(frame: &ResponseFrame) -> bool {
+fn is_no_processor(frame: &ResponseFrame) -> bool {
     let bare = frame.class.is_empty() && frame.content.is_empty();
     match frame.status {
         ResponseStatus::NO_PROCESSOR => true,
@@ -350,12 +350,12 @@ fn check_failure(frame: &ResponseFrame) -> Result<Option<Class>, ResponseError> 
     }
     let class = Class::find(&frame.class);
     if class == Some(Class::ErrorResponse) {
-        refuse_field_99(Some(parse(&frame.content)?))?;
+        check_error_response(Some(parse(&frame.content)?))?;
     }
     Ok(class)
 }
 
-fn refuse_field_99(error: Option<pb::ErrorResponse>) -> Result<(), ResponseError> {
+fn check_error_response(error: Option<pb::ErrorResponse>) -> Result<(), ResponseError> {
     let Some(error) = error else { return Ok(()) };
     match required("error_code", error.error_code)? {
         0 => Ok(()),
@@ -368,9 +368,9 @@ fn refuse_field_99(error: Option<pb::ErrorResponse>) -> Result<(), ResponseError
 
 /// Names the class, cut to a short text.
 fn unexpected_class(frame: &ResponseFrame) -> ResponseError {
-    let shown = &frame.class[..frame.class.len().min(MAX_SHOWN)];
+    let shown = &frame.class[..frame.class.len().min(MAX_LOGGED_NAME_LEN)];
     let shown = String::from_utf8_lossy(shown).escape_debug().to_string();
     ResponseError::Unexpected(format!("class \"{shown}\" of {} bytes", frame.content.len()))
 }
 
-const MAX_SHOWN: usize = 100;
+const MAX_LOGGED_NAME_LEN: usize = 100;

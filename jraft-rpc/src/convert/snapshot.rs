@@ -7,13 +7,13 @@ use jraft_spi::message::{
 use jraft_spi::snapshot::{MAX_META_BYTES, MAX_NAME_BYTES, read_snapshot_meta, snapshot_meta};
 use jraft_spi::{ClusterId, RaftError, Status, pb};
 
-use super::Rejection;
+use super::DecodeError;
 use super::encoded::EncodedRequest;
 use super::fields::{group, parse, peer, required, term};
 use crate::bolt::Class;
 
 pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest {
-    EncodedRequest::plain(
+    EncodedRequest::from_message(
         Class::InstallSnapshotRequest,
         &pb::InstallSnapshotRequest {
             group_id: Some(install.group.to_string()),
@@ -27,10 +27,10 @@ pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest
     )
 }
 
-pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, Rejection> {
+pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, DecodeError> {
     // An empty member is two bytes here, and 24 in memory.
     if content.len() > MAX_META_BYTES {
-        return Err(Rejection::invalid(format!("a request to install of {} bytes", content.len())));
+        return Err(DecodeError::invalid(format!("a request to install of {} bytes", content.len())));
     }
     let install: pb::InstallSnapshotRequest = parse(content)?;
     let meta = required("meta", install.meta)?;
@@ -42,16 +42,16 @@ pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, 
         term: term("term", install.term)?,
         cluster_id: ClusterId::from_wire(&install.cluster_id),
         last: read_snapshot_meta(&meta)
-            .map_err(|why| Rejection::invalid(format!("the snapshot: {why}")))?
+            .map_err(|why| DecodeError::invalid(format!("the snapshot: {why}")))?
             .into(),
         uri: uri
             .parse()
-            .map_err(|error: jraft_spi::ParseError| Rejection::invalid(error.to_string()))?,
+            .map_err(|error: jraft_spi::ParseError| DecodeError::invalid(error.to_string()))?,
     })
 }
 
 pub(super) fn encode_get_file(get: &GetFileRequest) -> EncodedRequest {
-    EncodedRequest::plain(
+    EncodedRequest::from_message(
         Class::GetFileRequest,
         &pb::GetFileRequest {
             reader_id: Some(get.reader_id),
@@ -63,7 +63,7 @@ pub(super) fn encode_get_file(get: &GetFileRequest) -> EncodedRequest {
     )
 }
 
-pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, Rejection> {
+pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, DecodeError> {
     let get: pb::GetFileRequest = parse(content)?;
     let offset = required("offset", get.offset)?;
     let count = required("count", get.count)?;
@@ -71,7 +71,7 @@ pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, Rejecti
     let name = required("filename", get.filename)?;
     let bad = |what: &str| {
         let text = format!("Invalid request: {what}, offset={offset}, count={count}");
-        Rejection::Invalid(Status::new(RaftError::EREQUEST, text))
+        DecodeError::Invalid(Status::new(RaftError::EREQUEST, text))
     };
     if name.len() > MAX_NAME_BYTES {
         return Err(bad(&format!("a file name of {} bytes", name.len())));

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use super::Rejection;
+use super::DecodeError;
 
 /// A key of a field: its number and its wire type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Key {
     pub(crate) field: u64,
-    pub(crate) kind: u8,
+    pub(crate) wire_type: u8,
 }
 
 /// Wire type of integers.
@@ -19,100 +19,100 @@ pub(crate) const LENGTH_DELIMITED: u8 = 2;
 /// Walks the fields of a part of a message.
 pub(crate) struct Reader<'a> {
     bytes: &'a [u8],
-    at: usize,
+    offset: usize,
     end: usize,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) const fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0, end: bytes.len() }
+        Self { bytes, offset: 0, end: bytes.len() }
     }
 
     /// A reader of the message inside, whose ranges count from the start of the message outside.
     pub(crate) const fn inner(&self, range: &Range<usize>) -> Self {
-        Self { bytes: self.bytes, at: range.start, end: range.end }
+        Self { bytes: self.bytes, offset: range.start, end: range.end }
     }
 
-    pub(crate) const fn left(&self) -> usize {
-        self.end - self.at
+    pub(crate) const fn remaining(&self) -> usize {
+        self.end - self.offset
     }
 
     /// The next key; `None` at the end.
-    pub(crate) fn key(&mut self) -> Result<Option<Key>, Rejection> {
-        if self.at == self.end {
+    pub(crate) fn key(&mut self) -> Result<Option<Key>, DecodeError> {
+        if self.offset == self.end {
             return Ok(None);
         }
         let key = self.varint()?;
         if key >> 3 == 0 {
-            return Err(Rejection::unparsable("field number 0"));
+            return Err(DecodeError::unparsable("field number 0"));
         }
         if key > u64::from(u32::MAX) {
             return Err(Rejection::unparsable("field key exceeds 32 bits"));
         }
-        Ok(Some(Key { field: key >> 3, kind: (key & 7) as u8 }))
+        Ok(Some(Key { field: key >> 3, wire_type: (key & 7) as u8 }))
     }
 
     #[inline]
-    pub(crate) fn varint(&mut self) -> Result<u64, Rejection> {
-        let (value, len) = read_varint(&self.bytes[self.at..self.end]);
+    pub(crate) fn varint(&mut self) -> Result<u64, DecodeError> {
+        let (value, len) = read_varint(&self.bytes[self.offset..self.end]);
         if len == 0 {
-            return Err(Rejection::unparsable("a number without an end"));
+            return Err(DecodeError::unparsable("a number without an end"));
         }
-        self.at += len;
+        self.offset += len;
         Ok(value)
     }
 
     /// What is left to be read.
     pub(crate) fn rest(&self) -> &'a [u8] {
-        &self.bytes[self.at..self.end]
+        &self.bytes[self.offset..self.end]
     }
 
     /// The place of the bytes of a length-delimited field.
-    pub(crate) fn range(&mut self, key: Key) -> Result<Range<usize>, Rejection> {
-        if key.kind != LENGTH_DELIMITED {
-            return Err(wrong_kind(key));
+    pub(crate) fn range(&mut self, key: Key) -> Result<Range<usize>, DecodeError> {
+        if key.wire_type != LENGTH_DELIMITED {
+            return Err(wrong_wire_type(key));
         }
         let len = self.varint()?;
-        let start = self.at;
+        let start = self.offset;
         let end = usize::try_from(len).ok().and_then(|len| start.checked_add(len));
         match end {
             Some(end) if end <= self.end => {
-                self.at = end;
+                self.offset = end;
                 Ok(start..end)
             }
-            _ => Err(Rejection::unparsable("a length beyond the end")),
+            _ => Err(DecodeError::unparsable("a length beyond the end")),
         }
     }
 
     /// The text of a string field.
-    pub(crate) fn text(&mut self, key: Key) -> Result<&'a str, Rejection> {
+    pub(crate) fn string(&mut self, key: Key) -> Result<&'a str, DecodeError> {
         let range = self.range(key)?;
         std::str::from_utf8(&self.bytes[range])
-            .map_err(|_| Rejection::unparsable(format!("field {} is not UTF-8", key.field)))
+            .map_err(|_| DecodeError::unparsable(format!("field {} is not UTF-8", key.field)))
     }
 
     /// The value of a field of type int64.
     #[inline]
-    pub(crate) fn int64(&mut self, key: Key) -> Result<i64, Rejection> {
-        if key.kind != VARINT {
-            return Err(wrong_kind(key));
+    pub(crate) fn int64(&mut self, key: Key) -> Result<i64, DecodeError> {
+        if key.wire_type != VARINT {
+            return Err(wrong_wire_type(key));
         }
         self.varint().map(u64::cast_signed)
     }
 
     /// Passes over a field that is not ours.
-    pub(crate) fn skip(&mut self, key: Key) -> Result<(), Rejection> {
-        let len = match key.kind {
+    pub(crate) fn skip(&mut self, key: Key) -> Result<(), DecodeError> {
+        let len = match key.wire_type {
             VARINT => return self.varint().map(drop),
             LENGTH_DELIMITED => return self.range(key).map(drop),
             1 => 8,
             5 => 4,
-            _ => return Err(wrong_kind(key)),
+            _ => return Err(wrong_wire_type(key)),
         };
-        if self.left() < len {
-            return Err(Rejection::unparsable("a number beyond the end"));
+        if self.remaining() < len {
+            return Err(DecodeError::unparsable("a number beyond the end"));
         }
-        self.at += len;
+        self.offset += len;
         Ok(())
     }
 }
@@ -128,11 +128,11 @@ fn read_varint(bytes: &[u8]) -> (u64, usize) {
 
 fn read_long_varint(bytes: &[u8]) -> (u64, usize) {
     let mut value = 0_u64;
-    for (place, byte) in bytes.iter().take(10).enumerate() {
-        value |= u64::from(byte & 0x7f) << (7 * place);
+    for (position, byte) in bytes.iter().take(10).enumerate() {
+        value |= u64::from(byte & 0x7f) << (7 * position);
         // The tenth byte may only hold the 64th bit.
         if *byte < 0x80 && (place < 9 || *byte < 2) {
-            return (value, place + 1);
+            return (value, position + 1);
         }
     }
     (0, 0)
@@ -140,14 +140,14 @@ fn read_long_varint(bytes: &[u8]) -> (u64, usize) {
 
 /// The number in the field with this key of one byte, if `message` begins with it, and the rest of the message.
 #[inline]
-pub(crate) fn number_of(key: u8, message: &[u8]) -> Option<(u64, &[u8])> {
+pub(crate) fn strip_varint_field(key: u8, message: &[u8]) -> Option<(u64, &[u8])> {
     let (first, rest) = message.split_first()?;
     let (value, len) = read_varint(rest);
     (*first == key && len > 0).then(|| (value, &rest[len..]))
 }
 
-fn wrong_kind(key: Key) -> Rejection {
-    Rejection::unparsable(format!("wire type {} in field {}", key.kind, key.field))
+fn wrong_wire_type(key: Key) -> DecodeError {
+    DecodeError::unparsable(format!("wire type {} in field {}", key.wire_type, key.field))
 }
 
 /// Appends a varint.
@@ -168,14 +168,14 @@ pub(crate) const fn varint_len(value: u64) -> usize {
 
 /// Appends a field of integers. `tag` is its number times eight.
 #[inline]
-pub(crate) fn put_number(out: &mut Vec<u8>, tag: u8, value: u64) {
+pub(crate) fn put_varint_field(out: &mut Vec<u8>, tag: u8, value: u64) {
     out.push(tag);
     put_varint(out, value);
 }
 
 /// Appends a length-delimited field. `tag` is its number times eight, plus two.
-pub(crate) fn put_text(out: &mut Vec<u8>, tag: u8, text: &str) {
-    put_number(out, tag, text.len() as u64);
+pub(crate) fn put_string(out: &mut Vec<u8>, tag: u8, text: &str) {
+    put_varint_field(out, tag, text.len() as u64);
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_have_the_length_told() {
+    fn varint_len_matches_encoding() {
         for shift in 0..64 {
             for value in [1_u64 << shift, (1 << shift) - 1, u64::MAX >> shift] {
                 let mut out = Vec::new();
@@ -192,22 +192,22 @@ mod tests {
                 assert_eq!(out.len(), varint_len(value), "{value}");
                 let mut reader = Reader::new(&out);
                 assert_eq!(reader.varint().unwrap(), value);
-                assert_eq!(reader.left(), 0);
+                assert_eq!(reader.remaining(), 0);
             }
         }
     }
 
     #[test]
-    fn refuses_what_has_no_end() {
+    fn rejects_truncated_input() {
         assert!(Reader::new(&[0x80; 12]).varint().is_err());
         assert!(Reader::new(&[]).varint().is_err());
-        let key = Key { field: 1, kind: LENGTH_DELIMITED };
+        let key = Key { field: 1, wire_type: LENGTH_DELIMITED };
         assert!(Reader::new(&[3, 1, 2]).range(key).is_err());
         assert!(Reader::new(&[0xff; 10]).range(key).is_err());
         let huge = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1];
         assert!(Reader::new(&huge).range(key).is_err());
-        assert!(Reader::new(&[1, 2, 3]).skip(Key { field: 1, kind: 5 }).is_err());
-        assert!(Reader::new(&[1, 2, 3]).skip(Key { field: 1, kind: 3 }).is_err());
+        assert!(Reader::new(&[1, 2, 3]).skip(Key { field: 1, wire_type: 5 }).is_err());
+        assert!(Reader::new(&[1, 2, 3]).skip(Key { field: 1, wire_type: 3 }).is_err());
         assert!(Reader::new(&[0]).key().is_err());
     }
 }

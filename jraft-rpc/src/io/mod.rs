@@ -31,12 +31,12 @@ pub trait Net: Send + Sync + 'static {
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 
     /// The addresses to which the name of the endpoint leads now. Empty if its host is no name, or if the name has no address.
-    fn addresses(&self, _of: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
+    fn addresses(&self, _endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
         ready(Vec::new())
     }
 
     /// Makes a new connection to this endpoint ready for frames. It may take a while, as the other side greets one after the other.
-    fn introduce(
+    fn client_handshake(
         &self,
         stream: Box<dyn Stream>,
         _to: &Endpoint,
@@ -59,12 +59,12 @@ pub trait Accept: Send {
     }
 
     /// How many connections the system can bear, if that is known.
-    fn most_connections(&self) -> usize {
+    fn connection_limit(&self) -> usize {
         usize::MAX
     }
 
     /// Who decides about new connections. None: they are let in as they come.
-    fn door(&self) -> Option<Arc<dyn Door>> {
+    fn acceptor(&self) -> Option<Arc<dyn Acceptor>> {
         None
     }
 
@@ -81,43 +81,43 @@ pub struct Accepted {
 }
 
 /// Finds out who is at the other end of a new connection.
-pub trait Door: Send + Sync {
+pub trait Acceptor: Send + Sync {
     /// Who may come in, for the log.
-    fn rules(&self) -> String;
+    fn describe_policy(&self) -> String;
 
     /// Greets a client from this address, in the task of its connection: a slow one keeps nobody else out. An error of the kind
     /// `UnexpectedEof` says that it left without a word.
-    fn greet<'a>(
+    fn handshake<'a>(
         &'a self,
         stream: Box<dyn Stream>,
         from: &'a str,
-    ) -> BoxFuture<'a, io::Result<Guest>>;
+    ) -> BoxFuture<'a, io::Result<Authenticated>>;
 
     /// What it has counted so far.
     fn traffic(&self) -> TlsStats;
 }
 
 /// A connection that was let in.
-pub struct Guest {
+pub struct Authenticated {
     /// The connection, ready for frames.
     pub stream: Box<dyn Stream>,
     /// What its certificate tells; none if it came without one, and may do everything.
-    pub badge: Option<Badge>,
+    pub peer: Option<PeerIdentity>,
 }
 
 /// What a certificate tells.
-pub struct Badge {
+pub struct PeerIdentity {
     /// Whose it is.
     pub identity: Arc<Identity>,
     /// Whether it lets its owner speak for a member at this host. None: nobody asks.
-    pub speaks_for: Option<CheckHost>,
+    pub host_check: Option<HostCheck>,
     /// Whether an explicit list of members names the certificate. Such a connection does not count
     /// towards `max_connections`, so clients cannot lock a member out.
     pub is_listed_member: bool,
 }
 
 /// Tells whether a certificate is valid for a host.
-pub type CheckHost = Box<dyn Fn(&str) -> bool + Send + Sync>;
+pub type HostCheck = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// Returns the host part of [`Accepted::from`].
 pub(crate) fn host_of(from: &str) -> &str {
@@ -126,6 +126,6 @@ pub(crate) fn host_of(from: &str) -> &str {
 
 /// The port as the operating system wants it.
 fn port_number(at: &Endpoint) -> io::Result<u16> {
-    let refuse = |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{at}: no valid port"));
-    u16::try_from(at.port()).map_err(refuse)
+    let invalid = |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{at}: no valid port"));
+    u16::try_from(at.port()).map_err(invalid)
 }

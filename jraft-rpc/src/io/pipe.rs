@@ -30,7 +30,7 @@ impl PipeNet {
         Ok(ours)
     }
 
-    fn take_port(&self, at: &Endpoint) -> io::Result<PipeAccept> {
+    fn bind(&self, at: &Endpoint) -> io::Result<PipeAccept> {
         let mut ports = self.0.lock();
         let mut at = at.clone();
         if port_number(&at)? == 0 {
@@ -58,7 +58,7 @@ impl Net for PipeNet {
     fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
         let net = self.clone();
         let at = at.clone();
-        Box::pin(async move { Ok(Box::new(net.take_port(&at)?) as Box<dyn Accept>) })
+        Box::pin(async move { Ok(Box::new(net.bind(&at)?) as Box<dyn Accept>) })
     }
 }
 

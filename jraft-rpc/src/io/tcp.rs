@@ -30,11 +30,11 @@ impl Net for TcpNet {
         })
     }
 
-    fn addresses(&self, of: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
-        let of = of.clone();
+    fn addresses(&self, endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
+        let endpoint = endpoint.clone();
         Box::pin(async move {
-            let is_name = port_number(&of).is_ok_and(|port| literal(&of, port).is_none());
-            if is_name { resolve(&of).await.unwrap_or_default() } else { Vec::new() }
+            let is_name = port_number(&endpoint).is_ok_and(|port| literal(&endpoint, port).is_none());
+            if is_name { resolve(&endpoint).await.unwrap_or_default() } else { Vec::new() }
         })
     }
 
@@ -64,7 +64,7 @@ fn literal(endpoint: &Endpoint, port: u16) -> Option<SocketAddr> {
 /// Connects to whichever address answers first. One after another would not do: an address that does not answer at all, such
 /// as an old one, or IPv6 without a route, takes longer than the caller waits. Says "refused" only if all addresses refuse.
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> {
-    let attempts = addresses.into_iter().take(MOST_ADDRESSES);
+    let attempts = addresses.into_iter().take(MAX_ADDRESSES);
     let mut attempts: Vec<_> = attempts.map(|address| Box::pin(connect(address))).collect();
     let mut failure = None;
     poll_fn(|context| {
@@ -104,9 +104,9 @@ async fn open_port(at: &Endpoint) -> io::Result<Vec<TcpListener>> {
         return bind_all(port).map(|listener| vec![listener]);
     }
     let addresses =
-        resolve(at).await.map_err(|error| advise(&format!("its name has no address: {error}")))?;
+        resolve(at).await.map_err(|error| with_listen_hint(&format!("its name has no address: {error}")))?;
     let mut listeners = Vec::new();
-    let mut foreign = Vec::new();
+    let mut unavailable = Vec::new();
     for mut address in addresses {
         address.set_port(port);
         match bind(address) {
@@ -116,22 +116,22 @@ async fn open_port(at: &Endpoint) -> io::Result<Vec<TcpListener>> {
                 listeners.push(listener);
             }
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
-                foreign.push(address.ip().to_string());
+                unavailable.push(address.ip().to_string());
             }
             Err(error) => return Err(error),
         }
     }
     if listeners.is_empty() {
-        return Err(advise(&format!(
+        return Err(with_listen_hint(&format!(
             "this machine does not have the address {}",
-            foreign.join(", ")
+            unavailable.join(", ")
         )));
     }
     Ok(listeners)
 }
 
 /// Where to go on from, behind NAT or in a container.
-fn advise(what: &str) -> io::Error {
+fn with_listen_hint(what: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::AddrNotAvailable,
         format!(
@@ -180,10 +180,10 @@ impl Accept for TcpAccept {
     }
 
     /// Half of the files that the process may open. The log needs some as well: a node that cannot open one ends.
-    fn most_connections(&self) -> usize {
+    fn connection_limit(&self) -> usize {
         std::fs::read_to_string("/proc/self/limits")
             .ok()
-            .and_then(|limits| open_files(&limits))
+            .and_then(|limits| open_file_limit(&limits))
             .map_or(usize::MAX, |files| files / 2)
     }
 
@@ -203,13 +203,13 @@ impl Accept for TcpAccept {
 }
 
 /// The soft limit of open files, from Linux's table of limits.
-fn open_files(limits: &str) -> Option<usize> {
+fn open_file_limit(limits: &str) -> Option<usize> {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
 /// Addresses of one name that are tried.
-const MOST_ADDRESSES: usize = 8;
+const MAX_ADDRESSES: usize = 8;
 /// Connections that the operating system keeps until they are accepted.
 const BACKLOG: u32 = 4096;
 
@@ -219,7 +219,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn an_address_that_does_not_answer_keeps_nobody_from_the_next() {
+    fn unresponsive_address_does_not_delay_others() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             // Linux does not answer a new connection while the queue of the port is full.
@@ -228,23 +228,23 @@ mod tests {
             let full = socket.listen(0).unwrap();
             let silent = full.local_addr().unwrap();
             let _queued = connect(silent).await.unwrap();
-            let refuses = "127.0.0.1:1".parse().unwrap();
+            let refusing = "127.0.0.1:1".parse().unwrap();
             let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let addresses = vec![refuses, silent, alive.local_addr().unwrap(), refuses];
+            let addresses = vec![refusing, silent, alive.local_addr().unwrap(), refusing];
             let limit = std::time::Duration::from_secs(1);
             #[allow(clippy::disallowed_methods, reason = "this is the clock of the test")]
             let connected = tokio::time::timeout(limit, connect_any(addresses)).await;
             assert!(connected.expect("it waits for the address that is silent").is_ok());
-            assert!(connect_any(vec![refuses, refuses]).await.is_err());
+            assert!(connect_any(vec![refusing, refusing]).await.is_err());
         });
     }
 
     #[test]
-    fn the_limit_of_open_files_is_the_soft_one() {
+    fn parses_soft_open_file_limit() {
         let limits = "Limit                     Soft Limit           Hard Limit           Units     \n\
                       Max processes             7823                 7823                 processes \n\
                       Max open files            1024                 524288               files     \n";
-        assert_eq!(open_files(limits), Some(1024));
-        assert_eq!(open_files("Max open files            unlimited"), None);
+        assert_eq!(open_file_limit(limits), Some(1024));
+        assert_eq!(open_file_limit("Max open files            unlimited"), None);
     }
 }

@@ -5,12 +5,12 @@ use jraft_spi::identity::Access;
 use jraft_spi::message::RaftRequest;
 
 use crate::bolt::Class;
-use crate::io::Badge;
+use crate::io::PeerIdentity;
 
 /// Returns who may send a SOFAJRaft message, or `None` if it is a response.
 ///
 /// There is no wildcard arm, so a new request does not compile until its access is declared here.
-pub(super) const fn needed_for(class: Class) -> Option<Access> {
+pub(super) const fn required_access(class: Class) -> Option<Access> {
     match class {
         Class::PingRequest | Class::GetLeaderRequest | Class::GetPeersRequest => {
             Some(Access::Anyone)
@@ -47,20 +47,20 @@ pub(super) const fn needed_for(class: Class) -> Option<Access> {
 }
 
 /// Why a client may not send such a request. Without a certificate it may do everything.
-pub(super) fn objection(badge: Option<&Badge>, needs: Access) -> Option<String> {
-    let identity = &badge?.identity;
+pub(super) fn denial_reason(peer: Option<&PeerIdentity>, needs: Access) -> Option<String> {
+    let identity = &peer?.identity;
     let hint = "see `members` and `admins` in the server's TLS settings";
     let why = || format!("this is for {needs} only, and the sender is {identity}: {hint}");
     (!identity.has_access(needs)).then(why)
 }
 
 /// Why a client may not speak for the member in whose name it sends a request.
-pub(super) fn is_impostor(badge: Option<&Badge>, request: &RaftRequest) -> Option<String> {
-    let badge = badge?;
-    let speaks_for = badge.speaks_for.as_ref()?;
+pub(super) fn impersonation_reason(peer: Option<&PeerIdentity>, request: &RaftRequest) -> Option<String> {
+    let peer = peer?;
+    let host_check = peer.host_check.as_ref()?;
     let sender = sender(request)?;
-    let why = || format!("{} has no certificate for {sender}", badge.identity);
-    (!speaks_for(sender.endpoint().host())).then(why)
+    let why = || format!("{} has no certificate for {sender}", peer.identity);
+    (!host_check(sender.endpoint().host())).then(why)
 }
 
 const fn sender(request: &RaftRequest) -> Option<&PeerId> {

@@ -10,16 +10,16 @@ use jraft_spi::env::MonoTime;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::answer::{Answer, Content, ReplyTo};
+use super::respond::{Response, Content, ReplyTo};
 use super::context::Context;
-use super::meters::Fault;
-use super::pairs::Pairs;
-use super::places::{ConnectionKind, Place};
-use super::progress::Progress;
-use super::waiting::{Answered, Request, Waiting};
+use super::metrics::BadRequest;
+use super::order::ResponseOrder;
+use super::slots::{ConnectionKind, Slot};
+use super::progress::FrameProgress;
+use super::in_flight::{Handler, Request, InFlight};
 use crate::bolt::RequestFrame;
-use crate::io::Badge;
-use crate::link::Outlet;
+use crate::io::PeerIdentity;
+use crate::stream_io::Outbound;
 use crate::out_queue::OutQueue;
 
 /// A connection. Shared by its reader and writer and by the requests that are not answered yet.
@@ -28,13 +28,13 @@ pub(super) struct Connection {
     /// The client, for log lines.
     pub(super) from: String,
     /// What its certificate tells, once it was greeted.
-    pub(super) badge: OnceLock<Badge>,
+    pub(super) peer: OnceLock<PeerIdentity>,
     pub(super) state: Mutex<State>,
     wake_writer: Notify,
     /// Whether more requests may be read: not while too much is open or unsent.
-    pub(super) has_room: AtomicBool,
+    pub(super) has_capacity: AtomicBool,
     /// Told to the reader when there is room again.
-    pub(super) room: Notify,
+    pub(super) capacity_available: Notify,
     pub(super) stop: Notify,
     /// When something was last read or written.
     last_traffic: AtomicU64,
@@ -42,20 +42,20 @@ pub(super) struct Connection {
 
 pub(super) struct State {
     pub(super) out: OutQueue,
-    pub(super) pairs: Pairs<Answer>,
+    pub(super) order: ResponseOrder<Response>,
     /// The addresses of the leaders that send heartbeats here: one, or some for a process with several addresses.
     leaders: BTreeSet<Endpoint>,
-    pub(super) waiting: Waiting,
+    pub(super) in_flight: InFlight,
     pub(super) kind: ConnectionKind,
     /// The end of the last request; before the first, when the connection was accepted.
     last_active: MonoTime,
     /// Bytes that were read and are no complete frame yet.
     pub(super) buffered: usize,
-    pub(super) progress: Progress,
+    pub(super) progress: FrameProgress,
     /// Bytes that the port counts as its own.
     pub(super) held: usize,
     /// It must make room for another one.
-    pub(super) leaves: bool,
+    pub(super) is_evicted: bool,
     /// Nothing is sent any more.
     ended: bool,
 }
@@ -66,23 +66,23 @@ impl Connection {
         Arc::new(Self {
             context,
             from,
-            badge: OnceLock::new(),
+            peer: OnceLock::new(),
             state: Mutex::new(State {
                 out: OutQueue::default(),
-                pairs: Pairs::new(),
+                order: ResponseOrder::new(),
                 leaders: BTreeSet::new(),
-                waiting: Waiting::default(),
-                kind: ConnectionKind::Stranger,
+                in_flight: InFlight::default(),
+                kind: ConnectionKind::Unidentified,
                 last_active: now,
                 buffered: 0,
-                progress: Progress::default(),
+                progress: FrameProgress::default(),
                 held: 0,
-                leaves: false,
+                is_evicted: false,
                 ended: false,
             }),
             wake_writer: Notify::new(),
-            has_room: AtomicBool::new(true),
-            room: Notify::new(),
+            has_capacity: AtomicBool::new(true),
+            capacity_available: Notify::new(),
             stop: Notify::new(),
             last_traffic: AtomicU64::new(now.as_nanos()),
         })
@@ -101,32 +101,32 @@ impl Connection {
     }
 
     /// Asks for its end, to make room for another connection.
-    pub(super) fn leave(&self) {
-        self.state.lock().leaves = true;
+    pub(super) fn evict(&self) {
+        self.state.lock().is_evicted = true;
         self.stop();
     }
 
     /// Its place; none if it is leaving already.
-    pub(super) fn place(&self) -> Option<Place> {
+    pub(super) fn slot(&self) -> Option<Slot> {
         let state = self.state.lock();
         let State { kind, last_active, .. } = *state;
-        (!state.leaves).then(|| Place { kind, last_active, is_busy: state.waiting.len() > 0 })
+        (!state.is_evicted).then(|| Slot { kind, last_active, is_busy: state.in_flight.len() > 0 })
     }
 
     /// A leader sends heartbeats on this connection.
-    pub(super) fn note_leader(&self, leader: &Endpoint) {
+    pub(super) fn record_leader(&self, leader: &Endpoint) {
         let leaders = &mut self.state.lock().leaders;
-        if leaders.len() < MOST_LEADERS && !leaders.contains(leader) {
+        if leaders.len() < MAX_LEADERS && !leaders.contains(leader) {
             leaders.insert(leader.clone());
         }
     }
 
     /// The connection has ended: later answers are dropped, and nodes hear that their leader may be gone.
     pub(super) fn end(&self) {
-        self.forget(MonoTime::from_nanos(u64::MAX));
+        self.expire_requests(MonoTime::from_nanos(u64::MAX));
         let leaders = self.with_state(|state| {
             state.ended = true;
-            state.pairs = Pairs::new();
+            state.order = ResponseOrder::new();
             state.buffered = 0;
             std::mem::take(&mut state.leaders)
         });
@@ -134,10 +134,10 @@ impl Connection {
     }
 
     /// Changes the state, wakes the tasks that wait for the change, and tells the port how much this connection holds.
-    pub(super) fn with_state<R>(&self, act: impl FnOnce(&mut State) -> R) -> R {
-        let Context { options, totals, .. } = &*self.context;
+    pub(super) fn with_state<R>(&self, f: impl FnOnce(&mut State) -> R) -> R {
+        let Context { options, limits, .. } = &*self.context;
         let mut state = self.state.lock();
-        let result = act(&mut state);
+        let result = f(&mut state);
         if state.ended {
             state.out = OutQueue::default();
         } else if state.out.has_queued() {
@@ -147,67 +147,67 @@ impl Connection {
         if unsent > MAX_UNSENT {
             self.stop();
         }
-        let held = state.buffered + state.waiting.bytes + unsent;
-        totals.count(std::mem::replace(&mut state.held, held), held);
-        let has_room = state.waiting.len() < options.max_open_requests_per_connection as usize
-            && state.waiting.bytes <= options.max_frame_bytes as usize
+        let held = state.buffered + state.in_flight.bytes + unsent;
+        limits.update_held(std::mem::replace(&mut state.held, held), held);
+        let has_capacity = state.in_flight.len() < options.max_open_requests_per_connection as usize
+            && state.in_flight.bytes <= options.max_frame_bytes as usize
             && unsent <= MAX_UNSENT_TO_READ;
-        if !self.has_room.swap(has_room, Ordering::AcqRel) && has_room {
-            self.room.notify_one();
+        if !self.has_capacity.swap(has_capacity, Ordering::AcqRel) && has_capacity {
+            self.capacity_available.notify_one();
         }
         result
     }
 
     /// Keeps a request until it is answered, or the sender gives up; its number. None if too many connections wait for the application.
-    pub(super) fn keep(&self, request: &RequestFrame, answered: Answered) -> Option<u64> {
-        let Context { env, totals, .. } = &*self.context;
+    pub(super) fn track(&self, request: &RequestFrame, handler: Handler) -> Option<u64> {
+        let Context { env, limits, .. } = &*self.context;
         // A request that is never answered must not hold its place for ever.
-        let until = env.clock.now() + patience(request);
+        let deadline = env.clock.now() + request_timeout(request);
         let to = ReplyTo::of(request);
         let bytes = request.size();
-        let of_application = answered == Answered::ByApplication;
+        let for_application = handler == Handler::Application;
         self.with_state(|state| {
-            if of_application && state.waiting.of_application == 0 && !totals.begin_busy() {
+            if for_application && state.in_flight.for_application == 0 && !limits.try_begin_busy() {
                 return None;
             }
-            let in_order = answered == Answered::InOrder;
-            let slot = in_order.then(|| state.pairs.take_slot(&request.header));
-            Some(state.waiting.add(Request { to, slot, bytes, of_application, until }))
+            let in_order = handler == Handler::NodeInOrder;
+            let position = in_order.then(|| state.order.reserve(&request.header));
+            Some(state.in_flight.add(Request { to, position, bytes, for_application, deadline }))
         })
     }
 
     /// Answers a request, unless it has expired.
-    pub(super) fn answer(&self, number: u64, content: Content) {
+    pub(super) fn respond(&self, number: u64, content: Content) {
         self.with_state(|state| self.finish(state, number, content));
     }
 
     /// Forgets the requests whose time is over.
-    pub(super) fn forget(&self, now: MonoTime) {
+    pub(super) fn expire_requests(&self, now: MonoTime) {
         self.with_state(|state| {
-            for number in state.waiting.expired(now) {
-                self.finish(state, number, Content::Nothing);
+            for number in state.in_flight.expired(now) {
+                self.finish(state, number, Content::Expired);
             }
         });
     }
 
     fn finish(&self, state: &mut State, number: u64, content: Content) {
-        let Context { env, options, totals, .. } = &*self.context;
-        let Some(request) = state.waiting.remove(number) else { return };
-        if request.of_application && state.waiting.of_application == 0 {
-            totals.end_busy();
+        let Context { env, options, limits, .. } = &*self.context;
+        let Some(request) = state.in_flight.remove(number) else { return };
+        if request.for_application && state.in_flight.for_application == 0 {
+            limits.end_busy();
         }
         state.last_active = env.clock.now();
-        state.kind = state.kind.max(content.kind());
-        let mut put = |answer: Answer| answer.put(&mut state.out, options.max_frame_bytes as usize);
-        let answer = Answer { to: request.to, content };
-        match request.slot {
-            Some(slot) => state.pairs.fill(&slot, answer, put),
-            None => put(answer),
+        state.connection_kind = state.connection_kind.max(content.connection_kind());
+        let mut put = |response: Response| response.put(&mut state.out, options.max_frame_bytes as usize);
+        let response = Response { to: request.to, content };
+        match request.position {
+            Some(position) => state.order.fill(&position, response, put),
+            None => put(response),
         }
     }
 
     /// Something was read or written.
-    pub(super) fn note_traffic(&self) {
+    pub(super) fn record_traffic(&self) {
         let now = self.context.env.clock.now().as_nanos();
         self.last_traffic.store(now, Ordering::Relaxed);
     }
@@ -217,46 +217,46 @@ impl Connection {
     }
 
     /// Counts a bad request or frame, and writes a line about it.
-    pub(super) fn blame(&self, fault: Fault, what: &str, detail: &str) {
-        self.context.meters.count(fault);
-        self.warn(what, detail);
+    pub(super) fn report_bad_request(&self, kind: BadRequest, message: &str, detail: &str) {
+        self.context.metrics.count(kind);
+        self.warn(message, detail);
     }
 
     /// A line about the client; at most one a second for the port.
-    pub(super) fn warn(&self, what: &str, detail: &str) {
+    pub(super) fn warn(&self, message: &str, detail: &str) {
         let Context { env, log_limit, .. } = &*self.context;
-        if let Some(suppressed) = log_limit.pass(env.clock.now()) {
-            slog::warn!(env.log, "{}", what;
+        if let Some(suppressed) = log_limit.try_acquire(env.clock.now()) {
+            slog::warn!(env.log, "{}", message;
                 "from" => &self.from, "detail" => detail, "suppressed" => suppressed);
         }
     }
 }
 
-impl Outlet for Connection {
-    fn with_out<R>(&self, act: impl FnOnce(&mut OutQueue) -> R) -> R {
-        self.with_state(|state| act(&mut state.out))
+impl Outbound for Connection {
+    fn with_out<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R {
+        self.with_state(|state| f(&mut state.out))
     }
 
     fn wake_writer(&self) -> &Notify {
         &self.wake_writer
     }
 
-    fn note_written(&self, bytes: usize) {
-        self.context.meters.sent_bytes.add(bytes as u64);
-        self.note_traffic();
+    fn record_written(&self, bytes: usize) {
+        self.context.metrics.sent_bytes.add(bytes as u64);
+        self.record_traffic();
     }
 }
 
 /// How long the sender of a request waits for the answer.
-fn patience(request: &RequestFrame) -> Duration {
-    let told = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
-    told.map_or(WITHOUT_TIMEOUT, Duration::from_millis)
+fn request_timeout(request: &RequestFrame) -> Duration {
+    let timeout_ms = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
+    timeout_ms.map_or(DEFAULT_REQUEST_TIMEOUT, Duration::from_millis)
 }
 
 /// How long a request without a timeout may take: the longest timeout of the reference.
-const WITHOUT_TIMEOUT: Duration = Duration::from_secs(300);
+const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Addresses of leaders that are remembered for a connection.
-const MOST_LEADERS: usize = 8;
+const MAX_LEADERS: usize = 8;
 /// With more unsent answers than this, no further requests are read.
 const MAX_UNSENT_TO_READ: usize = 4 << 20;
 /// With more unsent answers than this, the other side does not read at all: the connection is closed.

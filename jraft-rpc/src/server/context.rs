@@ -6,11 +6,11 @@ use jraft_spi::RpcOptions;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftServerService, UserProcessors};
 
-use super::meters::Meters;
-use super::totals::Totals;
-use crate::io::Door;
+use super::metrics::PortMetrics;
+use super::limits::PortLimits;
+use crate::io::Acceptor;
 use crate::log_limit::LogLimit;
-use crate::sightings::Sightings;
+use crate::observed_addrs::ObservedAddrs;
 
 /// See the [module](self).
 pub(crate) struct Context {
@@ -19,10 +19,10 @@ pub(crate) struct Context {
     pub(crate) raft: Arc<dyn RaftServerService>,
     pub(crate) user: Arc<dyn UserProcessors>,
     /// Greets new connections. Without one they are let in as they come.
-    pub(crate) door: Option<Arc<dyn Door>>,
-    pub(crate) sightings: Sightings,
-    pub(crate) totals: Totals,
-    pub(crate) meters: Meters,
+    pub(crate) acceptor: Option<Arc<dyn Acceptor>>,
+    pub(crate) observed_addrs: ObservedAddrs,
+    pub(crate) limits: PortLimits,
+    pub(crate) metrics: PortMetrics,
     /// For lines about bad requests and connections.
     pub(crate) log_limit: LogLimit,
 }

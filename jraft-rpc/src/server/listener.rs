@@ -15,7 +15,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::connection::Connection;
 use super::context::Context;
-use super::places::{ConnectionKind, Place, weakest};
+use super::slots::{ConnectionKind, Slot, weakest};
 use crate::io::{Accept, Accepted, PendingConnections, PendingSlot};
 
 /// The handle of an open port.
@@ -46,8 +46,8 @@ struct State {
 
 impl State {
     /// The connections that are not leaving already.
-    fn places(&self) -> impl Iterator<Item = (&Arc<Connection>, Place)> {
-        self.connections.values().filter_map(|connection| Some((connection, connection.place()?)))
+    fn slots(&self) -> impl Iterator<Item = (&Arc<Connection>, Slot)> {
+        self.connections.values().filter_map(|connection| Some((connection, connection.slot()?)))
     }
 }
 
@@ -56,7 +56,7 @@ impl Listener {
     pub(crate) fn start(at: &Endpoint, accept: Box<dyn Accept>, context: Context) -> Self {
         let endpoint = Endpoint::new(at.host(), accept.port());
         let shared = Arc::new(Shared {
-            pending: PendingConnections::new(context.totals.pending),
+            pending: PendingConnections::new(context.limits.pending),
             client_queue: Semaphore::new(1),
             context: Arc::new(context),
             state: Mutex::default(),
@@ -90,12 +90,12 @@ impl RpcListener for Listener {
     }
 
     fn stats(&self) -> PortStats {
-        let Context { meters, door, .. } = &*self.shared.context;
+        let Context { metrics, acceptor, .. } = &*self.shared.context;
         let mut traffic = {
             let state = self.shared.state.lock();
-            meters.traffic(state.places().map(|(_, place)| place.kind))
+            metrics.traffic(state.slots().map(|(_, slot)| slot.kind))
         };
-        traffic.tls = door.as_ref().map(|door| door.traffic());
+        traffic.tls = acceptor.as_ref().map(|acceptor| acceptor.traffic());
         traffic
     }
 }
@@ -115,7 +115,7 @@ impl fmt::Debug for Listener {
 impl Shared {
     async fn accept(self: Arc<Self>, mut accept: Box<dyn Accept>) {
         // Dropped in every case, also when the task is dropped.
-        let _ended = OnDrop(|| self.note_accept_ended());
+        let _ended = OnDrop(|| self.on_accept_ended());
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -124,21 +124,21 @@ impl Shared {
             };
             match accepted {
                 Ok((accepted, slot)) => self.spawn(accepted, slot),
-                Err(error) if is_of_one_connection(&error) => {}
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     self.warn("cannot accept a connection", &error.to_string());
                     // Out of file descriptors, most likely, and the log needs some as well. Trying at once would only burn
                     // the CPU.
                     let now = self.context.env.clock.now();
                     if !self.pending.evict()
-                        && let Some(connection) = weakest(now, self.state.lock().places())
+                        && let Some(connection) = weakest(now, self.state.lock().slots())
                     {
-                        connection.leave();
+                        connection.evict();
                     }
                     tokio::select! {
                         biased;
                         () = self.stop.notified() => break,
-                        () = self.context.env.sleep(ACCEPT_PAUSE) => {}
+                        () = self.context.env.sleep(RETRY_INTERVAL) => {}
                     }
                 }
             }
@@ -163,7 +163,7 @@ impl Shared {
         };
         let shared = Arc::clone(self);
         self.context.env.spawn_on_loop("rpc-connection", async move {
-            let _ended = OnDrop(|| shared.note_connection_ended(id));
+            let _ended = OnDrop(|| shared.on_connection_ended(id));
             tokio::select! {
                 biased;
                 () = slot.evicted() => connection.warn(
@@ -177,12 +177,12 @@ impl Shared {
 
     /// Waits for a free place, and moves the connection there from the pending pool.
     async fn admit(&self, connection: &Connection, slot: &PendingSlot) {
-        let is_member = connection.badge.get().is_some_and(|badge| badge.is_listed_member);
+        let is_member = connection.peer.get().is_some_and(|peer| peer.is_listed_member);
         let kind = if is_member { ConnectionKind::Member } else { ConnectionKind::Client };
         let _first = if is_member { None } else { self.client_queue.acquire().await.ok() };
         while !self.try_admit(connection, kind) {
             self.warn("new connections must wait", "`max_connections` reached, and none is idle");
-            self.context.env.sleep(ACCEPT_PAUSE).await;
+            self.context.env.sleep(RETRY_INTERVAL).await;
         }
         slot.release();
     }
@@ -190,10 +190,10 @@ impl Shared {
     fn try_admit(&self, connection: &Connection, kind: ConnectionKind) -> bool {
         let state = self.state.lock();
         if !self.has_room(&state, kind) {
-            let Some(idle) = weakest(self.context.env.clock.now(), state.places()) else {
+            let Some(idle) = weakest(self.context.env.clock.now(), state.slots()) else {
                 return false;
             };
-            idle.leave();
+            idle.evict();
         }
         connection.admit(kind);
         true
@@ -202,14 +202,14 @@ impl Shared {
     /// Returns whether one more connection of this kind fits. Only the file descriptor limit
     /// applies to members: a process with a thousand groups has thousands of them.
     fn has_room(&self, state: &State, kind: ConnectionKind) -> bool {
-        let totals = &self.context.totals;
-        if state.connections.len() <= totals.places {
+        let limits = &self.context.limits;
+        if state.connections.len() <= limits.max_clients {
             return true;
         }
-        let count = |kind| state.places().filter(|(_, place)| place.kind == kind).count();
+        let count = |kind| state.max_clients().filter(|(_, slot)| slot.kind == kind).count();
         let clients = count(ConnectionKind::Client);
-        clients + count(ConnectionKind::Member) < totals.allowed
-            && (kind == ConnectionKind::Member || clients < totals.places)
+        clients + count(ConnectionKind::Member) < limits.max_admitted
+            && (kind == ConnectionKind::Member || clients < limits.max_clients)
     }
 
     fn close(&self) {
@@ -224,12 +224,12 @@ impl Shared {
         state.accept_ended && state.connections.is_empty()
     }
 
-    fn note_accept_ended(&self) {
+    fn on_accept_ended(&self) {
         self.state.lock().accept_ended = true;
         self.ended.notify_waiters();
     }
 
-    fn note_connection_ended(&self, id: u64) {
+    fn on_connection_ended(&self, id: u64) {
         let ended = self.state.lock().connections.remove(&id);
         if let Some(connection) = ended {
             connection.end();
@@ -237,10 +237,10 @@ impl Shared {
         self.ended.notify_waiters();
     }
 
-    fn warn(&self, what: &str, detail: &str) {
+    fn warn(&self, message: &str, detail: &str) {
         let Context { env, log_limit, .. } = &*self.context;
-        if let Some(suppressed) = log_limit.pass(env.clock.now()) {
-            slog::warn!(env.log, "{}", what; "detail" => detail, "suppressed" => suppressed);
+        if let Some(suppressed) = log_limit.try_acquire(env.clock.now()) {
+            slog::warn!(env.log, "{}", message; "detail" => detail, "suppressed" => suppressed);
         }
     }
 }
@@ -255,7 +255,7 @@ impl<F: FnMut()> Drop for OnDrop<F> {
 }
 
 /// Whether the next connection can be accepted all the same: this one ended before it was accepted.
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use std::io::ErrorKind::{
         ConnectionAborted, ConnectionReset, HostUnreachable, Interrupted, NetworkUnreachable,
     };
@@ -277,4 +277,4 @@ pub(crate) fn listen_error(at: &Endpoint, error: &io::Error) -> RpcError {
     RpcError::Listen { endpoint: at.clone(), reason: why }
 }
 
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);

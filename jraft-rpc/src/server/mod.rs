@@ -1,20 +1,20 @@
 //! The side that is connected to: an open port, its connections, their requests (`BoltRpcServer`).
 
 mod access;
-mod answer;
+mod response;
 mod connection;
 mod context;
 mod dispatch;
 mod listener;
-mod meters;
-mod pairs;
-mod places;
+mod metrics;
+mod order;
+mod slots;
 mod progress;
 mod serve;
-mod totals;
-mod waiting;
+mod limits;
+mod in_flight;
 
 pub(crate) use context::Context;
 pub(crate) use listener::{Listener, listen_error};
-pub(crate) use meters::Meters;
-pub(crate) use totals::Totals;
+pub(crate) use metrics::PortMetrics;
+pub(crate) use limits::PortLimits;

@@ -6,50 +6,50 @@ use jraft_spi::env::MonoTime;
 
 /// Watches the bytes of the frame that is being read.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct FrameProgress {
     /// How many have arrived; 0 between two frames.
-    have: usize,
+    received: usize,
     /// Since when the next piece is awaited, and how many were there then.
-    piece: (MonoTime, usize),
+    window_start: (MonoTime, usize),
 }
 
-impl Progress {
+impl FrameProgress {
     /// So many bytes of the frame have arrived.
-    pub(super) const fn note(&mut self, now: MonoTime, have: usize) {
-        if self.have == 0 {
-            self.piece = (now, 0);
+    pub(super) const fn record(&mut self, now: MonoTime, received: usize) {
+        if self.received == 0 {
+            self.window_start = (now, 0);
         }
-        self.have = have;
+        self.received = received;
     }
 
-    /// Whether the frame is still incomplete after [`PATIENCE`], and has not grown by a piece.
+    /// Whether the frame is still incomplete after [`PROGRESS_WINDOW`], and has not grown by a piece.
     pub(super) fn is_stuck(&mut self, now: MonoTime) -> bool {
-        let (since, had) = self.piece;
-        if self.have == 0 || now.since(since) < PATIENCE {
+        let (since, received_before) = self.window_start;
+        if self.received == 0 || now.since(since) < PROGRESS_WINDOW {
             return false;
         }
-        self.piece = (now, self.have);
-        self.have - had < PIECE
+        self.window_start = (now, self.received);
+        self.received - received_before < MIN_BYTES_PER_WINDOW
     }
 }
 
 /// How long a piece may take.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const PROGRESS_WINDOW: Duration = Duration::from_secs(30);
 /// A line that carries less in that time (70 kbit/s) is of no use to a group. A client that sends a byte now and then
 /// must not keep a frame open for ever.
-const PIECE: usize = 256 << 10;
+const MIN_BYTES_PER_WINDOW: usize = 256 << 10;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_line_passes_and_a_trickle_does_not() {
+    fn accepts_slow_link_but_not_trickle() {
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
         for (bytes_per_sec, stuck_at) in [(10_000, None), (100, Some(30)), (0, Some(30))] {
-            let mut progress = Progress::default();
+            let mut progress = FrameProgress::default();
             let stuck = (0..6000_u64).find(|&secs| {
-                progress.note(at(secs), 22 + bytes_per_sec * secs as usize);
+                progress.record(at(secs), 22 + bytes_per_sec * secs as usize);
                 progress.is_stuck(at(secs))
             });
             assert_eq!(stuck, stuck_at, "{bytes_per_sec}");
@@ -59,14 +59,14 @@ mod tests {
     #[test]
     fn a_frame_that_stops_in_the_middle_is_stuck() {
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
-        let mut progress = Progress::default();
-        progress.note(at(0), 10 << 20);
+        let mut progress = FrameProgress::default();
+        progress.record(at(0), 10 << 20);
         assert!(!progress.is_stuck(at(30)));
         assert!(progress.is_stuck(at(60)));
         // Between two frames nothing is awaited.
-        progress.note(at(61), 0);
+        progress.record(at(61), 0);
         assert!(!progress.is_stuck(at(1000)));
-        progress.note(at(1000), 1);
+        progress.record(at(1000), 1);
         assert!(!progress.is_stuck(at(1029)));
         assert!(progress.is_stuck(at(1030)));
     }

@@ -13,12 +13,12 @@ use tokio_util::codec::Decoder;
 
 use super::connection::{Connection, MAX_UNSENT};
 use super::dispatch::dispatch;
-use super::meters::Fault;
-use super::places::ConnectionKind;
-use super::progress::{PATIENCE, Progress};
-use crate::bolt::{Accepts, BoltCodec, Frame, Head, Kind};
-use crate::io::{Guest, Stream};
-use crate::link::{read_some, write_all};
+use super::metrics::BadRequest;
+use super::slots::ConnectionKind;
+use super::progress::{PROGRESS_WINDOW, FrameProgress};
+use crate::bolt::{Accepts, BoltCodec, Frame, FixedHeader, FrameKind};
+use crate::io::{Authenticated, Stream};
+use crate::stream_io::{read_some, write_all};
 
 impl Connection {
     /// Serves the connection until it ends.
@@ -30,33 +30,33 @@ impl Connection {
         stream: Box<dyn Stream>,
         admission: impl Future<Output = ()>,
     ) {
-        let greeted = tokio::select! {
+        let result = tokio::select! {
             biased;
-            () = self.stop.notified() => Err(io::Error::other(self.why_stopped())),
-            greeted = self.greet(stream) => greeted,
+            () = self.stop.notified() => Err(io::Error::other(self.stop_reason())),
+            result = self.handshake(stream) => result,
         };
-        match greeted {
-            Ok(stream) => self.serve_guest(stream, admission).await,
+        match result {
+            Ok(stream) => self.serve_frames(stream, admission).await,
             Err(error) => self.log_end(&error.to_string()),
         }
     }
 
     /// Finds out who is there, if the port has a door.
-    async fn greet(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
-        let Some(door) = &self.context.door else { return Ok(stream) };
-        let greeted = door.greet(stream, &self.from).await;
-        let Guest { stream, badge } = greeted.inspect_err(|error| {
+    async fn handshake(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+        let Some(acceptor) = &self.context.acceptor else { return Ok(stream) };
+        let result = acceptor.handshake(stream, &self.from).await;
+        let Authenticated { stream, peer } = result.inspect_err(|error| {
             if error.kind() != io::ErrorKind::UnexpectedEof {
                 self.warn("refused a connection", &error.to_string());
             }
         })?;
-        if let Some(badge) = badge {
-            drop(self.badge.set(badge));
+        if let Some(peer) = peer {
+            drop(self.peer.set(peer));
         }
         Ok(stream)
     }
 
-    async fn serve_guest(
+    async fn serve_frames(
         self: &Arc<Self>,
         stream: Box<dyn Stream>,
         admission: impl Future<Output = ()>,
@@ -65,10 +65,10 @@ impl Connection {
         let mut writer = std::pin::pin!(write_all(&**self, write_half));
         let why = tokio::select! {
             biased;
-            () = self.stop.notified() => self.why_stopped().to_owned(),
+            () = self.stop.notified() => self.stop_reason().to_owned(),
             error = self.read(read_half, admission) => error,
             error = &mut writer => return self.log_end(&error.to_string()),
-            why = self.watch() => why,
+            why = self.enforce_timeouts() => why,
         };
         // Answers that are ready are still sent if the socket takes them at once.
         poll_fn(|context| {
@@ -83,9 +83,9 @@ impl Connection {
         slog::debug!(self.context.env.log, "connection closed"; "from" => &self.from, "why" => why);
     }
 
-    fn why_stopped(&self) -> &'static str {
+    fn stop_reason(&self) -> &'static str {
         let state = self.state.lock();
-        match (state.leaves, state.out.unsent() > MAX_UNSENT) {
+        match (state.is_evicted, state.out.unsent() > MAX_UNSENT) {
             (true, _) => "it made room for another one",
             (false, true) => "the other side does not read its answers",
             (false, false) => "the port is closed",
@@ -98,36 +98,36 @@ impl Connection {
         admission: impl Future<Output = ()>,
     ) -> String {
         let mut admission = Some(admission);
-        if let Some(admission) = admission.take_if(|_| self.badge.get().is_some()) {
+        if let Some(admission) = admission.take_if(|_| self.peer.get().is_some()) {
             admission.await;
         }
         let limit = self.context.options.max_frame_bytes as usize;
         let mut codec = BoltCodec::new(Accepts::Requests, limit);
         let mut buffer = BytesMut::new();
         loop {
-            let mut is_new = false;
+            let mut frame_completed = false;
             loop {
-                self.wait_for_room().await;
+                self.wait_for_capacity().await;
                 match codec.decode(&mut buffer) {
                     Ok(Some(frame)) => {
                         if let Some(admission) = admission.take() {
                             admission.await;
                         }
-                        is_new = true;
-                        self.take(frame);
+                        frame_completed = true;
+                        self.handle_frame(frame);
                     }
                     Ok(None) => break,
                     Err(error) => {
                         let text = error.to_string();
-                        self.blame(Fault::of(&error), "closed a connection", &text);
+                        self.report_bad_request(BadRequest::of(&error), "closed a connection", &text);
                         return text;
                     }
                 }
             }
-            self.note_buffered(buffer.len(), is_new);
+            self.record_buffered(buffer.len(), frame_completed);
             self.wait_for_memory().await;
             match read_some(&mut from, &mut buffer).await {
-                Ok(bytes) => self.context.meters.received_bytes.add(bytes as u64),
+                Ok(bytes) => self.context.metrics.received_bytes.add(bytes as u64),
                 Err(error)
                     if error.kind() == io::ErrorKind::UnexpectedEof && !buffer.is_empty() =>
                 {
@@ -135,14 +135,14 @@ impl Connection {
                 }
                 Err(error) => return error.to_string(),
             }
-            self.note_traffic();
+            self.record_traffic();
         }
     }
 
-    fn take(self: &Arc<Self>, frame: Frame) {
+    fn handle_frame(self: &Arc<Self>, frame: Frame) {
         match frame {
             Frame::Heartbeat { id } => {
-                self.with_state(|state| Head::bare(Kind::HeartbeatAck, id).put(state.out.tail()))
+                self.with_state(|state| FixedHeader::without_body(FrameKind::HeartbeatAck, id).put(state.out.tail()))
             }
             Frame::Request(request) => dispatch(self, request),
             // The codec of this side lets no other frame through.
@@ -151,67 +151,67 @@ impl Connection {
     }
 
     /// The reader stops while too much is open or unsent; the sender notices by its own queue.
-    async fn wait_for_room(&self) {
-        while !self.has_room.load(Ordering::Acquire) {
+    async fn wait_for_capacity(&self) {
+        while !self.has_capacity.load(Ordering::Acquire) {
             // The next frame may be complete already: its sender is not late.
-            self.state.lock().progress = Progress::default();
-            self.room.notified().await;
+            self.state.lock().progress = FrameProgress::default();
+            self.capacity_available.notified().await;
         }
     }
 
     /// While all connections together hold too much, incomplete frames are not read any further. Complete frames are
     /// still handled, since only their answers free memory. A frame without progress ends its connection.
     async fn wait_for_memory(&self) {
-        let totals = &self.context.totals;
+        let limits = &self.context.limits;
         let must_wait = || {
             let state = self.state.lock();
-            state.kind != ConnectionKind::Member && totals.is_over(state.held)
+            state.kind != ConnectionKind::Member && limits.is_over_budget(state.held)
         };
         while must_wait() {
-            self.context.env.sleep(LOOK_AGAIN).await;
+            self.context.env.sleep(MEMORY_POLL_INTERVAL).await;
         }
     }
 
-    fn note_buffered(&self, bytes: usize, is_new: bool) {
+    fn record_buffered(&self, bytes: usize, frame_completed: bool) {
         self.with_state(|state| {
             state.buffered = bytes;
-            if is_new {
-                state.progress = Progress::default();
+            if frame_completed {
+                state.progress = FrameProgress::default();
             }
             if bytes > 0 {
-                state.progress.note(self.context.env.clock.now(), bytes);
+                state.progress.record(self.context.env.clock.now(), bytes);
             }
         });
     }
 
     /// Ends when nothing has moved for too long, or a frame takes too long to arrive. Expires requests meanwhile.
-    async fn watch(&self) -> String {
+    async fn enforce_timeouts(&self) -> String {
         let env = &self.context.env;
         loop {
-            env.sleep(LOOK_EVERY).await;
+            env.sleep(TIMEOUT_CHECK_INTERVAL).await;
             let now = env.clock.now();
-            if now.since(self.last_traffic()) >= IDLE && !self.is_waited_for() {
+            if now.since(self.last_traffic()) >= IDLE_TIMEOUT && !self.is_blocked_on_responses() {
                 return "nothing was read or written for 90 s".to_owned();
             }
             if self.state.lock().progress.is_stuck(now) {
-                let why = format!("a frame made no progress for {PATIENCE:?}");
-                self.blame(Fault::Stuck, "closed a connection", &why);
+                let why = format!("a frame made no progress for {PROGRESS_WINDOW:?}");
+                self.report_bad_request(BadRequest::Stuck, "closed a connection", &why);
                 return why;
             }
-            self.forget(now);
+            self.expire_requests(now);
         }
     }
 
     /// Whether the other side waits for our answers: then not even its heartbeats are read.
-    fn is_waited_for(&self) -> bool {
+    fn is_blocked_on_responses(&self) -> bool {
         let state = self.state.lock();
-        !self.has_room.load(Ordering::Relaxed) && state.waiting.len() > 0 && state.out.unsent() == 0
+        !self.has_capacity.load(Ordering::Relaxed) && state.in_flight.len() > 0 && state.out.unsent() == 0
     }
 }
 
 /// A connection without traffic is closed after this (Java: `bolt.tcp.server.idle.interval`).
-const IDLE: Duration = Duration::from_secs(90);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How often a connection is checked for traffic and progress.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a reader checks whether there is memory again.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(200);

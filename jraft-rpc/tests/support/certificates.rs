@@ -81,7 +81,7 @@ impl Authority {
     }
 
     /// Writes the files of a process with these names, which trusts the authority. It may have files there already.
-    pub fn equip(&self, folder: &Path, names: &[&str]) -> TlsFiles {
+    pub fn issue_files(&self, folder: &Path, names: &[&str]) -> TlsFiles {
         write(folder, &self.sign(&request(names)), &self.pem())
     }
 }

@@ -2,7 +2,7 @@
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses a part of it")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-pub mod by_hand;
+pub mod mock_server;
 #[cfg(feature = "tls")]
 pub mod certificates;
 #[path = "../../../jraft-core/spi/tests/support/paced_clock.rs"]
@@ -78,7 +78,7 @@ pub fn within<T>(
 }
 
 /// Waits until `done`; fails after ten seconds of the clock.
-pub async fn until(what: &str, mut done: impl FnMut() -> bool) {
+pub async fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     for _ in 0..10_000 {
         if done() {
             return;
@@ -185,9 +185,9 @@ impl RaftServerService for FakeNode {
 
 /// Processors of an application, by name.
 #[derive(Default)]
-pub struct Users(pub BTreeMap<String, Arc<dyn UserProcessor>>);
+pub struct Processors(pub BTreeMap<String, Arc<dyn UserProcessor>>);
 
-impl UserProcessors for Users {
+impl UserProcessors for Processors {
     fn find(&self, name: &str) -> Option<Arc<dyn UserProcessor>> {
         self.0.get(name).cloned()
     }
@@ -213,18 +213,18 @@ impl UserProcessor for Echo {
             b"keep" => std::mem::forget(reply),
             b"large" => reply.send(Ok(UserMessage::new("x", vec![0; (64 << 20) + 1]))),
             b"who" => {
-                let who =
+                let name =
                     request.identity.map_or_else(String::new, |identity| identity.to_string());
-                reply.send(Ok(UserMessage::new("test.Echoed", who)));
+                reply.send(Ok(UserMessage::new("test.Echoed", name)));
             }
             _ => reply.send(Ok(UserMessage::new("test.Echoed", request.body))),
         }
     }
 }
 
-pub fn users() -> Arc<Users> {
+pub fn users() -> Arc<Processors> {
     let echo: Arc<dyn UserProcessor> = Arc::new(Echo);
-    Arc::new(Users(BTreeMap::from([(echo.request_name().to_owned(), echo)])))
+    Arc::new(Processors(BTreeMap::from([(echo.request_name().to_owned(), echo)])))
 }
 
 pub struct Server {
@@ -254,13 +254,13 @@ impl Server {
         Self { node, at, listening, net, factory }
     }
 
-    pub async fn raw(&self) -> Raw {
-        Raw::new(self.net.connect(&self.at).await.unwrap())
+    pub async fn raw(&self) -> RawClient {
+        RawClient::new(self.net.connect(&self.at).await.unwrap())
     }
 
     /// A client whose connections are counted.
     pub fn counted_client(&self) -> (Arc<dyn RaftClientService>, Arc<CountingNet>) {
-        let net = Arc::new(CountingNet { inner: Arc::clone(&self.net), made: AtomicUsize::new(0) });
+        let net = Arc::new(CountingNet { inner: Arc::clone(&self.net), connections: AtomicUsize::new(0) });
         let factory =
             BoltRpcFactory::new(env(), Arc::clone(&net) as Arc<dyn Net>, RpcOptions::default());
         (factory.client(), net)
@@ -270,12 +270,12 @@ impl Server {
 /// Counts the connections that are made through it.
 pub struct CountingNet {
     inner: Arc<dyn Net>,
-    pub made: AtomicUsize,
+    pub connections: AtomicUsize,
 }
 
 impl Net for CountingNet {
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, std::io::Result<Box<dyn Stream>>> {
-        self.made.fetch_add(1, Ordering::Relaxed);
+        self.connections.fetch_add(1, Ordering::Relaxed);
         self.inner.connect(to)
     }
 
@@ -306,11 +306,11 @@ pub fn encode(frame: Frame) -> Vec<u8> {
 }
 
 /// A connection without a client behind it.
-pub struct Raw {
+pub struct RawClient {
     pub frames: Framed<Box<dyn Stream>, BoltCodec>,
 }
 
-impl Raw {
+impl RawClient {
     pub fn new(stream: Box<dyn Stream>) -> Self {
         Self { frames: Framed::new(stream, BoltCodec::new(Accepts::Responses, 64 << 20)) }
     }
@@ -332,7 +332,7 @@ impl Raw {
     }
 }
 
-pub const LONG: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn vote(group: &str, term: u64) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {

@@ -18,21 +18,21 @@ fn stalled_handshakes_delay_no_new_client_and_displace_no_idle_one() {
 
 fn check_flood(first_bytes: &'static [u8]) {
     run_paused(async {
-        let world = World::new();
-        let port = world.port(world.files(&["server"])).await;
-        let idle = world.client(world.files(&["idle"]));
+        let fixture = TlsFixture::new();
+        let port = fixture.port(fixture.files(&["server"])).await;
+        let idle = fixture.client(fixture.files(&["idle"]));
         ping(&idle, &port.at).await.unwrap();
         for _ in 0..2000 {
-            spawn(keep_open(world.pipes.clone(), port.at.clone(), first_bytes));
+            spawn(keep_open(fixture.pipes.clone(), port.at.clone(), first_bytes));
         }
-        let files = world.files(&["new"]);
+        let files = fixture.files(&["new"]);
         for _ in 0..5 {
             wait_ms(430).await;
             // The previous client may have left one slot free.
             let pending = port.listening.stats().connections.unidentified;
             assert!((1023..=1024).contains(&pending), "{pending}");
             let began = tokio::time::Instant::now();
-            ping(&world.client(files.clone()), &port.at).await.unwrap();
+            ping(&fixture.client(files.clone()), &port.at).await.unwrap();
             assert!(began.elapsed() < Duration::from_millis(10), "{:?}", began.elapsed());
         }
         ping(&idle, &port.at).await.unwrap();
@@ -57,19 +57,19 @@ async fn keep_open(net: PipeNet, to: Endpoint, first_bytes: &[u8]) {
 #[test]
 fn busy_clients_cannot_lock_out_a_listed_member() {
     run_paused(async {
-        let world = World::new();
-        let net = world.net(&env(), world.files(&["server"]).members(["member"]));
+        let fixture = TlsFixture::new();
+        let net = fixture.net(&env(), fixture.files(&["server"]).members(["member"]));
         let mut options = RpcOptions::default();
         options.max_connections = 1;
         let server = Server::start_at("server:1", net, Arc::default(), options).await;
-        let (busy, to) = (world.client(world.files(&["busy"])), server.at.clone());
+        let (busy, to) = (fixture.client(fixture.files(&["busy"])), server.at.clone());
         ping(&busy, &to).await.unwrap();
         spawn(async move {
             while ping(&busy, &to).await.is_ok() {
                 wait_ms(100).await;
             }
         });
-        ping(&world.client(world.files(&["other"])), &server.at).await.unwrap_err();
-        ping(&world.client(world.files(&["member"])), &server.at).await.unwrap();
+        ping(&fixture.client(fixture.files(&["other"])), &server.at).await.unwrap_err();
+        ping(&fixture.client(fixture.files(&["member"])), &server.at).await.unwrap();
     });
 }

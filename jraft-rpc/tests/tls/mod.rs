@@ -2,10 +2,10 @@
 
 mod certificates;
 mod floods;
-mod mixes;
+mod plaintext;
 mod reloads;
-mod rights;
-mod slow;
+mod access;
+mod handshakes;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 /// A network, an authority, and folders for the files of its processes.
-struct World {
+struct TlsFixture {
     pipes: PipeNet,
     authority: Authority,
     folder: TempDir,
 }
 
-impl World {
+impl TlsFixture {
     fn new() -> Self {
         let authority = Authority::new("first");
         Self { pipes: PipeNet::new(), authority, folder: tempfile::tempdir().unwrap() }
@@ -45,7 +45,7 @@ impl World {
 
     /// The files of a process with these names.
     fn files(&self, names: &[&str]) -> TlsFiles {
-        self.authority.equip(&self.path(&names.join("").replace('/', "_")), names)
+        self.authority.issue_files(&self.path(&names.join("").replace('/', "_")), names)
     }
 
     fn net(&self, env: &Env, files: TlsFiles) -> Arc<TlsNet> {
@@ -92,9 +92,9 @@ impl Port {
     }
 
     /// Waits for a line that contains this.
-    async fn logs(&mut self, what: &str) {
+    async fn expect_log(&mut self, what: &str) {
         let mut seen = Vec::new();
-        while let Ok(Some(line)) = within(LONG, self.lines.recv()).await {
+        while let Ok(Some(line)) = within(TIMEOUT, self.lines.recv()).await {
             if line.contains(what) {
                 return;
             }
@@ -105,30 +105,30 @@ impl Port {
 }
 
 async fn ping(client: &Arc<dyn RaftClientService>, to: &Endpoint) -> Result<RaftResponse, String> {
-    client.call(to, RaftRequest::Ping, LONG).await.map_err(|error| error.to_string())
+    client.call(to, RaftRequest::Ping, TIMEOUT).await.map_err(|error| error.to_string())
 }
 
 /// A clock that shows any year, which can be changed.
 #[derive(Clone)]
-struct Calendar {
+struct FakeWallClock {
     clock: Arc<dyn Clock>,
     year: Arc<AtomicU64>,
 }
 
-impl Calendar {
+impl FakeWallClock {
     /// Puts it into an environment.
-    fn hang_up(env: &mut Env, year: u64) -> Self {
-        let calendar = Self { clock: Arc::clone(&env.clock), year: Arc::new(year.into()) };
-        env.clock = Arc::new(calendar.clone());
-        calendar
+    fn install(env: &mut Env, year: u64) -> Self {
+        let wall_clock = Self { clock: Arc::clone(&env.clock), year: Arc::new(year.into()) };
+        env.clock = Arc::new(wall_clock.clone());
+        wall_clock
     }
 
-    fn turn_to(&self, year: u64) {
+    fn set_year(&self, year: u64) {
         self.year.store(year, Ordering::Relaxed);
     }
 }
 
-impl Clock for Calendar {
+impl Clock for FakeWallClock {
     fn now(&self) -> MonoTime {
         self.clock.now()
     }

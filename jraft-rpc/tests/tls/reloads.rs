@@ -6,34 +6,34 @@ use super::*;
 use crate::support::certificates::{request, write};
 
 /// The files are looked at every 10 s.
-const LOOK_MS: u64 = 11_000;
+const RELOAD_MS: u64 = 11_000;
 
 #[test]
-fn new_files_are_taken_if_they_fit_together() {
+fn reloads_only_consistent_files() {
     run_paused(async {
-        let world = World::new();
-        let mut port = world.port(world.files(&["server"])).await;
-        let client = world.client(world.files(&["b"]));
+        let fixture = TlsFixture::new();
+        let mut port = fixture.port(fixture.files(&["server"])).await;
+        let client = fixture.client(fixture.files(&["b"]));
         ping(&client, &port.at).await.unwrap();
-        let path = world.path("server");
+        let path = fixture.path("server");
         let reloads = |port: &Port| {
             let tls = port.listening.stats().tls.unwrap();
             (tls.reloads, tls.failed_reloads)
         };
 
         // The key of another certificate, for example because only one of two files was copied yet.
-        let [certificate, key] = world.authority.sign(&request(&["server"]));
+        let [certificate, key] = fixture.authority.sign(&request(&["server"]));
         std::fs::write(path.join("own.pem"), &certificate).unwrap();
-        wait_ms(3 * LOOK_MS).await;
-        port.logs("own.key: this is not the key of").await;
+        wait_ms(3 * RELOAD_MS).await;
+        port.expect_log("own.key: this is not the key of").await;
         assert_eq!(reloads(&port), (0, 1), "it is said once");
-        ping(&world.client(world.files(&["c"])), &port.at).await.unwrap();
+        ping(&fixture.client(fixture.files(&["c"])), &port.at).await.unwrap();
 
         std::fs::write(path.join("own.key"), &key).unwrap();
-        wait_ms(LOOK_MS).await;
-        port.logs("took new certificates").await;
+        wait_ms(RELOAD_MS).await;
+        port.expect_log("took new certificates").await;
         assert_eq!(reloads(&port), (1, 1));
-        ping(&world.client(world.files(&["d"])), &port.at).await.unwrap();
+        ping(&fixture.client(fixture.files(&["d"])), &port.at).await.unwrap();
         // The old connection did not notice.
         ping(&client, &port.at).await.unwrap();
         assert_eq!(client.stats()[0].lost, 0);
@@ -41,26 +41,26 @@ fn new_files_are_taken_if_they_fit_together() {
 }
 
 #[test]
-fn connections_end_when_their_authority_or_name_is_taken_off_the_list() {
+fn revokes_connections_of_removed_ca_or_name() {
     run_paused(async {
-        let world = World::new();
+        let fixture = TlsFixture::new();
         let new = Authority::new("second");
-        let both = world.authority.pem() + &new.pem();
-        let pair = world.authority.sign(&request(&["server"]));
-        let files = write(&world.path("server"), &pair, &both);
-        let net = world.net(&env(), files.clone());
+        let both = fixture.authority.pem() + &new.pem();
+        let pair = fixture.authority.sign(&request(&["server"]));
+        let files = write(&fixture.path("server"), &pair, &both);
+        let net = fixture.net(&env(), files.clone());
         let shared = Arc::clone(&net);
         let mut port = Port::open(|_| shared).await;
         let old_client =
-            world.client(write(&world.path("old"), &world.authority.sign(&request(&["b"])), &both));
+            fixture.client(write(&fixture.path("old"), &fixture.authority.sign(&request(&["b"])), &both));
         let new_client =
-            world.client(write(&world.path("new"), &new.sign(&request(&["c"])), &both));
+            fixture.client(write(&fixture.path("new"), &new.sign(&request(&["c"])), &both));
         for client in [&old_client, &new_client] {
             ping(client, &port.at).await.unwrap();
         }
         // The port shows a certificate of the new authority, and trusts no other one.
-        let _same = write(&world.path("server"), &new.sign(&request(&["server"])), &new.pem());
-        wait_ms(LOOK_MS).await;
+        let _same = write(&fixture.path("server"), &new.sign(&request(&["server"])), &new.pem());
+        wait_ms(RELOAD_MS).await;
         ping(&new_client, &port.at).await.unwrap();
         let error = ping(&old_client, &port.at).await.unwrap_err();
         assert!(error.contains("does not trust the authority of our certificate"), "{error}");
@@ -71,34 +71,34 @@ fn connections_end_when_their_authority_or_name_is_taken_off_the_list() {
         ping(&new_client, &port.at).await.unwrap();
         net.change(files.members(["d"])).unwrap();
         wait_ms(1).await;
-        let refused = new_client.call(&port.at, vote("g", 5), LONG).await.unwrap_err().to_string();
-        assert!(refused.contains("this is for members only"), "{refused}");
-        port.logs("refused").await;
+        let rejected = new_client.call(&port.at, vote("g", 5), TIMEOUT).await.unwrap_err().to_string();
+        assert!(rejected.contains("this is for members only"), "{rejected}");
+        port.expect_log("refused").await;
     });
 }
 
 #[test]
-fn a_connection_ends_with_its_certificate() {
+fn closes_connection_when_certificate_expires() {
     run_paused(async {
-        let world = World::new();
-        let files = world.files(&["server"]);
-        let mut calendar = None;
+        let fixture = TlsFixture::new();
+        let files = fixture.files(&["server"]);
+        let mut wall_clock = None;
         let port = Port::open(|env| {
-            calendar = Some(Calendar::hang_up(env, 2030));
-            world.net(env, files)
+            wall_clock = Some(FakeWallClock::install(env, 2030));
+            fixture.net(env, files)
         });
         let mut port = port.await;
         let mut wanted = request(&["b"]);
         wanted.not_after = date_time_ymd(2050, 1, 1);
-        let pair = world.authority.sign(&wanted);
-        let client = world.client(write(&world.path("b"), &pair, &world.authority.pem()));
+        let pair = fixture.authority.sign(&wanted);
+        let client = fixture.client(write(&fixture.path("b"), &pair, &fixture.authority.pem()));
         ping(&client, &port.at).await.unwrap();
-        wait_ms(LOOK_MS).await;
+        wait_ms(RELOAD_MS).await;
         ping(&client, &port.at).await.unwrap();
         assert_eq!(port.listening.stats().tls.unwrap().handshakes, 1);
-        calendar.unwrap().turn_to(2050);
-        wait_ms(LOOK_MS).await;
+        wall_clock.unwrap().set_year(2050);
+        wait_ms(RELOAD_MS).await;
         assert!(ping(&client, &port.at).await.is_err());
-        port.logs("has expired").await;
+        port.expect_log("has expired").await;
     });
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use jraft_rpc::io::{
-    Accept, Accepted, Door, Guest, Net, PendingConnections, PendingSlot, Stream, TcpNet,
+    Accept, Accepted, Acceptor, Authenticated, Net, PendingConnections, PendingSlot, Stream, TcpNet,
 };
 use jraft_spi::env::Env;
 use jraft_spi::identity::Access;
@@ -151,7 +151,7 @@ impl fmt::Debug for StatusPort {
 
 impl Open {
     async fn accept(self: Arc<Self>, mut accept: Box<dyn Accept>, env: Env) {
-        let capacity = PendingConnections::capacity_for(accept.most_connections());
+        let capacity = PendingConnections::capacity_for(accept.connection_limit());
         let pending = PendingConnections::new(capacity);
         loop {
             let accepted = tokio::select! {
@@ -167,13 +167,13 @@ impl Open {
             };
             let (accepted, slot) = pending.add(accepted).await;
             let open = Arc::clone(&self);
-            let door = accept.door();
+            let acceptor = accept.acceptor();
             let timeout = env.sleep(LONGEST);
             env.spawn_on_loop("status request", async move {
                 tokio::select! {
                     biased;
                     () = slot.evicted() => {}
-                    () = open.greet_and_serve(door, accepted, &slot) => {}
+                    () = open.greet_and_serve(acceptor, accepted, &slot) => {}
                     () = timeout => {}
                 }
             });
@@ -182,15 +182,14 @@ impl Open {
 
     async fn greet_and_serve(
         &self,
-        door: Option<Arc<dyn Door>>,
+        acceptor: Option<Arc<dyn Acceptor>>,
         Accepted { stream, from }: Accepted,
         slot: &PendingSlot,
     ) {
-        let Some(door) = door else { return self.serve(stream, true, slot).await };
+        let Some(acceptor) = acceptor else { return self.serve(stream, true, slot).await };
         // The port of the group logs who is refused there, and why. Here it is the matter of the client.
-        let Ok(Guest { stream, badge }) = door.greet(stream, &from).await else { return };
-        let is_insider =
-            badge.is_some_and(|badge| badge.identity.has_access(Access::MemberOrAdmin));
+        let Ok(Authenticated { stream, peer }) = acceptor.handshake(stream, &from).await else { return };
+        let is_insider = peer.is_some_and(|peer| peer.identity.has_access(Access::MemberOrAdmin));
         self.serve(stream, is_insider, slot).await;
     }
 

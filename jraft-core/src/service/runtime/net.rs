@@ -34,7 +34,7 @@ impl NetSettings {
             #[cfg(feature = "bolt")]
             base,
             #[cfg(feature = "bolt")]
-            sightings: jraft_rpc::Sightings::default(),
+            observed_addrs: jraft_rpc::ObservedAddrs::default(),
         })
     }
 }
@@ -46,7 +46,7 @@ pub(in crate::service) struct SharedNet {
     #[cfg(feature = "tls")]
     pub(in crate::service) tls: Option<jraft_rpc::io::tls::TlsNet>,
     #[cfg(feature = "bolt")]
-    sightings: jraft_rpc::Sightings,
+    observed_addrs: jraft_rpc::ObservedAddrs,
 }
 
 impl SharedNet {
@@ -85,7 +85,7 @@ impl SharedNet {
             None => net,
         };
         let factory = jraft_rpc::BoltRpcFactory::new(env.clone(), net, options.clone());
-        Some(Arc::new(factory.with_sightings(&self.sightings)))
+        Some(Arc::new(factory.with_observed_addrs(&self.observed_addrs)))
     }
 
     /// None is built in.

@@ -32,7 +32,7 @@ impl Runtime {
     /// For ports that show something to clients without a certificate, too.
     #[cfg(feature = "http")]
     pub(crate) fn tls_net_for_all(&self) -> Result<Arc<dyn Net>, StartError> {
-        Ok(Arc::new(self.tls()?.greeting_all()))
+        Ok(Arc::new(self.tls()?.allow_anonymous()))
     }
 
     #[cfg(feature = "http")]

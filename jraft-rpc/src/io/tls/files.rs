@@ -10,7 +10,7 @@ use std::path::PathBuf;
 pub struct TlsFiles {
     pub(super) certificate: PathBuf,
     pub(super) key: PathBuf,
-    pub(super) authorities: PathBuf,
+    pub(super) ca_certs: PathBuf,
     pub(super) members: Vec<String>,
     pub(super) admins: Vec<String>,
     pub(super) server_name: Option<String>,
@@ -24,7 +24,7 @@ pub struct TlsFiles {
 pub enum PlainRule {
     /// They are closed.
     #[default]
-    Refuse,
+    Reject,
     /// They are let in, and may do everything: while a group moves to TLS.
     Accept,
 }
@@ -35,16 +35,16 @@ impl TlsFiles {
     pub fn new(
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
-        authorities: impl Into<PathBuf>,
+        ca_certs: impl Into<PathBuf>,
     ) -> Self {
         Self {
             certificate: certificate.into(),
             key: key.into(),
-            authorities: authorities.into(),
+            ca_certs: ca_certs.into(),
             members: Vec::new(),
             admins: Vec::new(),
             server_name: None,
-            plain: PlainRule::Refuse,
+            plain: PlainRule::Reject,
             connect_plain: false,
             bind_names: false,
         }

@@ -4,17 +4,17 @@
 //! closes connections that would not be let in any more. A handshake runs in the task of its connection, and waits for its turn: a flood of
 //! them must not delay heartbeats.
 
-mod door;
-mod explain;
+mod acceptor;
+mod describe;
 mod files;
-mod gate;
-mod keys;
-mod link;
+mod limiter;
+mod configs;
+mod revocable;
 mod names;
 mod net;
 mod provider;
 mod shared;
-mod texts;
+mod pem;
 mod trust;
 
 pub use files::{PlainRule, TlsError, TlsFiles};

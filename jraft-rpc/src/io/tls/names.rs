@@ -39,7 +39,7 @@ pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Id
     let Ok(certificate) = EndEntityCert::try_from(certificate) else { return identity };
     let names = certificate.valid_uri_names().chain(certificate.valid_dns_names());
     identity.names = names.map(str::to_owned).collect();
-    let is_listed = |names: &[String]| names.iter().any(|listed| belongs_to(&certificate, listed));
+    let is_listed = |names: &[String]| names.iter().any(|listed| matches_entry(&certificate, listed));
     identity.is_member = files.members.is_empty() || is_listed(&files.members);
     identity.is_admin = match &files.admins[..] {
         [] => identity.is_member,
@@ -66,7 +66,7 @@ pub(super) fn check_server(
 ///
 /// DNS names are compared literally. Host name verification would let a certificate for
 /// `*.example.com` act as `admin.example.com`.
-fn belongs_to(certificate: &EndEntityCert<'_>, listed: &str) -> bool {
+fn matches_entry(certificate: &EndEntityCert<'_>, listed: &str) -> bool {
     if is_uri(listed) {
         return certificate.valid_uri_names().any(|name| match listed.strip_suffix('*') {
             Some(start) => name.starts_with(start),
@@ -91,17 +91,17 @@ pub(super) fn server_name(host: &str) -> Option<ServerName<'_>> {
 }
 
 /// The hosts for which a member may speak. It is asked with each request, and most often with the same host.
-pub(super) struct Hosts {
+pub(super) struct CertifiedHosts {
     certificate: CertificateDer<'static>,
     last: Mutex<String>,
 }
 
-impl Hosts {
+impl CertifiedHosts {
     pub(super) const fn new(certificate: CertificateDer<'static>) -> Self {
         Self { certificate, last: Mutex::new(String::new()) }
     }
 
-    pub(super) fn contain(&self, host: &str) -> bool {
+    pub(super) fn contains(&self, host: &str) -> bool {
         let mut last = self.last.lock();
         if *last == host {
             return true;

@@ -8,21 +8,21 @@ use jraft_spi::Endpoint;
 use jraft_spi::env::{BoxFuture, Env, ready};
 use tokio_rustls::TlsConnector;
 
-use super::door::TlsDoor;
-use super::explain::explain;
+use super::acceptor::TlsAcceptor;
+use super::describe::describe_error;
 use super::files::{TlsError, TlsFiles};
-use super::link::Peer;
-use super::names::{Hosts, check_server, server_name};
+use super::revocable::Peer;
+use super::names::{CertifiedHosts, check_server, server_name};
 use super::shared::Shared;
 use super::trust::Side;
-use crate::io::{Accept, Accepted, Door, Net, Stream};
+use crate::io::{Accept, Accepted, Acceptor, Net, Stream};
 
 /// TLS around another network. Clones share their certificates.
 #[derive(Clone)]
 pub struct TlsNet {
     net: Arc<dyn Net>,
     shared: Arc<Shared>,
-    greets_all: bool,
+    allows_anonymous: bool,
 }
 
 impl TlsNet {
@@ -31,13 +31,13 @@ impl TlsNet {
     /// # Errors
     /// A file cannot be read, or the three do not fit together.
     pub fn new(env: &Env, net: Arc<dyn Net>, files: TlsFiles) -> Result<Self, TlsError> {
-        Ok(Self { net, shared: Shared::start(env, files)?, greets_all: false })
+        Ok(Self { net, shared: Shared::start(env, files)?, allows_anonymous: false })
     }
 
     /// The same network for ports at which clients need no certificate. The badge of such a client allows nothing but
     /// [`Access::Anyone`](jraft_spi::identity::Access::Anyone).
-    pub fn greeting_all(&self) -> Self {
-        Self { greets_all: true, ..self.clone() }
+    pub fn allow_anonymous(&self) -> Self {
+        Self { allows_anonymous: true, ..self.clone() }
     }
 
     /// Takes other settings, for new connections and for those that are open: they are closed if they would not be let in now, or not with
@@ -58,7 +58,7 @@ impl TlsNet {
     pub fn missing_name(&self, host: &str) -> Option<String> {
         let current = self.shared.current();
         let name = current.files.server_name.as_deref().unwrap_or(host);
-        (!Hosts::new(current.keys.own.clone()).contain(name)).then(|| name.to_owned())
+        (!CertifiedHosts::new(current.keys.own.clone()).contains(name)).then(|| name.to_owned())
     }
 }
 
@@ -67,11 +67,11 @@ impl Net for TlsNet {
         self.net.connect(to)
     }
 
-    fn addresses(&self, of: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
-        self.net.addresses(of)
+    fn addresses(&self, endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
+        self.net.addresses(endpoint)
     }
 
-    fn introduce(
+    fn client_handshake(
         &self,
         stream: Box<dyn Stream>,
         to: &Endpoint,
@@ -79,7 +79,7 @@ impl Net for TlsNet {
         let current = self.shared.current();
         if current.files.connect_plain {
             let peer = Peer::new(Vec::new(), Side::Server, None, u64::MAX);
-            return ready(Ok(self.shared.watch(&current, peer, stream)));
+            return ready(Ok(self.shared.track(&current, peer, stream)));
         }
         let shared = Arc::clone(&self.shared);
         let to = to.clone();
@@ -90,35 +90,35 @@ impl Net for TlsNet {
             })?;
             let connector = TlsConnector::from(Arc::clone(&current.keys.client));
             let stream = connector.connect(name.to_owned(), stream).await;
-            let stream = stream.map_err(|error| io::Error::other(explain(&error)))?;
+            let stream = stream.map_err(|error| io::Error::other(describe_error(&error)))?;
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-            let own = certificates.first().ok_or(io::ErrorKind::InvalidData)?;
-            check_server(own, &current.files).map_err(io::Error::other)?;
+            let leaf = certificates.first().ok_or(io::ErrorKind::InvalidData)?;
+            check_server(leaf, &current.files).map_err(io::Error::other)?;
             // With a shared `server_name`, the handshake has not checked the host.
-            if current.files.bind_names && !Hosts::new(own.clone()).contain(to.host()) {
+            if current.files.bind_names && !CertifiedHosts::new(leaf.clone()).contains(to.host()) {
                 let why =
                     format!("`bind_names` is set, and the server has no certificate for {to}");
                 return Err(io::Error::other(why));
             }
-            let expires = current.keys.trust.expires(own);
+            let expires = current.keys.trust.expires(leaf);
             let peer = Peer::new(certificates, Side::Server, None, expires);
-            Ok(shared.watch(&current, peer, Box::new(stream)))
+            Ok(shared.track(&current, peer, Box::new(stream)))
         })
     }
 
     fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
         let opened = self.net.listen(at);
-        let door = Arc::new(TlsDoor::new(Arc::clone(&self.shared), self.greets_all));
+        let acceptor = Arc::new(TlsAcceptor::new(Arc::clone(&self.shared), self.allows_anonymous));
         Box::pin(async move {
             let accept = opened.await?;
-            Ok(Box::new(TlsAccept { accept, door }) as Box<dyn Accept>)
+            Ok(Box::new(TlsAccept { accept, acceptor }) as Box<dyn Accept>)
         })
     }
 }
 
 struct TlsAccept {
     accept: Box<dyn Accept>,
-    door: Arc<TlsDoor>,
+    acceptor: Arc<TlsAcceptor>,
 }
 
 impl Accept for TlsAccept {
@@ -130,12 +130,12 @@ impl Accept for TlsAccept {
         self.accept.addresses()
     }
 
-    fn most_connections(&self) -> usize {
-        self.accept.most_connections()
+    fn connection_limit(&self) -> usize {
+        self.accept.connection_limit()
     }
 
-    fn door(&self) -> Option<Arc<dyn Door>> {
-        Some(Arc::clone(&self.door) as Arc<dyn Door>)
+    fn acceptor(&self) -> Option<Arc<dyn Acceptor>> {
+        Some(Arc::clone(&self.acceptor) as Arc<dyn Acceptor>)
     }
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {

@@ -11,10 +11,10 @@ use slog::{info, warn};
 use tokio::sync::oneshot;
 
 use super::files::{PlainRule, TlsError, TlsFiles};
-use super::keys::Keys;
-use super::link::{Link, Peer};
+use super::configs::TlsConfigs;
+use super::revocable::{RevocableStream, Peer};
 use super::names::{check_names, check_server, identify};
-use super::texts::Texts;
+use super::pem::PemFiles;
 use super::trust::{Side, unix_time};
 use crate::io::Stream;
 
@@ -26,26 +26,26 @@ pub(super) struct Shared {
     reloads: Counter,
     failed_reloads: Counter,
     /// Why the files of the last look were not taken over, so that it is said once.
-    complaint: Mutex<String>,
+    last_error: Mutex<String>,
 }
 
 /// What new connections are made with.
 pub(super) struct Current {
     pub(super) files: TlsFiles,
-    pub(super) keys: Keys,
-    texts: Texts,
+    pub(super) keys: TlsConfigs,
+    pem: PemFiles,
 }
 
 impl Current {
     fn load(files: TlsFiles, env: &Env) -> Result<Arc<Self>, String> {
         check_names(&files)?;
-        let texts = Texts::read(&files)?;
-        let keys = Keys::new(&files, &texts, env)?;
-        Ok(Arc::new(Self { files, keys, texts }))
+        let pem = PemFiles::read(&files)?;
+        let keys = TlsConfigs::new(&files, &pem, env)?;
+        Ok(Arc::new(Self { files, keys, pem }))
     }
 
     /// Why a connection would not be let in now, or not with the same rights.
-    fn objection(&self, peer: &Peer, env: &Env) -> Option<String> {
+    fn revocation_reason(&self, peer: &Peer, env: &Env) -> Option<String> {
         let Some(certificate) = peer.certificates.first() else {
             let is_allowed = match peer.side {
                 Side::Client => self.files.plain == PlainRule::Accept,
@@ -75,19 +75,19 @@ impl Shared {
             peers: Mutex::default(),
             reloads: Counter::default(),
             failed_reloads: Counter::default(),
-            complaint: Mutex::default(),
+            last_error: Mutex::default(),
         });
         let weak = Arc::downgrade(&shared);
         let timer = env.clone();
         env.spawn_on_loop("certificates", async move {
             loop {
-                timer.sleep(LOOK_EVERY).await;
+                timer.sleep(RELOAD_INTERVAL).await;
                 let Some(shared) = weak.upgrade() else { return };
-                let (looks, done) = oneshot::channel::<()>();
+                let (guard, done) = oneshot::channel::<()>();
                 // Reading files may take long, and so does looking at thousands of certificates.
                 timer.spawn_on_thread("certificates", "jraft-tls", async move {
-                    shared.look();
-                    drop(looks);
+                    shared.poll_files();
+                    drop(guard);
                 });
                 drop(done.await);
             }
@@ -105,22 +105,22 @@ impl Shared {
         *self.current.lock() = next;
         let shared = Arc::clone(self);
         self.env.spawn_on_thread("certificates", "jraft-tls", async move {
-            shared.look_at_peers(|_| true)
+            shared.recheck_peers(|_| true)
         });
         Ok(())
     }
 
-    fn look(&self) {
+    fn poll_files(&self) {
         let is_new = self.reload();
         let now = unix_time(&*self.env.clock).as_secs();
-        self.look_at_peers(|peer| is_new || peer.expires < now);
+        self.recheck_peers(|peer| is_new || peer.expires < now);
     }
 
     /// Takes the files if they have changed and fit together; whether it did.
     fn reload(&self) -> bool {
         let current = self.current();
-        if Texts::read(&current.files).is_ok_and(|texts| texts == current.texts) {
-            self.complaint.lock().clear();
+        if PemFiles::read(&current.files).is_ok_and(|pem| pem == current.pem) {
+            self.last_error.lock().clear();
             return false;
         }
         let log = &self.env.log;
@@ -131,15 +131,15 @@ impl Shared {
                 }
                 info!(log, "took new certificates"; "from" => next.files.certificate.display());
                 self.reloads.add(1);
-                self.complaint.lock().clear();
+                self.last_error.lock().clear();
                 true
             }
             Err(why) => {
-                let mut complaint = self.complaint.lock();
-                if *complaint != why {
+                let mut last_error = self.last_error.lock();
+                if *last_error != why {
                     warn!(log, "the certificates have changed, and do not fit together: the old ones stay in use"; "why" => &why);
                     self.failed_reloads.add(1);
-                    *complaint = why;
+                    *last_error = why;
                 }
                 false
             }
@@ -157,23 +157,23 @@ impl Shared {
     }
 
     /// Closes connections that would not be let in now. Runs on a lane.
-    fn look_at_peers(&self, is_in_doubt: impl Fn(&Peer) -> bool) {
+    fn recheck_peers(&self, needs_check: impl Fn(&Peer) -> bool) {
         let current = self.current();
         let peers: Vec<_> = self.peers.lock().iter().filter_map(Weak::upgrade).collect();
         // Their clients come back at once, and are greeted one after the other.
-        let pause = (ALL_WITHIN / u32::try_from(peers.len()).unwrap_or(u32::MAX).max(1)).min(PAUSE);
-        for peer in peers.iter().filter(|peer| is_in_doubt(peer)) {
-            if let Some(why) = current.objection(peer, &self.env) {
-                peer.shut_out(why);
+        let pause = (MAX_REVOKE_DURATION / u32::try_from(peers.len()).unwrap_or(u32::MAX).max(1)).min(MAX_REVOKE_INTERVAL);
+        for peer in peers.iter().filter(|peer| needs_check(peer)) {
+            if let Some(why) = current.revocation_reason(peer, &self.env) {
+                peer.revoke(why);
                 self.env.clock.sleep_blocking(pause);
             }
         }
     }
 
     /// Keeps an eye on a connection that was made with these settings.
-    pub(super) fn watch(
+    pub(super) fn track(
         &self,
-        made_with: &Arc<Current>,
+        created_with: &Arc<Current>,
         peer: Peer,
         stream: Box<dyn Stream>,
     ) -> Box<dyn Stream> {
@@ -186,16 +186,16 @@ impl Shared {
             peers.push(Arc::downgrade(&peer));
         }
         let current = self.current();
-        if !Arc::ptr_eq(made_with, &current)
-            && let Some(why) = current.objection(&peer, &self.env)
+        if !Arc::ptr_eq(created_with, &current)
+            && let Some(why) = current.revocation_reason(&peer, &self.env)
         {
-            peer.shut_out(why);
+            peer.revoke(why);
         }
-        Box::new(Link::new(stream, peer))
+        Box::new(RevocableStream::new(stream, peer))
     }
 
     /// Adds what it knows.
-    pub(super) fn add_to(&self, traffic: &mut TlsStats) {
+    pub(super) fn fill_stats(&self, traffic: &mut TlsStats) {
         let keys = &self.current().keys;
         traffic.reloads = self.reloads.get();
         traffic.failed_reloads = self.failed_reloads.get();
@@ -204,8 +204,8 @@ impl Shared {
     }
 }
 
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Between two connections that are closed.
-const PAUSE: Duration = Duration::from_millis(10);
+const MAX_REVOKE_INTERVAL: Duration = Duration::from_millis(10);
 /// If there are thousands, the pauses are shorter.
-const ALL_WITHIN: Duration = Duration::from_secs(40);
+const MAX_REVOKE_DURATION: Duration = Duration::from_secs(40);

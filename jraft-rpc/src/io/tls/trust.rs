@@ -13,7 +13,7 @@ use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{CertificateError, Error, RootCertStore};
 
-use super::explain::fault;
+use super::describe::describe_certificate_error;
 
 /// What a process is to us that shows a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,18 +28,18 @@ pub(super) struct Trust {
     algorithms: WebPkiSupportedAlgorithms,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
     /// The same, but a client may have no certificate.
-    pub(super) visitors: Arc<dyn ClientCertVerifier>,
+    pub(super) optional_clients: Arc<dyn ClientCertVerifier>,
     pub(super) servers: Arc<WebPkiServerVerifier>,
 }
 
 impl Trust {
     pub(super) fn new(
-        authorities: &[CertificateDer<'static>],
+        ca_certs: &[CertificateDer<'static>],
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, String> {
         let mut roots = RootCertStore::empty();
-        for authority in authorities {
-            roots.add(authority.clone()).map_err(|error| error.to_string())?;
+        for ca_cert in ca_certs {
+            roots.add(ca_cert.clone()).map_err(|error| error.to_string())?;
         }
         let roots = Arc::new(roots);
         let clients =
@@ -49,7 +49,7 @@ impl Trust {
         Ok(Self {
             roots,
             algorithms: provider.signature_verification_algorithms,
-            visitors: clients
+            optional_clients: clients
                 .clone()
                 .allow_unauthenticated()
                 .build()
@@ -68,7 +68,7 @@ impl Trust {
         clock: &dyn Clock,
     ) -> Result<(), String> {
         self.verify(chain, side, unix_time(clock)).map_err(|error| match error {
-            Error::InvalidCertificate(error) => fault(&error),
+            Error::InvalidCertificate(error) => describe_certificate_error(&error),
             error => format!("is not accepted: {error}"),
         })
     }

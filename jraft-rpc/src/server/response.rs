@@ -4,8 +4,8 @@ use jraft_spi::message::RaftResponse;
 use jraft_spi::rpc::UserMessage;
 use jraft_spi::{RaftError, Status};
 
-use super::places::ConnectionKind;
-use crate::bolt::{Head, Kind, MAX_PART, RequestFrame, ResponseStatus};
+use super::slots::ConnectionKind;
+use crate::bolt::{FixedHeader, FrameKind, MAX_PART_LEN, RequestFrame, ResponseStatus};
 use crate::convert::{encode_error, encode_response};
 use crate::out_queue::OutQueue;
 
@@ -25,7 +25,7 @@ impl ReplyTo {
 
 /// An answer that is ready to leave.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct Response {
     pub(super) to: ReplyTo,
     pub(super) content: Content,
 }
@@ -36,12 +36,12 @@ pub(super) enum Content {
     User(UserMessage),
     Error(Status),
     /// A status of bolt and nothing else.
-    Bare(ResponseStatus),
+    BoltStatus(ResponseStatus),
     /// The sender has stopped waiting.
-    Nothing,
+    Expired,
 }
 
-impl Answer {
+impl Response {
     /// Appends its frame.
     pub(super) fn put(self, out: &mut OutQueue, max_content: usize) {
         let ReplyTo { id, codec, one_way } = self.to;
@@ -59,19 +59,19 @@ impl Answer {
                 encode_error(out.tail(), id, codec, &status);
             }
             Content::User(message) => {
-                Head::put_success(out.tail(), id, codec, &message.name, message.body.len());
+                FixedHeader::put_success(out.tail(), id, codec, &message.name, message.body.len());
                 out.put_bytes(message.body);
             }
             Content::Error(status) => encode_error(out.tail(), id, codec, &status),
-            Content::Bare(status) => Head::bare(Kind::Response(status), id).put(out.tail()),
-            Content::Nothing => {}
+            Content::BoltStatus(status) => FixedHeader::without_body(FrameKind::Response(status), id).put(out.tail()),
+            Content::Expired => {}
         }
     }
 }
 
 impl Content {
     /// What the answer shows of the client: some answers go to other members only.
-    pub(super) const fn kind(&self) -> ConnectionKind {
+    pub(super) const fn connection_kind(&self) -> ConnectionKind {
         let is_to_member = match self {
             Self::Raft(RaftResponse::RequestVote(vote)) => vote.granted,
             Self::Raft(RaftResponse::AppendEntries(append)) => append.success,
@@ -83,5 +83,5 @@ impl Content {
 }
 
 fn is_too_long(message: &UserMessage, max_content: usize) -> bool {
-    message.name.len() > MAX_PART || message.body.len() > max_content
+    message.name.len() > MAX_PART_LEN || message.body.len() > max_content
 }

@@ -19,14 +19,14 @@ fn requests() -> [Vec<RaftRequest>; 3] {
         option: Default::default(),
     };
     let leader = GetLeaderRequest { group: "g".parse().unwrap(), peer: Some(peer()) };
-    let of_members = vec![
+    let member_requests = vec![
         vote("g", 5),
         append(1, 0),
         append(1, 1),
         RaftRequest::GetFile(file),
         RaftRequest::ReadIndex(read),
     ];
-    let of_admins = vec![
+    let admin_requests = vec![
         cli(CliCommand::AddPeer(peer())),
         cli(CliCommand::RemovePeer(peer())),
         cli(CliCommand::ChangePeers(vec![peer()])),
@@ -37,16 +37,16 @@ fn requests() -> [Vec<RaftRequest>; 3] {
         cli(CliCommand::ResetPeer(vec![peer()])),
         cli(CliCommand::Snapshot),
     ];
-    let of_all = vec![
+    let public_requests = vec![
         RaftRequest::Ping,
         RaftRequest::GetLeader(leader),
         cli(CliCommand::GetPeers { only_alive: false }),
     ];
-    [of_members, of_admins, of_all]
+    [member_requests, admin_requests, public_requests]
 }
 
 /// Whether each request came through; it may be answered with something else than this fake node can say.
-async fn passes(
+async fn accepted(
     client: &Arc<dyn RaftClientService>,
     port: &Port,
     requests: &[RaftRequest],
@@ -54,7 +54,7 @@ async fn passes(
     let mut passed = Vec::new();
     for request in requests {
         let before = port.node.seen.lock().len();
-        let answer = client.call(&port.at, request.clone(), LONG).await;
+        let answer = client.call(&port.at, request.clone(), TIMEOUT).await;
         let forbidden =
             matches!(&answer, Err(RpcError::Remote(why)) if why.error() == RaftError::EACCES);
         let arrived = port.node.seen.lock().len() > before || *request == RaftRequest::Ping;
@@ -65,13 +65,13 @@ async fn passes(
 }
 
 #[test]
-fn the_names_in_a_certificate_decide_what_it_may_do() {
+fn certificate_names_determine_access() {
     run(async {
-        let world = World::new();
-        let files = world.files(&["server"]);
+        let fixture = TlsFixture::new();
+        let files = fixture.files(&["server"]);
         let files = files.members(["spiffe://prod/orders/*", "c"]).admins(["root", "boss"]);
-        let mut port = world.port(files).await;
-        port.logs("members: spiffe://prod/orders/*, c; admins: root, boss").await;
+        let mut port = fixture.port(files).await;
+        port.expect_log("members: spiffe://prod/orders/*, c; admins: root, boss").await;
         for (names, member, admin) in [
             (&["spiffe://prod/orders/a"][..], true, false),
             (&["c"], true, false),
@@ -81,43 +81,43 @@ fn the_names_in_a_certificate_decide_what_it_may_do() {
             (&["spiffe://prod/order", "d.c"], false, false),
             (&[], false, false),
         ] {
-            let client = world.client(world.files(names));
-            let [of_members, of_admins, of_all] = requests();
-            let told = [&of_members, &of_admins, &of_all].map(Vec::len);
-            let expected = [vec![member; told[0]], vec![admin; told[1]], vec![true; told[2]]];
-            assert_eq!(passes(&client, &port, &of_members).await, expected[0], "{names:?}");
-            assert_eq!(passes(&client, &port, &of_admins).await, expected[1], "{names:?}");
-            assert_eq!(passes(&client, &port, &of_all).await, expected[2], "{names:?}");
+            let client = fixture.client(fixture.files(names));
+            let [member_requests, admin_requests, public_requests] = requests();
+            let counts = [&member_requests, &admin_requests, &public_requests].map(Vec::len);
+            let expected = [vec![member; counts[0]], vec![admin; counts[1]], vec![true; counts[2]]];
+            assert_eq!(accepted(&client, &port, &member_requests).await, expected[0], "{names:?}");
+            assert_eq!(accepted(&client, &port, &admin_requests).await, expected[1], "{names:?}");
+            assert_eq!(accepted(&client, &port, &public_requests).await, expected[2], "{names:?}");
         }
-        port.logs("is for admins only, and the sender is spiffe://prod/orders/a").await;
+        port.expect_log("is for admins only, and the sender is spiffe://prod/orders/a").await;
         assert!(port.listening.stats().bad_requests.forbidden > 20);
     });
 }
 
 #[test]
-fn without_lists_everybody_with_a_certificate_may_do_everything() {
+fn every_certificate_has_full_access_by_default() {
     run(async {
-        let world = World::new();
-        let port = world.port(world.files(&["server"])).await;
-        let client = world.client(world.files(&["b"]));
+        let fixture = TlsFixture::new();
+        let port = fixture.port(fixture.files(&["server"])).await;
+        let client = fixture.client(fixture.files(&["b"]));
         for requests in requests() {
-            assert!(passes(&client, &port, &requests).await.iter().all(|passed| *passed));
+            assert!(accepted(&client, &port, &requests).await.iter().all(|passed| *passed));
         }
     });
 }
 
 #[test]
-fn a_member_speaks_for_its_own_host_only() {
+fn bind_names_prevents_impersonation() {
     run(async {
-        let world = World::new();
-        let port = world.port(world.files(&["server"]).bind_names(true)).await;
+        let fixture = TlsFixture::new();
+        let port = fixture.port(fixture.files(&["server"]).bind_names(true)).await;
         // In the name of 127.0.0.1 these requests are sent.
-        let own = world.client(world.files(&["a", "127.0.0.1"]));
-        let other = world.client(world.files(&["a", "127.0.0.2"]));
+        let own = fixture.client(fixture.files(&["a", "127.0.0.1"]));
+        let other = fixture.client(fixture.files(&["a", "127.0.0.2"]));
         for request in [vote("g", 5), append(1, 0), append(1, 1)] {
-            own.call(&port.at, request.clone(), LONG).await.unwrap();
-            let refused = other.call(&port.at, request, LONG).await.unwrap_err().to_string();
-            assert!(refused.contains("has no certificate for 127.0.0.1:8081"), "{refused}");
+            own.call(&port.at, request.clone(), TIMEOUT).await.unwrap();
+            let rejected = other.call(&port.at, request, TIMEOUT).await.unwrap_err().to_string();
+            assert!(rejected.contains("has no certificate for 127.0.0.1:8081"), "{rejected}");
         }
         assert_eq!(ping(&other, &port.at).await, Ok(RaftResponse::Ping));
     });
@@ -134,10 +134,10 @@ fn names_are_compared_literally() {
             ("10.0.0.1", "10.0.0.1", true),
             ("10.0.0.1", "10.0.0.2", false),
         ] {
-            let world = World::new();
-            let port = world.port(world.files(&["server"]).admins([listed])).await;
-            let [_, of_admins, _] = requests();
-            let passed = passes(&world.client(world.files(&[name])), &port, &of_admins[..1]).await;
+            let fixture = TlsFixture::new();
+            let port = fixture.port(fixture.files(&["server"]).admins([listed])).await;
+            let [_, admin_requests, _] = requests();
+            let passed = accepted(&fixture.client(fixture.files(&[name])), &port, &admin_requests[..1]).await;
             assert_eq!(passed, [is_admin], "{name} for {listed}");
         }
     });
@@ -146,10 +146,10 @@ fn names_are_compared_literally() {
 #[test]
 fn nothing_is_sent_to_a_server_that_is_not_a_member() {
     run_paused(async {
-        let world = World::new();
-        let port = world.port(world.files(&["server"])).await;
-        let client = world.client(world.files(&["a"]).members(["a", "b"]));
-        let error = client.call(&port.at, append(1, 1), LONG).await.unwrap_err();
+        let fixture = TlsFixture::new();
+        let port = fixture.port(fixture.files(&["server"])).await;
+        let client = fixture.client(fixture.files(&["a"]).members(["a", "b"]));
+        let error = client.call(&port.at, append(1, 1), TIMEOUT).await.unwrap_err();
         assert!(error.is_not_sent(), "{error}");
         assert!(error.to_string().contains("(server) is not listed in `members`"), "{error}");
         assert_eq!(*port.node.seen.lock(), []);
@@ -160,9 +160,9 @@ fn nothing_is_sent_to_a_server_that_is_not_a_member() {
 fn bind_names_checks_the_host_of_a_server_despite_a_shared_server_name() {
     run_paused(async {
         for (host, is_accepted) in [("server", true), ("other", false)] {
-            let world = World::new();
-            let port = world.port(world.files(&["orders", host])).await;
-            let client = world.client(world.files(&["a"]).server_name("orders").bind_names(true));
+            let fixture = TlsFixture::new();
+            let port = fixture.port(fixture.files(&["orders", host])).await;
+            let client = fixture.client(fixture.files(&["a"]).server_name("orders").bind_names(true));
             assert_eq!(ping(&client, &port.at).await.is_ok(), is_accepted, "{host}");
         }
     });
@@ -171,10 +171,10 @@ fn bind_names_checks_the_host_of_a_server_despite_a_shared_server_name() {
 #[test]
 fn outgoing_plaintext_connections_close_when_connect_plain_is_turned_off() {
     run_paused(async {
-        let world = World::new();
-        let port = world.port(world.files(&["server"]).plain(PlainRule::Accept)).await;
-        let files = world.files(&["a"]).members(["a"]);
-        let net = world.net(&env(), files.clone().connect_plain(true));
+        let fixture = TlsFixture::new();
+        let port = fixture.port(fixture.files(&["server"]).plain(PlainRule::Accept)).await;
+        let files = fixture.files(&["a"]).members(["a"]);
+        let net = fixture.net(&env(), files.clone().connect_plain(true));
         let client = client(&env(), Arc::clone(&net) as _);
         ping(&client, &port.at).await.unwrap();
         net.change(files).unwrap();

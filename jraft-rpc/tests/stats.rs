@@ -17,24 +17,24 @@ fn request(class: &'static [u8], content: Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn both_sides_count_the_same_bytes_and_each_refusal_has_its_reason() {
+fn counts_bytes_and_bad_requests() {
     run_paused(async {
         let mut options = RpcOptions::default();
         options.max_frame_bytes = 1024;
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let client = server.factory.client();
-        client.call(&server.at, append(1, 1), LONG).await.unwrap();
+        client.call(&server.at, append(1, 1), TIMEOUT).await.unwrap();
         let port = server.listening.stats();
         let peer = client.stats().remove(0);
         assert!(port.received_bytes > 100 && port.sent_bytes > 50, "{port:?}");
         assert_eq!((peer.sent_bytes, peer.received_bytes), (port.received_bytes, port.sent_bytes));
         assert_eq!((port.connections.members, port.connections.unidentified), (1, 0));
 
-        let mut stranger = server.raw().await;
-        stranger.send(&request(b"nobody.Knows", Vec::new())).await;
-        stranger.response().await;
-        stranger.send(&request(b"x", vec![0; 1025])).await;
-        assert_eq!(stranger.frame().await, None);
+        let mut raw = server.raw().await;
+        raw.send(&request(b"nobody.Knows", Vec::new())).await;
+        raw.response().await;
+        raw.send(&request(b"x", vec![0; 1025])).await;
+        assert_eq!(raw.frame().await, None);
         let mut other = server.raw().await;
         other.send(b"GET / HTTP/1.1\r\n\r\n").await;
         assert_eq!(other.frame().await, None);
@@ -44,18 +44,18 @@ fn both_sides_count_the_same_bytes_and_each_refusal_has_its_reason() {
 }
 
 #[test]
-fn calls_that_bring_no_answer_are_counted_by_reason() {
+fn counts_failed_calls_by_reason() {
     run_paused(async {
         let net = Arc::new(PipeNet::new());
         let server = Server::start(net, FakeNode::holding(), RpcOptions::default()).await;
         let client = server.factory.client();
         let short = Duration::from_millis(20);
         client.call(&server.at, append(1, 1), short).await.unwrap_err();
-        let lost = client.call(&server.at, append(2, 1), LONG);
-        until("it arrives", || server.node.held.lock().len() == 2).await;
+        let lost = client.call(&server.at, append(2, 1), TIMEOUT);
+        wait_until("it arrives", || server.node.held.lock().len() == 2).await;
         server.listening.close().await;
         assert!(matches!(lost.await, Err(RpcError::ConnectionLost { .. })));
-        client.call(&server.at, append(3, 1), LONG).await.unwrap_err();
+        client.call(&server.at, append(3, 1), TIMEOUT).await.unwrap_err();
         let peer = client.stats().remove(0);
         assert_eq!((peer.timed_out, peer.lost, peer.not_connected), (1, 1, 1), "{peer:?}");
     });

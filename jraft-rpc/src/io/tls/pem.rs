@@ -9,19 +9,19 @@ use super::files::TlsFiles;
 
 /// Their bytes.
 #[derive(PartialEq, Eq)]
-pub(super) struct Texts {
+pub(super) struct PemFiles {
     pub(super) certificate: Vec<u8>,
     pub(super) key: Vec<u8>,
-    pub(super) authorities: Vec<u8>,
+    pub(super) ca_certs: Vec<u8>,
 }
 
-impl Texts {
+impl PemFiles {
     /// Reads all three. An error names the file.
     pub(super) fn read(files: &TlsFiles) -> Result<Self, String> {
         Ok(Self {
             certificate: read(&files.certificate)?,
             key: read(&files.key)?,
-            authorities: read(&files.authorities)?,
+            ca_certs: read(&files.ca_certs)?,
         })
     }
 }
@@ -34,12 +34,12 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     }
     let file = File::open(path).map_err(|error| named(&error))?;
     let mut bytes = Vec::new();
-    file.take(LONGEST + 1).read_to_end(&mut bytes).map_err(|error| named(&error))?;
-    if bytes.len() as u64 > LONGEST {
-        return Err(named(&format!("it is longer than {LONGEST} bytes")));
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| named(&error))?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(named(&format!("it is longer than {MAX_FILE_BYTES} bytes")));
     }
     Ok(bytes)
 }
 
 /// A hundred authorities have less.
-const LONGEST: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::by_hand::*;
+use crate::support::mock_server::*;
 use crate::support::*;
 use bytes::Bytes;
 use jraft_rpc::bolt::Frame;
@@ -12,91 +12,91 @@ use tokio::time::Instant;
 use tokio_util::codec::Decoder;
 
 #[test]
-fn a_silent_connection_is_asked_and_closed_if_it_does_not_answer() {
+fn closes_idle_connection_after_missed_heartbeats() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
         let call = setup.ping();
-        let mut other = Other::accept(&mut *accept).await;
-        let id = other.request_id().await;
-        other.pong(id).await;
+        let mut server = MockServer::accept(&mut *accept).await;
+        let id = server.request_id().await;
+        server.pong(id).await;
         call.await.unwrap();
-        let began = Instant::now_here();
+        let began = Instant::test_now();
         // Acked heartbeats keep it.
         for round in 1..=8 {
-            let Some(Frame::Heartbeat { id }) = other.frame().await else { panic!() };
+            let Some(Frame::Heartbeat { id }) = server.frame().await else { panic!() };
             assert_eq!(began.elapsed().as_secs(), 15 * round);
-            other.ack(id).await;
+            server.ack(id).await;
         }
         // So does an ack after two that are missing.
         for round in 1..=9 {
-            let Some(Frame::Heartbeat { id }) = other.frame().await else { panic!() };
+            let Some(Frame::Heartbeat { id }) = server.frame().await else { panic!() };
             if round % 3 == 0 {
-                other.ack(id).await;
+                server.ack(id).await;
             }
         }
-        let began = Instant::now_here();
+        let began = Instant::test_now();
         for _ in 0..3 {
-            assert!(matches!(other.frame().await, Some(Frame::Heartbeat { .. })));
+            assert!(matches!(server.frame().await, Some(Frame::Heartbeat { .. })));
         }
-        assert_eq!(other.frame().await, None);
+        assert_eq!(server.frame().await, None);
         assert_eq!(began.elapsed().as_secs(), 46);
     });
 }
 
 /// As after a partition: queued data waits for the kernel, which retransmits at longer and longer intervals.
 #[test]
-fn a_connection_on_which_nothing_is_answered_is_made_anew() {
+fn replaces_unresponsive_connection() {
     run_paused(async {
         // A living peer answers requests of the protocol soon. Those of the application may take their time: they cast
         // doubt when they expire.
         for (kind, timeout_ms, ends_after_ms) in [
-            (Kind::Entries, 60_000, 4000),
-            (Kind::Ping, 500, 4000),
-            (Kind::User, 1100, 4300),
-            (Kind::User, 5000, 6000),
+            (CallKind::Entries, 60_000, 4000),
+            (CallKind::Ping, 500, 4000),
+            (CallKind::User, 1100, 4300),
+            (CallKind::User, 5000, 6000),
         ] {
             let setup = Setup::new();
             let mut accept = setup.listen().await;
-            let call = setup.ask(kind, LONG);
-            let mut silent = Other::accept(&mut *accept).await;
+            let call = setup.send(kind, TIMEOUT);
+            let mut silent = MockServer::accept(&mut *accept).await;
             let id = silent.request_id().await;
-            silent.answer(kind, id).await;
+            silent.respond(kind, id).await;
             call.await.unwrap();
             let timeout = Duration::from_millis(timeout_ms);
             for _ in 0..60 {
                 // The last of them is lost with the connection.
-                assert!(!setup.ask(kind, timeout).await.unwrap_err().is_not_sent());
+                assert!(!setup.send(kind, timeout).await.unwrap_err().is_not_sent());
                 if setup.attempts_ms().len() == 2 {
                     break;
                 }
             }
             assert_eq!(setup.attempts_ms(), [0, ends_after_ms], "{kind:?}");
-            let call = setup.ask(kind, LONG);
-            let mut other = Other::accept(&mut *accept).await;
-            let id = other.request_id().await;
-            other.answer(kind, id).await;
+            let call = setup.send(kind, TIMEOUT);
+            let mut server = MockServer::accept(&mut *accept).await;
+            let id = server.request_id().await;
+            server.respond(kind, id).await;
             assert_eq!(call.await, Ok(()));
         }
     });
 }
 
 #[test]
-fn a_peer_that_only_takes_its_time_keeps_its_connection() {
+fn slow_peer_keeps_its_connection() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
-        let call = |ms| setup.ask(Kind::User, Duration::from_millis(ms));
+        let call = |ms| setup.send(CallKind::User, Duration::from_millis(ms));
         let slow = call(60_000);
-        let mut other = Other::accept(&mut *accept).await;
-        let slow_id = other.request_id().await;
+        let mut server = MockServer::accept(&mut *accept).await;
+        let slow_id = server.request_id().await;
         // It answers other calls: then no heartbeat is sent.
         for _ in 0..4 {
             let (long, short) = (call(5000), call(2000));
-            assert!(matches!(other.frame().await, Some(Frame::Request(_))));
-            let Some(Frame::Request(request)) = other.frame().await else { panic!() };
+            assert!(matches!(server.frame().await, Some(Frame::Request(_))));
+            let Some(Frame::Request(request)) = server.frame().await else { panic!() };
             wait_ms(1000).await;
-            other.pong(request.id).await;
+            server.pong(request.id).await;
             assert_eq!(short.await, Ok(()));
             assert!(matches!(long.await, Err(RpcError::TimedOut { .. })));
             wait_ms(100).await;
@@ -104,39 +104,39 @@ fn a_peer_that_only_takes_its_time_keeps_its_connection() {
         // It answers nothing but heartbeats.
         for _ in 0..4 {
             let call = call(4000);
-            assert!(matches!(other.frame().await, Some(Frame::Request(_))));
-            let Some(Frame::Heartbeat { id }) = other.frame().await else { panic!() };
-            other.ack(id).await;
+            assert!(matches!(server.frame().await, Some(Frame::Request(_))));
+            let Some(Frame::Heartbeat { id }) = server.frame().await else { panic!() };
+            server.ack(id).await;
             assert!(matches!(call.await, Err(RpcError::TimedOut { .. })));
             wait_ms(100).await;
         }
-        other.pong(slow_id).await;
+        server.pong(slow_id).await;
         assert_eq!(slow.await, Ok(()));
         assert_eq!(setup.attempts_ms(), [0]);
     });
 }
 
 /// Reads at the pace of a line; the id of the request that arrives.
-async fn read_slowly(other: &mut Other, bytes_per_ms: usize) -> i32 {
+async fn read_slowly(server: &mut MockServer, bytes_per_ms: usize) -> i32 {
     let mut piece = vec![0; 100 * bytes_per_ms];
     loop {
-        let mut codec = other.frames.codec().clone();
-        while let Some(frame) = codec.decode(other.frames.read_buffer_mut()).unwrap() {
+        let mut codec = server.frames.codec().clone();
+        while let Some(frame) = codec.decode(server.frames.read_buffer_mut()).unwrap() {
             match frame {
                 Frame::Request(request) => return request.id,
-                Frame::Heartbeat { id } => other.ack(id).await,
+                Frame::Heartbeat { id } => server.ack(id).await,
                 _ => panic!("{frame:?}"),
             }
         }
-        let read = other.frames.get_mut().read(&mut piece).await.unwrap();
+        let read = server.frames.get_mut().read(&mut piece).await.unwrap();
         assert_ne!(read, 0, "the connection was given up");
         wait_ms((read / bytes_per_ms) as u64).await;
-        other.frames.read_buffer_mut().extend_from_slice(&piece[..read]);
+        server.frames.read_buffer_mut().extend_from_slice(&piece[..read]);
     }
 }
 
 #[test]
-fn a_large_request_on_a_slow_line_keeps_its_connection() {
+fn large_request_on_slow_link_keeps_its_connection() {
     run_paused(async {
         // 10 Mbit/s, with and without a system that takes megabytes before it has sent them.
         for buffer in [0, 4 << 20] {
@@ -148,26 +148,26 @@ fn a_large_request_on_a_slow_line_keeps_its_connection() {
                 let request = append_of(1, vec![entry]);
                 setup.client.call(&setup.at, request, Duration::from_secs(secs))
             };
-            let first = setup.ask(Kind::Entries, LONG);
-            let mut other = Other::accept(&mut *accept).await;
-            let id = other.request_id().await;
-            other.answer(Kind::Entries, id).await;
+            let first = setup.send(CallKind::Entries, TIMEOUT);
+            let mut server = MockServer::accept(&mut *accept).await;
+            let id = server.request_id().await;
+            server.respond(CallKind::Entries, id).await;
             assert_eq!(first.await, Ok(()));
             // 8 MiB take 6 s, and the system takes the last byte in the third of them.
             for mib in [8, 32] {
-                let (began, large) = (Instant::now_here(), call(mib, 60));
-                let id = read_slowly(&mut other, 1250).await;
-                other.answer(Kind::Entries, id).await;
+                let (began, large) = (Instant::test_now(), call(mib, 60));
+                let id = read_slowly(&mut server, 1250).await;
+                server.respond(CallKind::Entries, id).await;
                 assert_eq!(large.await, Ok(appended(1)));
                 let took = began.elapsed().as_millis() as usize;
                 assert!((800..=900).contains(&(took / mib)), "{took} ms for {mib} MiB");
             }
             let expires = call(8, 4);
-            read_slowly(&mut other, 1250).await;
+            read_slowly(&mut server, 1250).await;
             assert!(matches!(expires.await, Err(RpcError::TimedOut { .. })));
-            let call = setup.ask(Kind::Entries, LONG);
-            let id = read_slowly(&mut other, 1250).await;
-            other.answer(Kind::Entries, id).await;
+            let call = setup.send(CallKind::Entries, TIMEOUT);
+            let id = read_slowly(&mut server, 1250).await;
+            server.respond(CallKind::Entries, id).await;
             assert_eq!(call.await, Ok(()));
             assert_eq!(setup.attempts_ms(), [0]);
         }

@@ -13,63 +13,63 @@ use tokio::io::{AsyncRead, split};
 use tokio_util::codec::Decoder;
 
 use super::connection::{Connection, Shared};
-use super::table::Call;
-use crate::bolt::{Accepts, BoltCodec, Frame, FrameError, Head, Kind};
+use super::pending_calls::Call;
+use crate::bolt::{Accepts, BoltCodec, Frame, FrameError, FixedHeader, FrameKind};
 use crate::io::Stream;
-use crate::link::{Outlet, read_some, write_all};
+use crate::stream_io::{Outbound, read_some, write_all};
 
 /// How a life ended.
-pub(super) struct Life {
+pub(super) struct Session {
     /// When the attempt to connect began.
-    pub(super) began: MonoTime,
+    pub(super) started: MonoTime,
     /// Whether it carried a frame or lasted a while, so that the next attempt need not wait.
-    pub(super) was_of_use: bool,
+    pub(super) was_healthy: bool,
     pub(super) why: String,
 }
 
 /// Whether the port has read nothing but the first bytes, and refused them.
-fn is_from_tls_port(error: &io::Error) -> bool {
+fn is_tls_required(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|error| error.downcast_ref());
-    matches!(error, Some(FrameError::OnlyTls))
+    matches!(error, Some(FrameError::TlsRequired))
 }
 
 impl Connection {
     /// Connects, at `not_before` or later, and serves the connection to its end.
-    pub(super) async fn live(&self, not_before: MonoTime) -> Life {
+    pub(super) async fn run_session(&self, not_before: MonoTime) -> Session {
         tokio::select! {
             biased;
             // Runs all the time: calls expire also while the connection is being made.
-            never = self.keep_time() => match never {},
-            life = self.connect_and_serve(not_before) => life,
+            never = self.run_timers() => match never {},
+            session = self.connect_and_serve(not_before) => session,
         }
     }
 
-    async fn connect_and_serve(&self, not_before: MonoTime) -> Life {
+    async fn connect_and_serve(&self, not_before: MonoTime) -> Session {
         if self.now() < not_before {
             self.shared.env.clock.sleep_until(not_before).await;
         }
-        let began = self.now();
+        let started = self.now();
         let (stream, addresses) = match self.connect().await {
             Ok(connected) => connected,
-            Err(why) => return Life { began, was_of_use: false, why },
+            Err(why) => return Session { started, was_healthy: false, why },
         };
-        self.note_up();
+        self.mark_up();
         let up = self.now();
         let why = self.serve(stream, &addresses).await;
         // Bytes alone prove nothing: another service on the port may speak first, or answer with an error of its own.
-        let answers = self.answers.load(Ordering::Relaxed);
-        Life { began, was_of_use: answers || self.now().since(up) >= OF_USE, why }
+        let has_response = self.has_response.load(Ordering::Relaxed);
+        Session { started, was_healthy: has_response || self.now().since(up) >= MIN_HEALTHY_DURATION, why }
     }
 
     /// Also returns where the endpoint was looked for.
     async fn connect(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), String> {
-        let Shared { net, options, sightings, .. } = &*self.shared;
+        let Shared { net, options, observed_addrs, .. } = &*self.shared;
         let limit = Duration::from_millis(options.rpc_connect_timeout_ms);
-        let (stream, addresses) = match sightings.of(&self.to, self.now()) {
-            Some(seen) => self.within(limit, self.connect_to_seen(seen)).await?,
-            None => self.within(limit, self.connect_by_name()).await?,
+        let (stream, addresses) = match observed_addrs.candidate(&self.to, self.now()) {
+            Some(observed) => self.with_timeout(limit, self.connect_to_observed(observed)).await?,
+            None => self.with_timeout(limit, self.connect_by_name()).await?,
         };
-        let stream = self.within(INTRODUCTION, net.introduce(stream, &self.to)).await?;
+        let stream = self.with_timeout(HANDSHAKE_TIMEOUT, net.client_handshake(stream, &self.to)).await?;
         Ok((stream, addresses))
     }
 
@@ -80,24 +80,24 @@ impl Connection {
     }
 
     /// The member has called from this address a moment ago. Its name may still lead to an old one.
-    async fn connect_to_seen(
+    async fn connect_to_observed(
         &self,
-        seen: SocketAddr,
+        observed: SocketAddr,
     ) -> io::Result<(Box<dyn Stream>, Vec<SocketAddr>)> {
-        let at = seen.to_string().parse().map_err(io::Error::other)?;
+        let at = observed.to_string().parse().map_err(io::Error::other)?;
         let by_name = async {
-            self.shared.env.sleep(HEAD_START).await;
+            self.shared.env.sleep(OBSERVED_ADDR_HEAD_START).await;
             self.connect_by_name().await
         };
         tokio::select! {
             biased;
-            Ok(stream) = self.shared.net.connect(&at) => Ok((stream, vec![seen])),
+            Ok(stream) = self.shared.net.connect(&at) => Ok((stream, vec![observed])),
             Ok(connected) = by_name => Ok(connected),
-            else => Err(io::Error::other(format!("no answer at its name, nor at {seen}, from where it has called"))),
+            else => Err(io::Error::other(format!("no answer at its name, nor at {observed}, from where it has called"))),
         }
     }
 
-    async fn within<T>(
+    async fn with_timeout<T>(
         &self,
         limit: Duration,
         connected: impl Future<Output = io::Result<T>>,
@@ -116,9 +116,9 @@ impl Connection {
             why = self.read(read_half) => why,
             error = write_all(self, write_half) => error.to_string(),
             why = self.send_heartbeats() => why,
-            why = self.settle_doubts() => why,
-            why = self.share_fate() => why,
-            why = self.notice_move(addresses) => why,
+            why = self.check_when_suspected() => why,
+            why = self.close_with_sibling() => why,
+            why = self.detect_address_change(addresses) => why,
         }
     }
 
@@ -135,59 +135,59 @@ impl Connection {
                 match codec.decode(&mut buffer) {
                     Ok(Some(frame)) => {
                         // Before the caller gets the response: it may use the other one next.
-                        if !self.answers.swap(true, Ordering::Relaxed) {
-                            self.other.reachable_again.store(true, Ordering::Relaxed);
-                            self.other.answers.notify_one();
+                        if !self.reachable.swap(true, Ordering::Relaxed) {
+                            self.sibling.reachable_again.store(true, Ordering::Relaxed);
+                            self.sibling.reachable.notify_one();
                             // If that one is older, it may lead to a machine that has vanished.
-                            self.other.doubt.notify_one();
+                            self.sibling.suspect.notify_one();
                         }
-                        self.take(&frame);
+                        self.handle_frame(&frame);
                     }
                     Ok(None) => break,
                     Err(error) => {
-                        if is_from_tls_port(&error) {
-                            self.note_unheard();
+                        if is_tls_required(&error) {
+                            self.mark_nothing_delivered();
                         }
                         return error.to_string();
                     }
                 }
             }
-            self.state.lock().table.heard(self.now());
+            self.state.lock().calls.record_read(self.now());
             match read_some(&mut from, &mut buffer).await {
                 Ok(bytes) => self.received.add(bytes as u64),
                 Err(error) => return error.to_string(),
             }
-            self.note_read(self.now());
+            self.record_read(self.now());
         }
     }
 
-    fn take(&self, frame: &Frame) {
+    fn handle_frame(&self, frame: &Frame) {
         // An ack needs no more than the note that something was read. A response without a call came too late.
         if let Frame::Response(response) = frame {
-            let waiter = self.state.lock().table.remove(response.id);
-            if waiter.is_some_and(|waiter| waiter.answer(&self.to, response)) {
-                self.no_node.notify_one();
+            let waiter = self.state.lock().calls.remove(response.id);
+            if waiter.is_some_and(|waiter| waiter.complete(&self.to, response)) {
+                self.node_not_found.notify_one();
             }
         }
     }
 
     /// Ends calls whose time is over, and casts doubt on the endpoint when it is silent while it is asked.
-    async fn keep_time(&self) -> std::convert::Infallible {
-        let mut doubted = MonoTime::ZERO;
+    async fn run_timers(&self) -> std::convert::Infallible {
+        let mut last_suspected = MonoTime::ZERO;
         loop {
             let now = self.now();
             self.expire_calls(now);
-            let (deadline, asked) = self.state.lock().table.next_times();
-            let mut doubt = asked.map(|asked| asked.max(doubted) + DOUBT_AFTER);
-            if doubt.is_some_and(|at| at <= now) {
-                self.cast_doubt();
-                doubted = now;
-                doubt = Some(now + DOUBT_AFTER);
+            let (deadline, awaiting_since) = self.state.lock().calls.next_times();
+            let mut suspect_at = awaiting_since.map(|awaiting_since| awaiting_since.max(last_suspected) + SUSPECT_TIMEOUT);
+            if suspect_at.is_some_and(|at| at <= now) {
+                self.mark_suspect();
+                last_suspected = now;
+                suspect_at = Some(now + SUSPECT_TIMEOUT);
             }
-            let next = deadline.into_iter().chain(doubt).min().unwrap_or(now + LONG);
+            let next = deadline.into_iter().chain(suspect_at).min().unwrap_or(now + IDLE_SLEEP);
             tokio::select! {
                 biased;
-                () = self.wake_keeper.notified() => {}
+                () = self.wake_timer.notified() => {}
                 () = self.shared.env.clock.sleep_until(next) => {}
             }
         }
@@ -195,20 +195,20 @@ impl Connection {
 
     fn expire_calls(&self, now: MonoTime) {
         loop {
-            let expired = self.state.lock().table.expire(now);
+            let expired = self.state.lock().calls.expire(now);
             let Some(Call { sent, timeout, waiter }) = expired else { return };
             self.fail(waiter, RpcError::TimedOut { to: self.to.clone(), after: timeout });
             // What was read in the very instant of the call counts as read before it.
-            if self.last_read() <= sent && now.since(self.last_read()) >= DOUBT_AFTER {
-                self.cast_doubt();
+            if self.last_read() <= sent && now.since(self.last_read()) >= SUSPECT_TIMEOUT {
+                self.mark_suspect();
             }
         }
     }
 
     /// One of the two connections finds a partition first. The other one is asked, too, and need not wait for a timeout.
-    fn cast_doubt(&self) {
-        self.signals.doubt.notify_one();
-        self.other.doubt.notify_one();
+    fn mark_suspect(&self) {
+        self.signals.suspect_at.notify_one();
+        self.sibling.suspect_at.notify_one();
     }
 
     /// Asks a silent connection whether it is alive; ends if it is not.
@@ -218,32 +218,32 @@ impl Connection {
         loop {
             let last_read = self.last_read();
             let silent = self.now().since(last_read);
-            if silent < HEARTBEAT_AFTER {
+            if silent < HEARTBEAT_INTERVAL {
                 misses = 0;
-                env.clock.sleep_until(last_read + HEARTBEAT_AFTER).await;
+                env.clock.sleep_until(last_read + HEARTBEAT_INTERVAL).await;
                 continue;
             }
             if self.is_alive().await {
                 continue;
             }
             misses += 1;
-            if misses == MAX_MISSES {
-                return format!("{MAX_MISSES} heartbeats without an answer");
+            if misses == MAX_MISSED_ACKS {
+                return format!("{MAX_MISSED_ACKS} heartbeats without an answer");
             }
-            env.sleep(HEARTBEAT_AFTER - ACK_WITHIN).await;
+            env.sleep(HEARTBEAT_INTERVAL - ACK_TIMEOUT).await;
         }
     }
 
     /// Asks a connection that is in doubt whether it is alive; ends if it is not. After a partition the kernel
     /// retransmits at longer and longer intervals, and all queued data waits for it. A new connection does not wait.
-    async fn settle_doubts(&self) -> String {
+    async fn check_when_suspected(&self) -> String {
         loop {
-            self.signals.doubt.notified().await;
+            self.signals.suspect_at.notified().await;
             // The doubt may be older than what was read last.
-            let is_fresh = self.now().since(self.last_read()) < ACK_WITHIN;
+            let is_fresh = self.now().since(self.last_read()) < ACK_TIMEOUT;
             // A peer that is only slow with a request answers a heartbeat at once.
             if !is_fresh && !self.is_alive().await {
-                self.other.gone.notify_one();
+                self.other.sibling_dead.notify_one();
                 return "neither a call nor a heartbeat was answered".to_owned();
             }
         }
@@ -251,10 +251,10 @@ impl Connection {
 
     /// Ends if the other connection ended without answers and this one is silent as well. It may have megabytes in
     /// flight, and would wait for their acks much longer.
-    async fn share_fate(&self) -> String {
+    async fn close_with_sibling(&self) -> String {
         loop {
-            self.signals.gone.notified().await;
-            if self.now().since(self.last_read()) >= DOUBT_AFTER {
+            self.signals.sibling_dead.notified().await;
+            if self.now().since(self.last_read()) >= SUSPECT_TIMEOUT {
                 return "nothing arrives on either connection".to_owned();
             }
         }
@@ -262,70 +262,70 @@ impl Connection {
 
     /// Ends if the process there has no such node, and the name of the endpoint leads elsewhere now. When containers start again, they may get
     /// each other's addresses, and a name may lead to an old one for a while.
-    async fn notice_move(&self, addresses: &[SocketAddr]) -> String {
+    async fn detect_address_change(&self, addresses: &[SocketAddr]) -> String {
         loop {
-            self.no_node.notified().await;
-            let now = self.shared.net.addresses(&self.to).await;
-            if !now.is_empty() && now.iter().all(|address| !addresses.contains(address)) {
+            self.node_not_found.notified().await;
+            let resolved = self.shared.net.addresses(&self.to).await;
+            if !resolved.is_empty() && resolved.iter().all(|address| !addresses.contains(address)) {
                 return "another process answers there: the name has another address now"
                     .to_owned();
             }
-            self.shared.env.sleep(LOOK_AGAIN).await;
+            self.shared.env.sleep(RESOLVE_INTERVAL).await;
         }
     }
 
     /// Sends a heartbeat; whether anything arrives soon after.
     async fn is_alive(&self) -> bool {
         let last_read = self.last_read();
-        let (mut waits, left) = self.with_out(|out| {
-            let waits = out.unsent() > 0;
-            Head::bare(Kind::Heartbeat, self.next_id()).put(out.tail());
-            (waits, self.written() + out.unsent() as u64)
+        let (mut is_queued, heartbeat_end) = self.with_out(|out| {
+            let is_queued = out.unsent() > 0;
+            FixedHeader::without_body(FrameKind::Heartbeat, self.next_id()).put(out.tail());
+            (is_queued, self.written() + out.unsent() as u64)
         });
         self.wake_writer().notify_one();
         loop {
             let written = self.written();
-            self.shared.env.sleep(self.patience()).await;
+            self.shared.env.sleep(self.ack_timeout()).await;
             if self.last_read() != last_read {
                 return true;
             }
             // While a large request is being sent before the heartbeat, a missing ack proves nothing.
-            if !waits || self.written() == written {
+            if !is_queued || self.written() == written {
                 return false;
             }
-            waits = self.written() < left;
+            is_queued = self.written() < heartbeat_end;
         }
     }
 
     /// How long the ack of a heartbeat may take. On a slow line the heartbeat waits behind bytes that the operating
     /// system has taken and not sent yet. Their number is unknown.
-    fn patience(&self) -> Duration {
-        let ahead = self.unconfirmed().min(SYSTEM_HOLDS);
-        ACK_WITHIN + Duration::from_millis(ahead / SLOWEST_BYTES_PER_MS)
+    fn ack_timeout(&self) -> Duration {
+        let ahead = self.written_since_last_read().min(MAX_SOCKET_BUFFER);
+        ACK_TIMEOUT + Duration::from_millis(ahead / MIN_BYTES_PER_MS)
     }
 }
 
 /// The pause between two looks at the address of a name.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 /// So much earlier the address from which a member has called is tried than those of its name.
-const HEAD_START: Duration = Duration::from_millis(200);
+const OBSERVED_ADDR_HEAD_START: Duration = Duration::from_millis(200);
 /// How long the other side may take to greet us. It may have to greet hundreds of others, too.
-const INTRODUCTION: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection that lasted this long was of use.
-const OF_USE: Duration = Duration::from_secs(1);
+const MIN_HEALTHY_DURATION: Duration = Duration::from_secs(1);
 /// Silence after which a heartbeat is sent (Java: `bolt.tcp.heartbeat.interval`).
-const HEARTBEAT_AFTER: Duration = Duration::from_secs(15);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 /// Silence after which requests of the protocol without an answer cast doubt on their endpoint, and so does every call that
 /// expires: longer than a pause of a busy process or a few lost packets take, and of the order of an election, which must
 /// not wait for three heartbeats.
-const DOUBT_AFTER: Duration = Duration::from_secs(3);
+const SUSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How soon the ack of a heartbeat must come, if nothing is sent before the heartbeat.
-const ACK_WITHIN: Duration = Duration::from_secs(1);
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// So many missing acks end the connection (Java: `bolt.tcp.heartbeat.maxtimes`).
-const MAX_MISSES: u32 = 3;
+const MAX_MISSED_ACKS: u32 = 3;
 /// The most bytes that an operating system takes before it has sent them (Linux: `tcp_wmem`).
-const SYSTEM_HOLDS: u64 = 4 << 20;
+const MAX_SOCKET_BUFFER: u64 = 4 << 20;
 /// A line on which they take longer than this counts as broken: 8 Mbit/s.
-const SLOWEST_BYTES_PER_MS: u64 = 1000;
+const MIN_BYTES_PER_MS: u64 = 1000;
 /// How long to sleep without a deadline.
-const LONG: Duration = Duration::from_secs(3600);
+const IDLE_SLEEP: Duration = Duration::from_secs(3600);

@@ -18,17 +18,17 @@ use tokio::sync::Semaphore;
 use crate::io::host_of;
 
 /// See the [module](self).
-pub(super) struct Gate {
+pub(super) struct HandshakeLimiter {
     env: Env,
     /// The turn to compute. Whoever waits longest gets it next.
-    turn: Semaphore,
+    step_permit: Semaphore,
     /// Strangers stand in a line of their own: only its first one waits for the turn. So a member waits for one stranger at most.
-    strangers: Semaphore,
+    unknown_hosts: Semaphore,
     /// Queues by source host, so that a flood delays other hosts by one step at most.
     hosts: Mutex<BTreeMap<String, Weak<HostQueues>>>,
-    opens: AtomicU64,
+    next_step_at: AtomicU64,
     /// Hosts from which members have come.
-    known: Mutex<BTreeSet<String>>,
+    member_hosts: Mutex<BTreeSet<String>>,
 }
 
 /// The handshakes of one source host. Only the head of each queue competes with other hosts.
@@ -38,33 +38,33 @@ struct HostQueues {
     started: Semaphore,
 }
 
-impl Gate {
+impl HandshakeLimiter {
     pub(super) fn new(env: Env) -> Self {
         Self {
             env,
-            turn: Semaphore::new(1),
-            strangers: Semaphore::new(1),
+            step_permit: Semaphore::new(1),
+            unknown_hosts: Semaphore::new(1),
             hosts: Mutex::default(),
-            opens: AtomicU64::new(0),
-            known: Mutex::default(),
+            next_step_at: AtomicU64::new(0),
+            member_hosts: Mutex::default(),
         }
     }
 
     /// Carries out a handshake with a client at this address.
-    pub(super) async fn pass<T>(&self, from: &str, handshake: impl Future<Output = T>) -> T {
+    pub(super) async fn run<T>(&self, from: &str, handshake: impl Future<Output = T>) -> T {
         let mut handshake = pin!(handshake);
-        let is_known = self.known.lock().contains(host_of(from));
+        let is_known = self.member_hosts.lock().contains(host_of(from));
         let queues = self.queues_of(host_of(from));
         let mut queue = &queues.new;
         loop {
-            let of_host = queue.acquire().await;
-            let line = if is_known { None } else { self.strangers.acquire().await.ok() };
-            let turn = self.turn.acquire().await;
-            self.wait_until_open().await;
-            let began = self.env.clock.now();
+            let host_permit = queue.acquire().await;
+            let unknown_permit = if is_known { None } else { self.unknown_hosts.acquire().await.ok() };
+            let step_permit = self.step_permit.acquire().await;
+            self.wait_for_next_step().await;
+            let started = self.env.clock.now();
             let step = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
-            self.close_after(began);
-            drop((turn, line, of_host));
+            self.delay_next_step(started);
+            drop((step_permit, unknown_permit, host_permit));
             if let Poll::Ready(done) = step {
                 return done;
             }
@@ -74,10 +74,10 @@ impl Gate {
     }
 
     /// A member has come from this address. The next time it need not stand in the line of strangers.
-    pub(super) fn remember(&self, from: &str) {
-        let mut known = self.known.lock();
-        if known.len() < MOST_KNOWN && !known.contains(host_of(from)) {
-            known.insert(host_of(from).to_owned());
+    pub(super) fn record_member_host(&self, from: &str) {
+        let mut member_hosts = self.member_hosts.lock();
+        if member_hosts.len() < MAX_MEMBER_HOSTS && !member_hosts.contains(host_of(from)) {
+            member_hosts.insert(host_of(from).to_owned());
         }
     }
 
@@ -92,20 +92,20 @@ impl Gate {
         queues
     }
 
-    async fn wait_until_open(&self) {
-        let opens = MonoTime::from_nanos(self.opens.load(Ordering::Relaxed));
+    async fn wait_for_next_step(&self) {
+        let next_step_at = MonoTime::from_nanos(self.next_step_at.load(Ordering::Relaxed));
         // Timers are no finer than that, and most steps only find that nothing has arrived.
-        if opens.since(self.env.clock.now()) >= SHORTEST_PAUSE {
-            self.env.clock.sleep_until(opens).await;
+        if next_step_at.since(self.env.clock.now()) >= MIN_PAUSE {
+            self.env.clock.sleep_until(next_step_at).await;
         }
     }
 
-    fn close_after(&self, began: MonoTime) {
+    fn delay_next_step(&self, started: MonoTime) {
         let now = self.env.clock.now();
-        let opens = MonoTime::from_nanos(self.opens.load(Ordering::Relaxed)).max(now);
+        let next_step_at = MonoTime::from_nanos(self.next_step_at.load(Ordering::Relaxed)).max(now);
         // If the system gave the processor to somebody else meanwhile, the step seems long.
-        let pause = (now.since(began) * PAUSE_FOR_EACH).min(LONGEST_PAUSE);
-        self.opens.store((opens + pause).as_nanos(), Ordering::Relaxed);
+        let pause = (now.since(started) * PAUSE_FACTOR).min(MAX_PAUSE);
+        self.next_step_at.store((next_step_at + pause).as_nanos(), Ordering::Relaxed);
     }
 }
 
@@ -119,11 +119,11 @@ async fn woken() {
 }
 
 /// How many times longer than a step the pause after it is.
-const PAUSE_FOR_EACH: u32 = 4;
-const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(20);
+const PAUSE_FACTOR: u32 = 4;
+const MIN_PAUSE: Duration = Duration::from_millis(2);
+const MAX_PAUSE: Duration = Duration::from_millis(20);
 /// Hosts that are remembered.
-const MOST_KNOWN: usize = 1024;
+const MAX_MEMBER_HOSTS: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -138,9 +138,9 @@ mod tests {
 
     /// Time passes when somebody computes, and when somebody sleeps.
     #[derive(Default)]
-    struct ByHand(AtomicU64);
+    struct ManualClock(AtomicU64);
 
-    impl Clock for ByHand {
+    impl Clock for ManualClock {
         fn now(&self) -> MonoTime {
             MonoTime::from_nanos(self.0.load(Ordering::Relaxed))
         }
@@ -156,76 +156,76 @@ mod tests {
         }
     }
 
-    struct Nobody;
+    struct NoopSpawner;
 
-    impl Spawner for Nobody {
+    impl Spawner for NoopSpawner {
         fn spawn(&self, _: &'static str, _: &Place, _: BoxFuture<'static, ()>) {}
     }
 
-    fn gate() -> (Gate, Arc<ByHand>) {
-        let clock = Arc::<ByHand>::default();
+    fn limiter() -> (HandshakeLimiter, Arc<ManualClock>) {
+        let clock = Arc::<ManualClock>::default();
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let rng = Arc::new(SeededRng::new(1));
-        let env = Env::new(Arc::clone(&clock) as Arc<dyn Clock>, rng, Arc::new(Nobody), log);
-        (Gate::new(env), clock)
+        let env = Env::new(Arc::clone(&clock) as Arc<dyn Clock>, rng, Arc::new(NoopSpawner), log);
+        (HandshakeLimiter::new(env), clock)
     }
 
     /// A handshake that takes a millisecond.
-    async fn shake(clock: &ByHand) {
+    async fn fake_handshake(clock: &ManualClock) {
         clock.0.fetch_add(1_000_000, Ordering::Relaxed);
     }
 
-    fn run<T>(task: impl Future<Output = T>) -> T {
+    fn block_on<T>(task: impl Future<Output = T>) -> T {
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(task)
     }
 
     #[test]
     fn handshakes_take_a_fifth_of_the_time() {
-        let (gate, clock) = gate();
-        run(join_all((0..100).map(|_| gate.pass("a:1", shake(&clock)))));
+        let (limiter, clock) = limiter();
+        block_on(join_all((0..100).map(|_| limiter.run("a:1", fake_handshake(&clock)))));
         let took = clock.now().since(MonoTime::ZERO).as_millis();
         assert!((490..=510).contains(&took), "{took}");
     }
 
     /// Starts one handshake per address, in order. Returns how many finish before the last one.
-    fn finished_before_last(gate: &Gate, clock: &ByHand, addresses: &[String]) -> usize {
+    fn finished_before_last(limiter: &HandshakeLimiter, clock: &ManualClock, addresses: &[String]) -> usize {
         let order = &Mutex::new(Vec::new());
-        let pass = |from| gate.pass(from, shake(clock)).map(move |()| order.lock().push(from));
-        run(join_all(addresses.iter().map(String::as_str).map(pass)));
+        let pass = |from| limiter.run(from, fake_handshake(clock)).map(move |()| order.lock().push(from));
+        block_on(join_all(addresses.iter().map(String::as_str).map(pass)));
         let order = order.lock();
         order.iter().position(|from| *from == addresses[addresses.len() - 1]).unwrap()
     }
 
     #[test]
     fn a_flood_from_many_hosts_does_not_delay_a_known_member() {
-        let (gate, clock) = gate();
-        gate.remember("member:1");
+        let (limiter, clock) = limiter();
+        limiter.record_member_host("member:1");
         let mut addresses: Vec<_> = (0..9).map(|host| format!("flood{host}:1")).collect();
         addresses.push("member:2".to_owned());
-        assert!(finished_before_last(&gate, &clock, &addresses) <= 2);
+        assert!(finished_before_last(&limiter, &clock, &addresses) <= 2);
     }
 
     #[test]
     fn a_flood_from_one_host_does_not_delay_an_unknown_client() {
-        let (gate, clock) = gate();
+        let (limiter, clock) = limiter();
         let mut addresses: Vec<_> = (0..9).map(|port| format!("flood:{port}")).collect();
         addresses.push("probe:1".to_owned());
-        assert!(finished_before_last(&gate, &clock, &addresses) <= 2);
+        assert!(finished_before_last(&limiter, &clock, &addresses) <= 2);
     }
 
     #[test]
     fn a_started_handshake_does_not_wait_behind_new_ones() {
-        let (gate, clock) = gate();
+        let (limiter, clock) = limiter();
         let order = &Mutex::new(Vec::new());
-        let (gate, clock) = (&gate, &clock);
-        run(join_all((0..10).map(|number| async move {
+        let (limiter, clock) = (&limiter, &clock);
+        block_on(join_all((0..10).map(|number| async move {
             let handshake = async {
-                shake(clock).await;
+                fake_handshake(clock).await;
                 if number == 0 {
                     tokio::task::yield_now().await;
                 }
             };
-            gate.pass("a:1", handshake).await;
+            limiter.run("a:1", handshake).await;
             order.lock().push(number);
         })));
         assert!(order.lock()[..4].contains(&0), "{order:?}");

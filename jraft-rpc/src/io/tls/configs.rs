@@ -16,15 +16,15 @@ use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, ServerConfig};
 
 use super::files::TlsFiles;
 use super::provider::provider;
-use super::texts::Texts;
+use super::pem::PemFiles;
 use super::trust::{Side, Trust, unix_time};
 
 /// See the [module](self).
-pub(super) struct Keys {
+pub(super) struct TlsConfigs {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
     /// For ports that greet clients without a certificate, too.
-    pub(super) open_server: Arc<ServerConfig>,
+    pub(super) anonymous_server: Arc<ServerConfig>,
     pub(super) trust: Trust,
     /// Our own certificate.
     pub(super) own: CertificateDer<'static>,
@@ -36,33 +36,33 @@ pub(super) struct Keys {
     pub(super) ca_expires: u64,
 }
 
-impl Keys {
+impl TlsConfigs {
     /// Reads what the files hold. An error names the file.
-    pub(super) fn new(files: &TlsFiles, texts: &Texts, env: &Env) -> Result<Self, String> {
+    pub(super) fn new(files: &TlsFiles, pem: &PemFiles, env: &Env) -> Result<Self, String> {
         let (provider, name) = provider()?;
         let provider = Arc::new(provider);
         let in_file = |path: &Path, why: &dyn fmt::Display| format!("{}: {why}", path.display());
-        let chain = certificates(&texts.certificate)
+        let chain = certificates(&pem.certificate)
             .map_err(|error| in_file(&files.certificate, &error))?;
-        let authorities = certificates(&texts.authorities)
-            .map_err(|error| in_file(&files.authorities, &error))?;
-        let trust = Trust::new(&authorities, &provider)
-            .map_err(|error| in_file(&files.authorities, &error))?;
+        let ca_certs = certificates(&pem.ca_certs)
+            .map_err(|error| in_file(&files.ca_certs, &error))?;
+        let trust = Trust::new(&ca_certs, &provider)
+            .map_err(|error| in_file(&files.ca_certs, &error))?;
         trust.check(&chain, Side::Client, &*env.clock).map_err(|error| {
-            let trusted = files.authorities.display();
+            let trusted = files.ca_certs.display();
             format!(
                 "the certificate in {} {error}. {trusted} says who is trusted",
                 files.certificate.display()
             )
         })?;
-        let key = private_key(&texts.key).map_err(|error| in_file(&files.key, &error))?;
+        let key = private_key(&pem.key).map_err(|error| in_file(&files.key, &error))?;
         let time: Arc<dyn TimeProvider> = Arc::new(WallTime(Arc::clone(&env.clock)));
-        let seams = (provider, time);
-        let configs = client_config(&chain, &key, &trust, seams.clone()).and_then(|client| {
-            let server = server_config(&chain, &key, &trust.clients, seams.clone())?;
-            Ok((client, server, server_config(&chain, &key, &trust.visitors, seams)?))
+        let providers = (provider, time);
+        let configs = client_config(&chain, &key, &trust, providers.clone()).and_then(|client| {
+            let server = server_config(&chain, &key, &trust.clients, providers.clone())?;
+            Ok((client, server, server_config(&chain, &key, &trust.optional_clients, providers)?))
         });
-        let (client, server, open_server) = configs.map_err(|error| match error {
+        let (client, server, anonymous_server) = configs.map_err(|error| match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => in_file(
                 &files.key,
                 &format!("this is not the key of {}", files.certificate.display()),
@@ -72,11 +72,11 @@ impl Keys {
         Ok(Self {
             client: Arc::new(client),
             server: Arc::new(server),
-            open_server: Arc::new(open_server),
+            anonymous_server: Arc::new(anonymous_server),
             provider: name,
             cert_expires: trust.expires(&chain[0]),
             own: chain[0].clone(),
-            ca_expires: authorities.iter().map(|one| trust.expires(one)).min().unwrap_or(u64::MAX),
+            ca_expires: ca_certs.iter().map(|one| trust.expires(one)).min().unwrap_or(u64::MAX),
             trust,
         })
     }
@@ -86,26 +86,26 @@ fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     let found = found.map_err(|error| error.to_string())?;
     if found.is_empty() {
-        return Err(format!("it holds no certificate in the PEM format. {FROM_PKCS12}"));
+        return Err(format!("it holds no certificate in the PEM format. {PKCS12_HINT}"));
     }
     Ok(found)
 }
 
 fn private_key(text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     PrivateKeyDer::from_pem_slice(text).map_err(|_| {
-        format!("it holds no private key in the PEM format without a password. {FROM_PKCS12}")
+        format!("it holds no private key in the PEM format without a password. {PKCS12_HINT}")
     })
 }
 
-const FROM_PKCS12: &str = "`openssl pkcs12 -in FILE -nodes` makes one from PKCS#12";
+const PKCS12_HINT: &str = "`openssl pkcs12 -in FILE -nodes` makes one from PKCS#12";
 
-type Seams = (Arc<CryptoProvider>, Arc<dyn TimeProvider>);
+type Providers = (Arc<CryptoProvider>, Arc<dyn TimeProvider>);
 
 fn client_config(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
     trust: &Trust,
-    (provider, time): Seams,
+    (provider, time): Providers,
 ) -> Result<ClientConfig, Error> {
     let mut client = ClientConfig::builder_with_details(provider, time)
         .with_safe_default_protocol_versions()?
@@ -120,7 +120,7 @@ fn server_config(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
     clients: &Arc<dyn ClientCertVerifier>,
-    (provider, time): Seams,
+    (provider, time): Providers,
 ) -> Result<ServerConfig, Error> {
     let mut server = ServerConfig::builder_with_details(provider, time)
         .with_safe_default_protocol_versions()?

@@ -15,11 +15,11 @@ async fn listen(at: &str) -> Server {
 
 async fn ping(server: &Server, host: &str) -> Result<RaftResponse, RpcError> {
     let to = Endpoint::new(host, server.at.port());
-    server.factory.client().call(&to, RaftRequest::Ping, LONG).await
+    server.factory.client().call(&to, RaftRequest::Ping, TIMEOUT).await
 }
 
 #[test]
-fn an_address_is_opened_alone() {
+fn binds_only_the_given_address() {
     run(async {
         let first = listen("127.0.0.1:0").await;
         assert_eq!(first.at.host(), "127.0.0.1");
@@ -31,7 +31,7 @@ fn an_address_is_opened_alone() {
 }
 
 #[test]
-fn a_name_is_opened_where_it_leads() {
+fn binds_the_addresses_of_a_host_name() {
     run(async {
         let server = listen("localhost:0").await;
         assert_eq!(ping(&server, "localhost").await, Ok(RaftResponse::Ping));
@@ -41,7 +41,7 @@ fn a_name_is_opened_where_it_leads() {
 }
 
 #[test]
-fn all_addresses_are_opened_if_that_is_said() {
+fn wildcard_binds_all_addresses() {
     run(async {
         for at in ["0.0.0.0:0", "[::]:0", ":0"] {
             let server = listen(at).await;
@@ -52,7 +52,7 @@ fn all_addresses_are_opened_if_that_is_said() {
 }
 
 #[test]
-fn an_address_that_the_machine_does_not_have_is_refused_with_a_way_out() {
+fn unavailable_address_fails_with_hint() {
     run(async {
         let factory = listen("127.0.0.1:0").await.factory;
         // 203.0.113.0/24 is for documentation, and the domain `invalid` for names that do not exist.
@@ -69,7 +69,7 @@ fn an_address_that_the_machine_does_not_have_is_refused_with_a_way_out() {
 }
 
 #[test]
-fn ports_that_are_none_are_refused() {
+fn rejects_out_of_range_ports() {
     run(async {
         let server = listen("127.0.0.1:0").await;
         for at in ["127.0.0.1:65536", "127.0.0.1:-1"] {
@@ -78,7 +78,7 @@ fn ports_that_are_none_are_refused() {
             let error = server.factory.listen(&at, node, users()).await.err().unwrap();
             assert!(error.to_string().contains("no valid port"), "{error}");
             let client = server.factory.client();
-            let error = client.call(&at, RaftRequest::Ping, LONG).await.unwrap_err();
+            let error = client.call(&at, RaftRequest::Ping, TIMEOUT).await.unwrap_err();
             assert!(error.is_not_sent() && error.to_string().contains("no valid port"), "{error}");
         }
     });

@@ -8,8 +8,8 @@ use super::status::ResponseStatus;
 
 /// The fixed part of a frame. The class name, the header and the content follow.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Head {
-    pub(crate) kind: Kind,
+pub(crate) struct FixedHeader {
+    pub(crate) kind: FrameKind,
     /// The id of a request, which its response repeats.
     pub(crate) id: i32,
     /// The serializer byte.
@@ -20,16 +20,16 @@ pub(crate) struct Head {
 
 /// What a frame is for, and the field that only this kind has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FrameKind {
     Request { one_way: bool, timeout_ms: i32 },
     Response(ResponseStatus),
     Heartbeat,
     HeartbeatAck,
 }
 
-impl Head {
+impl FixedHeader {
     /// The head of a frame that has nothing but a head.
-    pub(crate) const fn bare(kind: Kind, id: i32) -> Self {
+    pub(crate) const fn without_body(kind: FrameKind, id: i32) -> Self {
         Self { kind, id, codec: CODEC_HESSIAN, lens: [0; 3] }
     }
 
@@ -41,7 +41,7 @@ impl Head {
         class: &str,
         content_len: usize,
     ) {
-        let kind = Kind::Response(ResponseStatus::SUCCESS);
+        let kind = FrameKind::Response(ResponseStatus::SUCCESS);
         Self { kind, id, codec, lens: [class.len(), 0, content_len] }.put(out);
         out.put_slice(class.as_bytes());
     }
@@ -52,11 +52,11 @@ impl Head {
     /// If a length does not fit its field: callers check against their limits, which are smaller.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let (kind, command) = match self.kind {
-            Kind::Request { one_way: false, .. } => (TYPE_REQUEST, COMMAND_REQUEST),
-            Kind::Request { one_way: true, .. } => (TYPE_ONE_WAY, COMMAND_REQUEST),
-            Kind::Response(_) => (TYPE_RESPONSE, COMMAND_RESPONSE),
-            Kind::Heartbeat => (TYPE_REQUEST, COMMAND_HEARTBEAT),
-            Kind::HeartbeatAck => (TYPE_RESPONSE, COMMAND_HEARTBEAT),
+            FrameKind::Request { one_way: false, .. } => (TYPE_REQUEST, COMMAND_REQUEST),
+            FrameKind::Request { one_way: true, .. } => (TYPE_ONE_WAY, COMMAND_REQUEST),
+            FrameKind::Response(_) => (TYPE_RESPONSE, COMMAND_RESPONSE),
+            FrameKind::Heartbeat => (TYPE_REQUEST, COMMAND_HEARTBEAT),
+            FrameKind::HeartbeatAck => (TYPE_RESPONSE, COMMAND_HEARTBEAT),
         };
         out.put_u8(PROTOCOL_V1);
         out.put_u8(kind);
@@ -65,10 +65,10 @@ impl Head {
         out.put_i32(self.id);
         out.put_u8(self.codec);
         match self.kind {
-            Kind::Request { timeout_ms, .. } => out.put_i32(timeout_ms),
-            Kind::Heartbeat => out.put_i32(NO_TIMEOUT),
-            Kind::Response(status) => out.put_u16(status.number()),
-            Kind::HeartbeatAck => out.put_u16(ResponseStatus::SUCCESS.number()),
+            FrameKind::Request { timeout_ms, .. } => out.put_i32(timeout_ms),
+            FrameKind::Heartbeat => out.put_i32(NO_TIMEOUT),
+            FrameKind::Response(status) => out.put_u16(status.number()),
+            FrameKind::HeartbeatAck => out.put_u16(ResponseStatus::SUCCESS.number()),
         }
         let [class, header, content] = self.lens;
         out.put_i16(i16::try_from(class).expect("class names are checked before"));
@@ -82,7 +82,7 @@ impl Head {
         accepts: Accepts,
         max_content: usize,
     ) -> Result<Option<Self>, FrameError> {
-        let Some((kind, command)) = read_start(bytes, accepts)? else { return Ok(None) };
+        let Some((kind, command)) = read_prefix(bytes, accepts)? else { return Ok(None) };
         let is_response = kind == TYPE_RESPONSE;
         let Some(mut rest) = bytes.get(5..fixed_len(is_response)) else { return Ok(None) };
         let id = rest.get_i32();
@@ -91,12 +91,12 @@ impl Head {
             let number = rest.get_u16();
             let status = ResponseStatus::from_number(number);
             let status = status.ok_or(FrameError::UnknownStatus(number))?;
-            if command == COMMAND_HEARTBEAT { Kind::HeartbeatAck } else { Kind::Response(status) }
+            if command == COMMAND_HEARTBEAT { FrameKind::HeartbeatAck } else { FrameKind::Response(status) }
         } else {
             let one_way = kind == TYPE_ONE_WAY;
             let timeout_ms = rest.get_i32();
-            let request = Kind::Request { one_way, timeout_ms };
-            if command == COMMAND_HEARTBEAT { Kind::Heartbeat } else { request }
+            let request = FrameKind::Request { one_way, timeout_ms };
+            if command == COMMAND_HEARTBEAT { FrameKind::Heartbeat } else { request }
         };
         let lens = [i32::from(rest.get_i16()), i32::from(rest.get_i16()), rest.get_i32()];
         Ok(Some(Self { kind, id, codec, lens: check_lengths(lens, max_content)? }))
@@ -104,7 +104,7 @@ impl Head {
 
     /// The length of the fixed part.
     pub(crate) const fn len(&self) -> usize {
-        fixed_len(matches!(self.kind, Kind::Response(_) | Kind::HeartbeatAck))
+        fixed_len(matches!(self.kind, FrameKind::Response(_) | FrameKind::HeartbeatAck))
     }
 
     /// The length of the whole frame.
@@ -114,12 +114,12 @@ impl Head {
 }
 
 /// Type and command, once protocol, type and command are there and make sense.
-fn read_start(bytes: &[u8], accepts: Accepts) -> Result<Option<(u8, u16)>, FrameError> {
+fn read_prefix(bytes: &[u8], accepts: Accepts) -> Result<Option<(u8, u16)>, FrameError> {
     let Some(protocol) = bytes.first() else { return Ok(None) };
     match *protocol {
         PROTOCOL_V1 => {}
-        PROTOCOL_V2 => return Err(FrameError::ProtocolTwo),
-        0x15 if bytes.get(1) == Some(&3) => return Err(FrameError::OnlyTls),
+        PROTOCOL_V2 => return Err(FrameError::UnsupportedV2),
+        0x15 if bytes.get(1) == Some(&3) => return Err(FrameError::TlsRequired),
         _ => return Err(FrameError::NotBolt { looks_like: looks_like(bytes) }),
     }
     let Some(kind) = bytes.get(1).copied() else { return Ok(None) };
@@ -129,7 +129,7 @@ fn read_start(bytes: &[u8], accepts: Accepts) -> Result<Option<(u8, u16)>, Frame
         _ => return Err(FrameError::UnknownType(kind)),
     };
     if accepted != accepts {
-        return Err(FrameError::WrongSide(kind));
+        return Err(FrameError::UnexpectedType(kind));
     }
     let Some(command) = bytes.get(2..4) else { return Ok(None) };
     let command = u16::from_be_bytes([command[0], command[1]]);
@@ -141,9 +141,9 @@ fn read_start(bytes: &[u8], accepts: Accepts) -> Result<Option<(u8, u16)>, Frame
 
 fn check_lengths(lens: [i32; 3], max_content: usize) -> Result<[usize; 3], FrameError> {
     let mut checked = [0; 3];
-    for (at, len) in lens.into_iter().enumerate() {
-        let negative = |_| FrameError::NegativeLength { part: PARTS[at], len };
-        checked[at] = usize::try_from(len).map_err(negative)?;
+    for (index, len) in lens.into_iter().enumerate() {
+        let negative = |_| FrameError::NegativeLength { part: PARTS[index], len };
+        checked[index] = usize::try_from(len).map_err(negative)?;
     }
     check_limits(checked, max_content)?;
     Ok(checked)
@@ -151,9 +151,9 @@ fn check_lengths(lens: [i32; 3], max_content: usize) -> Result<[usize; 3], Frame
 
 /// Whether a frame can have parts of these lengths.
 pub(crate) fn check_limits(lens: [usize; 3], max_content: usize) -> Result<(), FrameError> {
-    let limits = [MAX_PART, MAX_PART, max_content];
-    match (0..3).find(|&at| lens[at] > limits[at]) {
-        Some(at) => Err(FrameError::TooLong { part: PARTS[at], len: lens[at], limit: limits[at] }),
+    let limits = [MAX_PART_LEN, MAX_PART_LEN, max_content];
+    match (0..3).find(|&index| lens[index] > limits[index]) {
+        Some(index) => Err(FrameError::TooLong { part: PARTS[index], len: lens[index], limit: limits[index] }),
         None => Ok(()),
     }
 }
@@ -165,7 +165,7 @@ const fn fixed_len(is_response: bool) -> usize {
 /// The three parts behind the fixed one.
 const PARTS: [&str; 3] = ["class name", "header", CONTENT];
 /// The longest class name or header: the length is a signed 16-bit number.
-pub(crate) const MAX_PART: usize = i16::MAX as usize;
+pub(crate) const MAX_PART_LEN: usize = i16::MAX as usize;
 /// The serializer byte: Hessian2, which the reference writes even around protobuf.
 pub(crate) const CODEC_HESSIAN: u8 = 1;
 

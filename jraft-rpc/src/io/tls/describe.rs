@@ -5,7 +5,7 @@ use std::io;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 /// Why a handshake failed, or a connection was closed after it.
-pub(super) fn explain(error: &io::Error) -> String {
+pub(super) fn describe_error(error: &io::Error) -> String {
     let Some(tls) = error.get_ref().and_then(|error| error.downcast_ref::<Error>()) else {
         return match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
@@ -17,10 +17,10 @@ pub(super) fn explain(error: &io::Error) -> String {
     };
     match tls {
         Error::InvalidCertificate(error) => {
-            format!("the certificate of the other side {}", fault(error))
+            format!("the certificate of the other side {}", describe_certificate_error(error))
         }
         Error::NoCertificatesPresented => "the other side shows no certificate".to_owned(),
-        Error::AlertReceived(alert) => told_by(*alert),
+        Error::AlertReceived(alert) => describe_alert(*alert),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the other side speaks no TLS".to_owned()
         }
@@ -29,7 +29,7 @@ pub(super) fn explain(error: &io::Error) -> String {
 }
 
 /// What is wrong with a certificate: the end of a sentence that begins with it.
-pub(super) fn fault(error: &CertificateError) -> String {
+pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             "has expired".to_owned()
@@ -64,7 +64,7 @@ pub(super) fn fault(error: &CertificateError) -> String {
 }
 
 /// What the other side says of us.
-fn told_by(alert: AlertDescription) -> String {
+fn describe_alert(alert: AlertDescription) -> String {
     let why = match alert {
         AlertDescription::UnknownCA => "it does not trust the authority of our certificate",
         AlertDescription::DecryptError => {

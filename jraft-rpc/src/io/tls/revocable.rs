@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
-use super::explain::explain;
+use super::describe::describe_error;
 use super::trust::Side;
 use crate::io::Stream;
 
@@ -23,11 +23,11 @@ pub(super) struct Peer {
     pub(super) identity: Option<Arc<Identity>>,
     /// When its certificate ends, in seconds since 1970.
     pub(super) expires: u64,
-    end: Mutex<End>,
+    close_state: Mutex<CloseState>,
 }
 
 #[derive(Default)]
-struct End {
+struct CloseState {
     why: Option<String>,
     reader: Option<Waker>,
 }
@@ -39,61 +39,61 @@ impl Peer {
         identity: Option<Arc<Identity>>,
         expires: u64,
     ) -> Self {
-        Self { certificates, side, identity, expires, end: Mutex::default() }
+        Self { certificates, side, identity, expires, close_state: Mutex::default() }
     }
 
     /// Ends the connection.
-    pub(super) fn shut_out(&self, why: String) {
+    pub(super) fn revoke(&self, why: String) {
         let reader = {
-            let mut end = self.end.lock();
-            end.why = Some(why);
-            end.reader.take()
+            let mut close_state = self.close_state.lock();
+            close_state.why = Some(why);
+            close_state.reader.take()
         };
         reader.into_iter().for_each(Waker::wake);
     }
 
     /// Why the connection must end. If it need not, `reader` hears of it later.
-    fn must_end(&self, reader: &Waker) -> Option<String> {
-        let mut end = self.end.lock();
-        if !end.reader.as_ref().is_some_and(|known| known.will_wake(reader)) {
-            end.reader = Some(reader.clone());
+    fn poll_revoked(&self, reader: &Waker) -> Option<String> {
+        let mut close_state = self.close_state.lock();
+        if !close_state.reader.as_ref().is_some_and(|known| known.will_wake(reader)) {
+            close_state.reader = Some(reader.clone());
         }
-        end.why.clone()
+        close_state.why.clone()
     }
 }
 
 /// See the [module](self).
-pub(super) struct Link {
+pub(super) struct RevocableStream {
     stream: Box<dyn Stream>,
     peer: Arc<Peer>,
 }
 
-impl Link {
+impl RevocableStream {
     pub(super) fn new(stream: Box<dyn Stream>, peer: Arc<Peer>) -> Self {
         Self { stream, peer }
     }
 }
 
-impl AsyncRead for Link {
+impl AsyncRead for RevocableStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(why) = self.peer.must_end(context.waker()) {
+        if let Some(why) = self.peer.poll_revoked(context.waker()) {
             return Poll::Ready(Err(io::Error::other(why)));
         }
         match ready!(Pin::new(&mut self.stream).poll_read(context, buffer)) {
             // Many processes end without the goodbye of TLS. Frames have lengths, so nothing can be cut off unseen.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             read => {
-                Poll::Ready(read.map_err(|error| io::Error::new(error.kind(), explain(&error))))
+                Poll::Ready(read.map_err(|error| io::Error::new(error.kind(), describe_error(&error))))
             }
         }
     }
 }
 
-impl AsyncWrite for Link {
+impl AsyncWrite for RevocableStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -123,7 +123,7 @@ impl AsyncWrite for Link {
     }
 }
 
-impl Drop for Link {
+impl Drop for RevocableStream {
     /// Says goodbye if the socket takes it at once: some clients log a connection without that as broken.
     fn drop(&mut self) {
         let _ = Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));

@@ -28,7 +28,7 @@ const MEMBER: MemberReport = MemberReport {
 };
 
 /// The content of a request with this claim, and what a server reads there.
-fn told(entries: u64, readable: SupportedVersions) -> (Vec<u8>, SupportedVersions) {
+fn round_trip_request(entries: u64, readable: SupportedVersions) -> (Vec<u8>, SupportedVersions) {
     let RaftRequest::AppendEntries(mut request) = append(5, entries) else { unreachable!() };
     request.versions = readable;
     let bytes = encode_request(&RaftRequest::AppendEntries(request), 0).to_frame(1, 1);
@@ -41,7 +41,7 @@ fn told(entries: u64, readable: SupportedVersions) -> (Vec<u8>, SupportedVersion
 }
 
 /// The content of an answer with this report, and what a leader reads there.
-fn reported(report: MemberReport) -> (Vec<u8>, MemberReport) {
+fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
     let answer = AppendEntriesResponse {
         term: Term(7),
         success: true,
@@ -62,24 +62,24 @@ fn reported(report: MemberReport) -> (Vec<u8>, MemberReport) {
 }
 
 #[test]
-fn heartbeats_say_what_all_members_read() {
-    let (plain, nothing) = told(0, SupportedVersions::MIN);
-    let (content, read) = told(0, MEMBER.versions);
-    assert_eq!((nothing, read), (SupportedVersions::MIN, MEMBER.versions));
+fn heartbeats_carry_supported_versions() {
+    let (plain, defaults) = round_trip_request(0, SupportedVersions::MIN);
+    let (content, read) = round_trip_request(0, MEMBER.versions);
+    assert_eq!((defaults, read), (SupportedVersions::MIN, MEMBER.versions));
     // Fields 103 and 104, behind what an older member and SOFAJRaft read.
     assert_eq!(content, [&plain[..], &[0xb8, 6, 2, 0xc0, 6, 0xac, 2]].concat());
 }
 
 #[test]
-fn requests_with_entries_are_as_short_as_before() {
-    assert_eq!(told(2, MEMBER.versions), told(2, SupportedVersions::MIN));
+fn requests_with_entries_omit_supported_versions() {
+    assert_eq!(round_trip_request(2, MEMBER.versions), round_trip_request(2, SupportedVersions::MIN));
 }
 
 #[test]
-fn answers_to_heartbeats_say_what_the_member_is() {
-    let (plain, nothing) = reported(MemberReport::default());
-    assert_eq!((plain.len(), nothing), (6, MemberReport::default()), "answers to entries");
-    let (content, read) = reported(MEMBER);
+fn heartbeat_responses_carry_member_report() {
+    let (plain, defaults) = round_trip_response(MemberReport::default());
+    assert_eq!((plain.len(), defaults), (6, MemberReport::default()), "answers to entries");
+    let (content, read) = round_trip_response(MEMBER);
     assert_eq!(read, MEMBER);
     assert_eq!(content[..6], plain);
     let java = JavaResponse { term: Some(7), success: Some(true), last_log_index: Some(9) };
@@ -87,15 +87,15 @@ fn answers_to_heartbeats_say_what_the_member_is() {
 }
 
 #[test]
-fn strange_numbers_do_no_harm() {
+fn clamps_out_of_range_values() {
     let odd = MemberReport {
         versions: SupportedVersions { protocol_version: 0, app_version: u32::MAX },
         wall_ms: u64::MAX,
         halted_at: Some(LogIndex(u64::MAX)),
         applied: None,
     };
-    let (_, read) = reported(odd);
+    let (_, read) = round_trip_response(odd);
     assert_eq!(read.versions, SupportedVersions { protocol_version: 1, app_version: u32::MAX });
     assert_eq!((read.wall_ms, read.halted_at), (u64::MAX, Some(LogIndex(i64::MAX as u64))));
-    assert_eq!(told(0, odd.versions).1, read.versions);
+    assert_eq!(round_trip_request(0, odd.versions).1, read.versions);
 }

@@ -5,21 +5,21 @@ use std::io;
 use jraft_spi::metrics::Counter;
 use jraft_spi::stats::{BadRequests, Connections, PortStats};
 
-use super::places::ConnectionKind;
+use super::slots::ConnectionKind;
 use crate::bolt::FrameError;
 
 /// Counted once for each read and write of a socket, and for each refusal: never for a request that is answered.
 #[derive(Debug, Default)]
-pub(crate) struct Meters {
+pub(crate) struct PortMetrics {
     pub(super) received_bytes: Counter,
     pub(super) sent_bytes: Counter,
-    /// By [`Fault`].
-    faults: [Counter; 6],
+    /// By [`BadRequest`].
+    bad_requests: [Counter; 6],
 }
 
 /// Why a request is refused before anybody sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum BadRequest {
     Frame,
     Unknown,
     TooLarge,
@@ -28,7 +28,7 @@ pub(super) enum Fault {
     Busy,
 }
 
-impl Fault {
+impl BadRequest {
     /// That of bytes that the codec does not take.
     pub(super) fn of(error: &io::Error) -> Self {
         let frame = error.get_ref().and_then(|error| error.downcast_ref());
@@ -39,9 +39,9 @@ impl Fault {
     }
 }
 
-impl Meters {
-    pub(super) fn count(&self, fault: Fault) {
-        self.faults[fault as usize].add(1);
+impl PortMetrics {
+    pub(super) fn count(&self, kind: BadRequest) {
+        self.bad_requests[kind as usize].add(1);
     }
 
     /// A copy, with the connections that are open now.
@@ -55,14 +55,14 @@ impl Meters {
     }
 
     fn bad_requests(&self) -> BadRequests {
-        let count = |fault: Fault| self.faults[fault as usize].get();
+        let count = |kind: BadRequest| self.bad_requests[kind as usize].get();
         let mut bad = BadRequests::default();
-        bad.frame = count(Fault::Frame);
-        bad.unknown = count(Fault::Unknown);
-        bad.too_large = count(Fault::TooLarge);
-        bad.stalled = count(Fault::Stuck);
-        bad.forbidden = count(Fault::Forbidden);
-        bad.busy = count(Fault::Busy);
+        bad.frame = count(BadRequest::Frame);
+        bad.unknown = count(BadRequest::Unknown);
+        bad.too_large = count(BadRequest::TooLarge);
+        bad.stalled = count(BadRequest::Stuck);
+        bad.forbidden = count(BadRequest::Forbidden);
+        bad.busy = count(BadRequest::Busy);
         bad
     }
 }
@@ -73,7 +73,7 @@ fn by_kind(open: impl Iterator<Item = ConnectionKind>) -> Connections {
         *match kind {
             ConnectionKind::Member => &mut connections.members,
             ConnectionKind::Client => &mut connections.clients,
-            ConnectionKind::Stranger => &mut connections.unidentified,
+            ConnectionKind::Unidentified => &mut connections.unidentified,
         } += 1;
     }
     connections

@@ -21,10 +21,10 @@ fn check<F: Future<Output = ()>>(options: RpcOptions, test: impl Fn(Arc<Server>)
         run(async {
             let server = Arc::new(Server::start(net, Arc::default(), options.clone()).await);
             let (client, net) = server.counted_client();
-            assert_eq!(client.call(&server.at, append(1, 1), LONG).await, Ok(appended(1)));
+            assert_eq!(client.call(&server.at, append(1, 1), TIMEOUT).await, Ok(appended(1)));
             test(Arc::clone(&server)).await;
-            assert_eq!(client.call(&server.at, append(2, 1), LONG).await, Ok(appended(2)));
-            assert_eq!(net.made.load(Ordering::Relaxed), 1, "the healthy connection was closed");
+            assert_eq!(client.call(&server.at, append(2, 1), TIMEOUT).await, Ok(appended(2)));
+            assert_eq!(net.connections.load(Ordering::Relaxed), 1, "the healthy connection was closed");
         });
     }
 }
@@ -40,14 +40,14 @@ fn ping(id: i32) -> Vec<u8> {
 }
 
 /// The server answers a ping on this connection.
-async fn assert_alive(raw: &mut Raw) {
+async fn assert_alive(raw: &mut RawClient) {
     raw.send(&ping(4711)).await;
     let pong = raw.response().await;
     assert_eq!((pong.id, &pong.content[..]), (4711, &b"\x08\0\x12\x02OK"[..]));
 }
 
 #[test]
-fn bytes_that_are_no_frames_close_their_connection_only() {
+fn garbage_closes_only_its_own_connection() {
     let cases: Vec<Vec<u8>> = vec![
         vec![0],
         vec![0xff; 100],
@@ -79,7 +79,7 @@ fn bytes_that_are_no_frames_close_their_connection_only() {
 }
 
 #[test]
-fn unknown_names_are_answered_with_status_2() {
+fn unknown_class_returns_server_exception() {
     let ping = Class::PingRequest.name();
     let names: Vec<Vec<u8>> = vec![
         vec![],
@@ -110,7 +110,7 @@ fn unknown_names_are_answered_with_status_2() {
 }
 
 #[test]
-fn what_does_not_parse_is_answered_with_status_18() {
+fn unparsable_content_returns_deserial_exception() {
     check(RpcOptions::default(), |server| async move {
         let mut raw = server.raw().await;
         for (class, content) in [
@@ -134,7 +134,7 @@ fn what_does_not_parse_is_answered_with_status_18() {
 }
 
 /// An ErrorResponse with EINVAL and a text that ends with this.
-fn assert_refused(answer: &ResponseFrame, text: &str) {
+fn assert_einval(answer: &ResponseFrame, text: &str) {
     assert_eq!(
         (answer.status, &answer.class[..]),
         (ResponseStatus::SUCCESS, Class::ErrorResponse.name().as_bytes())
@@ -144,7 +144,7 @@ fn assert_refused(answer: &ResponseFrame, text: &str) {
 }
 
 /// The requests of tools: `(class, name of the field with the addressed node, whether it is needed)`.
-const TOOLS: [(Class, &str, bool); 10] = [
+const CLI_REQUESTS: [(Class, &str, bool); 10] = [
     (Class::GetPeersRequest, "leader_id", false),
     (Class::AddPeerRequest, "leader_id", true),
     (Class::RemovePeerRequest, "leader_id", true),
@@ -158,20 +158,20 @@ const TOOLS: [(Class, &str, bool); 10] = [
 ];
 
 #[test]
-fn t_rpc_19_what_makes_no_request_of_a_tool_is_refused_with_the_reason() {
+fn rejects_invalid_cli_requests() {
     check(RpcOptions::default(), |server| async move {
         let mut raw = server.raw().await;
-        for (class, node, is_needed) in TOOLS {
-            let mut ask = async |content: &[u8]| {
+        for (class, node, is_needed) in CLI_REQUESTS {
+            let mut request = async |content: &[u8]| {
                 raw.send(&frame(class.name().as_bytes(), b"", content, 1000)).await;
                 raw.response().await
             };
             for garbage in [&b"\xff\xff\xff"[..], b"\x0a\x05g", b"\x12\x01\xff"] {
-                let answer = ask(garbage).await;
+                let answer = request(garbage).await;
                 assert_eq!(answer.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
             }
             // A group, and nothing where the addressed node should be; a good peer in field 3, which most have.
-            let answer = ask(b"\x0a\x01g").await;
+            let answer = request(b"\x0a\x01g").await;
             if is_needed {
                 assert_eq!(answer.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
             } else {
@@ -182,13 +182,13 @@ fn t_rpc_19_what_makes_no_request_of_a_tool_is_refused_with_the_reason() {
                 if class == Class::GetPeersRequest { b"" } else { b"\x1a\x03a:1" },
             ]
             .concat();
-            assert_refused(
-                &ask(&bad).await,
+            assert_einval(
+                &request(&bad).await,
                 &format!("{node}: peer id \"bad\": no port, expected host:port"),
             );
             // Each empty name takes 24 bytes in memory.
             let many = [&b"\x0a\x01g"[..], &b"\x22\x00".repeat(1 << 20)].concat();
-            assert_refused(&ask(&many).await, "a message to or from a tool of 2097155 bytes");
+            assert_einval(&request(&many).await, "a message to or from a tool of 2097155 bytes");
         }
         let seen =
             server.node.seen.lock().iter().filter(|one| matches!(one, RaftRequest::Cli(_))).count();
@@ -198,7 +198,7 @@ fn t_rpc_19_what_makes_no_request_of_a_tool_is_refused_with_the_reason() {
 }
 
 #[test]
-fn entries_without_header_and_one_way_requests_are_not_answered() {
+fn no_response_to_one_way_request_or_append_without_header() {
     check(RpcOptions::default(), |server| async move {
         let mut raw = server.raw().await;
         let request = encode_request(&append(50, 0), 1).to_frame(1, 1);
@@ -219,7 +219,7 @@ fn entries_without_header_and_one_way_requests_are_not_answered() {
 }
 
 #[test]
-fn odd_fields_do_no_harm() {
+fn tolerates_unusual_header_fields() {
     check(RpcOptions::default(), |server| async move {
         let mut raw = server.raw().await;
         for timeout in [0, -1, i32::MAX, i32::MIN] {
@@ -245,7 +245,7 @@ fn odd_fields_do_no_harm() {
 }
 
 #[test]
-fn ten_thousand_pings_in_one_piece_are_all_answered() {
+fn responds_to_ten_thousand_pipelined_pings() {
     check(RpcOptions::default(), |server| async move {
         let mut raw = server.raw().await;
         let all: Vec<u8> = (0..10_000).flat_map(ping).collect();
@@ -253,7 +253,7 @@ fn ten_thousand_pings_in_one_piece_are_all_answered() {
         let sent = spawn(async move {
             tokio::io::AsyncWriteExt::write_all(&mut write_half, &all).await.unwrap();
         });
-        raw = Raw::new(Box::new(tokio::io::join(read_half, tokio::io::sink())));
+        raw = RawClient::new(Box::new(tokio::io::join(read_half, tokio::io::sink())));
         for id in 0..10_000 {
             assert_eq!(raw.response().await.id, id);
         }
@@ -262,7 +262,7 @@ fn ten_thousand_pings_in_one_piece_are_all_answered() {
 }
 
 #[test]
-fn t_rpc_5_over_the_limit_of_open_requests_nothing_more_is_read() {
+fn stops_reading_at_in_flight_limit() {
     let mut options = RpcOptions::default();
     options.max_open_requests_per_connection = 4;
     check(options, |server| async move {
@@ -272,11 +272,11 @@ fn t_rpc_5_over_the_limit_of_open_requests_nothing_more_is_read() {
             let request = encode_request(&append(first, 1), 1).to_frame(first as i32, 60_000);
             raw.send(&request).await;
         }
-        until("four arrive", || server.node.held.lock().len() == 4).await;
+        wait_until("four arrive", || server.node.held.lock().len() == 4).await;
         wait_ms(50).await;
         assert_eq!(server.node.held.lock().len(), 4);
         for first in 11..=30 {
-            until("the next arrives", || !server.node.held.lock().is_empty()).await;
+            wait_until("the next arrives", || !server.node.held.lock().is_empty()).await;
             assert!(server.node.held.lock().len() <= 4);
             server.node.release(first);
             assert_eq!(raw.response().await.id, first as i32);
@@ -286,7 +286,7 @@ fn t_rpc_5_over_the_limit_of_open_requests_nothing_more_is_read() {
 }
 
 #[test]
-fn half_frames_and_silent_connections_are_closed() {
+fn closes_stalled_and_idle_connections() {
     run_paused(async {
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
         let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
@@ -319,7 +319,7 @@ fn half_frames_and_silent_connections_are_closed() {
 }
 
 #[test]
-fn many_stalled_frames_cost_little_and_harm_nobody() {
+fn stalled_frames_do_not_affect_other_connections() {
     check(RpcOptions::default(), |server| async move {
         let mut stalled = Vec::new();
         for _ in 0..500 {
@@ -334,7 +334,7 @@ fn many_stalled_frames_cost_little_and_harm_nobody() {
 }
 
 #[test]
-fn a_request_that_is_never_answered_frees_its_place_after_its_timeout() {
+fn expired_raft_request_frees_capacity() {
     run_paused(async {
         let mut options = RpcOptions::default();
         options.max_open_requests_per_connection = 2;
@@ -344,7 +344,7 @@ fn a_request_that_is_never_answered_frees_its_place_after_its_timeout() {
         for first in 1..=2 {
             raw.send(&encode_request(&append(first, 1), 1).to_frame(first as i32, 500)).await;
         }
-        until("both arrive", || server.node.held.lock().len() == 2).await;
+        wait_until("both arrive", || server.node.held.lock().len() == 2).await;
         *server.node.holds_entries.lock() = false;
         raw.send(&encode_request(&append(3, 1), 1).to_frame(3, 500)).await;
         // The expired ones are not answered and do not hold up the third.
@@ -353,7 +353,7 @@ fn a_request_that_is_never_answered_frees_its_place_after_its_timeout() {
 }
 
 #[test]
-fn bad_connections_are_logged_once_a_second_with_what_they_look_like() {
+fn logs_foreign_protocols_with_rate_limit() {
     run_paused(async {
         let (lines, mut logged) = mpsc::unbounded_channel();
         let log = slog::Logger::root(slog::Drain::fuse(Lines(lines)), slog::o!());
@@ -364,12 +364,12 @@ fn bad_connections_are_logged_once_a_second_with_what_they_look_like() {
         let node: Arc<FakeNode> = Arc::default();
         let _listening = factory.listen(&at, node, users()).await.unwrap();
         for _ in 0..100 {
-            let mut raw = Raw::new(net.connect(&at).await.unwrap());
+            let mut raw = RawClient::new(net.connect(&at).await.unwrap());
             raw.send(b"GET / HTTP/1.1\r\n\r\n").await;
             assert_eq!(raw.frame().await, None);
         }
         wait_ms(1500).await;
-        let mut raw = Raw::new(net.connect(&at).await.unwrap());
+        let mut raw = RawClient::new(net.connect(&at).await.unwrap());
         raw.send(&[0x16, 3, 1]).await;
         assert_eq!(raw.frame().await, None);
         let mut texts = Vec::new();

@@ -13,28 +13,28 @@ use tokio::sync::Notify;
 use crate::out_queue::{OutQueue, write_some};
 
 /// The writing side of a connection, as its writer sees it.
-pub(crate) trait Outlet: Sync {
+pub(crate) trait Outbound: Sync {
     /// Lends the queue.
-    fn with_out<R>(&self, act: impl FnOnce(&mut OutQueue) -> R) -> R;
+    fn with_out<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R;
     /// Notified when the queue is no longer empty.
     fn wake_writer(&self) -> &Notify;
     /// So many bytes left.
-    fn note_written(&self, bytes: usize);
+    fn record_written(&self, bytes: usize);
 }
 
 /// Writes until the connection breaks. What was queued while another task ran leaves in one write.
-pub(crate) async fn write_all(outlet: &impl Outlet, mut to: impl AsyncWrite + Unpin) -> io::Error {
+pub(crate) async fn write_all(outbound: &impl Outbound, mut to: impl AsyncWrite + Unpin) -> io::Error {
     loop {
-        let mut chunks = outlet.with_out(OutQueue::take);
+        let mut chunks = outbound.with_out(OutQueue::take);
         if chunks.is_empty() {
-            outlet.wake_writer().notified().await;
+            outbound.wake_writer().notified().await;
             continue;
         }
         while !chunks.is_empty() {
             match write_some(&mut to, &mut chunks).await {
-                Ok(wrote) => {
-                    outlet.with_out(|out| out.wrote(wrote));
-                    outlet.note_written(wrote);
+                Ok(written) => {
+                    outbound.with_out(|out| out.mark_written(written));
+                    outbound.record_written(written);
                 }
                 Err(error) => return error,
             }

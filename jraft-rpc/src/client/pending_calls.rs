@@ -20,7 +20,7 @@ pub(super) enum Waiter {
 }
 
 impl Waiter {
-    const fn is_of_protocol(&self) -> bool {
+    const fn is_raft(&self) -> bool {
         matches!(self, Self::Raft(..))
     }
 
@@ -33,25 +33,25 @@ impl Waiter {
     }
 
     /// Hands over what arrived. Tells whether the process there has no node for the request.
-    pub(super) fn answer(self, from: &Endpoint, frame: &ResponseFrame) -> bool {
-        let explain = |error| match error {
+    pub(super) fn complete(self, from: &Endpoint, frame: &ResponseFrame) -> bool {
+        let to_rpc_error = |error| match error {
             ResponseError::Remote(status) => RpcError::Remote(status),
             ResponseError::Unexpected(what) => {
                 RpcError::Unexpected { to: from.clone(), response: what }
             }
         };
         match self {
-            Self::Raft(expected, to) => tell(to, decode_response(expected, frame).map_err(explain)),
-            Self::User(to) => tell(to, decode_user_response(frame).map_err(explain)),
+            Self::Raft(expected, to) => deliver(to, decode_response(expected, frame).map_err(to_rpc_error)),
+            Self::User(to) => deliver(to, decode_user_response(frame).map_err(to_rpc_error)),
         }
     }
 }
 
 /// Tells whether the answer says that there is no node, or no processor, for the request.
-fn tell<T>(to: Sender<Result<T, RpcError>>, answer: Result<T, RpcError>) -> bool {
-    let is_unknown = matches!(&answer, Err(RpcError::Remote(why)) if why.is(RaftError::ENOENT));
+fn deliver<T>(to: Sender<Result<T, RpcError>>, result: Result<T, RpcError>) -> bool {
+    let is_unknown = matches!(&result, Err(RpcError::Remote(why)) if why.is(RaftError::ENOENT));
     // The caller may have stopped waiting.
-    drop(to.send(answer));
+    drop(to.send(result));
     is_unknown
 }
 
@@ -70,16 +70,16 @@ impl Call {
 
 /// The open calls of one connection.
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub(super) struct PendingCalls {
     calls: BTreeMap<i32, Call>,
     deadlines: BTreeSet<(MonoTime, i32)>,
     /// How many of them are requests of the protocol, which a living peer answers soon.
-    of_protocol: usize,
+    raft_calls: usize,
     /// Since when these are without an answer, also if they have expired: the first one since something was last read.
-    asked: Option<MonoTime>,
+    awaiting_since: Option<MonoTime>,
 }
 
-impl Table {
+impl PendingCalls {
     pub(super) fn len(&self) -> usize {
         self.calls.len()
     }
@@ -96,11 +96,11 @@ impl Table {
         timeout: Duration,
         waiter: Waiter,
     ) -> bool {
-        let is_first = waiter.is_of_protocol() && self.asked.is_none();
+        let is_first = waiter.is_raft() && self.awaiting_since.is_none();
         if is_first {
-            self.asked = Some(now);
+            self.awaiting_since = Some(now);
         }
-        self.of_protocol += usize::from(waiter.is_of_protocol());
+        self.raft_calls += usize::from(waiter.is_raft());
         let call = Call { sent: now, timeout, waiter };
         let deadline = call.deadline();
         let replaced = self.calls.insert(id, call);
@@ -113,18 +113,18 @@ impl Table {
     pub(super) fn remove(&mut self, id: i32) -> Option<Waiter> {
         let call = self.calls.remove(&id)?;
         self.deadlines.remove(&(call.deadline(), id));
-        self.of_protocol -= usize::from(call.waiter.is_of_protocol());
+        self.raft_calls -= usize::from(call.waiter.is_raft());
         Some(call.waiter)
     }
 
     /// Something was read, and the answers in it are taken out.
-    pub(super) fn heard(&mut self, now: MonoTime) {
-        self.asked = (self.of_protocol > 0).then_some(now);
+    pub(super) fn record_read(&mut self, now: MonoTime) {
+        self.awaiting_since = (self.raft_calls > 0).then_some(now);
     }
 
     /// When the next call expires, and since when requests of the protocol wait in silence.
     pub(super) fn next_times(&self) -> (Option<MonoTime>, Option<MonoTime>) {
-        (self.deadlines.first().map(|(deadline, _)| *deadline), self.asked)
+        (self.deadlines.first().map(|(deadline, _)| *deadline), self.awaiting_since)
     }
 
     /// Takes out one call that has expired.
@@ -135,7 +135,7 @@ impl Table {
         }
         self.deadlines.pop_first();
         let call = self.calls.remove(&id)?;
-        self.of_protocol -= usize::from(call.waiter.is_of_protocol());
+        self.raft_calls -= usize::from(call.waiter.is_raft());
         Some(call)
     }
 
@@ -150,41 +150,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answered_calls_leave_nothing_behind_and_the_others_expire_in_order() {
-        let mut table = Table::default();
+    fn removes_completed_calls_and_expires_others_by_deadline() {
+        let mut pending = PendingCalls::default();
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
-        let insert = |table: &mut Table, id, secs| {
+        let insert = |pending: &mut PendingCalls, id, secs| {
             let waiter = Waiter::User(tokio::sync::oneshot::channel().0);
-            table.insert(id, at(0), Duration::from_secs(secs), waiter)
+            pending.insert(id, at(0), Duration::from_secs(secs), waiter)
         };
-        assert!(insert(&mut table, 1, 5));
-        assert!(!insert(&mut table, 2, 7));
-        assert!(insert(&mut table, -3, 2));
-        assert!(table.remove(-3).is_some() && table.remove(-3).is_none());
-        assert_eq!(table.next_times(), (Some(at(5)), None));
-        assert!(table.expire(at(4)).is_none());
-        assert_eq!(table.expire(at(9)).map(|call| call.timeout.as_secs()), Some(5));
-        assert_eq!(table.len(), 1);
-        assert_eq!(table.drain().len(), 1);
-        assert_eq!((table.len(), table.next_times()), (0, (None, None)));
+        assert!(insert(&mut pending, 1, 5));
+        assert!(!insert(&mut pending, 2, 7));
+        assert!(insert(&mut pending, -3, 2));
+        assert!(pending.remove(-3).is_some() && pending.remove(-3).is_none());
+        assert_eq!(pending.next_times(), (Some(at(5)), None));
+        assert!(pending.expire(at(4)).is_none());
+        assert_eq!(pending.expire(at(9)).map(|call| call.timeout.as_secs()), Some(5));
+        assert_eq!(pending.len(), 1);
+        assert_eq!(pending.drain().len(), 1);
+        assert_eq!((pending.len(), pending.next_times()), (0, (None, None)));
     }
 
     #[test]
-    fn silence_counts_from_the_first_request_that_nothing_was_read_after() {
-        let mut table = Table::default();
+    fn tracks_time_of_first_raft_call_since_last_read() {
+        let mut pending = PendingCalls::default();
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
-        let ask = |table: &mut Table, id, secs, timeout| {
+        let send = |pending: &mut PendingCalls, id, secs, timeout| {
             let waiter = Waiter::Raft(Expected::Ping, tokio::sync::oneshot::channel().0);
-            table.insert(id, at(secs), Duration::from_secs(timeout), waiter)
+            pending.insert(id, at(secs), Duration::from_secs(timeout), waiter)
         };
-        assert!(ask(&mut table, 1, 1, 5));
-        assert!(!ask(&mut table, 2, 2, 60));
-        assert_eq!(table.next_times().1, Some(at(1)));
-        table.heard(at(3));
-        assert_eq!(table.next_times().1, Some(at(3)), "two still wait");
-        assert!(table.expire(at(6)).is_some() && table.remove(2).is_some());
-        assert_eq!(table.next_times(), (None, Some(at(3))), "expired is not answered");
-        table.heard(at(7));
-        assert_eq!(table.next_times(), (None, None));
+        assert!(send(&mut pending, 1, 1, 5));
+        assert!(!send(&mut pending, 2, 2, 60));
+        assert_eq!(pending.next_times().1, Some(at(1)));
+        pending.record_read(at(3));
+        assert_eq!(pending.next_times().1, Some(at(3)), "two still wait");
+        assert!(pending.expire(at(6)).is_some() && pending.remove(2).is_some());
+        assert_eq!(pending.next_times(), (None, Some(at(3))), "expired is not answered");
+        pending.record_read(at(7));
+        assert_eq!(pending.next_times(), (None, None));
     }
 }

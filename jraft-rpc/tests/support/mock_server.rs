@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::codec::Framed;
 
-use super::{LONG, append, appended, encode, env, next_frame, spawn, wait_ms};
+use super::{TIMEOUT, append, appended, encode, env, next_frame, spawn, wait_ms};
 
 /// A network that can refuse and hang, and counts attempts.
 #[derive(Clone, Default)]
-pub struct Unreliable {
+pub struct UnreliableNet {
     pipes: PipeNet,
     pub state: Arc<Mutex<State>>,
 }
@@ -36,7 +36,7 @@ pub struct State {
     pub buffer: usize,
 }
 
-impl Net for Unreliable {
+impl Net for UnreliableNet {
     #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let mut state = self.state.lock();
@@ -68,14 +68,14 @@ impl Net for Unreliable {
 
 /// A client, and the place where the other side listens if a test wants it.
 pub struct Setup {
-    pub net: Unreliable,
+    pub net: UnreliableNet,
     pub client: Arc<dyn RaftClientService>,
     pub at: Endpoint,
 }
 
 impl Setup {
     pub fn new() -> Self {
-        let net = Unreliable::default();
+        let net = UnreliableNet::default();
         let shared: Arc<dyn Net> = Arc::new(net.clone());
         let client = BoltRpcFactory::new(env(), shared, RpcOptions::default()).client();
         Self { net, client, at: "a:1".parse().unwrap() }
@@ -86,25 +86,25 @@ impl Setup {
     }
 
     pub fn ping(&self) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        self.client.call(&self.at, RaftRequest::Ping, LONG)
+        self.client.call(&self.at, RaftRequest::Ping, TIMEOUT)
     }
 
     /// Sends something small.
-    pub fn ask(&self, kind: Kind, timeout: Duration) -> BoxFuture<'static, Result<(), RpcError>> {
-        let of_protocol = match kind {
-            Kind::Ping => RaftRequest::Ping,
-            Kind::Entries => append(1, 1),
-            Kind::User => {
+    pub fn send(&self, kind: CallKind, timeout: Duration) -> BoxFuture<'static, Result<(), RpcError>> {
+        let request = match kind {
+            CallKind::Ping => RaftRequest::Ping,
+            CallKind::Entries => append(1, 1),
+            CallKind::User => {
                 let answer = self.client.invoke(&self.at, UserMessage::new("x", ""), timeout);
                 return Box::pin(async move { answer.await.map(drop) });
             }
         };
-        let answer = self.client.call(&self.at, of_protocol, timeout);
+        let answer = self.client.call(&self.at, request, timeout);
         Box::pin(async move { answer.await.map(drop) })
     }
 
     /// The first attempts to connect lay so far apart, or up to a quarter further.
-    pub fn assert_pauses(&self, expected_ms: &[u128]) {
+    pub fn assert_retry_delays(&self, expected_ms: &[u128]) {
         let attempts = self.attempts_ms();
         assert!(attempts.len() > expected_ms.len(), "{attempts:?}");
         for (pair, expected) in attempts.windows(2).zip(expected_ms) {
@@ -120,18 +120,18 @@ impl Setup {
 
 /// What a call asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum CallKind {
     Ping,
     Entries,
     User,
 }
 
 /// The side that is connected to, by hand.
-pub struct Other {
+pub struct MockServer {
     pub frames: Framed<Box<dyn Stream>, BoltCodec>,
 }
 
-impl Other {
+impl MockServer {
     pub async fn accept(accept: &mut dyn Accept) -> Self {
         let stream = accept.accept().await.unwrap().stream;
         Self { frames: Framed::new(stream, BoltCodec::new(Accepts::Requests, 64 << 20)) }
@@ -161,8 +161,8 @@ impl Other {
     }
 
     /// The answer to [`Setup::ask`].
-    pub async fn answer(&mut self, kind: Kind, id: i32) {
-        if kind != Kind::Entries {
+    pub async fn respond(&mut self, kind: CallKind, id: i32) {
+        if kind != CallKind::Entries {
             return self.pong(id).await;
         }
         let mut out = BytesMut::new();
@@ -183,13 +183,13 @@ pub fn success(id: i32, class: &'static str, content: &[u8]) -> Frame {
 }
 
 /// The clock of the tests.
-pub trait NowHere {
-    fn now_here() -> Self;
+pub trait TestNow {
+    fn test_now() -> Self;
 }
 
-impl NowHere for Instant {
+impl TestNow for Instant {
     #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
-    fn now_here() -> Self {
+    fn test_now() -> Self {
         Self::now()
     }
 }

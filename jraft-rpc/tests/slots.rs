@@ -11,9 +11,9 @@ use jraft_spi::RpcOptions;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 
-async fn server(places: u32, net: Arc<dyn Net>) -> Server {
+async fn server(max_connections: u32, net: Arc<dyn Net>) -> Server {
     let mut options = RpcOptions::default();
-    options.max_connections = places;
+    options.max_connections = max_connections;
     Server::start(net, Arc::default(), options).await
 }
 
@@ -22,12 +22,12 @@ fn ping() -> Vec<u8> {
 }
 
 /// A request that the application keeps.
-fn keep() -> Vec<u8> {
+fn held_request() -> Vec<u8> {
     encode_user_request(UserMessage::new("test.Echo", "keep")).to_frame(2, 60_000).to_vec()
 }
 
 /// Sends a request; the class of the answer, or none if the connection is closed.
-async fn ask(raw: &mut Raw, request: &[u8]) -> Option<String> {
+async fn call(raw: &mut RawClient, request: &[u8]) -> Option<String> {
     tokio::io::AsyncWriteExt::write_all(raw.frames.get_mut(), request).await.ok()?;
     match raw.frame().await? {
         Frame::Response(response) => Some(String::from_utf8(response.class.to_vec()).unwrap()),
@@ -35,19 +35,19 @@ async fn ask(raw: &mut Raw, request: &[u8]) -> Option<String> {
     }
 }
 
-async fn is_open(raw: &mut Raw) -> bool {
-    ask(raw, &ping()).await.is_some()
+async fn is_open(raw: &mut RawClient) -> bool {
+    call(raw, &ping()).await.is_some()
 }
 
 #[test]
-fn idle_clients_make_room_and_silent_connections_take_none() {
+fn evicts_idle_clients_and_gives_silent_connections_no_slot() {
     run_paused(async {
         let server = server(7, Arc::new(PipeNet::new())).await;
         let mut member = server.raw().await;
         let heartbeat = encode_request(&append(1, 0), 1).to_frame(1, 1000);
-        assert!(ask(&mut member, &heartbeat).await.is_some());
+        assert!(call(&mut member, &heartbeat).await.is_some());
         let mut busy = server.raw().await;
-        busy.send(&keep()).await;
+        busy.send(&held_request()).await;
         let mut clients = [server.raw().await, server.raw().await, server.raw().await];
         for client in &mut clients {
             wait_ms(10).await;
@@ -73,7 +73,7 @@ fn idle_clients_make_room_and_silent_connections_take_none() {
 }
 
 #[test]
-fn nobody_is_accepted_only_to_be_closed() {
+fn new_client_waits_while_all_slots_are_busy() {
     run_paused(async {
         let server = server(2, Arc::new(PipeNet::new())).await;
         *server.node.holds_entries.lock() = true;
@@ -81,27 +81,27 @@ fn nobody_is_accepted_only_to_be_closed() {
         for (first, busy) in (1..).zip(&mut busy) {
             busy.send(&encode_request(&append(first, 1), 1).to_frame(1, 60_000)).await;
         }
-        let mut waits = server.raw().await;
-        waits.send(&ping()).await;
-        let waits = spawn(async move {
-            assert!(waits.frame().await.is_some());
+        let mut queued = server.raw().await;
+        queued.send(&ping()).await;
+        let queued = spawn(async move {
+            assert!(queued.frame().await.is_some());
         });
         wait_ms(30_000).await;
-        assert!(!waits.is_finished(), "it is neither served nor closed");
+        assert!(!queued.is_finished(), "it is neither served nor closed");
         for busy in &mut busy {
             assert!(is_open(busy).await);
         }
         drop(busy);
-        waits.await.unwrap();
+        queued.await.unwrap();
     });
 }
 
 #[test]
-fn clients_that_wait_for_a_place_are_admitted_in_order() {
+fn waiting_clients_are_admitted_in_order() {
     run_paused(async {
         let server = server(1, Arc::new(PipeNet::new())).await;
         let mut busy = server.raw().await;
-        busy.send(&keep()).await;
+        busy.send(&held_request()).await;
         let mut waiting = Vec::new();
         // The port checks for room every 100 ms. If each client did so, the second would be next.
         for _ in 0..2 {
@@ -119,14 +119,14 @@ fn clients_that_wait_for_a_place_are_admitted_in_order() {
 }
 
 #[test]
-fn members_take_no_places() {
+fn members_do_not_count_towards_max_connections() {
     run_paused(async {
         let server = server(2, Arc::new(PipeNet::new())).await;
         let heartbeat = encode_request(&append(1, 0), 1).to_frame(1, 1000);
         let mut members = Vec::new();
         for _ in 0..50 {
             let mut member = server.raw().await;
-            assert!(ask(&mut member, &heartbeat).await.is_some());
+            assert!(call(&mut member, &heartbeat).await.is_some());
             members.push(member);
         }
         let mut clients = [server.raw().await, server.raw().await];
@@ -143,42 +143,42 @@ fn members_take_no_places() {
 }
 
 #[test]
-fn connections_that_wait_for_the_application_leave_places_for_members() {
+fn busy_clients_leave_slots_for_members() {
     run_paused(async {
         let server = server(8, Arc::new(PipeNet::new())).await;
         let mut waiting = Vec::new();
         for _ in 0..7 {
             let mut raw = server.raw().await;
-            raw.send(&keep()).await;
+            raw.send(&held_request()).await;
             waiting.push(raw);
         }
         wait_ms(2000).await;
         for _ in 0..3 {
             let mut client = server.raw().await;
-            let refused = ask(&mut client, &keep()).await;
-            assert_eq!(refused.as_deref(), Some(Class::ErrorResponse.name()));
+            let rejected = call(&mut client, &held_request()).await;
+            assert_eq!(rejected.as_deref(), Some(Class::ErrorResponse.name()));
             wait_ms(2000).await;
             let mut member = server.raw().await;
             let vote = encode_request(&vote("counter", 7), 1).to_frame(1, 1000);
-            assert!(ask(&mut member, &vote).await.is_some());
+            assert!(call(&mut member, &vote).await.is_some());
             assert_eq!(client.frame().await, None, "it made room");
         }
         // A connection that waits for an answer stays. Once it is answered, it makes room for others.
         drop(waiting.pop());
         wait_ms(100).await;
         let mut client = server.raw().await;
-        client.send(&keep()).await;
+        client.send(&held_request()).await;
         wait_ms(100).await;
         assert!(is_open(&mut client).await);
     });
 }
 
 #[test]
-fn thousands_of_silent_connections_delay_nobody() {
+fn silent_connections_do_not_delay_calls() {
     run_paused(async {
         let server = server(1024, Arc::new(PipeNet::new())).await;
         let (member, net) = server.counted_client();
-        assert_eq!(member.call(&server.at, append(1, 1), LONG).await, Ok(appended(1)));
+        assert_eq!(member.call(&server.at, append(1, 1), TIMEOUT).await, Ok(appended(1)));
         let began = tokio::time::Instant::now();
         let mut silent = Vec::new();
         for round in 2..=30 {
@@ -186,14 +186,14 @@ fn thousands_of_silent_connections_delay_nobody() {
                 silent.push(server.raw().await);
             }
             let client = server.factory.client();
-            let answer = client.invoke(&server.at, UserMessage::new("test.Echo", "x"), LONG).await;
+            let answer = client.invoke(&server.at, UserMessage::new("test.Echo", "x"), TIMEOUT).await;
             assert!(answer.is_ok(), "{answer:?}");
-            let vote = client.call(&server.at, vote("counter", round), LONG).await;
+            let vote = client.call(&server.at, vote("counter", round), TIMEOUT).await;
             assert!(vote.is_ok(), "{vote:?}");
-            assert_eq!(member.call(&server.at, append(round, 1), LONG).await, Ok(appended(round)));
+            assert_eq!(member.call(&server.at, append(round, 1), TIMEOUT).await, Ok(appended(round)));
         }
         assert_eq!(began.elapsed(), std::time::Duration::ZERO);
         assert_eq!(silent[0].frame().await, None, "the oldest one is evicted");
-        assert_eq!(net.made.load(Ordering::Relaxed), 1, "the connection of a member was closed");
+        assert_eq!(net.connections.load(Ordering::Relaxed), 1, "the connection of a member was closed");
     });
 }

@@ -1,0 +1,98 @@
+//! Keeps the answers to the AppendEntries of one pair of peers in order (`AppendEntriesRequestProcessor`).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+/// The pairs of one connection, by the bytes of the bolt header that names them.
+#[derive(Debug)]
+pub(super) struct ResponseOrder<T>(BTreeMap<Bytes, PairQueue<T>>);
+
+#[derive(Debug)]
+struct PairQueue<T> {
+    /// Number of the first slot.
+    first: u64,
+    responses: VecDeque<Option<T>>,
+}
+
+/// The place of one answer among those of its pair.
+#[derive(Clone, Debug)]
+pub(super) struct Position {
+    pair: Bytes,
+    number: u64,
+}
+
+impl<T> ResponseOrder<T> {
+    pub(super) const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// The place of the answer to a request that has just arrived.
+    pub(super) fn reserve(&mut self, header: &Bytes) -> Position {
+        if let Some(pair) = self.0.get_mut(header) {
+            pair.responses.push_back(None);
+            let number = pair.first + pair.responses.len() as u64 - 1;
+            return Position { pair: header.clone(), number };
+        }
+        if self.0.len() >= MAX_IDLE_PAIRS {
+            self.0.retain(|_, pair| !pair.responses.is_empty());
+        }
+        // A copy, so that the name does not keep the whole frame in memory.
+        let name = Bytes::copy_from_slice(header);
+        self.0.insert(name.clone(), PairQueue { first: 0, responses: VecDeque::from([None]) });
+        Position { pair: name, number: 0 }
+    }
+
+    /// Puts an answer in its place, and hands out those whose turn it now is.
+    pub(super) fn fill(&mut self, position: &Position, response: T, mut send: impl FnMut(T)) {
+        let Some(pair) = self.0.get_mut(&position.pair) else { return };
+        let cell = position.number.checked_sub(pair.first).and_then(|at| usize::try_from(at).ok());
+        let Some(cell) = cell.and_then(|at| pair.responses.get_mut(at)) else { return };
+        *cell = Some(response);
+        while let Some(Some(_)) = pair.responses.front() {
+            pair.first += 1;
+            if let Some(response) = pair.responses.pop_front().flatten() {
+                send(response);
+            }
+        }
+    }
+}
+
+/// Pairs without open requests that are remembered.
+const MAX_IDLE_PAIRS: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sends_responses_in_request_order() {
+        let mut order = ResponseOrder::new();
+        let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
+        let positions = [order.reserve(&a), order.reserve(&a), order.reserve(&b)];
+        let more = order.reserve(&a);
+        let mut sent = Vec::new();
+        order.fill(&positions[1], 1, |response| sent.push(response));
+        assert!(sent.is_empty());
+        order.fill(&positions[2], 2, |response| sent.push(response));
+        assert_eq!(sent, [2]);
+        order.fill(&positions[0], 0, |response| sent.push(response));
+        assert_eq!(sent, [2, 0, 1]);
+        order.fill(&more, 3, |response| sent.push(response));
+        assert_eq!(sent, [2, 0, 1, 3]);
+    }
+
+    #[test]
+    fn drops_idle_pairs() {
+        let mut order = ResponseOrder::new();
+        let open = order.reserve(&Bytes::from_static(b"open"));
+        for number in 0..10_000_u32 {
+            let position = order.reserve(&Bytes::copy_from_slice(&number.to_be_bytes()));
+            order.fill(&position, 0, drop);
+        }
+        assert!(order.0.len() <= MAX_IDLE_PAIRS + 1, "{}", order.0.len());
+        let mut sent = 0;
+        order.fill(&open, 7, |response| sent = response);
+        assert_eq!(sent, 7);
+    }
+}
