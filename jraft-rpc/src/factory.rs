@@ -14,8 +14,8 @@ use slog::{Logger, info, warn};
 use crate::client::BoltClient;
 use crate::io::{Accept, Net};
 use crate::log_limit::LogLimit;
-use crate::server::{Context, Listener, PortMetrics, PortLimits, listen_error};
 use crate::observed_addrs::ObservedAddrs;
+use crate::server::{Context, Listener, PortLimits, PortMetrics, listen_error};
 
 /// The bolt transport over some network.
 #[derive(Clone)]
@@ -33,6 +33,7 @@ impl BoltRpcFactory {
     }
 
     /// Shares what is known of members with other transports of this process.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_observed_addrs(mut self, observed_addrs: &ObservedAddrs) -> Self {
         self.observed_addrs = observed_addrs.clone();

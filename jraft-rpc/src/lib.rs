@@ -22,11 +22,12 @@ mod client;
 pub mod convert;
 mod factory;
 pub mod io;
-mod stream_io;
 mod log_limit;
+mod observed_addrs;
 mod out_queue;
 mod server;
-mod observed_addrs;
+mod stream_io;
 
 pub use factory::BoltRpcFactory;
+#[doc(hidden)]
 pub use observed_addrs::ObservedAddrs;

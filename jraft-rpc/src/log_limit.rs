@@ -26,7 +26,8 @@ impl LogLimit {
             return None;
         }
         let is_continuous = now < state.next + state.interval;
-        state.interval = if is_continuous { (state.interval * 2).min(MAX_INTERVAL) } else { MIN_INTERVAL };
+        state.interval =
+            if is_continuous { (state.interval * 2).min(MAX_INTERVAL) } else { MIN_INTERVAL };
         state.next = now + state.interval;
         Some(std::mem::take(&mut state.suppressed))
     }

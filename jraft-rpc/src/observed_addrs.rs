@@ -44,8 +44,10 @@ impl ObservedAddrs {
     /// only, and then not for a while.
     pub(crate) fn candidate(&self, member: &Endpoint, now: MonoTime) -> Option<SocketAddr> {
         let mut observed = self.0.lock();
-        let observation = observed.get_mut(member).filter(|observed| now.since(observed.at) < OBSERVATION_TTL)?;
-        let first_tried = observation.first_tried.filter(|first_tried| now.since(*first_tried) < TRIAL_INTERVAL);
+        let observation =
+            observed.get_mut(member).filter(|observed| now.since(observed.at) < OBSERVATION_TTL)?;
+        let first_tried =
+            observation.first_tried.filter(|first_tried| now.since(*first_tried) < TRIAL_INTERVAL);
         if first_tried.is_some_and(|first_tried| now.since(first_tried) >= TRIAL_PERIOD) {
             return None;
         }
@@ -81,7 +83,10 @@ mod tests {
         assert_eq!(observed.candidate(&member, at(100)), None);
         observed.record(&member, "10.0.0.7:43210", at(100));
         let found = Some("10.0.0.7:8081".parse().unwrap());
-        assert_eq!([observed.candidate(&member, at(101)), observed.candidate(&member, at(103))], [found, found]);
+        assert_eq!(
+            [observed.candidate(&member, at(101)), observed.candidate(&member, at(103))],
+            [found, found]
+        );
         for secs in 104..161 {
             observed.record(&member, "10.0.0.7:43210", at(secs));
             assert_eq!(observed.candidate(&member, at(secs)), None, "{secs}");

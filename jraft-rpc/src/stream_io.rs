@@ -23,7 +23,10 @@ pub(crate) trait Outbound: Sync {
 }
 
 /// Writes until the connection breaks. What was queued while another task ran leaves in one write.
-pub(crate) async fn write_all(outbound: &impl Outbound, mut to: impl AsyncWrite + Unpin) -> io::Error {
+pub(crate) async fn write_all(
+    outbound: &impl Outbound,
+    mut to: impl AsyncWrite + Unpin,
+) -> io::Error {
     loop {
         let mut chunks = outbound.with_out(OutQueue::take);
         if chunks.is_empty() {

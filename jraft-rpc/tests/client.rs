@@ -327,7 +327,8 @@ fn oversized_request_is_not_sent() {
         let error = send(2001).await.unwrap_err();
         assert!(error.is_not_sent() && error.to_string().contains("max_frame_bytes"), "{error}");
         let name = "x".repeat(32_768);
-        let error = client.invoke(&server.at, UserMessage::new(name, ""), TIMEOUT).await.unwrap_err();
+        let error =
+            client.invoke(&server.at, UserMessage::new(name, ""), TIMEOUT).await.unwrap_err();
         assert!(error.is_not_sent(), "{error}");
         assert!(send(1).await.is_ok());
     });

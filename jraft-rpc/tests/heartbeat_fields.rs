@@ -72,7 +72,10 @@ fn heartbeats_carry_supported_versions() {
 
 #[test]
 fn requests_with_entries_omit_supported_versions() {
-    assert_eq!(round_trip_request(2, MEMBER.versions), round_trip_request(2, SupportedVersions::MIN));
+    assert_eq!(
+        round_trip_request(2, MEMBER.versions),
+        round_trip_request(2, SupportedVersions::MIN)
+    );
 }
 
 #[test]

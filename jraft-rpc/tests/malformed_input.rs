@@ -24,7 +24,11 @@ fn check<F: Future<Output = ()>>(options: RpcOptions, test: impl Fn(Arc<Server>)
             assert_eq!(client.call(&server.at, append(1, 1), TIMEOUT).await, Ok(appended(1)));
             test(Arc::clone(&server)).await;
             assert_eq!(client.call(&server.at, append(2, 1), TIMEOUT).await, Ok(appended(2)));
-            assert_eq!(net.connections.load(Ordering::Relaxed), 1, "the healthy connection was closed");
+            assert_eq!(
+                net.connections.load(Ordering::Relaxed),
+                1,
+                "the healthy connection was closed"
+            );
         });
     }
 }

@@ -5,7 +5,7 @@ use crate::support::*;
 use bytes::Bytes;
 use jraft_rpc::bolt::{Accepts, Class, Frame, ResponseFrame, ResponseStatus};
 use jraft_rpc::convert::{
-    Expected, MAX_ENTRIES, DecodeError, ResponseError, decode_request, decode_response,
+    DecodeError, Expected, MAX_ENTRIES, ResponseError, decode_request, decode_response,
     decode_user_response, encode_error, encode_request, encode_response,
 };
 use jraft_spi::message::*;

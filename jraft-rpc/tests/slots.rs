@@ -186,14 +186,22 @@ fn silent_connections_do_not_delay_calls() {
                 silent.push(server.raw().await);
             }
             let client = server.factory.client();
-            let answer = client.invoke(&server.at, UserMessage::new("test.Echo", "x"), TIMEOUT).await;
+            let answer =
+                client.invoke(&server.at, UserMessage::new("test.Echo", "x"), TIMEOUT).await;
             assert!(answer.is_ok(), "{answer:?}");
             let vote = client.call(&server.at, vote("counter", round), TIMEOUT).await;
             assert!(vote.is_ok(), "{vote:?}");
-            assert_eq!(member.call(&server.at, append(round, 1), TIMEOUT).await, Ok(appended(round)));
+            assert_eq!(
+                member.call(&server.at, append(round, 1), TIMEOUT).await,
+                Ok(appended(round))
+            );
         }
         assert_eq!(began.elapsed(), std::time::Duration::ZERO);
         assert_eq!(silent[0].frame().await, None, "the oldest one is evicted");
-        assert_eq!(net.connections.load(Ordering::Relaxed), 1, "the connection of a member was closed");
+        assert_eq!(
+            net.connections.load(Ordering::Relaxed),
+            1,
+            "the connection of a member was closed"
+        );
     });
 }

@@ -5,7 +5,7 @@ use crate::support::{decode, encode};
 use bytes::Bytes;
 use jraft_rpc::bolt::{Accepts, Class, Frame, ResponseFrame};
 use jraft_rpc::convert::{
-    Expected, DecodeError, ResponseError, decode_request, decode_response, encode_request,
+    DecodeError, Expected, ResponseError, decode_request, decode_response, encode_request,
     encode_response,
 };
 use jraft_spi::message::*;

@@ -82,7 +82,9 @@ fn opens_each_connection_lazily() {
 #[test]
 fn silence_on_one_connection_triggers_heartbeat_on_the_other() {
     run_paused(async {
-        for (silent, dies) in [(CallKind::Ping, true), (CallKind::Entries, true), (CallKind::Ping, false)] {
+        for (silent, dies) in
+            [(CallKind::Ping, true), (CallKind::Entries, true), (CallKind::Ping, false)]
+        {
             let setup = Setup::new();
             let (_accept, mut entries, mut heartbeats) = connect(&setup).await;
             let (stalled, other) = match silent {
@@ -105,7 +107,10 @@ fn silence_on_one_connection_triggers_heartbeat_on_the_other() {
             if dies {
                 assert_eq!(other.frame().await, None);
             }
-            drop(setup.send(if silent == CallKind::Ping { CallKind::Entries } else { CallKind::Ping }, TIMEOUT));
+            drop(setup.send(
+                if silent == CallKind::Ping { CallKind::Entries } else { CallKind::Ping },
+                TIMEOUT,
+            ));
             wait_ms(1).await;
             assert_eq!(setup.attempts_ms().len(), if dies { 4 } else { 3 });
         }

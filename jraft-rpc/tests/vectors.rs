@@ -10,7 +10,7 @@ use jraft_rpc::bolt::{
     Accepts, BoltCodec, Class, Frame, FrameError, RequestFrame, ResponseFrame, ResponseStatus,
 };
 use jraft_rpc::convert::{
-    Expected, DecodeError, ResponseError, decode_request, decode_response, encode_error,
+    DecodeError, Expected, ResponseError, decode_request, decode_response, encode_error,
     encode_request, encode_response,
 };
 use jraft_spi::message::{

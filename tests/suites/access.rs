@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 fn every_request_is_allowed_exactly_as_security_md_says() {
     run(|world| async move {
         let (_node, transport) = world.start(0, 1, &NAMES).await;
-        let classes = Class::ALL.iter().filter(|class| class.is_request());
+        let classes = Class::ALL.iter().filter(|class| class.name().ends_with("Request"));
         let mut requests: BTreeMap<_, _> =
             classes.map(|class| (class.short_name().to_owned(), class.name().to_owned())).collect();
         for name in transport.processors.get().unwrap().names() {

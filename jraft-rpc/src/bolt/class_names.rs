@@ -67,11 +67,6 @@ impl Class {
     pub fn short_name(self) -> &'static str {
         self.name().rsplit('$').next().unwrap_or_default()
     }
-
-    /// Whether a server may be asked for it.
-    pub fn is_request(self) -> bool {
-        self.name().ends_with("Request")
-    }
 }
 
 #[cfg(test)]

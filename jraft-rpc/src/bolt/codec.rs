@@ -5,8 +5,8 @@ use std::io;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
 
-use super::frame::{Accepts, Frame, RequestFrame, ResponseFrame};
 use super::fixed_header::{CODEC_HESSIAN, FixedHeader, FrameKind, check_limits};
+use super::frame::{Accepts, Frame, RequestFrame, ResponseFrame};
 
 /// Reads and writes the frames of one side of a connection: see the [example](super).
 ///
@@ -56,7 +56,9 @@ impl Encoder<Frame> for BoltCodec {
                 let ResponseFrame { id, codec, status, class, header, content } = frame;
                 (FrameKind::Response(status), id, codec, [class, header, content])
             }
-            Frame::Heartbeat { id } => (FrameKind::Heartbeat, id, CODEC_HESSIAN, Default::default()),
+            Frame::Heartbeat { id } => {
+                (FrameKind::Heartbeat, id, CODEC_HESSIAN, Default::default())
+            }
             Frame::HeartbeatAck { id } => {
                 (FrameKind::HeartbeatAck, id, CODEC_HESSIAN, Default::default())
             }

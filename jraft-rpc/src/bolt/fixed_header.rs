@@ -91,7 +91,11 @@ impl FixedHeader {
             let number = rest.get_u16();
             let status = ResponseStatus::from_number(number);
             let status = status.ok_or(FrameError::UnknownStatus(number))?;
-            if command == COMMAND_HEARTBEAT { FrameKind::HeartbeatAck } else { FrameKind::Response(status) }
+            if command == COMMAND_HEARTBEAT {
+                FrameKind::HeartbeatAck
+            } else {
+                FrameKind::Response(status)
+            }
         } else {
             let one_way = kind == TYPE_ONE_WAY;
             let timeout_ms = rest.get_i32();
@@ -153,7 +157,9 @@ fn check_lengths(lens: [i32; 3], max_content: usize) -> Result<[usize; 3], Frame
 pub(crate) fn check_limits(lens: [usize; 3], max_content: usize) -> Result<(), FrameError> {
     let limits = [MAX_PART_LEN, MAX_PART_LEN, max_content];
     match (0..3).find(|&index| lens[index] > limits[index]) {
-        Some(index) => Err(FrameError::TooLong { part: PARTS[index], len: lens[index], limit: limits[index] }),
+        Some(index) => {
+            Err(FrameError::TooLong { part: PARTS[index], len: lens[index], limit: limits[index] })
+        }
         None => Ok(()),
     }
 }

@@ -26,8 +26,8 @@
 mod class_names;
 mod codec;
 mod error;
-mod frame;
 mod fixed_header;
+mod frame;
 mod status;
 
 pub use class_names::Class;

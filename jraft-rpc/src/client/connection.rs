@@ -20,9 +20,9 @@ use super::pending_calls::{PendingCalls, Waiter};
 use crate::bolt::MAX_PART_LEN;
 use crate::convert::EncodedRequest;
 use crate::io::Net;
-use crate::stream_io::Outbound;
-use crate::out_queue::OutQueue;
 use crate::observed_addrs::ObservedAddrs;
+use crate::out_queue::OutQueue;
+use crate::stream_io::Outbound;
 
 /// What all connections of a client share.
 pub(super) struct Shared {

@@ -3,9 +3,9 @@
 mod backoff;
 mod connection;
 mod peer;
+mod pending_calls;
 mod probe;
 mod session;
-mod pending_calls;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -52,8 +52,9 @@ impl TrafficClass {
 impl Peer {
     pub(super) fn new(shared: &Arc<Shared>, to: &Endpoint) -> Self {
         let signals = [Arc::<Signals>::default(), Arc::default()];
-        let connection =
-            |traffic_class, signals| Connection::new(Arc::clone(shared), to.clone(), traffic_class, signals);
+        let connection = |traffic_class, signals| {
+            Connection::new(Arc::clone(shared), to.clone(), traffic_class, signals)
+        };
         Self {
             bulk: connection("entries", [&signals[0], &signals[1]]),
             urgent: connection("heartbeats", [&signals[1], &signals[0]]),

@@ -41,7 +41,9 @@ impl Waiter {
             }
         };
         match self {
-            Self::Raft(expected, to) => deliver(to, decode_response(expected, frame).map_err(to_rpc_error)),
+            Self::Raft(expected, to) => {
+                deliver(to, decode_response(expected, frame).map_err(to_rpc_error))
+            }
             Self::User(to) => deliver(to, decode_user_response(frame).map_err(to_rpc_error)),
         }
     }

@@ -14,7 +14,7 @@ use tokio_util::codec::Decoder;
 
 use super::connection::{Connection, Shared};
 use super::pending_calls::Call;
-use crate::bolt::{Accepts, BoltCodec, Frame, FrameError, FixedHeader, FrameKind};
+use crate::bolt::{Accepts, BoltCodec, FixedHeader, Frame, FrameError, FrameKind};
 use crate::io::Stream;
 use crate::stream_io::{Outbound, read_some, write_all};
 
@@ -58,7 +58,11 @@ impl Connection {
         let why = self.serve(stream, &addresses).await;
         // Bytes alone prove nothing: another service on the port may speak first, or answer with an error of its own.
         let has_response = self.has_response.load(Ordering::Relaxed);
-        Session { started, was_healthy: has_response || self.now().since(up) >= MIN_HEALTHY_DURATION, why }
+        Session {
+            started,
+            was_healthy: has_response || self.now().since(up) >= MIN_HEALTHY_DURATION,
+            why,
+        }
     }
 
     /// Also returns where the endpoint was looked for.
@@ -69,7 +73,8 @@ impl Connection {
             Some(observed) => self.with_timeout(limit, self.connect_to_observed(observed)).await?,
             None => self.with_timeout(limit, self.connect_by_name()).await?,
         };
-        let stream = self.with_timeout(HANDSHAKE_TIMEOUT, net.client_handshake(stream, &self.to)).await?;
+        let stream =
+            self.with_timeout(HANDSHAKE_TIMEOUT, net.client_handshake(stream, &self.to)).await?;
         Ok((stream, addresses))
     }
 
@@ -178,7 +183,8 @@ impl Connection {
             let now = self.now();
             self.expire_calls(now);
             let (deadline, awaiting_since) = self.state.lock().calls.next_times();
-            let mut suspect_at = awaiting_since.map(|awaiting_since| awaiting_since.max(last_suspected) + SUSPECT_TIMEOUT);
+            let mut suspect_at = awaiting_since
+                .map(|awaiting_since| awaiting_since.max(last_suspected) + SUSPECT_TIMEOUT);
             if suspect_at.is_some_and(|at| at <= now) {
                 self.mark_suspect();
                 last_suspected = now;

@@ -11,7 +11,9 @@ use jraft_spi::{ClusterId, EntryPeers, EntryType, LogEntry, LogId, LogIndex, Pee
 use super::DecodeError;
 use super::encoded::EncodedRequest;
 use super::fields::{group, index, negative, peer, required, term};
-use super::wire::{Reader, strip_varint_field, put_varint_field, put_string, put_varint, varint_len};
+use super::wire::{
+    Reader, put_string, put_varint, put_varint_field, strip_varint_field, varint_len,
+};
 use crate::bolt::Class;
 
 /// The most entries of one request. A Java leader sends 1,024 at most.
@@ -36,7 +38,10 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
         put_extension(&mut fields, LEASE_NUMBER_KEY, lease.number);
         put_extension(&mut fields, LEASE_MS_KEY, lease.ms);
     }
-    request.cluster_id.to_wire().for_each(|number| put_extension(&mut fields, CLUSTER_ID_KEY, number));
+    request
+        .cluster_id
+        .to_wire()
+        .for_each(|number| put_extension(&mut fields, CLUSTER_ID_KEY, number));
     let (metas, data) = match request.kind {
         AppendKind::Heartbeat => {
             put_supported_versions(&mut fields, request.versions);
@@ -186,8 +191,8 @@ fn assign_indexes_and_data(
         entry.id.index = next;
         if *len > 0 {
             let end = offset.checked_add(*len).filter(|end| *end <= data.len());
-            let end =
-                end.ok_or_else(|| DecodeError::invalid("data is shorter than the sum of data_len"))?;
+            let end = end
+                .ok_or_else(|| DecodeError::invalid("data is shorter than the sum of data_len"))?;
             entry.data = data.slice(offset..end);
             offset = end;
         }
@@ -355,7 +360,9 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), DecodeError> {
                 let incarnation = reader.int64(key)?.cast_unsigned();
                 let incarnations = &mut conf.get_or_insert_default().incarnations;
                 if incarnations.len() == MAX_PEERS {
-                    return Err(DecodeError::invalid(format!("more than {MAX_PEERS} incarnations")));
+                    return Err(DecodeError::invalid(format!(
+                        "more than {MAX_PEERS} incarnations"
+                    )));
                 }
                 incarnations.push(incarnation);
             }
@@ -370,7 +377,11 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), DecodeError> {
     Ok((entry, data_len))
 }
 
-fn build_entry(kind: EntryType, id: LogId, conf: Option<EntryPeers>) -> Result<LogEntry, DecodeError> {
+fn build_entry(
+    kind: EntryType,
+    id: LogId,
+    conf: Option<EntryPeers>,
+) -> Result<LogEntry, DecodeError> {
     match (kind, conf) {
         (EntryType::Data, None) => Ok(LogEntry::data(id, Bytes::new())),
         (EntryType::NoOp, None) => Ok(LogEntry::no_op(id)),

@@ -9,7 +9,7 @@ use prost::Message;
 use super::DecodeError;
 use super::append::MAX_PEERS;
 use super::encoded::EncodedRequest;
-use super::fields::{optional_peer, group, parse, peer};
+use super::fields::{group, optional_peer, parse, peer};
 use crate::bolt::Class;
 
 pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
@@ -118,7 +118,11 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Decode
         }
         Class::SnapshotRequest => {
             let save: pb::SnapshotRequest = parse(content)?;
-            (save.group_id, optional_peer("peer_id", save.peer_id.as_deref())?, CliCommand::Snapshot)
+            (
+                save.group_id,
+                optional_peer("peer_id", save.peer_id.as_deref())?,
+                CliCommand::Snapshot,
+            )
         }
         _ => return Err(DecodeError::invalid("no request of a tool")),
     };

@@ -22,11 +22,16 @@ pub(super) fn group(text: Option<&str>) -> Result<GroupId, DecodeError> {
 }
 
 pub(super) fn peer(field: &str, text: Option<&str>) -> Result<PeerId, DecodeError> {
-    required(field, text)?.parse().map_err(|error| DecodeError::invalid(format!("{field}: {error}")))
+    required(field, text)?
+        .parse()
+        .map_err(|error| DecodeError::invalid(format!("{field}: {error}")))
 }
 
 /// A peer that may be left out. An empty text is one that was never set.
-pub(super) fn optional_peer(field: &str, text: Option<&str>) -> Result<Option<PeerId>, DecodeError> {
+pub(super) fn optional_peer(
+    field: &str,
+    text: Option<&str>,
+) -> Result<Option<PeerId>, DecodeError> {
     let text = text.filter(|text| !text.is_empty());
     text.map(|text| peer(field, Some(text))).transpose()
 }

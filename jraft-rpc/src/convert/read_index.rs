@@ -6,7 +6,7 @@ use jraft_spi::{ReadOnlyOption, pb};
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
-use super::fields::{optional_peer, group, parse, peer};
+use super::fields::{group, optional_peer, parse, peer};
 use crate::bolt::Class;
 
 pub(super) fn encode(read: &ReadIndexRequest) -> EncodedRequest {

@@ -6,7 +6,7 @@ use jraft_spi::rpc::UserMessage;
 use jraft_spi::{Cause, ClusterId, LogId, PeerId, pb};
 
 use super::encoded::EncodedRequest;
-use super::fields::{optional_peer, group, index, parse, peer, required, term};
+use super::fields::{group, index, optional_peer, parse, peer, required, term};
 use super::{DecodeError, append, cli, read_index, snapshot};
 use crate::bolt::Class;
 
@@ -84,7 +84,9 @@ pub fn decode_request(
         _ => cli::decode(class, content).map(RaftRequest::Cli),
     };
     decoded.map_err(|refusal| match refusal {
-        DecodeError::Unparsable(why) => DecodeError::Unparsable(format!("{}: {why}", class.short_name())),
+        DecodeError::Unparsable(why) => {
+            DecodeError::Unparsable(format!("{}: {why}", class.short_name()))
+        }
         other => other,
     })
 }

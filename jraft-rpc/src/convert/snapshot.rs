@@ -30,7 +30,10 @@ pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest
 pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, DecodeError> {
     // An empty member is two bytes here, and 24 in memory.
     if content.len() > MAX_META_BYTES {
-        return Err(DecodeError::invalid(format!("a request to install of {} bytes", content.len())));
+        return Err(DecodeError::invalid(format!(
+            "a request to install of {} bytes",
+            content.len()
+        )));
     }
     let install: pb::InstallSnapshotRequest = parse(content)?;
     let meta = required("meta", install.meta)?;

@@ -16,6 +16,7 @@ use jraft_spi::identity::Identity;
 use jraft_spi::stats::TlsStats;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+#[doc(hidden)]
 pub use pending::{PendingConnections, PendingSlot};
 pub use pipe::PipeNet;
 pub use tcp::TcpNet;

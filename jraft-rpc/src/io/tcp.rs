@@ -33,7 +33,8 @@ impl Net for TcpNet {
     fn addresses(&self, endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
         let endpoint = endpoint.clone();
         Box::pin(async move {
-            let is_name = port_number(&endpoint).is_ok_and(|port| literal(&endpoint, port).is_none());
+            let is_name =
+                port_number(&endpoint).is_ok_and(|port| literal(&endpoint, port).is_none());
             if is_name { resolve(&endpoint).await.unwrap_or_default() } else { Vec::new() }
         })
     }
@@ -103,8 +104,9 @@ async fn open_port(at: &Endpoint) -> io::Result<Vec<TcpListener>> {
     if at.host().is_empty() {
         return bind_all(port).map(|listener| vec![listener]);
     }
-    let addresses =
-        resolve(at).await.map_err(|error| with_listen_hint(&format!("its name has no address: {error}")))?;
+    let addresses = resolve(at)
+        .await
+        .map_err(|error| with_listen_hint(&format!("its name has no address: {error}")))?;
     let mut listeners = Vec::new();
     let mut unavailable = Vec::new();
     for mut address in addresses {

@@ -55,7 +55,10 @@ pub(super) fn denial_reason(peer: Option<&PeerIdentity>, needs: Access) -> Optio
 }
 
 /// Why a client may not speak for the member in whose name it sends a request.
-pub(super) fn impersonation_reason(peer: Option<&PeerIdentity>, request: &RaftRequest) -> Option<String> {
+pub(super) fn impersonation_reason(
+    peer: Option<&PeerIdentity>,
+    request: &RaftRequest,
+) -> Option<String> {
     let peer = peer?;
     let host_check = peer.host_check.as_ref()?;
     let sender = sender(request)?;

@@ -10,17 +10,17 @@ use jraft_spi::env::MonoTime;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::respond::{Response, Content, ReplyTo};
 use super::context::Context;
+use super::in_flight::{Handler, InFlight, Request};
 use super::metrics::BadRequest;
 use super::order::ResponseOrder;
-use super::slots::{ConnectionKind, Slot};
 use super::progress::FrameProgress;
-use super::in_flight::{Handler, Request, InFlight};
+use super::respond::{Content, ReplyTo, Response};
+use super::slots::{ConnectionKind, Slot};
 use crate::bolt::RequestFrame;
 use crate::io::PeerIdentity;
-use crate::stream_io::Outbound;
 use crate::out_queue::OutQueue;
+use crate::stream_io::Outbound;
 
 /// A connection. Shared by its reader and writer and by the requests that are not answered yet.
 pub(super) struct Connection {
@@ -149,7 +149,8 @@ impl Connection {
         }
         let held = state.buffered + state.in_flight.bytes + unsent;
         limits.update_held(std::mem::replace(&mut state.held, held), held);
-        let has_capacity = state.in_flight.len() < options.max_open_requests_per_connection as usize
+        let has_capacity = state.in_flight.len()
+            < options.max_open_requests_per_connection as usize
             && state.in_flight.bytes <= options.max_frame_bytes as usize
             && unsent <= MAX_UNSENT_TO_READ;
         if !self.has_capacity.swap(has_capacity, Ordering::AcqRel) && has_capacity {
@@ -198,7 +199,8 @@ impl Connection {
         }
         state.last_active = env.clock.now();
         state.connection_kind = state.connection_kind.max(content.connection_kind());
-        let mut put = |response: Response| response.put(&mut state.out, options.max_frame_bytes as usize);
+        let mut put =
+            |response: Response| response.put(&mut state.out, options.max_frame_bytes as usize);
         let response = Response { to: request.to, content };
         match request.position {
             Some(position) => state.order.fill(&position, response, put),

@@ -6,8 +6,8 @@ use jraft_spi::RpcOptions;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftServerService, UserProcessors};
 
-use super::metrics::PortMetrics;
 use super::limits::PortLimits;
+use super::metrics::PortMetrics;
 use crate::io::Acceptor;
 use crate::log_limit::LogLimit;
 use crate::observed_addrs::ObservedAddrs;

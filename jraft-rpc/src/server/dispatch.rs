@@ -6,12 +6,12 @@ use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::{Replier, UserProcessor, UserRequest};
 use jraft_spi::{RaftError, Status};
 
-use super::access::{impersonation_reason, required_access, denial_reason};
-use super::respond::{Response, Content, ReplyTo};
+use super::access::{denial_reason, impersonation_reason, required_access};
 use super::connection::Connection;
 use super::context::Context;
-use super::metrics::BadRequest;
 use super::in_flight::Handler;
+use super::metrics::BadRequest;
+use super::respond::{Content, ReplyTo, Response};
 use crate::bolt::{Class, RequestFrame, ResponseStatus};
 use crate::convert::{DecodeError, decode_request};
 use crate::io::host_of;
@@ -140,7 +140,11 @@ fn user_request(
 
 /// Only this case gets the bare status: clients take it as proof that the request was not handled.
 fn no_processor(connection: &Arc<Connection>, request: &RequestFrame) {
-    connection.report_bad_request(BadRequest::Unknown, "no processor for a request", &printable_class(request));
+    connection.report_bad_request(
+        BadRequest::Unknown,
+        "no processor for a request",
+        &printable_class(request),
+    );
     respond_now(connection, request, Content::BoltStatus(ResponseStatus::SERVER_EXCEPTION));
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use jraft_spi::env::MonoTime;
 
-use super::response::ReplyTo;
 use super::order::Position;
+use super::response::ReplyTo;
 
 /// Those of one connection, by number.
 #[derive(Debug, Default)]

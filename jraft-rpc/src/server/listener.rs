@@ -15,7 +15,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::connection::Connection;
 use super::context::Context;
-use super::slots::{ConnectionKind, Slot, weakest};
+use super::slots::{ConnectionKind, Slot, usage};
 use crate::io::{Accept, Accepted, PendingConnections, PendingSlot};
 
 /// The handle of an open port.
@@ -131,7 +131,7 @@ impl Shared {
                     // the CPU.
                     let now = self.context.env.clock.now();
                     if !self.pending.evict()
-                        && let Some(connection) = weakest(now, self.state.lock().slots())
+                        && let Some(connection) = usage(now, self.state.lock().slots()).longest_idle
                     {
                         connection.evict();
                     }
@@ -187,29 +187,24 @@ impl Shared {
         slot.release();
     }
 
+    /// Admits the connection if it fits, or if an idle client can be evicted for it.
+    ///
+    /// Only the file descriptor limit applies to members: a process with a thousand groups has
+    /// thousands of member connections.
     fn try_admit(&self, connection: &Connection, kind: ConnectionKind) -> bool {
+        let Context { env, limits, .. } = &*self.context;
         let state = self.state.lock();
-        if !self.has_room(&state, kind) {
-            let Some(idle) = weakest(self.context.env.clock.now(), state.slots()) else {
-                return false;
-            };
-            idle.evict();
+        if state.connections.len() > limits.max_clients {
+            let usage = usage(env.clock.now(), state.slots());
+            let fits = usage.clients + usage.members < limits.max_admitted
+                && (kind == ConnectionKind::Member || usage.clients < limits.max_clients);
+            if !fits {
+                let Some(idle) = usage.longest_idle else { return false };
+                idle.evict();
+            }
         }
         connection.admit(kind);
         true
-    }
-
-    /// Returns whether one more connection of this kind fits. Only the file descriptor limit
-    /// applies to members: a process with a thousand groups has thousands of them.
-    fn has_room(&self, state: &State, kind: ConnectionKind) -> bool {
-        let limits = &self.context.limits;
-        if state.connections.len() <= limits.max_clients {
-            return true;
-        }
-        let count = |kind| state.max_clients().filter(|(_, slot)| slot.kind == kind).count();
-        let clients = count(ConnectionKind::Client);
-        clients + count(ConnectionKind::Member) < limits.max_admitted
-            && (kind == ConnectionKind::Member || clients < limits.max_clients)
     }
 
     fn close(&self) {

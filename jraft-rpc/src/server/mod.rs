@@ -1,20 +1,20 @@
 //! The side that is connected to: an open port, its connections, their requests (`BoltRpcServer`).
 
 mod access;
-mod response;
 mod connection;
 mod context;
 mod dispatch;
+mod in_flight;
+mod limits;
 mod listener;
 mod metrics;
 mod order;
-mod slots;
 mod progress;
+mod response;
 mod serve;
-mod limits;
-mod in_flight;
+mod slots;
 
 pub(crate) use context::Context;
+pub(crate) use limits::PortLimits;
 pub(crate) use listener::{Listener, listen_error};
 pub(crate) use metrics::PortMetrics;
-pub(crate) use limits::PortLimits;

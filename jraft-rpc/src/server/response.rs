@@ -63,7 +63,9 @@ impl Response {
                 out.put_bytes(message.body);
             }
             Content::Error(status) => encode_error(out.tail(), id, codec, &status),
-            Content::BoltStatus(status) => FixedHeader::without_body(FrameKind::Response(status), id).put(out.tail()),
+            Content::BoltStatus(status) => {
+                FixedHeader::without_body(FrameKind::Response(status), id).put(out.tail())
+            }
             Content::Expired => {}
         }
     }

@@ -14,9 +14,9 @@ use tokio_util::codec::Decoder;
 use super::connection::{Connection, MAX_UNSENT};
 use super::dispatch::dispatch;
 use super::metrics::BadRequest;
+use super::progress::{FrameProgress, PROGRESS_WINDOW};
 use super::slots::ConnectionKind;
-use super::progress::{PROGRESS_WINDOW, FrameProgress};
-use crate::bolt::{Accepts, BoltCodec, Frame, FixedHeader, FrameKind};
+use crate::bolt::{Accepts, BoltCodec, FixedHeader, Frame, FrameKind};
 use crate::io::{Authenticated, Stream};
 use crate::stream_io::{read_some, write_all};
 
@@ -119,7 +119,11 @@ impl Connection {
                     Ok(None) => break,
                     Err(error) => {
                         let text = error.to_string();
-                        self.report_bad_request(BadRequest::of(&error), "closed a connection", &text);
+                        self.report_bad_request(
+                            BadRequest::of(&error),
+                            "closed a connection",
+                            &text,
+                        );
                         return text;
                     }
                 }
@@ -141,9 +145,9 @@ impl Connection {
 
     fn handle_frame(self: &Arc<Self>, frame: Frame) {
         match frame {
-            Frame::Heartbeat { id } => {
-                self.with_state(|state| FixedHeader::without_body(FrameKind::HeartbeatAck, id).put(state.out.tail()))
-            }
+            Frame::Heartbeat { id } => self.with_state(|state| {
+                FixedHeader::without_body(FrameKind::HeartbeatAck, id).put(state.out.tail())
+            }),
             Frame::Request(request) => dispatch(self, request),
             // The codec of this side lets no other frame through.
             Frame::Response(_) | Frame::HeartbeatAck { .. } => {}
@@ -205,7 +209,9 @@ impl Connection {
     /// Whether the other side waits for our answers: then not even its heartbeats are read.
     fn is_blocked_on_responses(&self) -> bool {
         let state = self.state.lock();
-        !self.has_capacity.load(Ordering::Relaxed) && state.in_flight.len() > 0 && state.out.unsent() == 0
+        !self.has_capacity.load(Ordering::Relaxed)
+            && state.in_flight.len() > 0
+            && state.out.unsent() == 0
     }
 }
 

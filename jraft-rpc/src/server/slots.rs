@@ -24,14 +24,33 @@ pub(super) struct Slot {
     pub(super) last_active: MonoTime,
 }
 
-/// Selects the client connection to close for a new one: the one that has been idle longest.
-/// Connections of members and connections with a request in flight are never selected.
-pub(super) fn weakest<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)>) -> Option<T> {
-    let idle = slots.filter(|(_, slot)| {
-        let is_idle = !slot.is_busy && now.since(slot.last_active) >= MIN_IDLE_TIME;
-        is_idle && slot.kind == ConnectionKind::Client
-    });
-    idle.min_by_key(|(_, slot)| slot.last_active).map(|(who, _)| who)
+/// The occupancy of a port's slots.
+pub(super) struct Usage<T> {
+    pub(super) clients: usize,
+    pub(super) members: usize,
+    /// The connection to evict: the client that has been idle longest. Connections of members and
+    /// connections with a request in flight are never selected.
+    pub(super) longest_idle: Option<T>,
+}
+
+/// Counts the connections and selects the eviction candidate, in one pass.
+pub(super) fn usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)>) -> Usage<T> {
+    let (mut clients, mut members) = (0, 0);
+    let mut longest_idle: Option<(T, MonoTime)> = None;
+    for (connection, Slot { kind, is_busy, last_active }) in slots {
+        match kind {
+            ConnectionKind::Unidentified => {}
+            ConnectionKind::Member => members += 1,
+            ConnectionKind::Client => {
+                clients += 1;
+                let is_idle = !is_busy && now.since(last_active) >= MIN_IDLE_TIME;
+                if is_idle && longest_idle.as_ref().is_none_or(|(_, since)| last_active < *since) {
+                    longest_idle = Some((connection, last_active));
+                }
+            }
+        }
+    }
+    Usage { clients, members, longest_idle: longest_idle.map(|(connection, _)| connection) }
 }
 
 /// A connection has this long to send something. Closing it earlier could cut off a request that is on its way, and a
@@ -54,10 +73,10 @@ mod tests {
             ("newcomer", slot(ConnectionKind::Client, false, 1000)),
         ];
         for expected in ["old client", "client"] {
-            assert_eq!(weakest(at(1010), slots.iter().copied()), Some(expected));
-            slots.retain(|(who, _)| *who != expected);
+            assert_eq!(usage(at(1010), slots.iter().copied()).longest_idle, Some(expected));
+            slots.retain(|(name, _)| *name != expected);
         }
-        assert_eq!(weakest(at(1010), slots.iter().copied()), None);
-        assert_eq!(weakest(at(2000), slots.iter().copied()), Some("newcomer"));
+        assert_eq!(usage(at(1010), slots.iter().copied()).longest_idle, None);
+        assert_eq!(usage(at(2000), slots.iter().copied()).longest_idle, Some("newcomer"));
     }
 }

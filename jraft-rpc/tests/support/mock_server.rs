@@ -90,7 +90,11 @@ impl Setup {
     }
 
     /// Sends something small.
-    pub fn send(&self, kind: CallKind, timeout: Duration) -> BoxFuture<'static, Result<(), RpcError>> {
+    pub fn send(
+        &self,
+        kind: CallKind,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), RpcError>> {
         let request = match kind {
             CallKind::Ping => RaftRequest::Ping,
             CallKind::Entries => append(1, 1),

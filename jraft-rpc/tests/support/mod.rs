@@ -2,9 +2,9 @@
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses a part of it")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-pub mod mock_server;
 #[cfg(feature = "tls")]
 pub mod certificates;
+pub mod mock_server;
 #[path = "../../../jraft-core/spi/tests/support/paced_clock.rs"]
 mod paced_clock;
 #[path = "../../../jraft-core/spi/tests/support/tokio_env.rs"]
@@ -260,7 +260,10 @@ impl Server {
 
     /// A client whose connections are counted.
     pub fn counted_client(&self) -> (Arc<dyn RaftClientService>, Arc<CountingNet>) {
-        let net = Arc::new(CountingNet { inner: Arc::clone(&self.net), connections: AtomicUsize::new(0) });
+        let net = Arc::new(CountingNet {
+            inner: Arc::clone(&self.net),
+            connections: AtomicUsize::new(0),
+        });
         let factory =
             BoltRpcFactory::new(env(), Arc::clone(&net) as Arc<dyn Net>, RpcOptions::default());
         (factory.client(), net)

@@ -137,7 +137,9 @@ fn names_are_compared_literally() {
             let fixture = TlsFixture::new();
             let port = fixture.port(fixture.files(&["server"]).admins([listed])).await;
             let [_, admin_requests, _] = requests();
-            let passed = accepted(&fixture.client(fixture.files(&[name])), &port, &admin_requests[..1]).await;
+            let passed =
+                accepted(&fixture.client(fixture.files(&[name])), &port, &admin_requests[..1])
+                    .await;
             assert_eq!(passed, [is_admin], "{name} for {listed}");
         }
     });
@@ -162,7 +164,8 @@ fn bind_names_checks_the_host_of_a_server_despite_a_shared_server_name() {
         for (host, is_accepted) in [("server", true), ("other", false)] {
             let fixture = TlsFixture::new();
             let port = fixture.port(fixture.files(&["orders", host])).await;
-            let client = fixture.client(fixture.files(&["a"]).server_name("orders").bind_names(true));
+            let client =
+                fixture.client(fixture.files(&["a"]).server_name("orders").bind_names(true));
             assert_eq!(ping(&client, &port.at).await.is_ok(), is_accepted, "{host}");
         }
     });

@@ -1,11 +1,11 @@
 //! TLS between clients and ports, over pipes and mostly in virtual time.
 
+mod access;
 mod certificates;
 mod floods;
+mod handshakes;
 mod plaintext;
 mod reloads;
-mod access;
-mod handshakes;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -51,8 +51,10 @@ fn accepts_tls_and_plaintext_during_migration() {
         assert_eq!((tls.handshakes, tls.plaintext, tls.failed_handshakes), (1, 2, 0));
 
         net.change(files).unwrap();
-        wait_until("both without TLS are closed", || port.listening.stats().connections.members == 1)
-            .await;
+        wait_until("both without TLS are closed", || {
+            port.listening.stats().connections.members == 1
+        })
+        .await;
         ping(&clients[0], &port.at).await.unwrap();
         ping(&clients[2], &port.at).await.unwrap_err();
     });

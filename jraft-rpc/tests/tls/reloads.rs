@@ -51,8 +51,11 @@ fn revokes_connections_of_removed_ca_or_name() {
         let net = fixture.net(&env(), files.clone());
         let shared = Arc::clone(&net);
         let mut port = Port::open(|_| shared).await;
-        let old_client =
-            fixture.client(write(&fixture.path("old"), &fixture.authority.sign(&request(&["b"])), &both));
+        let old_client = fixture.client(write(
+            &fixture.path("old"),
+            &fixture.authority.sign(&request(&["b"])),
+            &both,
+        ));
         let new_client =
             fixture.client(write(&fixture.path("new"), &new.sign(&request(&["c"])), &both));
         for client in [&old_client, &new_client] {
@@ -71,7 +74,8 @@ fn revokes_connections_of_removed_ca_or_name() {
         ping(&new_client, &port.at).await.unwrap();
         net.change(files.members(["d"])).unwrap();
         wait_ms(1).await;
-        let rejected = new_client.call(&port.at, vote("g", 5), TIMEOUT).await.unwrap_err().to_string();
+        let rejected =
+            new_client.call(&port.at, vote("g", 5), TIMEOUT).await.unwrap_err().to_string();
         assert!(rejected.contains("this is for members only"), "{rejected}");
         port.expect_log("refused").await;
     });

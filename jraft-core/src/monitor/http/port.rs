@@ -188,7 +188,9 @@ impl Open {
     ) {
         let Some(acceptor) = acceptor else { return self.serve(stream, true, slot).await };
         // The port of the group logs who is refused there, and why. Here it is the matter of the client.
-        let Ok(Authenticated { stream, peer }) = acceptor.handshake(stream, &from).await else { return };
+        let Ok(Authenticated { stream, peer }) = acceptor.handshake(stream, &from).await else {
+            return;
+        };
         let is_insider = peer.is_some_and(|peer| peer.identity.has_access(Access::MemberOrAdmin));
         self.serve(stream, is_insider, slot).await;
     }

@@ -15,12 +15,12 @@ use tokio_rustls::server::TlsStream;
 use super::describe::describe_error;
 use super::files::PlainRule;
 use super::limiter::HandshakeLimiter;
-use super::revocable::Peer;
 use super::names::{CertifiedHosts, identify};
+use super::revocable::Peer;
 use super::shared::{Current, Shared};
 use super::trust::Side;
 use crate::bolt::looks_like;
-use crate::io::{PeerIdentity, HostCheck, Acceptor, Authenticated, Stream};
+use crate::io::{Acceptor, Authenticated, HostCheck, PeerIdentity, Stream};
 
 /// The door of one port.
 pub(super) struct TlsAcceptor {
@@ -45,7 +45,11 @@ impl TlsAcceptor {
         }
     }
 
-    async fn detect_and_accept(&self, mut stream: Box<dyn Stream>, from: &str) -> io::Result<Authenticated> {
+    async fn detect_and_accept(
+        &self,
+        mut stream: Box<dyn Stream>,
+        from: &str,
+    ) -> io::Result<Authenticated> {
         let mut first = [0; SNIFF_BYTES];
         let len = stream.read(&mut first).await?;
         let first = &first[..len];
@@ -59,7 +63,10 @@ impl TlsAcceptor {
                 let all = io::Cursor::new(first.to_vec()).chain(rest);
                 let stream = Box::new(tokio::io::join(all, write_half));
                 let tracked = Peer::new(Vec::new(), Side::Client, None, u64::MAX);
-                Ok(Authenticated { stream: self.shared.track(&current, tracked, stream), peer: None })
+                Ok(Authenticated {
+                    stream: self.shared.track(&current, tracked, stream),
+                    peer: None,
+                })
             }
             _ => {
                 tokio::select! {
@@ -95,8 +102,11 @@ impl TlsAcceptor {
                 return Err(io::Error::other("the other side shows no certificate"));
             }
             self.succeeded.add(1);
-            let peer =
-                PeerIdentity { identity: Arc::default(), host_check: None, is_listed_member: false };
+            let peer = PeerIdentity {
+                identity: Arc::default(),
+                host_check: None,
+                is_listed_member: false,
+            };
             return Ok(Authenticated { stream: Box::new(stream), peer: Some(peer) });
         };
         let identity = Arc::new(identify(&leaf, &current.files));
@@ -111,7 +121,10 @@ impl TlsAcceptor {
         let host_check =
             hosts.map(|hosts| Box::new(move |host: &str| hosts.contains(host)) as HostCheck);
         let is_listed_member = identity.is_member && !current.files.members.is_empty();
-        Ok(Authenticated { stream, peer: Some(PeerIdentity { identity, host_check, is_listed_member }) })
+        Ok(Authenticated {
+            stream,
+            peer: Some(PeerIdentity { identity, host_check, is_listed_member }),
+        })
     }
 
     /// Completes the handshake of a connection from which `first` was already read.

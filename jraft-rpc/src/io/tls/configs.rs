@@ -1,7 +1,6 @@
 //! What connections are made with: certificate, key and authorities, if they fit together.
 
 use std::fmt;
-use std::path::Path;
 use std::sync::Arc;
 
 use jraft_spi::env::{Clock, Env};
@@ -14,9 +13,9 @@ use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, ServerConfig};
 
-use super::files::TlsFiles;
-use super::provider::provider;
+use super::files::{TlsError, TlsFiles};
 use super::pem::PemFiles;
+use super::provider::provider;
 use super::trust::{Side, Trust, unix_time};
 
 /// See the [module](self).
@@ -38,24 +37,20 @@ pub(super) struct TlsConfigs {
 
 impl TlsConfigs {
     /// Reads what the files hold. An error names the file.
-    pub(super) fn new(files: &TlsFiles, pem: &PemFiles, env: &Env) -> Result<Self, String> {
+    pub(super) fn new(files: &TlsFiles, pem: &PemFiles, env: &Env) -> Result<Self, TlsError> {
         let (provider, name) = provider()?;
         let provider = Arc::new(provider);
-        let in_file = |path: &Path, why: &dyn fmt::Display| format!("{}: {why}", path.display());
         let chain = certificates(&pem.certificate)
-            .map_err(|error| in_file(&files.certificate, &error))?;
-        let ca_certs = certificates(&pem.ca_certs)
-            .map_err(|error| in_file(&files.ca_certs, &error))?;
+            .map_err(|error| TlsError::file(&files.certificate, error))?;
+        let ca_certs =
+            certificates(&pem.ca_certs).map_err(|error| TlsError::file(&files.ca_certs, error))?;
         let trust = Trust::new(&ca_certs, &provider)
-            .map_err(|error| in_file(&files.ca_certs, &error))?;
-        trust.check(&chain, Side::Client, &*env.clock).map_err(|error| {
-            let trusted = files.ca_certs.display();
-            format!(
-                "the certificate in {} {error}. {trusted} says who is trusted",
-                files.certificate.display()
-            )
+            .map_err(|error| TlsError::file(&files.ca_certs, error))?;
+        trust.check(&chain, Side::Client, &*env.clock).map_err(|reason| {
+            let (path, ca_path) = (files.certificate.clone(), files.ca_certs.clone());
+            TlsError::InvalidCertificate { path, ca_path, reason }
         })?;
-        let key = private_key(&pem.key).map_err(|error| in_file(&files.key, &error))?;
+        let key = private_key(&pem.key).map_err(|error| TlsError::file(&files.key, error))?;
         let time: Arc<dyn TimeProvider> = Arc::new(WallTime(Arc::clone(&env.clock)));
         let providers = (provider, time);
         let configs = client_config(&chain, &key, &trust, providers.clone()).and_then(|client| {
@@ -63,11 +58,11 @@ impl TlsConfigs {
             Ok((client, server, server_config(&chain, &key, &trust.optional_clients, providers)?))
         });
         let (client, server, anonymous_server) = configs.map_err(|error| match error {
-            Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => in_file(
+            Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsError::file(
                 &files.key,
-                &format!("this is not the key of {}", files.certificate.display()),
+                format!("this is not the key of {}", files.certificate.display()),
             ),
-            error => in_file(&files.key, &error),
+            error => TlsError::file(&files.key, error),
         })?;
         Ok(Self {
             client: Arc::new(client),

@@ -1,6 +1,7 @@
 //! `TlsFiles`: which certificates are used, and who may do what with them.
 
-use std::path::PathBuf;
+use std::fmt;
+use std::path::{Path, PathBuf};
 
 /// The certificate of this process, whom it trusts, and what others may do.
 ///
@@ -96,7 +97,44 @@ impl TlsFiles {
     }
 }
 
-/// Why certificates cannot be used.
+/// An invalid TLS configuration.
+#[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct TlsError(pub(super) String);
+pub enum TlsError {
+    /// A file cannot be read or parsed, or the private key does not match the certificate.
+    #[error("{}: {reason}", path.display())]
+    File {
+        /// The path of the file.
+        path: PathBuf,
+        /// A description of the problem.
+        reason: String,
+    },
+    /// The certificate of this process fails verification against its own trusted CAs.
+    #[error("the certificate in {} {reason} (trusted CAs: {})", path.display(), ca_path.display())]
+    InvalidCertificate {
+        /// The path of the certificate.
+        path: PathBuf,
+        /// The path of the CA certificates.
+        ca_path: PathBuf,
+        /// A description of the problem, such as `has expired`.
+        reason: String,
+    },
+    /// An entry of [`TlsFiles::members`] or [`TlsFiles::admins`] is malformed.
+    #[error("{0:?} is neither a DNS name nor a URI, such as spiffe://prod/orders/*")]
+    InvalidName(String),
+    /// [`TlsFiles::server_name`] is malformed.
+    #[error("server name {0:?} is not a valid DNS name")]
+    InvalidServerName(String),
+    /// The default cryptography provider does not support this CPU.
+    #[error(
+        "the default TLS provider needs a CPU with AVX2, ADX and BMI2, or AES; build with the \
+         feature `tls-ring`"
+    )]
+    UnsupportedCpu,
+}
+
+impl TlsError {
+    pub(super) fn file(path: &Path, reason: impl fmt::Display) -> Self {
+        Self::File { path: path.to_owned(), reason: reason.to_string() }
+    }
+}

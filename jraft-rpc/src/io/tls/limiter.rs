@@ -58,7 +58,8 @@ impl HandshakeLimiter {
         let mut queue = &queues.new;
         loop {
             let host_permit = queue.acquire().await;
-            let unknown_permit = if is_known { None } else { self.unknown_hosts.acquire().await.ok() };
+            let unknown_permit =
+                if is_known { None } else { self.unknown_hosts.acquire().await.ok() };
             let step_permit = self.step_permit.acquire().await;
             self.wait_for_next_step().await;
             let started = self.env.clock.now();
@@ -188,9 +189,14 @@ mod tests {
     }
 
     /// Starts one handshake per address, in order. Returns how many finish before the last one.
-    fn finished_before_last(limiter: &HandshakeLimiter, clock: &ManualClock, addresses: &[String]) -> usize {
+    fn finished_before_last(
+        limiter: &HandshakeLimiter,
+        clock: &ManualClock,
+        addresses: &[String],
+    ) -> usize {
         let order = &Mutex::new(Vec::new());
-        let pass = |from| limiter.run(from, fake_handshake(clock)).map(move |()| order.lock().push(from));
+        let pass =
+            |from| limiter.run(from, fake_handshake(clock)).map(move |()| order.lock().push(from));
         block_on(join_all(addresses.iter().map(String::as_str).map(pass)));
         let order = order.lock();
         order.iter().position(|from| *from == addresses[addresses.len() - 1]).unwrap()

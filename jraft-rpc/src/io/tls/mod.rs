@@ -5,16 +5,16 @@
 //! them must not delay heartbeats.
 
 mod acceptor;
+mod configs;
 mod describe;
 mod files;
 mod limiter;
-mod configs;
-mod revocable;
 mod names;
 mod net;
-mod provider;
-mod shared;
 mod pem;
+mod provider;
+mod revocable;
+mod shared;
 mod trust;
 
 pub use files::{PlainRule, TlsError, TlsFiles};

@@ -7,22 +7,22 @@ use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use webpki::EndEntityCert;
 
-use super::files::TlsFiles;
+use super::files::{TlsError, TlsFiles};
 
 /// Validates one entry of `members` or `admins`.
-fn check_name(name: &str) -> Result<(), String> {
+fn check_name(name: &str) -> Result<(), TlsError> {
     if is_uri(name) || ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok() {
         return Ok(());
     }
-    Err(format!("{name:?} is neither a DNS name nor a URI, such as spiffe://prod/orders/*"))
+    Err(TlsError::InvalidName(name.to_owned()))
 }
 
 /// Whether all names in the settings are some.
-pub(super) fn check_names(files: &TlsFiles) -> Result<(), String> {
+pub(super) fn check_names(files: &TlsFiles) -> Result<(), TlsError> {
     files.members.iter().chain(&files.admins).try_for_each(|name| check_name(name))?;
     match &files.server_name {
         Some(name) if ServerName::try_from(name.as_str()).is_err() => {
-            Err(format!("the server name {name:?} is no DNS name"))
+            Err(TlsError::InvalidServerName(name.clone()))
         }
         _ => Ok(()),
     }
@@ -39,7 +39,8 @@ pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Id
     let Ok(certificate) = EndEntityCert::try_from(certificate) else { return identity };
     let names = certificate.valid_uri_names().chain(certificate.valid_dns_names());
     identity.names = names.map(str::to_owned).collect();
-    let is_listed = |names: &[String]| names.iter().any(|listed| matches_entry(&certificate, listed));
+    let is_listed =
+        |names: &[String]| names.iter().any(|listed| matches_entry(&certificate, listed));
     identity.is_member = files.members.is_empty() || is_listed(&files.members);
     identity.is_admin = match &files.admins[..] {
         [] => identity.is_member,

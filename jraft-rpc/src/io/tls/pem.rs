@@ -1,11 +1,10 @@
 //! The files as they are on the disk.
 
-use std::fmt;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use super::files::TlsFiles;
+use super::files::{TlsError, TlsFiles};
 
 /// Their bytes.
 #[derive(PartialEq, Eq)]
@@ -17,7 +16,7 @@ pub(super) struct PemFiles {
 
 impl PemFiles {
     /// Reads all three. An error names the file.
-    pub(super) fn read(files: &TlsFiles) -> Result<Self, String> {
+    pub(super) fn read(files: &TlsFiles) -> Result<Self, TlsError> {
         Ok(Self {
             certificate: read(&files.certificate)?,
             key: read(&files.key)?,
@@ -26,17 +25,17 @@ impl PemFiles {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let named = |why: &dyn fmt::Display| format!("{}: {why}", path.display());
+fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let io_error = |error| TlsError::file(path, error);
     // A pipe would wait for its writer, perhaps for ever.
-    if !path.metadata().map_err(|error| named(&error))?.is_file() {
-        return Err(named(&"this is no file"));
+    if !path.metadata().map_err(io_error)?.is_file() {
+        return Err(TlsError::file(path, "this is no file"));
     }
-    let file = File::open(path).map_err(|error| named(&error))?;
+    let file = File::open(path).map_err(io_error)?;
     let mut bytes = Vec::new();
-    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| named(&error))?;
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(io_error)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(named(&format!("it is longer than {MAX_FILE_BYTES} bytes")));
+        return Err(TlsError::file(path, format!("it is longer than {MAX_FILE_BYTES} bytes")));
     }
     Ok(bytes)
 }

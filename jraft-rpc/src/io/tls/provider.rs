@@ -2,12 +2,14 @@
 
 use tokio_rustls::rustls::crypto::CryptoProvider;
 
+use super::files::TlsError;
+
 /// The library, and its name for the log.
 ///
 /// # Errors
 /// It cannot run on this processor.
 #[cfg(feature = "tls-aws-lc")]
-pub(super) fn provider() -> Result<(CryptoProvider, &'static str), String> {
+pub(super) fn provider() -> Result<(CryptoProvider, &'static str), TlsError> {
     Ok((tokio_rustls::rustls::crypto::aws_lc_rs::default_provider(), "aws-lc"))
 }
 
@@ -20,7 +22,7 @@ pub(super) fn provider() -> Result<(CryptoProvider, &'static str), String> {
     deprecated,
     reason = "it has no keys that quantum computers cannot find; whoever asks for it gets it"
 )]
-pub(super) fn provider() -> Result<(CryptoProvider, &'static str), String> {
+pub(super) fn provider() -> Result<(CryptoProvider, &'static str), TlsError> {
     Ok((tokio_rustls::rustls::crypto::ring::default_provider(), "ring"))
 }
 
@@ -29,11 +31,11 @@ pub(super) fn provider() -> Result<(CryptoProvider, &'static str), String> {
 /// # Errors
 /// It cannot run on this processor.
 #[cfg(not(any(feature = "tls-ring", feature = "tls-aws-lc")))]
-pub(super) fn provider() -> Result<(CryptoProvider, &'static str), String> {
+pub(super) fn provider() -> Result<(CryptoProvider, &'static str), TlsError> {
     // Otherwise it panics.
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     if graviola::util::is_cpu_supported() {
         return Ok((rustls_graviola::default_provider(), "graviola"));
     }
-    Err("TLS does not run on this processor: it lacks AVX2, ADX and BMI2, or AES. Build with the feature `tls-ring`".to_owned())
+    Err(TlsError::UnsupportedCpu)
 }

@@ -86,9 +86,9 @@ impl AsyncRead for RevocableStream {
         match ready!(Pin::new(&mut self.stream).poll_read(context, buffer)) {
             // Many processes end without the goodbye of TLS. Frames have lengths, so nothing can be cut off unseen.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
-            read => {
-                Poll::Ready(read.map_err(|error| io::Error::new(error.kind(), describe_error(&error))))
-            }
+            read => Poll::Ready(
+                read.map_err(|error| io::Error::new(error.kind(), describe_error(&error))),
+            ),
         }
     }
 }

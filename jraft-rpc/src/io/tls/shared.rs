@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use slog::{info, warn};
 use tokio::sync::oneshot;
 
-use super::files::{PlainRule, TlsError, TlsFiles};
 use super::configs::TlsConfigs;
-use super::revocable::{RevocableStream, Peer};
+use super::files::{PlainRule, TlsError, TlsFiles};
 use super::names::{check_names, check_server, identify};
 use super::pem::PemFiles;
+use super::revocable::{Peer, RevocableStream};
 use super::trust::{Side, unix_time};
 use crate::io::Stream;
 
@@ -26,7 +26,7 @@ pub(super) struct Shared {
     reloads: Counter,
     failed_reloads: Counter,
     /// Why the files of the last look were not taken over, so that it is said once.
-    last_error: Mutex<String>,
+    last_error: Mutex<Option<TlsError>>,
 }
 
 /// What new connections are made with.
@@ -37,7 +37,7 @@ pub(super) struct Current {
 }
 
 impl Current {
-    fn load(files: TlsFiles, env: &Env) -> Result<Arc<Self>, String> {
+    fn load(files: TlsFiles, env: &Env) -> Result<Arc<Self>, TlsError> {
         check_names(&files)?;
         let pem = PemFiles::read(&files)?;
         let keys = TlsConfigs::new(&files, &pem, env)?;
@@ -68,7 +68,7 @@ impl Current {
 impl Shared {
     /// Reads the files, and looks at them again from time to time.
     pub(super) fn start(env: &Env, files: TlsFiles) -> Result<Arc<Self>, TlsError> {
-        let current = Current::load(files, env).map_err(TlsError)?;
+        let current = Current::load(files, env)?;
         let shared = Arc::new(Self {
             env: env.clone(),
             current: Mutex::new(current),
@@ -101,7 +101,7 @@ impl Shared {
 
     /// Takes other settings. If they cannot be used, the old ones stay.
     pub(super) fn change(self: &Arc<Self>, files: TlsFiles) -> Result<(), TlsError> {
-        let next = Current::load(files, &self.env).map_err(TlsError)?;
+        let next = Current::load(files, &self.env)?;
         *self.current.lock() = next;
         let shared = Arc::clone(self);
         self.env.spawn_on_thread("certificates", "jraft-tls", async move {
@@ -120,7 +120,7 @@ impl Shared {
     fn reload(&self) -> bool {
         let current = self.current();
         if PemFiles::read(&current.files).is_ok_and(|pem| pem == current.pem) {
-            self.last_error.lock().clear();
+            *self.last_error.lock() = None;
             return false;
         }
         let log = &self.env.log;
@@ -131,15 +131,15 @@ impl Shared {
                 }
                 info!(log, "took new certificates"; "from" => next.files.certificate.display());
                 self.reloads.add(1);
-                self.last_error.lock().clear();
+                *self.last_error.lock() = None;
                 true
             }
-            Err(why) => {
+            Err(error) => {
                 let mut last_error = self.last_error.lock();
-                if *last_error != why {
-                    warn!(log, "the certificates have changed, and do not fit together: the old ones stay in use"; "why" => &why);
+                if last_error.as_ref() != Some(&error) {
+                    warn!(log, "the certificates have changed, and do not fit together: the old ones stay in use"; "error" => %error);
                     self.failed_reloads.add(1);
-                    *last_error = why;
+                    *last_error = Some(error);
                 }
                 false
             }
@@ -161,7 +161,8 @@ impl Shared {
         let current = self.current();
         let peers: Vec<_> = self.peers.lock().iter().filter_map(Weak::upgrade).collect();
         // Their clients come back at once, and are greeted one after the other.
-        let pause = (MAX_REVOKE_DURATION / u32::try_from(peers.len()).unwrap_or(u32::MAX).max(1)).min(MAX_REVOKE_INTERVAL);
+        let pause = (MAX_REVOKE_DURATION / u32::try_from(peers.len()).unwrap_or(u32::MAX).max(1))
+            .min(MAX_REVOKE_INTERVAL);
         for peer in peers.iter().filter(|peer| needs_check(peer)) {
             if let Some(why) = current.revocation_reason(peer, &self.env) {
                 peer.revoke(why);
