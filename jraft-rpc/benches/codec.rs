@@ -1,8 +1,8 @@
-//! How fast entries are encoded, decoded and carried: `cargo bench -p jraft-rpc`.
+//! Benchmarks the encoding, decoding and transmission of entries: `cargo bench -p jraft-rpc`.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures time")]
-#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a program for a human")]
-#![allow(missing_docs, reason = "a program")]
+#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints its results")]
+#![allow(missing_docs, reason = "a benchmark has no public API")]
 
 #[path = "../tests/support/mod.rs"]
 mod support;
@@ -44,7 +44,7 @@ fn encode_and_decode() {
         let frame = encode_request(&request, 0).to_frame(7, 5000);
         let began = Instant::now();
         for _ in 0..rounds {
-            // The batch is encoded already, as for the second peer.
+            // The batch is cached, as it is for every peer after the first.
             std::hint::black_box(encode_request(&request, 0).to_frame(7, 5000));
         }
         let again = began.elapsed();
@@ -58,7 +58,8 @@ fn encode_and_decode() {
         let decode = began.elapsed();
         let per_entry = |time: Duration| time.as_nanos() as u64 / (rounds * count);
         println!(
-            "{count:5} x {size:4} B: encode {:4} ns an entry, frame of an encoded batch {:5} ns, decode {:4} ns an entry",
+            "{count:5} x {size:4} B: encode {:4} ns/entry, frame from cached batch {:5} ns, \
+             decode {:4} ns/entry",
             per_entry(encode),
             again.as_nanos() as u64 / rounds,
             per_entry(decode)
@@ -98,7 +99,8 @@ fn over_tcp_on_one_loop() {
             let seconds = began.elapsed().as_secs_f64();
             let micros = (cpu_time() - before).as_secs_f64() * 1e6 / calls as f64;
             println!(
-                "{count:4} x {size:4} B, {open:2} open: {:8.0} calls/s, {:9.0} entries/s, {micros:6.1} us of a processor a call",
+                "{count:4} x {size:4} B, {open:2} in flight: {:8.0} calls/s, {:9.0} \
+                 entries/s, {micros:6.1} us CPU/call",
                 calls as f64 / seconds,
                 (calls * count) as f64 / seconds
             );
@@ -106,7 +108,7 @@ fn over_tcp_on_one_loop() {
     }
 }
 
-/// The CPU time of this thread, which other processes do not disturb; on Linux only.
+/// Returns the CPU time of this thread, which is unaffected by other processes. Linux only.
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanos = stat.split(' ').next().and_then(|nanos| nanos.parse().ok());

@@ -1,4 +1,4 @@
-//! Makes clients and ports that speak bolt (`BoltRaftRpcFactory`).
+//! The factory for bolt clients and servers (SOFAJRaft's `BoltRaftRpcFactory`).
 
 use std::fmt;
 use std::net::IpAddr;
@@ -17,7 +17,22 @@ use crate::log_limit::LogLimit;
 use crate::observed_addrs::ObservedAddrs;
 use crate::server::{Context, Listener, PortLimits, PortMetrics, listen_error};
 
-/// The bolt transport over some network.
+/// A [`RaftRpcFactory`] that creates bolt clients and servers on a [`Net`].
+///
+/// A jraft `Runtime` uses it by default. Create one yourself to run a node on another network:
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use jraft_rpc::BoltRpcFactory;
+/// use jraft_rpc::io::PipeNet;
+/// use jraft_spi::RpcOptions;
+/// use jraft_spi::env::Env;
+///
+/// fn in_memory_transport(env: Env, net: &PipeNet) -> BoltRpcFactory {
+///     BoltRpcFactory::new(env, Arc::new(net.clone()), RpcOptions::default())
+/// }
+/// ```
 #[derive(Clone)]
 pub struct BoltRpcFactory {
     env: Env,
@@ -27,12 +42,12 @@ pub struct BoltRpcFactory {
 }
 
 impl BoltRpcFactory {
-    /// A transport whose tasks run on the loop of `env`.
+    /// Creates a factory whose clients and servers run on the event loop of `env`.
     pub fn new(env: Env, net: Arc<dyn Net>, options: RpcOptions) -> Self {
         Self { env, net, options, observed_addrs: ObservedAddrs::default() }
     }
 
-    /// Shares what is known of members with other transports of this process.
+    /// Shares the observed addresses of members with other factories in this process.
     #[doc(hidden)]
     #[must_use]
     pub fn with_observed_addrs(mut self, observed_addrs: &ObservedAddrs) -> Self {
@@ -79,23 +94,24 @@ impl RaftRpcFactory for BoltRpcFactory {
     }
 }
 
-/// Logs who can reach the port. Without TLS, those who can may do everything.
+/// Logs the listening addresses, and warns about those that are likely to be unsafe or unreachable.
 fn log_listen_addresses(log: &Logger, at: &Endpoint, accept: &dyn Accept) {
     let addresses = accept.addresses();
     let on: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let on = on.join(", ");
     if let Some(acceptor) = accept.acceptor() {
-        return info!(log, "listens"; "on" => on, "with" => acceptor.describe_policy());
+        return info!(log, "listening"; "addresses" => on, "policy" => acceptor.describe_policy());
     }
     let Some(first) = addresses.first() else { return };
     let is_named = at.host().parse::<IpAddr>().is_err() && at.host() != "localhost";
     if first.ip().is_unspecified() {
-        warn!(log, "listens on all addresses of this machine; who reaches the port can read and change the group"; "on" => on);
+        warn!(log, "listening on all interfaces without TLS; anyone who can reach the port can read \
+         and modify the group"; "addresses" => on);
     } else if is_named && addresses.iter().all(|address| address.ip().is_loopback()) {
-        warn!(log, "listens where no other machine reaches it: that is the address of its name here, in /etc/hosts perhaps. \
-            `RaftGroupBuilder::listen` takes another one"; "name" => at.host(), "on" => on);
+        warn!(log, "listening on loopback only, so other hosts cannot connect; check the host name in \
+         /etc/hosts, or set `RaftGroupBuilder::listen`"; "name" => at.host(), "addresses" => on);
     } else {
-        info!(log, "listens"; "on" => on);
+        info!(log, "listening"; "addresses" => on);
     }
 }
 

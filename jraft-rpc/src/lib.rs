@@ -1,18 +1,25 @@
-//! The bolt transport of jraft: frames, client and server, compatible with SOFAJRaft.
+//! The RPC transport of jraft: a client and a server for bolt, SOFAJRaft's wire protocol.
 //!
-//! [`BoltRpcFactory`] is what a node gets. Below it, [`bolt`] is the frame format without I/O, with a codec for tools and
-//! proxies, [`convert`] the step between messages and bytes, [`io`] the seam to the network: [`io::TcpNet`] in production,
-//! [`io::PipeNet`] in tests. With the feature `tls`, `io::tls` encrypts any of them.
+//! Applications get this crate through `jraft-core` and rarely use it directly.
 //!
-//! Where it differs from the reference, on purpose:
-//! - A port is opened on the address of its endpoint, not on all ([`io::TcpNet`]).
-//! - A client has two connections to an endpoint, so that heartbeats and votes do not wait behind entries.
-//! - A member whose name leads to an old address is looked for where it calls from ([`ObservedAddrs`]).
-//! - Only protocol V1 is spoken, as by every SOFAJRaft node; V2 closes the connection.
-//! - Frames, queues, connections and open requests have limits ([`RpcOptions`](jraft_spi::RpcOptions) and constants).
-//! - Failures of bolt itself carry a status and no Java exception.
-//! - Entries that make a Java follower fall silent are answered with EINVAL.
-//! - Pings are answered here; the node does not see them.
+//! - [`BoltRpcFactory`] creates the clients and servers of a node.
+//! - [`bolt`] defines the frame format, with a codec for tools and proxies.
+//! - [`io`] abstracts the network: [`io::TcpNet`] for production and [`io::PipeNet`] for tests.
+//!   With the feature `tls`, `io::tls` adds mutual TLS to either.
+//!
+//! # Differences from SOFAJRaft
+//!
+//! - A server binds only the address of its endpoint, not all interfaces.
+//! - A client opens two connections per endpoint, so that heartbeats and votes do not queue behind
+//!   entries.
+//! - If a member's DNS record is stale, it is also tried at the source address of its vote
+//!   requests.
+//! - Only protocol V1 is supported, which all SOFAJRaft nodes use. A V2 frame closes the
+//!   connection.
+//! - Frames, queues, connections and requests in flight are bounded. See
+//!   [`RpcOptions`](jraft_spi::RpcOptions).
+//! - Transport errors carry a status code, but no serialized Java exception.
+//! - Invalid entries are rejected with `EINVAL`, where a SOFAJRaft follower sends no response.
 
 #![forbid(unsafe_code)]
 

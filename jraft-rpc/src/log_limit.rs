@@ -1,24 +1,27 @@
-//! Limits log lines that the other side of a connection can cause.
+//! Rate-limits log messages that a remote peer can trigger.
 
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 use parking_lot::Mutex;
 
-/// Lets one line a second through and counts the others. While they go on, one in ten seconds: a client that nobody misses may call for months.
+/// Allows one message per second, and counts the suppressed ones.
+///
+/// While messages keep coming, the interval grows to ten seconds: a forgotten client may retry for
+/// months.
 #[derive(Debug, Default)]
 pub(crate) struct LogLimit(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     next: MonoTime,
-    /// Between the last line and `next`.
+    /// The time between the last message and `next`.
     interval: Duration,
     suppressed: u64,
 }
 
 impl LogLimit {
-    /// Whether a line may be written now; then tells how many were not since the last.
+    /// If a message may be logged now, returns the number suppressed since the last one.
     pub(crate) fn try_acquire(&self, now: MonoTime) -> Option<u64> {
         let mut state = self.0.lock();
         if now < state.next {
@@ -55,8 +58,8 @@ mod tests {
         let log_limit = LogLimit::default();
         let at = |seconds: u64| MonoTime::from_nanos(seconds * 1_000_000_000);
         let lines = (1..=100).filter(|&second| log_limit.try_acquire(at(second)).is_some()).count();
-        assert_eq!(lines, 13, "after 1, 2, 4 and 8 s, and then each 10 s");
+        assert_eq!(lines, 13, "expected intervals of 1, 2, 4, 8 and then 10 s");
         assert_eq!(log_limit.try_acquire(at(200)), Some(4));
-        assert_eq!(log_limit.try_acquire(at(201)), Some(0), "it was quiet for long");
+        assert_eq!(log_limit.try_acquire(at(201)), Some(0), "a quiet period resets the interval");
     }
 }

@@ -1,7 +1,8 @@
-//! `ObservedAddrs`: from which addresses members have asked for votes.
+//! Tracks the source addresses of vote requests, to reach members whose DNS records are stale.
 //!
-//! A container that starts again has a new address, and for up to 30 s its name still leads to the old one. Until the leader finds it, it has no leader,
-//! and asks for votes. So the leader learns where it is.
+//! A restarted container has a new address, but its name may resolve to the old one for up to 30 s.
+//! Until the leader reaches it, it has no leader and campaigns. Its vote requests reveal the new
+//! address to the leader.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,7 +13,9 @@ use jraft_spi::Endpoint;
 use jraft_spi::env::MonoTime;
 use parking_lot::Mutex;
 
-/// From which addresses members have asked for votes. Clones share what they know: give one to all ports and clients of a process.
+/// The source addresses of recent vote requests, by member.
+///
+/// Clones share their state. Use one instance for all ports and clients of a process.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedAddrs(Arc<Mutex<BTreeMap<Endpoint, Observation>>>);
 
@@ -20,12 +23,13 @@ pub struct ObservedAddrs(Arc<Mutex<BTreeMap<Endpoint, Observation>>>);
 struct Observation {
     from: IpAddr,
     at: MonoTime,
-    /// When a client has first tried this address.
+    /// When a client first tried this address.
     first_tried: Option<MonoTime>,
 }
 
 impl ObservedAddrs {
-    /// A member that has no leader calls from here. Only names are of interest: another address is not the member.
+    /// Records a vote request. Members identified by an IP address are ignored, since another
+    /// address cannot be theirs.
     pub(crate) fn record(&self, member: &Endpoint, from: &str, now: MonoTime) {
         let Ok(from) = from.parse::<SocketAddr>().map(|from| from.ip()) else { return };
         if has_ip_host(member) {
@@ -40,8 +44,10 @@ impl ObservedAddrs {
         observed.insert(member.clone(), Observation { from, at: now, first_tried });
     }
 
-    /// Where a client may find the member, beside the addresses of its name. Behind NAT it belongs to another machine, so a client tries it for a moment
-    /// only, and then not for a while.
+    /// Returns an address to try in addition to those of the member's host name.
+    ///
+    /// Behind NAT the address belongs to another machine, so it is offered only for
+    /// [`TRIAL_PERIOD`] in each [`TRIAL_INTERVAL`].
     pub(crate) fn candidate(&self, member: &Endpoint, now: MonoTime) -> Option<SocketAddr> {
         let mut observed = self.0.lock();
         let observation =
@@ -60,13 +66,12 @@ fn has_ip_host(member: &Endpoint) -> bool {
     member.host().trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
-/// Members that are remembered.
 const MAX_MEMBERS: usize = 256;
-/// A member without a leader asks for votes again after an election timeout.
+/// How long an observation is valid. A member without a leader campaigns again sooner than this.
 const OBSERVATION_TTL: Duration = Duration::from_secs(10);
-/// For so long an address may be tried: both connections to the member need it.
+/// How long an address is offered. Both connections to the member need it.
 const TRIAL_PERIOD: Duration = Duration::from_secs(3);
-/// After that, only the name counts for so long.
+/// Minimum time between the starts of two trial periods.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
@@ -94,14 +99,14 @@ mod tests {
         assert_eq!(observed.candidate(&member, at(161)), found);
         observed.record(&member, "[fd00::8]:43210", at(165));
         assert_eq!(observed.candidate(&member, at(165)), Some("[fd00::8]:8081".parse().unwrap()));
-        assert_eq!(observed.candidate(&member, at(175)), None, "old");
+        assert_eq!(observed.candidate(&member, at(175)), None, "the observation has expired");
     }
 
     #[test]
     fn ignores_ip_members_and_non_ip_sources() {
         let observed = ObservedAddrs::default();
         for (member, from) in
-            [("10.0.0.1:8081", "10.0.0.7:1"), ("[::1]:8081", "10.0.0.7:1"), ("b:8081", "a pipe")]
+            [("10.0.0.1:8081", "10.0.0.7:1"), ("[::1]:8081", "10.0.0.7:1"), ("b:8081", "pipe")]
         {
             let member = member.parse().unwrap();
             observed.record(&member, from, at(1));

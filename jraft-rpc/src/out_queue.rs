@@ -1,4 +1,4 @@
-//! Bytes that wait to be written: small pieces side by side, large ones as they are.
+//! The write queue of a connection. Small writes are coalesced, and large ones are not copied.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -6,7 +6,7 @@ use std::io::{self, IoSlice};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-/// Frames in the order in which they leave.
+/// Encoded frames, in send order.
 #[derive(Debug, Default)]
 pub(crate) struct OutQueue {
     chunks: VecDeque<Bytes>,
@@ -18,12 +18,12 @@ pub(crate) struct OutQueue {
 }
 
 impl OutQueue {
-    /// Where small pieces are appended.
+    /// Returns the buffer to which small writes are appended.
     pub(crate) const fn tail(&mut self) -> &mut BytesMut {
         &mut self.tail
     }
 
-    /// Appends a piece, without copying it if it is large.
+    /// Appends `bytes`, without copying them if they are large.
     pub(crate) fn put_bytes(&mut self, bytes: Bytes) {
         if bytes.len() < MIN_CHUNK {
             self.tail.extend_from_slice(&bytes);
@@ -34,17 +34,17 @@ impl OutQueue {
         self.chunks.push_back(bytes);
     }
 
-    /// Bytes that are not yet handed to the socket.
+    /// Returns the number of bytes not yet written to the socket.
     pub(crate) fn unsent(&self) -> usize {
         self.chunked + self.tail.len() + self.in_flight
     }
 
-    /// Whether there is something for the writer to take.
+    /// Returns whether [`Self::take`] would return any data.
     pub(crate) fn has_queued(&self) -> bool {
         !self.chunks.is_empty() || !self.tail.is_empty()
     }
 
-    /// What is to be written next; it counts as unsent until [`Self::wrote`].
+    /// Removes all queued data. It counts as unsent until [`Self::mark_written`] is called.
     pub(crate) fn take(&mut self) -> VecDeque<Bytes> {
         self.close_tail();
         self.in_flight += self.chunked;
@@ -52,12 +52,12 @@ impl OutQueue {
         std::mem::take(&mut self.chunks)
     }
 
-    /// Bytes that were taken are written.
+    /// Records that `bytes` bytes from [`Self::take`] were written.
     pub(crate) const fn mark_written(&mut self, bytes: usize) {
         self.in_flight = self.in_flight.saturating_sub(bytes);
     }
 
-    /// All bytes in one piece.
+    /// Removes all queued data and returns it as one buffer.
     pub(crate) fn concat(&mut self) -> Bytes {
         let mut all = BytesMut::with_capacity(self.unsent());
         self.take().iter().for_each(|chunk| all.extend_from_slice(chunk));
@@ -72,7 +72,7 @@ impl OutQueue {
     }
 }
 
-/// One vectored write of what `chunks` begins with; removes what was written and tells how much that was.
+/// Performs one vectored write, removes the written bytes from `chunks`, and returns their number.
 pub(crate) async fn write_some(
     to: &mut (impl AsyncWrite + Unpin),
     chunks: &mut VecDeque<Bytes>,
@@ -99,9 +99,9 @@ pub(crate) async fn write_some(
     Ok(written)
 }
 
-/// Pieces below this are cheaper to copy than to write on their own.
+/// Below this size, copying is cheaper than a separate slice.
 const MIN_CHUNK: usize = 4096;
-/// Slices of one write.
+/// Maximum number of slices per vectored write.
 const MAX_SLICES: usize = 32;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! What both ends of a connection do: write what is queued, read into a buffer.
+//! The read and write loops shared by client and server.
 //!
-//! They use [`BoltCodec`](crate::bolt::BoltCodec) without `Framed`, which decides by itself when it reads and copies what it
-//! writes. A server must stop reading while a connection holds too much, both ends look at every read, also in the middle
-//! of a frame, and large contents leave without a copy.
+//! They use [`BoltCodec`](crate::bolt::BoltCodec) without `Framed`, which decides by itself when to
+//! read and copies what it writes. The server must pause reading to apply backpressure, both sides
+//! track every read (even of a partial frame), and large payloads are written without copying.
 
 use std::io;
 
@@ -12,17 +12,17 @@ use tokio::sync::Notify;
 
 use crate::out_queue::{OutQueue, write_some};
 
-/// The writing side of a connection, as its writer sees it.
+/// The outgoing side of a connection, as used by [`write_all`].
 pub(crate) trait Outbound: Sync {
-    /// Lends the queue.
+    /// Calls `f` with the locked queue.
     fn with_out<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R;
     /// Notified when the queue is no longer empty.
     fn wake_writer(&self) -> &Notify;
-    /// So many bytes left.
+    /// Records that `bytes` bytes were written.
     fn record_written(&self, bytes: usize);
 }
 
-/// Writes until the connection breaks. What was queued while another task ran leaves in one write.
+/// Writes queued data until an error occurs. Frames that were queued together share one write.
 pub(crate) async fn write_all(
     outbound: &impl Outbound,
     mut to: impl AsyncWrite + Unpin,
@@ -48,13 +48,13 @@ pub(crate) async fn write_all(
     }
 }
 
-/// Reads once, and tells how much; an end of the stream is an error.
+/// Reads once and returns the number of bytes. End of stream is an error.
 pub(crate) async fn read_some(
     from: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
 ) -> io::Result<usize> {
     match from.read_buf(buffer).await? {
-        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the other side")),
+        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed by peer")),
         bytes => Ok(bytes),
     }
 }

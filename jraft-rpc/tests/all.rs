@@ -1,4 +1,4 @@
-//! All tests that use this package from outside, in one program: it is built once, and tests that wait, wait together.
+//! The integration tests of this crate. One binary links faster and runs them concurrently.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod calls;

@@ -1,4 +1,4 @@
-//! A client and a server that talk with each other, over TCP and over pipes.
+//! Round trips between a client and a server, over TCP and over pipes.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ fn raft_requests_round_trip() {
             };
             assert_eq!(call(vote("counter", 7)).await, Ok(RaftResponse::RequestVote(granted)));
             let rejected = Status::new(RaftError::ENOENT, "no such group");
-            assert_eq!(call(vote("refused", 7)).await, Err(RpcError::Remote(rejected)));
+            assert_eq!(call(vote("unknown", 7)).await, Err(RpcError::Remote(rejected)));
             assert_eq!(call(append(5, 0)).await, Ok(appended(5)));
             assert_eq!(call(append(5, 3)).await, Ok(appended(5)));
             let now = RaftRequest::TimeoutNow(TimeoutNowRequest {
@@ -69,15 +69,15 @@ fn dispatches_user_requests_by_name() {
             assert_eq!(invoke("test.Echo", b"hello").await, Ok(echoed));
             let empty = UserMessage::new("test.Echoed", &b""[..]);
             assert_eq!(invoke("test.Echo", b"").await, Ok(empty));
-            let rejected = Status::new(RaftError::EPERM, "refused");
-            assert_eq!(invoke("test.Echo", b"refuse").await, Err(RpcError::Remote(rejected)));
+            let rejected = Status::new(RaftError::EPERM, "rejected");
+            assert_eq!(invoke("test.Echo", b"reject").await, Err(RpcError::Remote(rejected)));
             let error = invoke("test.Echo", b"drop").await.unwrap_err();
             assert!(error.to_string().contains("was dropped without a response"), "{error}");
             let error = invoke("test.Echo", b"large").await.unwrap_err();
-            assert!(error.to_string().contains("too long"), "{error}");
+            assert!(error.to_string().contains("exceeds `max_frame_bytes`"), "{error}");
             let error = invoke("test.Unknown", b"").await.unwrap_err();
             let RpcError::Remote(status) = error else { panic!("{error}") };
-            assert!(status.is(RaftError::ENOENT), "nothing was done: {status}");
+            assert!(status.is(RaftError::ENOENT), "expected ENOENT: {status}");
             assert!(status.message().contains("SERVER_EXCEPTION"), "{status}");
         });
     }
@@ -99,7 +99,7 @@ fn append_responses_are_ordered_and_heartbeats_bypass_them() {
                     order.lock().push(first);
                 }));
             }
-            wait_until("all arrive", || server.node.held.lock().len() == 3).await;
+            wait_until("all requests arrive", || server.node.held.lock().len() == 3).await;
             assert_eq!(server.node.seen_indexes(), [1, 2, 3]);
             assert_eq!(client.call(&server.at, append(9, 0), TIMEOUT).await, Ok(appended(9)));
             server.node.release(3);
@@ -107,7 +107,7 @@ fn append_responses_are_ordered_and_heartbeats_bypass_them() {
             wait_ms(20).await;
             assert!(order.lock().is_empty());
             server.node.release(1);
-            wait_until("all answered", || order.lock().len() == 3).await;
+            wait_until("all responses arrive", || order.lock().len() == 3).await;
             assert_eq!(*order.lock(), [1, 2, 3]);
             drop(waits);
         });

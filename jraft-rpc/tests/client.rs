@@ -1,4 +1,4 @@
-//! What a client does when the other side is slow, silent, gone or back again.
+//! Client behaviour when the server is slow, unresponsive, down or restarted.
 
 use std::io;
 use std::net::SocketAddr;
@@ -46,7 +46,7 @@ fn calls_fail_fast_while_reconnecting_in_background() {
         assert_eq!(began.elapsed(), Duration::ZERO, "calls do not wait for the next attempt");
         wait_ms(4000).await;
         setup.assert_retry_delays(&[50, 100, 200, 400, 800, 1000]);
-        // The server comes: connected within a second, without a call.
+        // Once the server starts, the client connects within a second, without a call.
         let mut accept = setup.listen().await;
         let mut server = MockServer::accept(&mut *accept).await;
         let answer = setup.ping();
@@ -91,7 +91,7 @@ fn calls_wait_only_for_first_reconnect_attempt() {
         server.pong(id).await;
         first.await.unwrap();
         drop(server);
-        // Virtual time: the client has noticed the loss when this returns.
+        // On virtual time, the client has detected the loss by the time this returns.
         wait_ms(1).await;
         let second = setup.ping();
         let mut server = MockServer::accept(&mut *accept).await;
@@ -99,7 +99,7 @@ fn calls_wait_only_for_first_reconnect_attempt() {
         server.pong(id).await;
         assert_eq!(second.await, Ok(RaftResponse::Ping));
         drop((server, accept));
-        wait_until("refused", || setup.attempts_ms().len() == 4).await;
+        wait_until("the reconnect is refused", || setup.attempts_ms().len() == 4).await;
         let began = Instant::test_now();
         assert!(setup.ping().await.unwrap_err().is_not_sent());
         assert_eq!(began.elapsed(), Duration::ZERO);
@@ -120,7 +120,7 @@ fn connections_that_are_closed_at_once_count_as_failures() {
     });
 }
 
-/// Another service on the port may speak first, and an HTTP server answers with its own error.
+/// Another service on the port may send a banner, or respond with its own error.
 #[test]
 fn backs_off_from_non_bolt_server() {
     run_paused(async {
@@ -169,7 +169,7 @@ fn stops_retrying_unused_endpoint() {
         let mut server = MockServer::accept(&mut *accept).await;
         let id = server.request_id().await;
         server.pong(id).await;
-        assert_eq!(call.await, Ok(RaftResponse::Ping), "the next call begins anew");
+        assert_eq!(call.await, Ok(RaftResponse::Ping), "the next call must reconnect");
     });
 }
 
@@ -184,9 +184,9 @@ fn connect_times_out_and_bounds_queued_calls() {
         assert!(matches!(short.await, Err(RpcError::TimedOut { .. })));
         assert_eq!(began.elapsed().as_millis(), 300);
         let error = long.await.unwrap_err();
-        assert_eq!(error.to_string(), "not connected to a:1: no connection within 1s");
+        assert_eq!(error.to_string(), "not connected to a:1: connect timed out after 1s");
         assert_eq!(began.elapsed().as_millis(), 1000);
-        // What waits is bounded.
+        // The queue of waiting calls is bounded.
         let setup = Setup::new();
         setup.net.state.lock().hangs = true;
         let body = Bytes::from(vec![0; 1 << 20]);
@@ -197,7 +197,7 @@ fn connect_times_out_and_bounds_queued_calls() {
         for call in calls {
             let error = call.await.unwrap_err();
             assert!(error.is_not_sent());
-            overflows += usize::from(error.to_string().contains("write overflow"));
+            overflows += usize::from(error.to_string().contains("write queue is full"));
         }
         assert_eq!(overflows, 6);
     });
@@ -230,7 +230,7 @@ fn calls_time_out_individually_and_late_responses_are_dropped() {
         assert_eq!(began.elapsed().as_millis(), 5000);
         server.pong(ids[3]).await;
         assert_eq!(longest.await, Ok(RaftResponse::Ping));
-        // A call that is made later and expires earlier.
+        // A later call with an earlier deadline.
         let (_slow, began) = (call(5000), Instant::test_now());
         wait_ms(10).await;
         assert_eq!(call(300).await, Err(timed_out(300)));
@@ -258,7 +258,10 @@ fn sends_requests_in_call_order_from_any_thread() {
         assert_eq!(seen, (1..=2000).collect::<Vec<_>>());
 
         let (other_client, at) = (Arc::clone(&client), server.at.clone());
-        #[allow(clippy::disallowed_methods, reason = "a foreign thread is what this tests")]
+        #[allow(
+            clippy::disallowed_methods,
+            reason = "the test needs a thread outside the event loop"
+        )]
         let thread = std::thread::spawn(move || {
             (3001..=3500)
                 .map(|first| other_client.call(&at, append(first, 1), TIMEOUT))
@@ -294,7 +297,9 @@ fn stalled_server_causes_backpressure() {
         let (mut overflows, mut others) = (0, 0);
         for call in calls {
             match call.await.unwrap_err() {
-                RpcError::NotConnected { reason: why, .. } if why.contains("write overflow") => {
+                RpcError::NotConnected { reason: why, .. }
+                    if why.contains("write queue is full") =>
+                {
                     overflows += 1
                 }
                 RpcError::TimedOut { .. } => others += 1,
@@ -302,7 +307,7 @@ fn stalled_server_causes_backpressure() {
             }
         }
         assert_eq!((overflows, others), (136, 64));
-        // It reads again: everything recovers.
+        // The client recovers once the server reads again.
         for _ in 0..64 {
             server.request_id().await;
         }
@@ -363,7 +368,7 @@ fn dropping_client_closes_connections_and_fails_calls() {
     });
 }
 
-/// The logger may have ended before: a log line would be a panic then.
+/// The logger may already have stopped, in which case logging would panic.
 #[test]
 fn shutdown_is_not_logged() {
     let (lines, mut logged) = tokio::sync::mpsc::unbounded_channel();
@@ -379,7 +384,8 @@ fn shutdown_is_not_logged() {
         for client in &clients {
             assert!(client.call(&at, RaftRequest::Ping, TIMEOUT).await.is_ok());
             assert!(client.call(&at, append(1, 1), TIMEOUT).await.is_ok());
-            let expected = ["heartbeats", "entries"].map(|it| format!("connected for={it} to=a:1"));
+            let expected =
+                ["heartbeats", "entries"].map(|it| format!("connected kind={it} to=a:1"));
             assert_eq!([logged.try_recv().unwrap(), logged.try_recv().unwrap()], expected);
         }
         clients
@@ -409,7 +415,7 @@ fn stopping_event_loop_fails_calls() {
         for _ in 0..2 {
             let error = setup.ping().await.unwrap_err();
             assert!(error.is_not_sent(), "{error}");
-            assert!(error.to_string().ends_with("the loop of the client has ended"), "{error}");
+            assert!(error.to_string().ends_with("the client's event loop has stopped"), "{error}");
         }
     });
 }
@@ -418,7 +424,7 @@ fn stopping_event_loop_fails_calls() {
 fn a_closed_port_closes_its_connections_and_can_be_opened_again() {
     for net in [Arc::new(PipeNet::new()) as Arc<dyn Net>, Arc::new(TcpNet)] {
         run(async {
-            // Bound but not listening, so the system gives the port to nobody while it is closed.
+            // Bound but not listening, so that no other process gets the port while it is closed.
             let reserved = tokio::net::TcpSocket::new_v4().unwrap();
             reserved.set_reuseaddr(true).unwrap();
             reserved.bind(([0, 0, 0, 0], 0).into()).unwrap();
@@ -427,11 +433,11 @@ fn a_closed_port_closes_its_connections_and_can_be_opened_again() {
             let server = Server::start_at(&at, Arc::clone(&net), node, RpcOptions::default()).await;
             let client = server.factory.client();
             let call = client.call(&server.at, append(1, 1), TIMEOUT);
-            wait_until("it arrives", || server.node.held.lock().len() == 1).await;
+            wait_until("the request arrives", || server.node.held.lock().len() == 1).await;
             let node: Arc<FakeNode> = Arc::default();
             let twice = server.factory.listen(&server.at, node, users()).await;
             let error = twice.err().unwrap().to_string();
-            let text = format!("cannot listen on {at}: the address is in use, by another process");
+            let text = format!("cannot listen on {at}: address is in use by another process");
             assert!(error.starts_with(&text), "{error}");
             server.listening.close().await;
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
@@ -445,7 +451,7 @@ fn a_closed_port_closes_its_connections_and_can_be_opened_again() {
     }
 }
 
-/// A network with one name, which leads to this address.
+/// A network in which every host name resolves to `address`.
 struct SingleNameNet {
     pipes: PipeNet,
     address: Mutex<&'static str>,
@@ -465,7 +471,7 @@ impl Net for SingleNameNet {
     }
 }
 
-/// Containers that start again may get each other's addresses, and a name may lead to an old one for a while.
+/// Restarted containers can swap addresses, while DNS returns the old ones for some time.
 #[test]
 fn reconnects_when_node_is_missing_and_dns_changed() {
     run_paused(async {
@@ -478,8 +484,8 @@ fn reconnects_when_node_is_missing_and_dns_changed() {
         let (other, right) = (start(old).await, start(new).await);
         let client = other.factory.client();
         let member = "member:1".parse().unwrap();
-        // The processes know no group of this name.
-        let call = async || client.call(&member, vote("refused", 7), TIMEOUT).await.unwrap_err();
+        // Both servers respond with ENOENT for this group.
+        let call = async || client.call(&member, vote("unknown", 7), TIMEOUT).await.unwrap_err();
         call().await;
         *net.address.lock() = new;
         while right.node.seen.lock().is_empty() {
@@ -492,7 +498,8 @@ fn reconnects_when_node_is_missing_and_dns_changed() {
     });
 }
 
-/// A container that starts again has a new address, and its name leads to the old one for a while, where nobody answers.
+/// A restarted container has a new address, while its name still resolves to the old, unreachable
+/// one.
 #[test]
 fn reaches_candidate_at_its_observed_address() {
     run(async {

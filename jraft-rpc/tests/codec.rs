@@ -1,4 +1,4 @@
-//! Frames, and the codec against bad bytes: never a panic, refused as early as can be told.
+//! Frame decoding. Malformed input is rejected as early as possible and never causes a panic.
 
 use crate::support::mock_server::success;
 use crate::support::*;
@@ -69,11 +69,11 @@ fn rejects_invalid_fixed_header_early() {
     let negative = |part, len| FrameError::NegativeLength { part, len };
     let too_long = |len| FrameError::TooLong { part: "content", len, limit: LIMIT };
     let cases: Vec<(Vec<u8>, FrameError)> = vec![
-        (vec![0], not_bolt("nothing known (first byte 0x00)")),
-        (vec![0xff], not_bolt("nothing known (first byte 0xff)")),
+        (vec![0], not_bolt("an unknown protocol (first byte 0x00)")),
+        (vec![0xff], not_bolt("an unknown protocol (first byte 0xff)")),
         (b"GET / HTTP/1.1\r\n".to_vec(), not_bolt("an HTTP request")),
         (b"PRI * HTTP/2.0\r\n".to_vec(), not_bolt("HTTP/2 or gRPC")),
-        (vec![0x16, 3, 1, 2, 0], not_bolt("a TLS handshake, and this port has no certificate")),
+        (vec![0x16, 3, 1, 2, 0], not_bolt("a TLS handshake, but TLS is not enabled on this port")),
         (vec![0x15, 3, 3, 0, 2, 2, 10], FrameError::TlsRequired),
         (b"SSH-2.0-OpenSSH".to_vec(), not_bolt("SSH")),
         (vec![2], FrameError::UnsupportedV2),
@@ -92,13 +92,13 @@ fn rejects_invalid_fixed_header_early() {
         for _ in 0..2 {
             let rejected = BoltCodec::new(Accepts::Requests, LIMIT).decode(&mut buffer);
             assert_eq!(rejected.unwrap_err().downcast::<FrameError>().unwrap(), error);
-            assert_eq!(buffer, bytes[..], "it stays an error");
+            assert_eq!(buffer, bytes[..], "an error must not consume input");
             assert!(buffer.capacity() < 100, "{error}");
         }
     }
-    // Content at the limit is waited for.
+    // Content of exactly the maximum length is accepted.
     assert_eq!(decode(&with(&[0, 0, 0, 0, 0, 0, 3, 0xe8])), Ok(None));
-    // Neither the version of the command nor the codec nor the timeout is looked at.
+    // The command version, the serializer code and the timeout are not validated.
     let odd = [1, 1, 0, 1, 77, 0, 0, 0, 7, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let Ok(Some(Frame::Request(frame))) = decode(&odd) else { panic!() };
     assert_eq!((frame.codec, frame.timeout_ms), (0xff, i32::MIN));
@@ -160,11 +160,11 @@ fn encodes_fixed_header_and_enforces_part_limits() {
     assert_eq!(encode(frame(b"a", b"b", b"c")), [&head[..], b"abc"].concat());
     let long = vec![0; 40_000];
     for (frame, text) in [
-        (frame(&long, b"", b""), "class name of 40000 bytes, the limit is 32767"),
-        (frame(b"", &long, b""), "header of 40000 bytes, the limit is 32767"),
+        (frame(&long, b"", b""), "class name of 40000 bytes exceeds the limit of 32767"),
+        (frame(b"", &long, b""), "header of 40000 bytes exceeds the limit of 32767"),
         (
             frame(b"", b"", &long),
-            "content of 40000 bytes, the limit is 1000 (option `max_frame_bytes`)",
+            "content of 40000 bytes exceeds the limit of 1000 (option `max_frame_bytes`)",
         ),
     ] {
         let mut out = BytesMut::new();

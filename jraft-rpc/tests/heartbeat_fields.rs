@@ -1,4 +1,4 @@
-//! What heartbeats and their answers say of members, in fields that SOFAJRaft and older versions skip.
+//! The extension fields of heartbeats and their responses, which SOFAJRaft and older versions skip.
 
 use crate::support::{append, decode};
 use jraft_rpc::bolt::{Accepts, Class, Frame};
@@ -9,7 +9,7 @@ use jraft_spi::message::*;
 use jraft_spi::{LogIndex, Term};
 use prost::Message;
 
-/// The answer as SOFAJRaft knows it.
+/// The response as SOFAJRaft's schema defines it.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct JavaResponse {
     #[prost(int64, optional, tag = "1")]
@@ -27,7 +27,7 @@ const MEMBER: MemberReport = MemberReport {
     applied: Some(AppliedHash { after: LogIndex(3), last: LogIndex(4096), hash: u64::MAX }),
 };
 
-/// The content of a request with this claim, and what a server reads there.
+/// Returns the encoded content of a request with these versions, and the versions decoded from it.
 fn round_trip_request(entries: u64, readable: SupportedVersions) -> (Vec<u8>, SupportedVersions) {
     let RaftRequest::AppendEntries(mut request) = append(5, entries) else { unreachable!() };
     request.versions = readable;
@@ -40,7 +40,7 @@ fn round_trip_request(entries: u64, readable: SupportedVersions) -> (Vec<u8>, Su
     (frame.content.to_vec(), read.versions)
 }
 
-/// The content of an answer with this report, and what a leader reads there.
+/// Returns the encoded content of a response with this report, and the report decoded from it.
 fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
     let answer = AppendEntriesResponse {
         term: Term(7),
@@ -53,7 +53,7 @@ fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
     let mut bytes = Vec::new();
     encode_response(&mut bytes, 3, 1, &RaftResponse::AppendEntries(answer));
     let Ok(Some(Frame::Response(frame))) = decode(Accepts::Responses, 1000, &bytes) else {
-        panic!("no answer")
+        panic!("no response")
     };
     match decode_response(Expected::AppendEntries, &frame) {
         Ok(RaftResponse::AppendEntries(read)) => (frame.content.to_vec(), read.report),
@@ -66,7 +66,7 @@ fn heartbeats_carry_supported_versions() {
     let (plain, defaults) = round_trip_request(0, SupportedVersions::MIN);
     let (content, read) = round_trip_request(0, MEMBER.versions);
     assert_eq!((defaults, read), (SupportedVersions::MIN, MEMBER.versions));
-    // Fields 103 and 104, behind what an older member and SOFAJRaft read.
+    // Fields 103 and 104 follow the fields that SOFAJRaft and older versions read.
     assert_eq!(content, [&plain[..], &[0xb8, 6, 2, 0xc0, 6, 0xac, 2]].concat());
 }
 
@@ -81,7 +81,11 @@ fn requests_with_entries_omit_supported_versions() {
 #[test]
 fn heartbeat_responses_carry_member_report() {
     let (plain, defaults) = round_trip_response(MemberReport::default());
-    assert_eq!((plain.len(), defaults), (6, MemberReport::default()), "answers to entries");
+    assert_eq!(
+        (plain.len(), defaults),
+        (6, MemberReport::default()),
+        "a default report must add no bytes"
+    );
     let (content, read) = round_trip_response(MEMBER);
     assert_eq!(read, MEMBER);
     assert_eq!(content[..6], plain);

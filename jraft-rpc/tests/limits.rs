@@ -1,4 +1,4 @@
-//! What a server does when requests, frames or memory reach their limits.
+//! Server behaviour at its limits on requests, memory and file descriptors.
 
 use std::collections::VecDeque;
 use std::io;
@@ -35,7 +35,7 @@ fn expired_user_requests_free_capacity() {
         }
         let began = Instant::test_now();
         raw.send(&ping(5)).await;
-        assert_eq!(raw.response().await.id, 5, "the expired ones are not answered");
+        assert_eq!(raw.response().await.id, 5, "expired requests must get no response");
         assert!((5..=15).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
     });
 }
@@ -55,7 +55,7 @@ fn connection_awaiting_responses_is_not_idle() {
     });
 }
 
-/// Answers when the test wants it.
+/// A processor whose response the test sends later.
 #[derive(Default)]
 struct DeferredProcessor(Mutex<Option<Replier>>);
 
@@ -84,7 +84,8 @@ fn backpressured_frame_is_not_stuck() {
         let mut raw = RawClient::new(net.connect(listening.endpoint()).await.unwrap());
         let request = encode_user_request(UserMessage::new("test.Later", ""));
         raw.send(&request.to_frame(1, 300_000)).await;
-        // The start of a request is read, then there is no room for it: a large answer waits to be read.
+        // The server reads the start of a request, then pauses reading because a large response is
+        // unsent.
         let second = ping(2);
         raw.send(&second[..30]).await;
         wait_ms(10).await;
@@ -125,11 +126,11 @@ fn limits_memory_across_connections() {
             }));
         }
         wait_ms(1000).await;
-        // Besides the limit, each pipe holds 64 KiB, and each reader what one read brings.
+        // In addition to the limit, each pipe buffers 64 KiB and each reader holds one read.
         let (limit, pipes) = (8 << 20, 40 * (64 << 10));
         let taken = *taken.lock();
         assert!((limit..limit + 2 * pipes).contains(&taken), "{taken}");
-        // Small requests, and those of members, are taken all the same.
+        // Small requests and requests from members are still accepted.
         let client = server.factory.client();
         let echo =
             |len| client.invoke(&server.at, UserMessage::new("test.Echo", vec![0; len]), TIMEOUT);
@@ -137,7 +138,7 @@ fn limits_memory_across_connections() {
         assert_eq!(client.call(&server.at, append(1, 1), TIMEOUT).await, Ok(appended(1)));
         let entry = append_of(2, vec![vec![0; 1 << 19].into()]);
         assert_eq!(client.call(&server.at, entry, TIMEOUT).await, Ok(appended(2)));
-        // Frames without progress end their connections, and the memory is free again.
+        // Stuck frames close their connections, which frees the memory.
         for sender in senders {
             sender.await.unwrap();
         }
@@ -153,7 +154,7 @@ fn limits_memory_across_connections() {
     });
 }
 
-/// A port on which errors come before connections.
+/// A network whose ports return the queued errors before any connection.
 #[derive(Clone)]
 struct FailingNet(PipeNet, Arc<Mutex<VecDeque<io::Error>>>);
 
@@ -185,7 +186,7 @@ impl Accept for FailingAccept {
 #[test]
 fn aborted_connection_does_not_delay_accept() {
     run_paused(async {
-        // EMFILE stands for a system that has no more files, which needs a pause.
+        // Error 24 is EMFILE, after which the server pauses.
         let out_of_files = || io::Error::from_raw_os_error(24);
         let aborted = || io::Error::from(io::ErrorKind::ConnectionAborted);
         for (error, pause_ms) in [(aborted as fn() -> io::Error, 0), (out_of_files, 300)] {
@@ -211,7 +212,7 @@ fn evicts_silent_connection_when_out_of_descriptors() {
         wait_ms(2000).await;
         busy.send(&ping(1)).await;
         assert_eq!(busy.response().await.id, 1);
-        // Taken by the second call from here.
+        // The pending `accept` has already polled the queue, so the next one returns this error.
         net.1.lock().push_back(io::Error::from_raw_os_error(24));
         let began = Instant::test_now();
         drop(server.raw().await);

@@ -1,4 +1,4 @@
-//! Where TCP ports are opened.
+//! The addresses that a TCP port binds.
 
 use std::sync::Arc;
 
@@ -55,10 +55,10 @@ fn wildcard_binds_all_addresses() {
 fn unavailable_address_fails_with_hint() {
     run(async {
         let factory = listen("127.0.0.1:0").await.factory;
-        // 203.0.113.0/24 is for documentation, and the domain `invalid` for names that do not exist.
+        // 203.0.113.0/24 is reserved for documentation, and names in `.invalid` never resolve.
         for (at, why) in [
-            ("203.0.113.7:0", "does not have the address 203.0.113.7"),
-            ("node.invalid:0", "its name has no address"),
+            ("203.0.113.7:0", "not a local address: 203.0.113.7"),
+            ("node.invalid:0", "cannot resolve host name"),
         ] {
             let node: Arc<FakeNode> = Arc::default();
             let error = factory.listen(&at.parse().unwrap(), node, users()).await.err().unwrap();
@@ -76,10 +76,10 @@ fn rejects_out_of_range_ports() {
             let at: Endpoint = at.parse().unwrap();
             let node: Arc<FakeNode> = Arc::default();
             let error = server.factory.listen(&at, node, users()).await.err().unwrap();
-            assert!(error.to_string().contains("no valid port"), "{error}");
+            assert!(error.to_string().contains("invalid port"), "{error}");
             let client = server.factory.client();
             let error = client.call(&at, RaftRequest::Ping, TIMEOUT).await.unwrap_err();
-            assert!(error.is_not_sent() && error.to_string().contains("no valid port"), "{error}");
+            assert!(error.is_not_sent() && error.to_string().contains("invalid port"), "{error}");
         }
     });
 }

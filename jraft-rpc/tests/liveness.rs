@@ -1,4 +1,4 @@
-//! What a client makes of a connection on which nothing arrives.
+//! How a client distinguishes a dead connection from an idle or slow one.
 
 use std::time::Duration;
 
@@ -22,13 +22,13 @@ fn closes_idle_connection_after_missed_heartbeats() {
         server.pong(id).await;
         call.await.unwrap();
         let began = Instant::test_now();
-        // Acked heartbeats keep it.
+        // Acknowledged heartbeats keep the connection open.
         for round in 1..=8 {
             let Some(Frame::Heartbeat { id }) = server.frame().await else { panic!() };
             assert_eq!(began.elapsed().as_secs(), 15 * round);
             server.ack(id).await;
         }
-        // So does an ack after two that are missing.
+        // So does an ack after two missed ones.
         for round in 1..=9 {
             let Some(Frame::Heartbeat { id }) = server.frame().await else { panic!() };
             if round % 3 == 0 {
@@ -44,12 +44,12 @@ fn closes_idle_connection_after_missed_heartbeats() {
     });
 }
 
-/// As after a partition: queued data waits for the kernel, which retransmits at longer and longer intervals.
+/// After a partition, queued data would otherwise wait for TCP's retransmission backoff.
 #[test]
 fn replaces_unresponsive_connection() {
     run_paused(async {
-        // A living peer answers requests of the protocol soon. Those of the application may take their time: they cast
-        // doubt when they expire.
+        // A Raft call triggers a liveness check while it is pending. An application call may be
+        // slow, so it triggers one only when it times out.
         for (kind, timeout_ms, ends_after_ms) in [
             (CallKind::Entries, 60_000, 4000),
             (CallKind::Ping, 500, 4000),
@@ -65,7 +65,7 @@ fn replaces_unresponsive_connection() {
             call.await.unwrap();
             let timeout = Duration::from_millis(timeout_ms);
             for _ in 0..60 {
-                // The last of them is lost with the connection.
+                // The last call fails with the connection.
                 assert!(!setup.send(kind, timeout).await.unwrap_err().is_not_sent());
                 if setup.attempts_ms().len() == 2 {
                     break;
@@ -90,7 +90,7 @@ fn slow_peer_keeps_its_connection() {
         let slow = call(60_000);
         let mut server = MockServer::accept(&mut *accept).await;
         let slow_id = server.request_id().await;
-        // It answers other calls: then no heartbeat is sent.
+        // While other calls get responses, no heartbeat is sent.
         for _ in 0..4 {
             let (long, short) = (call(5000), call(2000));
             assert!(matches!(server.frame().await, Some(Frame::Request(_))));
@@ -101,7 +101,7 @@ fn slow_peer_keeps_its_connection() {
             assert!(matches!(long.await, Err(RpcError::TimedOut { .. })));
             wait_ms(100).await;
         }
-        // It answers nothing but heartbeats.
+        // The server now responds only to heartbeats.
         for _ in 0..4 {
             let call = call(4000);
             assert!(matches!(server.frame().await, Some(Frame::Request(_))));
@@ -116,7 +116,7 @@ fn slow_peer_keeps_its_connection() {
     });
 }
 
-/// Reads at the pace of a line; the id of the request that arrives.
+/// Reads at the given rate until a request is complete, and returns its ID.
 async fn read_slowly(server: &mut MockServer, bytes_per_ms: usize) -> i32 {
     let mut piece = vec![0; 100 * bytes_per_ms];
     loop {
@@ -129,7 +129,7 @@ async fn read_slowly(server: &mut MockServer, bytes_per_ms: usize) -> i32 {
             }
         }
         let read = server.frames.get_mut().read(&mut piece).await.unwrap();
-        assert_ne!(read, 0, "the connection was given up");
+        assert_ne!(read, 0, "the client closed the connection");
         wait_ms((read / bytes_per_ms) as u64).await;
         server.frames.read_buffer_mut().extend_from_slice(&piece[..read]);
     }
@@ -138,7 +138,7 @@ async fn read_slowly(server: &mut MockServer, bytes_per_ms: usize) -> i32 {
 #[test]
 fn large_request_on_slow_link_keeps_its_connection() {
     run_paused(async {
-        // 10 Mbit/s, with and without a system that takes megabytes before it has sent them.
+        // 10 Mbit/s, without and with a large socket buffer.
         for buffer in [0, 4 << 20] {
             let setup = Setup::new();
             setup.net.state.lock().buffer = buffer;
@@ -153,7 +153,7 @@ fn large_request_on_slow_link_keeps_its_connection() {
             let id = server.request_id().await;
             server.respond(CallKind::Entries, id).await;
             assert_eq!(first.await, Ok(()));
-            // 8 MiB take 6 s, and the system takes the last byte in the third of them.
+            // 8 MiB take over 6 s, but with the buffer the client finishes writing after about 3 s.
             for mib in [8, 32] {
                 let (began, large) = (Instant::test_now(), call(mib, 60));
                 let id = read_slowly(&mut server, 1250).await;

@@ -1,4 +1,4 @@
-//! A live server gets hostile bytes. A healthy connection beside it must not notice.
+//! Sends malformed input to a running server. A healthy connection to it must be unaffected.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use tokio::sync::mpsc;
 
-/// Runs a test against a server over a pipe and over TCP, with a healthy client that is asked before and after.
+/// Runs `test` over a pipe and over TCP, and checks a healthy client before and after.
 fn check<F: Future<Output = ()>>(options: RpcOptions, test: impl Fn(Arc<Server>) -> F) {
     let nets: [Arc<dyn Net>; 2] = [Arc::new(PipeNet::new()), Arc::new(TcpNet)];
     for net in nets {
@@ -43,7 +43,7 @@ fn ping(id: i32) -> Vec<u8> {
     encode_request(&RaftRequest::Ping, 1).to_frame(id, 1000).to_vec()
 }
 
-/// The server answers a ping on this connection.
+/// Asserts that the server responds to a ping on this connection.
 async fn assert_alive(raw: &mut RawClient) {
     raw.send(&ping(4711)).await;
     let pong = raw.response().await;
@@ -73,7 +73,7 @@ fn garbage_closes_only_its_own_connection() {
             for bytes in cases {
                 let mut raw = server.raw().await;
                 raw.send(&bytes).await;
-                // The valid frame before the garbage is still answered.
+                // The valid frame before the garbage still gets a response.
                 let answer = raw.frame().await;
                 assert_eq!(answer.is_some(), bytes.starts_with(&ping(1)), "{bytes:02x?}");
                 assert_eq!(raw.frame().await, None, "{bytes:02x?}");
@@ -137,7 +137,7 @@ fn unparsable_content_returns_deserial_exception() {
     });
 }
 
-/// An ErrorResponse with EINVAL and a text that ends with this.
+/// Asserts that the frame is an `ErrorResponse` with EINVAL, whose message ends with `text`.
 fn assert_einval(answer: &ResponseFrame, text: &str) {
     assert_eq!(
         (answer.status, &answer.class[..]),
@@ -147,7 +147,7 @@ fn assert_einval(answer: &ResponseFrame, text: &str) {
     assert_eq!(answer.content[..3], [8, 0xf7, 7], "EINVAL");
 }
 
-/// The requests of tools: `(class, name of the field with the addressed node, whether it is needed)`.
+/// The CLI requests: class, the field that names the target node, and whether it is required.
 const CLI_REQUESTS: [(Class, &str, bool); 10] = [
     (Class::GetPeersRequest, "leader_id", false),
     (Class::AddPeerRequest, "leader_id", true),
@@ -174,13 +174,14 @@ fn rejects_invalid_cli_requests() {
                 let answer = request(garbage).await;
                 assert_eq!(answer.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
             }
-            // A group, and nothing where the addressed node should be; a good peer in field 3, which most have.
+            // A request with only a group ID.
             let answer = request(b"\x0a\x01g").await;
             if is_needed {
                 assert_eq!(answer.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
             } else {
                 assert_eq!(answer.status, ResponseStatus::SUCCESS, "{class:?}");
             }
+            // An invalid target node, and a valid peer in field 3 where the request has one.
             let bad = [
                 &b"\x0a\x01g\x12\x03bad"[..],
                 if class == Class::GetPeersRequest { b"" } else { b"\x1a\x03a:1" },
@@ -192,11 +193,11 @@ fn rejects_invalid_cli_requests() {
             );
             // Each empty name takes 24 bytes in memory.
             let many = [&b"\x0a\x01g"[..], &b"\x22\x00".repeat(1 << 20)].concat();
-            assert_einval(&request(&many).await, "a message to or from a tool of 2097155 bytes");
+            assert_einval(&request(&many).await, "CLI message is too large: 2097155 bytes");
         }
         let seen =
             server.node.seen.lock().iter().filter(|one| matches!(one, RaftRequest::Cli(_))).count();
-        assert_eq!(seen, 2, "those that may leave the node out");
+        assert_eq!(seen, 2, "only requests with an optional target reach the node");
         assert_alive(&mut raw).await;
     });
 }
@@ -239,7 +240,7 @@ fn tolerates_unusual_header_fields() {
         }
         raw.send(&encode(Frame::Heartbeat { id: 12 })).await;
         assert_eq!(raw.frame().await, Some(Frame::HeartbeatAck { id: 12 }));
-        // With a body.
+        // A heartbeat with a body.
         let mut heartbeat = frame(b"class", b"header", b"content", 0);
         heartbeat[3] = 0;
         raw.send(&heartbeat).await;
@@ -276,11 +277,11 @@ fn stops_reading_at_in_flight_limit() {
             let request = encode_request(&append(first, 1), 1).to_frame(first as i32, 60_000);
             raw.send(&request).await;
         }
-        wait_until("four arrive", || server.node.held.lock().len() == 4).await;
+        wait_until("four requests arrive", || server.node.held.lock().len() == 4).await;
         wait_ms(50).await;
         assert_eq!(server.node.held.lock().len(), 4);
         for first in 11..=30 {
-            wait_until("the next arrives", || !server.node.held.lock().is_empty()).await;
+            wait_until("the next request arrives", || !server.node.held.lock().is_empty()).await;
             assert!(server.node.held.lock().len() <= 4);
             server.node.release(first);
             assert_eq!(raw.response().await.id, first as i32);
@@ -303,7 +304,7 @@ fn closes_stalled_and_idle_connections() {
         let mut slow = server.raw().await;
         let bytes = ping(1);
         let mut sent = 0;
-        // One byte a second would take more than a minute.
+        // At one byte per second, the frame would take more than a minute.
         while tokio::io::AsyncWriteExt::write_all(slow.frames.get_mut(), &bytes[sent..=sent])
             .await
             .is_ok()
@@ -313,7 +314,7 @@ fn closes_stalled_and_idle_connections() {
         }
         assert!((30..=40).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
 
-        // With traffic a connection stays.
+        // A connection with traffic stays open.
         let mut busy = server.raw().await;
         for _ in 0..10 {
             wait_ms(60_000).await;
@@ -348,10 +349,10 @@ fn expired_raft_request_frees_capacity() {
         for first in 1..=2 {
             raw.send(&encode_request(&append(first, 1), 1).to_frame(first as i32, 500)).await;
         }
-        wait_until("both arrive", || server.node.held.lock().len() == 2).await;
+        wait_until("both requests arrive", || server.node.held.lock().len() == 2).await;
         *server.node.holds_entries.lock() = false;
         raw.send(&encode_request(&append(3, 1), 1).to_frame(3, 500)).await;
-        // The expired ones are not answered and do not hold up the third.
+        // The expired requests get no response and do not block the third.
         assert_eq!(raw.response().await.id, 3);
     });
 }

@@ -1,4 +1,4 @@
-//! Messages: they come back as they were sent, and what makes no message is refused with the reason.
+//! Message round trips, and the errors for invalid messages.
 
 use crate::support::mock_server::success;
 use crate::support::*;
@@ -28,7 +28,7 @@ fn request_of(bytes: &[u8]) -> Result<RaftRequest, DecodeError> {
     decode_request(class, &frame.header, &frame.content)
 }
 
-/// Protobuf by hand, for messages that the encoder never makes.
+/// A raw protobuf builder, for messages that the encoder never produces.
 #[derive(Clone, Default)]
 struct Proto(Vec<u8>);
 
@@ -97,30 +97,30 @@ fn rejects_invalid_entries() {
             "data is shorter than the sum of data_len",
         ),
         (case(&[meta(2, MINUS_ONE)], data), "data_len is negative: -1"),
-        (case(&[meta(0, 5)], data), "an entry of type UNKNOWN"),
+        (case(&[meta(0, 5)], data), "entry has type UNKNOWN"),
         (
             case(&[meta(4, 5)], data),
-            "unparsable: AppendEntriesRequest: the required field type of an entry is missing",
+            "unparsable: AppendEntriesRequest: missing required field entry type",
         ),
         (
             case(&[Proto::default().number(2, 2)], None),
-            "unparsable: AppendEntriesRequest: the required field term of an entry is missing",
+            "unparsable: AppendEntriesRequest: missing required field entry term",
         ),
         (
             case(&[Proto::default()], None),
-            "unparsable: AppendEntriesRequest: the required field term of an entry is missing",
+            "unparsable: AppendEntriesRequest: missing required field entry term",
         ),
-        (case(&[meta(3, 0)], None), "a configuration entry without peers"),
-        (case(&[meta(3, 0).bytes(5, "a:1")], None), "a configuration entry without peers"),
-        (case(&[conf(2)], None), "peers in an entry that is no configuration"),
-        (case(&[conf(1)], None), "peers in an entry that is no configuration"),
+        (case(&[meta(3, 0)], None), "configuration entry has no peers"),
+        (case(&[meta(3, 0).bytes(5, "a:1")], None), "configuration entry has no peers"),
+        (case(&[conf(2)], None), "non-configuration entry has peers"),
+        (case(&[conf(1)], None), "non-configuration entry has peers"),
         (
-            case(&[conf(3).bytes(7, "nobody")], None),
-            "a peer of an entry: peer id \"nobody\": no port, expected host:port",
+            case(&[conf(3).bytes(7, "invalid")], None),
+            "entry peer: peer id \"invalid\": no port, expected host:port",
         ),
         (
             case(&[Proto::default().number(1, MINUS_ONE).number(2, 2)], None),
-            "term of an entry is negative: -1",
+            "entry term is negative: -1",
         ),
     ];
     for (result, why) in cases {
@@ -162,14 +162,14 @@ fn rejects_invalid_append_fields() {
     let last = i64::MAX as u64;
     assert_eq!(case(last - 1, &[Proto::meta(2, 0)]).unwrap().entries.entries()[0].id.index.0, last);
     let why = case(last, &[Proto::meta(2, 0)]).unwrap_err();
-    assert_eq!(why, "prev_log_index and the entries pass the last index");
+    assert_eq!(why, "entry indexes exceed the maximum log index");
     assert_eq!(case(MINUS_ONE, &[]).unwrap_err(), "prev_log_index is negative: -1");
     assert!(case(last, &[]).is_ok());
     let with = |change: fn(Proto) -> Proto| {
         decode_append(change(Proto::default().append(4, &[], None))).unwrap_err()
     };
-    // The last of a field that comes twice counts, and then the header does not fit.
-    let other = "the bolt header names another group, sender or peer than the request";
+    // The last occurrence of a field wins, so the body no longer matches the header.
+    let other = "group, server or peer ID differs between bolt header and request";
     assert_eq!(with(|body| body.bytes(1, "else")), other);
     assert_eq!(with(|body| body.number(4, MINUS_ONE)), "term is negative: -1");
     assert_eq!(with(|body| body.number(5, MINUS_ONE)), "prev_log_term is negative: -1");
@@ -181,11 +181,11 @@ fn rejects_invalid_append_fields() {
     let ids = Proto::default().ids();
     assert_eq!(
         decode_append(ids).unwrap_err(),
-        "unparsable: AppendEntriesRequest: the required field term is missing"
+        "unparsable: AppendEntriesRequest: missing required field term"
     );
 }
 
-/// A node that adopts such a term has no higher term for an election, and keeps it for ever.
+/// A node that adopted such a term would persist it and could never campaign again.
 #[test]
 fn rejects_terms_above_maximum() {
     let last = Term::MAX.0;
@@ -213,10 +213,10 @@ fn rejects_terms_above_maximum() {
             (Class::RequestVoteRequest, vote(1, term), "last_log_term"),
             (Class::AppendEntriesRequest, append(term, 1, 1), "term"),
             (Class::AppendEntriesRequest, append(1, term, 1), "prev_log_term"),
-            (Class::AppendEntriesRequest, append(1, 1, term), "term of an entry"),
+            (Class::AppendEntriesRequest, append(1, 1, term), "entry term"),
             (Class::TimeoutNowRequest, ids().number(4, term), "term"),
         ] {
-            let why = format!("{field} is beyond the last term, {last}: {term}");
+            let why = format!("{field} exceeds the maximum term {last}: {term}");
             let invalid = Err(DecodeError::Invalid(Status::new(RaftError::EINVAL, why)));
             assert_eq!(request(class, &body), invalid, "{class:?}");
         }
@@ -282,7 +282,7 @@ fn only_empty_server_exception_means_no_processor() {
     };
     assert_eq!(error_of(ResponseStatus::SERVER_EXCEPTION, b"", b""), RaftError::ENOENT);
     assert_eq!(error_of(ResponseStatus::NO_PROCESSOR, b"", b""), RaftError::ENOENT);
-    // A Java server answers this also if a processor threw.
+    // A Java server also sends this if a processor throws.
     let java = b"com.alipay.remoting.rpc.exception.RpcServerException";
     assert_eq!(error_of(ResponseStatus::SERVER_EXCEPTION, java, b"O"), RaftError::EINTERNAL);
     assert_eq!(error_of(ResponseStatus::SERVER_EXCEPTION, java, b""), RaftError::EINTERNAL);
@@ -304,10 +304,10 @@ fn error_responses_reach_the_caller() {
     assert_eq!(decode_response(Expected::AppendEntries, &error), remote);
     assert_eq!(decode_response(Expected::Ping, &error), remote);
     assert_eq!(decode_user_response(&error), Err(ResponseError::Remote(busy)));
-    // A status of code 0 must not look like an answer.
+    // An error with code 0 must not be read as success.
     let ok = error_frame(&Status::ok());
     assert!(matches!(decode_response(Expected::Ping, &ok), Err(ResponseError::Remote(_))));
-    // Field 99, as over gRPC.
+    // An error embedded as field 99, as SOFAJRaft sends it over gRPC.
     let error = Proto::default().number(1, 1002).bytes(2, "again");
     let mut inner = Proto::default().number(1, 1).number(2, 0);
     inner.0.extend_from_slice(&[0x9a, 0x06, error.0.len() as u8]);
@@ -319,11 +319,8 @@ fn error_responses_reach_the_caller() {
     for (frame, why) in [
         (of_class("", vec![]), "class \"\" of 0 bytes"),
         (of_class("com.example.X", vec![1]), "class \"com.example.X\" of 1 bytes"),
-        (
-            of_class(Class::RequestVoteResponse.name(), vec![8, 1]),
-            "the required field granted is missing",
-        ),
-        (of_class(Class::RequestVoteResponse.name(), vec![]), "the required field term is missing"),
+        (of_class(Class::RequestVoteResponse.name(), vec![8, 1]), "missing required field granted"),
+        (of_class(Class::RequestVoteResponse.name(), vec![]), "missing required field term"),
         (
             of_class(Class::ErrorResponse.name(), vec![8, 0]),
             "class \"com.alipay.sofa.jraft.rpc.RpcRequests$ErrorResponse\" of 2 bytes",

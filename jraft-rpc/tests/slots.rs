@@ -1,4 +1,4 @@
-//! Which connections are served when there are more of them than places.
+//! Admission and eviction when there are more connections than slots.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,12 +21,12 @@ fn ping() -> Vec<u8> {
     encode_request(&RaftRequest::Ping, 1).to_frame(1, 1000).to_vec()
 }
 
-/// A request that the application keeps.
+/// Returns a request to which the application never responds.
 fn held_request() -> Vec<u8> {
     encode_user_request(UserMessage::new("test.Echo", "keep")).to_frame(2, 60_000).to_vec()
 }
 
-/// Sends a request; the class of the answer, or none if the connection is closed.
+/// Sends a request. Returns the class of the response, or `None` if the connection is closed.
 async fn call(raw: &mut RawClient, request: &[u8]) -> Option<String> {
     tokio::io::AsyncWriteExt::write_all(raw.frames.get_mut(), request).await.ok()?;
     match raw.frame().await? {
@@ -55,7 +55,7 @@ fn evicts_idle_clients_and_gives_silent_connections_no_slot() {
         }
         let _silent = [server.raw().await, server.raw().await, server.raw().await];
         wait_ms(2000).await;
-        // Each newcomer is served at once.
+        // Each new client is served immediately.
         for _ in 0..4 {
             let mut newcomer = server.raw().await;
             assert!(is_open(&mut newcomer).await);
@@ -87,7 +87,7 @@ fn new_client_waits_while_all_slots_are_busy() {
             assert!(queued.frame().await.is_some());
         });
         wait_ms(30_000).await;
-        assert!(!queued.is_finished(), "it is neither served nor closed");
+        assert!(!queued.is_finished(), "the connection must be neither served nor closed");
         for busy in &mut busy {
             assert!(is_open(busy).await);
         }
@@ -103,7 +103,8 @@ fn waiting_clients_are_admitted_in_order() {
         let mut busy = server.raw().await;
         busy.send(&held_request()).await;
         let mut waiting = Vec::new();
-        // The port checks for room every 100 ms. If each client did so, the second would be next.
+        // The port polls for a slot every 100 ms. If each client polled separately, the second
+        // would get it.
         for _ in 0..2 {
             wait_ms(60).await;
             let mut raw = server.raw().await;
@@ -161,9 +162,9 @@ fn busy_clients_leave_slots_for_members() {
             let mut member = server.raw().await;
             let vote = encode_request(&vote("counter", 7), 1).to_frame(1, 1000);
             assert!(call(&mut member, &vote).await.is_some());
-            assert_eq!(client.frame().await, None, "it made room");
+            assert_eq!(client.frame().await, None, "the idle client must be evicted");
         }
-        // A connection that waits for an answer stays. Once it is answered, it makes room for others.
+        // Closing a busy connection lets another one send an application request.
         drop(waiting.pop());
         wait_ms(100).await;
         let mut client = server.raw().await;

@@ -1,4 +1,4 @@
-//! InstallSnapshot and GetFile: what is sent comes back, and what makes no sense is refused with a reason.
+//! Round trips and validation of InstallSnapshot and GetFile messages.
 
 use crate::support::mock_server::success;
 use crate::support::{decode, encode};
@@ -35,7 +35,7 @@ fn get_file() -> GetFileRequest {
     GetFileRequest { reader_id: i64::MAX, name, offset: i64::MAX as u64, count: 1 << 17 }
 }
 
-/// The content of a request, changed.
+/// Returns the encoded content of `request` after applying `change`.
 fn changed<M: Message + Default>(request: &RaftRequest, change: impl FnOnce(&mut M)) -> Bytes {
     let frame = encode_request(request, 0).to_frame(1, 1);
     let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1 << 20, &frame) else {
@@ -50,7 +50,7 @@ fn refusal(class: Class, content: &Bytes) -> String {
     match decode_request(class, &[], content) {
         Err(DecodeError::Unparsable(why)) => format!("unparsable: {why}"),
         Err(DecodeError::Invalid(status)) => status.to_string(),
-        other => panic!("not refused: {other:?}"),
+        other => panic!("not rejected: {other:?}"),
     }
 }
 
@@ -93,7 +93,8 @@ fn requests_round_trip() {
     }
 }
 
-/// A Java follower adds `read_size` to its offset, and asks for ever if that is 0. At the end of a file it wants -1.
+/// A SOFAJRaft follower adds `read_size` to its offset, and loops forever if it is 0. It expects -1
+/// at the end of a file.
 #[test]
 fn responses_round_trip_and_set_read_size() {
     let part = |data: &'static [u8], eof| GetFileResponse { data: Bytes::from_static(data), eof };
@@ -116,7 +117,7 @@ fn responses_round_trip_and_set_read_size() {
         if read_size.is_some() {
             let message = pb::GetFileResponse::decode(frame.content.clone()).unwrap();
             assert_eq!(message.read_size, read_size);
-            assert!(message.data.is_some(), "Java refuses an answer without data");
+            assert!(message.data.is_some(), "SOFAJRaft rejects a response without `data`");
         }
         assert_eq!(decode_response(expected, &frame), Ok(response));
     }
@@ -125,9 +126,8 @@ fn responses_round_trip_and_set_read_size() {
 #[test]
 fn rejects_invalid_install_snapshot_request() {
     let invalid = |why: &str| format!("{why} (EINVAL)");
-    let missing = |field: &str| {
-        format!("unparsable: InstallSnapshotRequest: the required field {field} is missing")
-    };
+    let missing =
+        |field: &str| format!("unparsable: InstallSnapshotRequest: missing required field {field}");
     assert_eq!(install_error(|install| install.meta = None), missing("meta"));
     assert_eq!(install_error(|install| install.uri = None), missing("uri"));
     assert_eq!(install_error(|install| install.term = None), missing("term"));
@@ -136,7 +136,7 @@ fn rejects_invalid_install_snapshot_request() {
     let meta = |change: fn(&mut pb::SnapshotMeta)| {
         install_error(|install| change(install.meta.as_mut().unwrap()))
     };
-    let snapshot = |why: &str| invalid(&format!("the snapshot: {why}"));
+    let snapshot = |why: &str| invalid(&format!("invalid snapshot metadata: {why}"));
     let index = "negative last included index -1";
     assert_eq!(meta(|meta| meta.last_included_index = Some(-1)), snapshot(index));
     let first = "last included index 0 or term 6 is out of range";
@@ -152,7 +152,7 @@ fn rejects_invalid_install_snapshot_request() {
     let bomb = install_error(|install| {
         install.meta.as_mut().unwrap().peers = vec![String::new(); 1 << 19];
     });
-    assert!(bomb.contains("a request to install of 10"), "{bomb}");
+    assert!(bomb.contains("InstallSnapshot request is too large: 10"), "{bomb}");
     for uri in ["", "file:///etc/passwd", "remote://a:1", "remote://a:1/-5", "remote://:/5"] {
         let why = install_error(|install| install.uri = Some(uri.to_owned()));
         assert!(why.contains(&format!("snapshot uri {uri:?}: ")), "{why}");
@@ -165,20 +165,20 @@ fn rejects_invalid_install_snapshot_request() {
 fn rejects_invalid_get_file_request() {
     let invalid = |why: &str| format!("Invalid request: {why} (EREQUEST)");
     let missing =
-        |field: &str| format!("unparsable: GetFileRequest: the required field {field} is missing");
+        |field: &str| format!("unparsable: GetFileRequest: missing required field {field}");
     assert_eq!(get_file_error(|get| get.reader_id = None), missing("reader_id"));
     assert_eq!(get_file_error(|get| get.filename = None), missing("filename"));
     assert_eq!(get_file_error(|get| get.offset = None), missing("offset"));
     assert_eq!(get_file_error(|get| get.count = None), missing("count"));
     (0..2).for_each(|less| {
         let why = get_file_error(|get| (get.offset, get.count) = (Some(3), Some(-less)));
-        assert_eq!(why, invalid(&format!("no bytes, offset=3, count={}", -less)));
+        assert_eq!(why, invalid(&format!("count is not positive, offset=3, count={}", -less)));
     });
     let why = get_file_error(|get| get.offset = Some(-1));
-    assert_eq!(why, invalid("a negative offset, offset=-1, count=131072"));
+    assert_eq!(why, invalid("negative offset, offset=-1, count=131072"));
     let why = get_file_error(|get| get.filename = Some("x".repeat(70_000)));
     let offset = i64::MAX;
-    let long = format!("a file name of 70000 bytes, offset={offset}, count=131072");
+    let long = format!("file name of 70000 bytes, offset={offset}, count=131072");
     assert_eq!(why, invalid(&long));
 }
 
@@ -197,11 +197,10 @@ fn rejects_invalid_responses() {
     let get = |part: &pb::GetFileResponse| {
         decode_response(Expected::GetFile, &answer(Class::GetFileResponse, part))
     };
-    assert_eq!(get(&part), remote, "field 99 tells of an error");
+    assert_eq!(get(&part), remote, "field 99 holds an error");
     let part = pb::GetFileResponse { error_response: None, ..part };
-    let missing = |field: &str| {
-        Err(ResponseError::Unexpected(format!("the required field {field} is missing")))
-    };
+    let missing =
+        |field: &str| Err(ResponseError::Unexpected(format!("missing required field {field}")));
     assert_eq!(get(&pb::GetFileResponse { data: None, ..part.clone() }), missing("data"));
     assert_eq!(get(&pb::GetFileResponse { eof: None, ..part.clone() }), missing("eof"));
 

@@ -1,4 +1,4 @@
-//! What ports and clients count.
+//! The statistics of servers and clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn counts_bytes_and_bad_requests() {
         assert_eq!((port.connections.members, port.connections.unidentified), (1, 0));
 
         let mut raw = server.raw().await;
-        raw.send(&request(b"nobody.Knows", Vec::new())).await;
+        raw.send(&request(b"test.Unknown", Vec::new())).await;
         raw.response().await;
         raw.send(&request(b"x", vec![0; 1025])).await;
         assert_eq!(raw.frame().await, None);
@@ -52,7 +52,7 @@ fn counts_failed_calls_by_reason() {
         let short = Duration::from_millis(20);
         client.call(&server.at, append(1, 1), short).await.unwrap_err();
         let lost = client.call(&server.at, append(2, 1), TIMEOUT);
-        wait_until("it arrives", || server.node.held.lock().len() == 2).await;
+        wait_until("the request arrives", || server.node.held.lock().len() == 2).await;
         server.listening.close().await;
         assert!(matches!(lost.await, Err(RpcError::ConnectionLost { .. })));
         client.call(&server.at, append(3, 1), TIMEOUT).await.unwrap_err();

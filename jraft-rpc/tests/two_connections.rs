@@ -1,4 +1,4 @@
-//! What goes over which of the two connections to an endpoint, and what these tell each other.
+//! How a client routes requests over its two connections, and shares liveness between them.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use tokio::time::Instant;
 
-/// Both connections, the one for entries first.
+/// Opens both connections. Returns the listener, the bulk connection and the urgent one.
 async fn connect(setup: &Setup) -> (Box<dyn jraft_rpc::io::Accept>, MockServer, MockServer) {
     let mut accept = setup.listen().await;
     let mut both = Vec::new();
@@ -32,7 +32,7 @@ fn heartbeats_and_votes_do_not_wait_behind_entries() {
         let setup = Setup::new();
         let (_accept, mut entries, mut heartbeats) = connect(&setup).await;
         let call = |request| setup.client.call(&setup.at, request, TIMEOUT);
-        // This is never read: it fills the connection.
+        // The server does not read this yet, so it fills the bulk connection.
         let large = call(append_of(1, vec![Bytes::from(vec![7; 8 << 20])]));
         let RaftRequest::AppendEntries(mut probe) = append(3, 0) else { unreachable!() };
         probe.kind = AppendKind::Probe;
@@ -46,7 +46,7 @@ fn heartbeats_and_votes_do_not_wait_behind_entries() {
             let answer = call(request);
             let id = heartbeats.request_id().await;
             heartbeats.pong(id).await;
-            // An answer of the wrong kind is one as well.
+            // The response has the wrong class, but it shows that the request arrived.
             assert!(matches!(answer.await, Err(RpcError::Unexpected { .. })), "{name}");
         }
         assert_eq!(began.elapsed(), Duration::ZERO);
@@ -102,7 +102,7 @@ fn silence_on_one_connection_triggers_heartbeat_on_the_other() {
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
             assert_eq!(began.elapsed().as_millis(), 4000);
             wait_ms(1).await;
-            // The one that had nothing to do is made anew by its next call.
+            // The idle connection reconnects only on its next call.
             assert_eq!(setup.attempts_ms(), [0, 0, 4000]);
             if dies {
                 assert_eq!(other.frame().await, None);
@@ -117,7 +117,8 @@ fn silence_on_one_connection_triggers_heartbeat_on_the_other() {
     });
 }
 
-/// A member whose machine has vanished came back under another address. Nothing says so on a connection that rests.
+/// A member's host died, and the member restarted at a new address. An idle connection would not
+/// detect this.
 #[test]
 fn response_on_new_connection_triggers_check_of_old_one() {
     run_paused(async {
@@ -157,7 +158,7 @@ fn partition_closes_both_connections_despite_data_in_flight() {
                 }
             });
             assert!(matches!(entries.await, Err(RpcError::ConnectionLost { .. })));
-            // If the other one answers, the line may just be slow.
+            // If the sibling responds, the link may only be slow.
             let expected = if sibling_responds { 8000..=10_000 } else { 4000..=4000 };
             assert!(expected.contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
             acks.abort();
@@ -169,7 +170,7 @@ fn partition_closes_both_connections_despite_data_in_flight() {
 fn response_on_one_connection_ends_backoff_of_the_other() {
     run_paused(async {
         let setup = Setup::new();
-        // Far into the back-off of both.
+        // Let both connections reach a long backoff.
         assert!(setup.send(CallKind::Entries, TIMEOUT).await.is_err());
         wait_ms(500).await;
         assert!(setup.send(CallKind::Ping, TIMEOUT).await.is_err());
@@ -178,7 +179,7 @@ fn response_on_one_connection_ends_backoff_of_the_other() {
         let mut accept = setup.listen().await;
         let mut first = MockServer::accept(&mut *accept).await;
         assert_eq!(setup.attempts_ms().len(), before + 1);
-        // One of them fails, as it has no connection yet.
+        // One of these calls fails, because its connection is still down.
         drop((setup.send(CallKind::Ping, TIMEOUT), setup.send(CallKind::Entries, TIMEOUT)));
         let id = first.request_id().await;
         first.pong(id).await;

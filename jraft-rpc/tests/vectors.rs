@@ -1,4 +1,4 @@
-//! Frames recorded from the reference decode to the values that were recorded with them, and encode to the same bytes.
+//! Frames recorded from SOFAJRaft decode to the recorded values, and encode to the same bytes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -22,7 +22,7 @@ use tokio_util::codec::Decoder;
 
 type Values = BTreeMap<String, String>;
 
-/// A file of recorded values and the frame.
+/// A recorded frame and its expected field values.
 struct Recorded {
     name: String,
     values: Values,
@@ -65,7 +65,7 @@ impl Recorded {
     }
 }
 
-/// All recorded frames of bolt protocol V1 or V2.
+/// Loads all recorded frames of one protocol version, `v1` or `v2`.
 fn recorded(protocol: &str) -> Vec<Recorded> {
     let mut all = Vec::new();
     for version in ["1.3.14", "1.4.1"] {
@@ -132,12 +132,13 @@ fn requests_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
         };
         let timestamp = file.values.get("content.send_timestamp");
         let mut values = describe_request(&request);
-        // Some recorded requests leave the field out, which means false. We set it always, as `CliService` of the reference.
+        // Some recordings omit this field, which means false. We always set it, as SOFAJRaft's
+        // `CliService` does.
         let mut is_complete = file.values.contains_key("content.only_alive")
             || values.remove("content.only_alive").is_none();
         let mut recorded = file.with_prefix("content.");
         if let RaftRequest::ReadIndex(_) = &request {
-            // The context of a reader, at which no leader looks. Ours is always empty, and we always name the option.
+            // Leaders ignore the reader context. We send an empty one, and always set the option.
             let context = recorded.remove("content.entries[0]");
             is_complete &= context.is_some_and(|context| context.trim() == "hex(0)");
             let option = recorded.entry("content.readOnlyOptions".to_owned());
@@ -170,10 +171,10 @@ fn check_rejected(rejected: Vec<(String, DecodeError)>) {
         })
         .collect::<Vec<_>>();
     texts.sort();
-    // Both versions are refused alike.
+    // The frames of both SOFAJRaft versions produce the same errors.
     let (first, second): (Vec<_>, Vec<_>) = texts.chunks(2).map(|two| (&two[0], &two[1])).unzip();
     assert_eq!(first, second);
-    let expected = include_str!("vectors/refused.txt");
+    let expected = include_str!("vectors/rejected.txt");
     let texts: Vec<&str> = first.into_iter().map(String::as_str).collect();
     assert_eq!(texts, expected.lines().collect::<Vec<_>>());
 }
@@ -225,7 +226,7 @@ fn expected_of(file: &Recorded, frame: &ResponseFrame) -> Expected {
         Some(Class::ReadIndexResponse) => Expected::ReadIndex,
         Some(Class::InstallSnapshotResponse) => Expected::InstallSnapshot,
         Some(Class::GetFileResponse) => Expected::GetFile,
-        // Only pings are answered with a text.
+        // Only a ping response has a message along with code 0.
         Some(Class::ErrorResponse) if file.values.contains_key("content.errorMsg") => {
             Expected::Ping
         }
@@ -234,7 +235,7 @@ fn expected_of(file: &Recorded, frame: &ResponseFrame) -> Expected {
     }
 }
 
-/// Collects lines as the recorder wrote them.
+/// Collects key-value pairs in the recorder's format.
 #[derive(Default)]
 struct Lines(Values);
 
@@ -347,7 +348,7 @@ fn describe_request(request: &RaftRequest) -> Values {
             lines.text("content.filename", &get.name);
             lines.add("content.count", get.count);
             lines.add("content.offset", get.offset);
-            // Java sends it always, and looks at it never.
+            // SOFAJRaft always sends this field and never reads it.
             lines.add("content.read_partly", true);
         }
     }
@@ -409,7 +410,7 @@ fn describe_conf(lines: &mut Lines, key: &str, conf: &EntryPeers) {
     lines.peers(&format!("{key}.old_learners"), &conf.old_learners);
 }
 
-/// As the recorder writes bytes: the first 32 of more than 256.
+/// Formats bytes as the recorder does: only the first 32 if there are more than 256.
 fn hex(data: &[u8]) -> String {
     let shown = if data.len() > 256 { &data[..32] } else { data };
     let mut text = format!("hex({}) ", data.len());

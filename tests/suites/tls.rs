@@ -193,7 +193,7 @@ fn only_admins_change_a_group() {
             let cli = CliService::new(who);
             cli.get_leader(&group, &peers).await.unwrap();
             let peer = &peers.peers()[0];
-            let is_refused = |error: String| error.contains("this is for ");
+            let is_refused = |error: String| error.contains("may send this request");
             let moved = cli.transfer_leader(&group, &peers, None).await;
             let moved = moved.map_err(|error| error.to_string());
             assert_eq!(moved.is_err_and(is_refused), !is_admin);
@@ -301,10 +301,7 @@ fn the_tool_speaks_tls() {
     assert_eq!(String::from_utf8_lossy(&told.stdout).trim(), leader);
     let told = run(&[]);
     let complaint = String::from_utf8_lossy(&told.stderr);
-    assert!(
-        complaint.contains("takes nothing else, and this process has no certificate"),
-        "{complaint}"
-    );
+    assert!(complaint.contains("requires TLS, but this process has no certificate"), "{complaint}");
     assert_eq!(run(&["--cert", &cert]).status.code(), Some(2), "the key is missing");
     cluster.shutdown();
 }
@@ -319,8 +316,8 @@ fn the_tool_fails_if_it_is_denied_or_the_server_is_not_listed() {
     drop(certificates.files("client"));
     let voters = [0, 1, 2].map(|at| cluster.address(at)).join(",");
     for (name, arguments, expected) in [
-        ("client", &["status"][..], "status denied: this is for members and admins only"),
-        ("client", &["reset-peers", &voters], "this is for members and admins only"),
+        ("client", &["status"][..], "status denied: only members and admins may send this request"),
+        ("client", &["reset-peers", &voters], "only members and admins may send this request"),
         ("m0", &["leader", "--member", "other"], "is not listed in `members`"),
     ] {
         let mut command = Command::new(admin());

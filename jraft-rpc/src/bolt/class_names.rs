@@ -1,25 +1,25 @@
-//! The closed table of the reference's class names; every other name belongs to the application.
+//! The class names of SOFAJRaft's messages. Any other name belongs to the application.
 
-/// Package of all message classes of the protocol.
+/// The Java package of all SOFAJRaft message classes.
 const PACKAGE: &str = "com.alipay.sofa.jraft.rpc.";
 
 macro_rules! classes {
     ($($name:ident $short:literal,)+) => {
-        /// A message class of the reference.
-        #[allow(missing_docs, reason = "each is called as the message is")]
+        /// A SOFAJRaft message class. Its Java name identifies the message type on the wire.
+        #[allow(missing_docs, reason = "the variants are named after the messages")]
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Class { $($name,)+ }
 
         impl Class {
-            /// Every class.
+            /// All classes, both requests and responses.
             pub const ALL: &'static [Self] = &[$(Self::$name,)+];
 
-            /// The name on the wire.
+            /// Returns the fully qualified Java class name, as sent on the wire.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => concat!("com.alipay.sofa.jraft.rpc.", $short),)+ }
             }
 
-            /// The class of a name on the wire.
+            /// Returns the class with this fully qualified name, or `None` if the name is unknown.
             pub fn find(name: &[u8]) -> Option<Self> {
                 let name = std::str::from_utf8(name.strip_prefix(PACKAGE.as_bytes())?).ok()?;
                 match name { $($short => Some(Self::$name),)+ _ => None }
@@ -63,7 +63,7 @@ classes! {
 }
 
 impl Class {
-    /// The name without package and outer class, for texts.
+    /// Returns the name without its package and outer class, such as `PingRequest`.
     pub fn short_name(self) -> &'static str {
         self.name().rsplit('$').next().unwrap_or_default()
     }

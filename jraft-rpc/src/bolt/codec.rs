@@ -1,4 +1,4 @@
-//! Frames out of bytes, and back (`RpcCommandDecoder`, `RpcCommandEncoder`).
+//! Frame encoding and decoding (bolt's `RpcCommandEncoder` and `RpcCommandDecoder`).
 
 use std::io;
 
@@ -8,10 +8,14 @@ use tokio_util::codec::{Decoder, Encoder};
 use super::fixed_header::{CODEC_HESSIAN, FixedHeader, FrameKind, check_limits};
 use super::frame::{Accepts, Frame, RequestFrame, ResponseFrame};
 
-/// Reads and writes the frames of one side of a connection: see the [example](super).
+/// A [`tokio_util::codec`] for one side of a bolt connection.
 ///
-/// It holds no bytes and does no I/O. Malformed bytes give a [`FrameError`](super::FrameError) inside an [`io::Error`]
-/// of kind `InvalidData`; then the connection must be closed.
+/// The codec is stateless and performs no I/O. The [module documentation](super) has an example.
+///
+/// # Errors
+/// Decoding malformed bytes, or encoding an oversized frame, returns an [`io::Error`] of kind
+/// `InvalidData` that wraps a [`FrameError`](super::FrameError). Close the connection after a
+/// decoding error.
 #[derive(Clone, Debug)]
 pub struct BoltCodec {
     accepts: Accepts,
@@ -19,7 +23,9 @@ pub struct BoltCodec {
 }
 
 impl BoltCodec {
-    /// A codec that reads `accepts` and writes anything, with contents of at most `max_content` bytes.
+    /// Creates a codec that decodes the frame types in `accepts` and encodes all types.
+    ///
+    /// `max_content` is the maximum content length in bytes, in both directions.
     pub const fn new(accepts: Accepts, max_content: usize) -> Self {
         Self { accepts, max_content }
     }
@@ -29,7 +35,7 @@ impl Decoder for BoltCodec {
     type Item = Frame;
     type Error = io::Error;
 
-    /// The next frame; until it is complete, makes room for what is missing.
+    /// Decodes the next frame. If it is incomplete, reserves buffer space and returns `None`.
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
         let fixed = FixedHeader::read(buffer, self.accepts, self.max_content)?;
         let missing = fixed.map_or(0, |fixed| fixed.frame_len().saturating_sub(buffer.len()));
@@ -73,7 +79,7 @@ impl Encoder<Frame> for BoltCodec {
     }
 }
 
-/// Cuts a complete frame off. Its parts are slices of the buffer.
+/// Removes a complete frame from `buffer`, without copying its parts.
 fn split_frame(buffer: &mut BytesMut, fixed: FixedHeader) -> Frame {
     let mut rest = buffer.split_to(fixed.frame_len()).freeze();
     rest.advance(fixed.len());
@@ -91,8 +97,10 @@ fn split_frame(buffer: &mut BytesMut, fixed: FixedHeader) -> Frame {
     }
 }
 
-/// Makes room for the next read: for the rest of a frame of known length, but never for much more than has come, so that a
-/// length alone costs no memory. That is also faster than all the room at once, by a third for a frame of 512 KiB.
+/// Reserves space for the next read.
+///
+/// The buffer at most doubles, so a peer cannot force a large allocation by declaring a large
+/// frame. For a 512 KiB frame, this is also a third faster than reserving everything at once.
 fn reserve_for_read(buffer: &mut BytesMut, missing: usize) {
     let wanted = missing.min(buffer.len().max(READ_BYTES));
     if buffer.capacity() - buffer.len() < wanted.max(MIN_SPARE) {
@@ -100,7 +108,7 @@ fn reserve_for_read(buffer: &mut BytesMut, missing: usize) {
     }
 }
 
-/// What one read may bring.
+/// Minimum number of bytes to reserve at a time.
 const READ_BYTES: usize = 32 << 10;
-/// Below this a read is not worth its system call.
+/// Minimum spare capacity that justifies a `read` system call.
 const MIN_SPARE: usize = 4 << 10;

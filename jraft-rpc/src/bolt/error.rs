@@ -1,68 +1,69 @@
-//! Why bytes are not a frame.
+//! Frame errors, and detection of other protocols.
 
 use std::io;
 
-/// Why bytes are not a frame. The connection must be closed: the start of the next frame is unknown.
+/// A malformed or oversized frame.
+///
+/// After a decoding error the connection must be closed, because the next frame boundary is
+/// unknown.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The first byte is not one of bolt.
-    #[error("not bolt: it looks like {looks_like}")]
+    /// The first byte is not a bolt protocol code.
+    #[error("not a bolt frame: received {looks_like}")]
     NotBolt {
-        /// What it resembles.
+        /// A description of the protocol that the bytes resemble.
         looks_like: String,
     },
-    /// An alert of TLS. The port has read the first bytes of a request, and no request.
-    #[error(
-        "not bolt: it looks like TLS. That port takes nothing else, and this process has no certificate"
-    )]
+    /// The server responded with a TLS alert, so it has not processed any request.
+    #[error("the server requires TLS, but this process has no certificate")]
     TlsRequired,
-    /// Bolt's second protocol, which no SOFAJRaft node speaks.
+    /// The frame uses bolt protocol V2, which SOFAJRaft nodes do not send.
     #[error("bolt protocol V2 is not supported, only V1")]
     UnsupportedV2,
     /// The type byte is unknown.
     #[error("unknown frame type {0}")]
     UnknownType(u8),
-    /// A request where only responses can arrive, or the reverse.
-    #[error("a frame of type {0} has no place on this side of a connection")]
+    /// A client received a request, or a server received a response.
+    #[error("unexpected frame type {0} on this side of the connection")]
     UnexpectedType(u8),
-    /// The command code is unknown, or does not go with the type.
-    #[error("command code {command} in a frame of type {kind}")]
+    /// The command code is unknown or does not match the frame type.
+    #[error("invalid command code {command} for frame type {kind}")]
     UnknownCommand {
         /// The type byte.
         kind: u8,
         /// The command code.
         command: u16,
     },
-    /// A length is below zero.
-    #[error("negative length {len} of the {part}")]
+    /// A length field is negative.
+    #[error("negative {part} length {len}")]
     NegativeLength {
-        /// Which part.
+        /// `class name`, `header` or `content`.
         part: &'static str,
-        /// Its length.
+        /// The value of the length field.
         len: i32,
     },
-    /// A part is longer than the limit.
-    #[error("{part} of {len} bytes, the limit is {limit}{}", option_hint(.part))]
+    /// A part of the frame exceeds its maximum length.
+    #[error("{part} of {len} bytes exceeds the limit of {limit}{}", option_hint(.part))]
     TooLong {
-        /// Which part.
+        /// `class name`, `header` or `content`.
         part: &'static str,
-        /// The length.
+        /// The actual length in bytes.
         len: usize,
-        /// The limit.
+        /// The maximum length in bytes.
         limit: usize,
     },
-    /// The status of a response is not in the table.
+    /// The response status is not defined by bolt.
     #[error("unknown response status {0:#06x}")]
     UnknownStatus(u16),
 }
 
-/// The other limits are those of the format.
+/// Names the option that sets the limit. Only the content limit is configurable.
 fn option_hint(part: &str) -> &'static str {
     if part == CONTENT { " (option `max_frame_bytes`)" } else { "" }
 }
 
-/// The part of a frame that holds the message.
+/// The name of the frame part that holds the message.
 pub(super) const CONTENT: &str = "content";
 
 impl From<FrameError> for io::Error {
@@ -71,21 +72,21 @@ impl From<FrameError> for io::Error {
     }
 }
 
-/// Says which other protocol `bytes` look like. The log line then tells an operator what was connected by mistake.
+/// Guesses the protocol of `bytes`, so that an operator can identify a misdirected client.
 pub(crate) fn looks_like(bytes: &[u8]) -> String {
     const HTTP: [&[u8]; 7] =
         [b"GET ", b"POST ", b"PUT ", b"HEAD ", b"DELETE ", b"OPTIONS ", b"CONNECT "];
     if HTTP.iter().any(|method| bytes.starts_with(method)) {
         "an HTTP request".to_owned()
     } else if bytes.starts_with(b"HTTP/1") {
-        "the answer of an HTTP server. Is this the port of the node?".to_owned()
+        "an HTTP response (check that this is the node's RPC port)".to_owned()
     } else if bytes.starts_with(b"PRI * HTTP/2") {
         "HTTP/2 or gRPC".to_owned()
     } else if bytes.starts_with(&[0x16, 3]) {
-        "a TLS handshake, and this port has no certificate".to_owned()
+        "a TLS handshake, but TLS is not enabled on this port".to_owned()
     } else if bytes.starts_with(b"SSH-") {
         "SSH".to_owned()
     } else {
-        format!("nothing known (first byte {:#04x})", bytes[0])
+        format!("an unknown protocol (first byte {:#04x})", bytes[0])
     }
 }

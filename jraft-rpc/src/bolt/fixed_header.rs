@@ -1,4 +1,4 @@
-//! The fixed part of a frame, read and written (`RpcProtocol`).
+//! The fixed-size header that starts every frame (bolt's `RpcProtocol`).
 
 use bytes::{Buf, BufMut};
 
@@ -6,19 +6,19 @@ use super::error::{CONTENT, FrameError, looks_like};
 use super::frame::Accepts;
 use super::status::ResponseStatus;
 
-/// The fixed part of a frame. The class name, the header and the content follow.
+/// The fixed-size start of a frame. The class name, the bolt header and the content follow it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FixedHeader {
     pub(crate) kind: FrameKind,
-    /// The id of a request, which its response repeats.
+    /// The request ID, which the response echoes.
     pub(crate) id: i32,
-    /// The serializer byte.
+    /// The serializer code.
     pub(crate) codec: u8,
-    /// The lengths of class name, header and content.
+    /// The lengths of the class name, the bolt header and the content.
     pub(crate) lens: [usize; 3],
 }
 
-/// What a frame is for, and the field that only this kind has.
+/// The frame type, with its type-specific fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FrameKind {
     Request { one_way: bool, timeout_ms: i32 },
@@ -28,12 +28,12 @@ pub(crate) enum FrameKind {
 }
 
 impl FixedHeader {
-    /// The head of a frame that has nothing but a head.
+    /// Creates the header of a frame whose three parts are empty.
     pub(crate) const fn without_body(kind: FrameKind, id: i32) -> Self {
         Self { kind, id, codec: CODEC_HESSIAN, lens: [0; 3] }
     }
 
-    /// Appends the head of a successful response and its class name. The content follows.
+    /// Appends the header and class name of a successful response. The caller appends the content.
     pub(crate) fn put_success(
         out: &mut impl BufMut,
         id: i32,
@@ -46,10 +46,10 @@ impl FixedHeader {
         out.put_slice(class.as_bytes());
     }
 
-    /// Appends it to `out`.
+    /// Appends the encoded header to `out`.
     ///
     /// # Panics
-    /// If a length does not fit its field: callers check against their limits, which are smaller.
+    /// Panics if a length overflows its field. Callers enforce smaller limits beforehand.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let (kind, command) = match self.kind {
             FrameKind::Request { one_way: false, .. } => (TYPE_REQUEST, COMMAND_REQUEST),
@@ -71,12 +71,14 @@ impl FixedHeader {
             FrameKind::HeartbeatAck => out.put_u16(ResponseStatus::SUCCESS.number()),
         }
         let [class, header, content] = self.lens;
-        out.put_i16(i16::try_from(class).expect("class names are checked before"));
-        out.put_i16(i16::try_from(header).expect("headers are checked, or ours and short"));
-        out.put_i32(i32::try_from(content).expect("contents are checked against max_frame_bytes"));
+        out.put_i16(i16::try_from(class).expect("the class name length was checked"));
+        out.put_i16(i16::try_from(header).expect("the bolt header length was checked"));
+        out.put_i32(i32::try_from(content).expect("the content length was checked"));
     }
 
-    /// The head at the start of `bytes`, once all of it is there. A bad one is refused as soon as it can be told.
+    /// Parses the header at the start of `bytes`, or returns `None` if it is incomplete.
+    ///
+    /// An invalid protocol, type or command is rejected without waiting for the remaining bytes.
     pub(crate) fn read(
         bytes: &[u8],
         accepts: Accepts,
@@ -106,18 +108,18 @@ impl FixedHeader {
         Ok(Some(Self { kind, id, codec, lens: check_lengths(lens, max_content)? }))
     }
 
-    /// The length of the fixed part.
+    /// Returns the encoded length of this header.
     pub(crate) const fn len(&self) -> usize {
         fixed_len(matches!(self.kind, FrameKind::Response(_) | FrameKind::HeartbeatAck))
     }
 
-    /// The length of the whole frame.
+    /// Returns the length of the entire frame.
     pub(crate) const fn frame_len(&self) -> usize {
         self.len() + self.lens[0] + self.lens[1] + self.lens[2]
     }
 }
 
-/// Type and command, once protocol, type and command are there and make sense.
+/// Validates the first four bytes, and returns the frame type and the command code.
 fn read_prefix(bytes: &[u8], accepts: Accepts) -> Result<Option<(u8, u16)>, FrameError> {
     let Some(protocol) = bytes.first() else { return Ok(None) };
     match *protocol {
@@ -153,7 +155,7 @@ fn check_lengths(lens: [i32; 3], max_content: usize) -> Result<[usize; 3], Frame
     Ok(checked)
 }
 
-/// Whether a frame can have parts of these lengths.
+/// Checks the lengths of the three parts against their limits.
 pub(crate) fn check_limits(lens: [usize; 3], max_content: usize) -> Result<(), FrameError> {
     let limits = [MAX_PART_LEN, MAX_PART_LEN, max_content];
     match (0..3).find(|&index| lens[index] > limits[index]) {
@@ -168,22 +170,22 @@ const fn fixed_len(is_response: bool) -> usize {
     if is_response { 20 } else { 22 }
 }
 
-/// The three parts behind the fixed one.
+/// The names of the variable-length parts, in wire order.
 const PARTS: [&str; 3] = ["class name", "header", CONTENT];
-/// The longest class name or header: the length is a signed 16-bit number.
+/// Maximum length of a class name or bolt header, whose length fields are `i16`.
 pub(crate) const MAX_PART_LEN: usize = i16::MAX as usize;
-/// The serializer byte: Hessian2, which the reference writes even around protobuf.
+/// The serializer code of Hessian2, which SOFAJRaft also sends with protobuf content.
 pub(crate) const CODEC_HESSIAN: u8 = 1;
 
 /// First byte of a V1 frame.
 const PROTOCOL_V1: u8 = 1;
-/// First byte of a V2 frame, which this version refuses.
+/// First byte of a V2 frame, which is not supported.
 const PROTOCOL_V2: u8 = 2;
 /// Type byte of a response.
 const TYPE_RESPONSE: u8 = 0;
 /// Type byte of a request.
 const TYPE_REQUEST: u8 = 1;
-/// Type byte of a request that is not answered.
+/// Type byte of a request that expects no response.
 const TYPE_ONE_WAY: u8 = 2;
 /// Command code of a bolt heartbeat and its ack.
 const COMMAND_HEARTBEAT: u16 = 0;
@@ -191,7 +193,7 @@ const COMMAND_HEARTBEAT: u16 = 0;
 const COMMAND_REQUEST: u16 = 1;
 /// Command code of a response.
 const COMMAND_RESPONSE: u16 = 2;
-/// Version of the command: always sent, never read.
+/// The command version. It is always sent, and ignored when received.
 const COMMAND_VERSION: u8 = 1;
 /// The timeout field of heartbeats.
 const NO_TIMEOUT: i32 = -1;

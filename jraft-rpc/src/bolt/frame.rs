@@ -1,76 +1,76 @@
-//! What a frame is once it is complete (`RpcCommand`).
+//! Decoded frames (bolt's `RpcCommand`).
 
 use bytes::Bytes;
 
 use super::status::ResponseStatus;
 
-/// Which frames may arrive on a connection.
+/// The frame types that one side of a connection can receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accepts {
-    /// Those that a server gets.
+    /// Requests and heartbeats, as received by a server.
     Requests,
-    /// Those that a client gets.
+    /// Responses and heartbeat acknowledgements, as received by a client.
     Responses,
 }
 
-/// A complete frame.
+/// A complete bolt frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// A request, or one that is not answered.
+    /// A request, including a one-way request.
     Request(RequestFrame),
-    /// The answer to a request.
+    /// The response to a request.
     Response(ResponseFrame),
-    /// Asks whether the connection is alive.
+    /// A liveness check of the connection. Unrelated to Raft heartbeats.
     Heartbeat {
-        /// Echoed in the ack.
+        /// The ID that the acknowledgement echoes.
         id: i32,
     },
-    /// The answer to a heartbeat.
+    /// The acknowledgement of a heartbeat.
     HeartbeatAck {
-        /// The id of the heartbeat.
+        /// The ID of the heartbeat.
         id: i32,
     },
 }
 
-/// A request as it arrived; the parts are slices of what was read.
+/// A request frame. After decoding, its parts share the read buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestFrame {
-    /// Echoed in the response.
+    /// The ID that the response echoes.
     pub id: i32,
-    /// Whether no answer is wanted.
+    /// Whether the sender expects no response.
     pub one_way: bool,
-    /// The serializer byte, echoed on success.
+    /// The serializer code, which a successful response echoes.
     pub codec: u8,
-    /// How long the sender waits, in milliseconds; not positive for "no limit".
+    /// The sender's timeout in milliseconds. Zero or negative means no timeout.
     pub timeout_ms: i32,
-    /// The class name.
+    /// The class name, which identifies the message type.
     pub class: Bytes,
-    /// The bolt header.
+    /// The bolt header. For `AppendEntries` it holds the group, sender and receiver IDs.
     pub header: Bytes,
-    /// The content.
+    /// The serialized message.
     pub content: Bytes,
 }
 
 impl RequestFrame {
-    /// The bytes that it keeps in memory.
+    /// Returns the total length of the three parts in bytes.
     pub(crate) const fn size(&self) -> usize {
         self.class.len() + self.header.len() + self.content.len()
     }
 }
 
-/// A response as it arrived; the parts are slices of what was read.
+/// A response frame. After decoding, its parts share the read buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResponseFrame {
-    /// The id of the request.
+    /// The ID of the request.
     pub id: i32,
-    /// The serializer byte.
+    /// The serializer code.
     pub codec: u8,
-    /// How it went.
+    /// The transport-level status.
     pub status: ResponseStatus,
-    /// The class name.
+    /// The class name, which identifies the message type.
     pub class: Bytes,
-    /// The bolt header; always empty in the reference.
+    /// The bolt header. SOFAJRaft always leaves it empty.
     pub header: Bytes,
-    /// The content.
+    /// The serialized message.
     pub content: Bytes,
 }

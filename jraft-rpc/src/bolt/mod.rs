@@ -1,6 +1,7 @@
-//! The bolt frame format, protocol V1, without any I/O: bytes in, frames out, and back.
+//! The frame format of bolt protocol V1. This module performs no I/O.
 //!
-//! [`BoltCodec`] makes a connection a stream of frames, for tools, proxies and tests:
+//! A frame consists of a fixed-size header, a Java class name, a bolt header and the content.
+//! [`BoltCodec`] turns a connection into a stream of [`Frame`]s, for tools, proxies and tests:
 //!
 //! ```
 //! use futures_util::{SinkExt, StreamExt};
@@ -9,7 +10,8 @@
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> std::io::Result<()> {
-//! let (near, far) = tokio::io::duplex(1024); // With a node: TcpStream::connect("127.0.0.1:8081").
+//! // To talk to a node, use a `TcpStream` instead.
+//! let (near, far) = tokio::io::duplex(1024);
 //! let mut client = Framed::new(near, BoltCodec::new(Accepts::Responses, 64 << 20));
 //! let mut server = Framed::new(far, BoltCodec::new(Accepts::Requests, 64 << 20));
 //!

@@ -1,12 +1,15 @@
-//! The status of a response, beside its content (`ResponseStatus`).
+//! The transport-level status of a response (bolt's `ResponseStatus`).
 
 use std::fmt;
 
-/// How a request went, at the level of bolt. Anything but [`SUCCESS`](Self::SUCCESS) carries no message of ours.
+/// The transport-level status of a response.
+///
+/// Only a response with [`SUCCESS`](Self::SUCCESS) carries a message. Raft errors are sent as an
+/// `ErrorResponse` message with that status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResponseStatus(u16);
 
-/// The numbers of the reference and its names for them.
+/// The status codes that bolt defines.
 const NAMES: [(u16, &str); 13] = [
     (0x00, "SUCCESS"),
     (0x01, "ERROR"),
@@ -24,21 +27,21 @@ const NAMES: [(u16, &str); 13] = [
 ];
 
 impl ResponseStatus {
-    /// The content is the answer.
+    /// The content holds the response message.
     pub const SUCCESS: Self = Self(0x00);
-    /// The processor threw, or there is none.
+    /// The processor threw an exception, or no processor is registered for the request.
     pub const SERVER_EXCEPTION: Self = Self(0x02);
-    /// There is no processor; the reference says `SERVER_EXCEPTION` instead.
+    /// No processor is registered. SOFAJRaft sends `SERVER_EXCEPTION` instead.
     pub const NO_PROCESSOR: Self = Self(0x06);
-    /// The request cannot be parsed.
+    /// The server could not deserialize the request.
     pub const SERVER_DESERIAL_EXCEPTION: Self = Self(0x12);
 
-    /// The status of a number; `None` for a number that the reference does not know, which closes the connection.
+    /// Returns the status with this code, or `None` if bolt does not define it.
     pub fn from_number(number: u16) -> Option<Self> {
         NAMES.iter().any(|(known, _)| *known == number).then_some(Self(number))
     }
 
-    /// The number on the wire.
+    /// Returns the status code, as sent on the wire.
     pub const fn number(self) -> u16 {
         self.0
     }

@@ -1,9 +1,11 @@
-//! How long to wait before the next attempt to connect.
+//! Exponential backoff between connection attempts.
 
 use std::time::Duration;
 
-/// Doubles the wait with each failure, up to a second, as often as the reference tries. Each wait is up to a quarter
-/// longer, so that clients that lost the same server do not all come back at the same moment.
+/// Doubles the delay after each failure, up to one second, which is SOFAJRaft's retry interval.
+///
+/// Each delay has up to 25% of jitter added, so that clients that lost the same server do not
+/// reconnect simultaneously.
 pub(super) struct Backoff {
     failures: u32,
     random: Box<dyn FnMut() -> u64 + Send>,
@@ -14,19 +16,18 @@ impl Backoff {
         Self { failures: 0, random }
     }
 
-    /// The wait after one more failure.
+    /// Records a failure and returns the delay before the next attempt.
     pub(super) fn next_delay(&mut self) -> Duration {
         let wait = MIN_DELAY.saturating_mul(1 << self.failures.min(10)).min(MAX_DELAY);
         self.failures += 1;
         self.jitter(wait)
     }
 
-    /// A connection was of use.
     pub(super) const fn reset(&mut self) {
         self.failures = 0;
     }
 
-    /// What lies between any two attempts.
+    /// Returns the minimum interval between the starts of two attempts.
     pub(super) fn min_delay(&mut self) -> Duration {
         self.jitter(MIN_DELAY)
     }

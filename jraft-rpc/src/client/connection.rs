@@ -1,8 +1,11 @@
-//! One connection to an endpoint, which is made again after a loss (`ConnectionPool`, `ReconnectManager`).
+//! A client connection that reconnects on its own (bolt's `ConnectionPool` and `ReconnectManager`).
 //!
-//! A call is queued while there is a connection, or while the *first* attempt to make one runs (the first ever, and
-//! the one right after a connection was lost): so the first votes after a start need no second round. If that attempt
-//! fails, its calls and all later ones fail at once, as in the reference, until an attempt in the background succeeds.
+//! Calls are queued while the connection is up, and during the first attempt after it was idle or
+//! lost. This saves the first vote requests after startup from needing a retry. If that attempt
+//! fails, the queued calls and all later ones fail immediately, as in SOFAJRaft, until a background
+//! attempt succeeds.
+//!
+//! The queue is bounded: a server that stops reading causes calls to fail (backpressure).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
@@ -24,46 +27,45 @@ use crate::observed_addrs::ObservedAddrs;
 use crate::out_queue::OutQueue;
 use crate::stream_io::Outbound;
 
-/// What all connections of a client share.
+/// State shared by all connections of a client.
 pub(super) struct Shared {
     pub(super) env: Env,
     pub(super) net: Arc<dyn Net>,
     pub(super) options: RpcOptions,
     pub(super) observed_addrs: ObservedAddrs,
-    /// Numbers requests over all connections, as the reference does.
+    /// The next request ID. As in SOFAJRaft, all connections share one sequence.
     pub(super) next_id: AtomicI32,
 }
 
-/// A connection that is made when it is first used, and made anew while it is in use.
+/// A connection that opens on first use and reconnects for as long as it is used.
 pub(super) struct Connection {
     pub(super) to: Endpoint,
-    /// What it is for, in log lines.
+    /// The name of its traffic class, for logging.
     traffic_class: &'static str,
     pub(super) shared: Arc<Shared>,
     pub(super) state: Mutex<State>,
     wake_writer: Notify,
-    /// Notified when a call expires earlier than the keeper would wake up.
+    /// Notified when a new call needs the timer to fire earlier.
     pub(super) wake_timer: Notify,
     pub(super) close: Notify,
-    /// Notified when the process there says that it has no such node.
+    /// Notified when the server responds that it has no such node.
     pub(super) node_not_found: Notify,
-    /// When something was last read.
+    /// The time of the last read, in [`MonoTime`] nanoseconds.
     pub(super) last_read: AtomicU64,
-    /// Whether a frame has arrived since it was made.
+    /// Whether a frame has been received in the current session.
     pub(super) has_response: AtomicBool,
-    /// How many bytes have left.
+    /// Total bytes written.
     written: AtomicU64,
-    /// How many have arrived.
+    /// Total bytes received.
     pub(super) received: Counter,
     pub(super) failed: FailureCounters,
-    /// The value of `written` when something was last read.
     written_at_last_read: AtomicU64,
     pub(super) signals: Arc<Signals>,
-    /// The signals for the other connection to the same endpoint.
+    /// The signals of the other connection to the same endpoint.
     pub(super) sibling: Arc<Signals>,
 }
 
-/// Counts calls that brought no answer.
+/// Counts of calls that ended without a response.
 #[derive(Debug, Default)]
 pub(super) struct FailureCounters {
     pub(super) refused: Counter,
@@ -71,17 +73,17 @@ pub(super) struct FailureCounters {
     pub(super) lost: Counter,
 }
 
-/// What the two connections to an endpoint tell each other.
+/// Liveness information that the two connections to an endpoint exchange.
 #[derive(Debug, Default)]
 pub(super) struct Signals {
-    /// The endpoint may be gone: ask on this connection, too.
+    /// The endpoint may be unreachable, so this connection should send a heartbeat.
     pub(super) suspect: Notify,
-    /// The other connection ended, since nothing was answered on it.
+    /// The sibling connection was closed because it was unresponsive.
     pub(super) sibling_dead: Notify,
-    /// The endpoint answers: if this connection is down, the next attempt need not wait.
+    /// The sibling received a response, so this connection can skip its backoff.
     pub(super) reachable: Notify,
-    /// Set when the other connection gets its first response, and cleared when an attempt of this
-    /// one ends. The last connect error is then out of date, so calls wait for the next attempt.
+    /// Set when the sibling gets its first response, and cleared when an attempt of this connection
+    /// ends. The last connect error is then out of date, so calls wait for the next attempt.
     pub(super) reachable_again: AtomicBool,
 }
 
@@ -94,15 +96,14 @@ pub(super) struct State {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
-    /// No connection is needed.
+    /// Unused. No task is running.
     Idle,
-    /// The first attempt runs: calls wait for it.
+    /// The first attempt is in progress, and calls are queued.
     Connecting,
-    /// Connected.
     Up,
-    /// Attempts are made in the background; calls fail with the error of the last one.
+    /// Retrying in the background. Calls fail with this error from the last attempt.
     Down(String),
-    /// The client is gone.
+    /// The client was dropped.
     Closed,
 }
 
@@ -138,7 +139,7 @@ impl Connection {
         })
     }
 
-    /// Queues a call, or ends it at once.
+    /// Queues a call, or fails it immediately.
     pub(super) fn send(
         self: &Arc<Self>,
         request: EncodedRequest,
@@ -166,7 +167,7 @@ impl Connection {
         drop(state);
         if starts_task {
             let task = ConnectionTask(Some(Arc::clone(self)));
-            // Without the lock: a loop that has ended drops the keeper within this call.
+            // The lock must be released: a stopped event loop drops the task inside this call.
             self.shared.env.spawn_on_loop("rpc-client", task.keep_connected());
         }
         self.wake_writer.notify_one();
@@ -175,7 +176,7 @@ impl Connection {
         }
     }
 
-    /// Ends a call without an answer.
+    /// Fails a call and counts the failure.
     pub(super) fn fail(&self, waiter: Waiter, error: RpcError) {
         let count = match error {
             RpcError::NotConnected { .. } => &self.failed.refused,
@@ -190,24 +191,22 @@ impl Connection {
         self.state.lock().phase == Phase::Idle
     }
 
-    /// Closes the connection for good.
+    /// Closes the connection permanently.
     pub(super) fn close(&self) {
         self.fail_all(Phase::Closed, "the client is closed");
         self.close.notify_one();
     }
 
-    /// Something was read.
     pub(super) fn record_read(&self, now: MonoTime) {
         self.last_read.store(now.as_nanos(), Ordering::Relaxed);
         self.written_at_last_read.store(self.written(), Ordering::Relaxed);
     }
 
-    /// How many bytes have left, since the client exists.
+    /// Returns the total number of bytes written, over all sessions.
     pub(super) fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// How many of them since something was last read.
     pub(super) fn written_since_last_read(&self) -> u64 {
         self.written() - self.written_at_last_read.load(Ordering::Relaxed)
     }
@@ -229,7 +228,7 @@ impl Connection {
         }
     }
 
-    /// Why a call cannot be queued.
+    /// Checks that a call can be queued.
     fn check_send(&self, state: &State, request: &EncodedRequest) -> Result<(), String> {
         let limit = match &state.phase {
             Phase::Up => MAX_UNSENT,
@@ -241,22 +240,22 @@ impl Connection {
             Phase::Idle | Phase::Closed => return Err("the client is closed".to_owned()),
         };
         if state.out.unsent() > limit {
-            return Err(format!("write overflow: {} bytes are not sent yet", state.out.unsent()));
+            return Err(format!("write queue is full: {} bytes unsent", state.out.unsent()));
         }
         if state.calls.len() >= MAX_CALLS {
-            return Err(format!("{MAX_CALLS} calls wait for their answers"));
+            return Err(format!("too many calls in flight (limit {MAX_CALLS})"));
         }
         let max_content = self.shared.options.max_frame_bytes as usize;
         if request.content_len() > max_content || request.class_len() > MAX_PART_LEN {
             return Err(format!(
-                "a request of {} bytes is longer than max_frame_bytes",
+                "request of {} bytes exceeds `max_frame_bytes`",
                 request.content_len()
             ));
         }
         Ok(())
     }
 
-    /// Connects, and connects again, as long as the endpoint is in use.
+    /// Connects and reconnects until the connection is closed or no longer used.
     async fn keep_connected(&self) {
         let purpose = format!("connections for {} to {}", self.traffic_class, self.to);
         let mut backoff = Backoff::new(self.shared.env.rng.stream(&purpose));
@@ -270,7 +269,7 @@ impl Connection {
             not_before = session.started + backoff.min_delay();
             let idle_timeout = if session.was_healthy {
                 backoff.reset();
-                // Calls wait for the next attempt, which is made at once.
+                // Reconnect without backoff, and queue calls in the meantime.
                 let had_calls = self.fail_all(Phase::Connecting, &session.why);
                 if had_calls { RETRY_WINDOW } else { RECONNECT_WINDOW }
             } else {
@@ -289,7 +288,6 @@ impl Connection {
         }
     }
 
-    /// The connection is up.
     pub(super) fn mark_up(&self) {
         self.record_read(self.now());
         self.reachable.store(false, Ordering::Relaxed);
@@ -299,10 +297,10 @@ impl Connection {
         }
         state.phase = Phase::Up;
         drop(state);
-        slog::info!(self.shared.env.log, "connected"; "to" => %self.to, "for" => self.traffic_class);
+        slog::info!(self.shared.env.log, "connected"; "to" => %self.to, "kind" => self.traffic_class);
     }
 
-    /// The other side has heard none of the calls: they fail as if there had been no connection.
+    /// Records that the server processed no call, so that they all fail as not sent.
     pub(super) fn mark_nothing_delivered(&self) {
         let mut state = self.state.lock();
         if state.phase == Phase::Up {
@@ -310,7 +308,9 @@ impl Connection {
         }
     }
 
-    /// The connection has ended: its calls fail, and what was not sent is dropped. Returns whether there were calls.
+    /// Enters phase `next`, discards unsent data and fails all pending calls.
+    ///
+    /// Returns whether any call was pending.
     fn fail_all(&self, next: Phase, why: &str) -> bool {
         let mut state = self.state.lock();
         if state.phase == Phase::Closed {
@@ -320,7 +320,7 @@ impl Connection {
             Phase::Down(why) => why.clone(),
             _ => why.to_owned(),
         };
-        // The end of the client itself is not logged: the logger may have ended, too.
+        // Client shutdown is not logged, because the logger may already have stopped.
         let should_log = matches!(next, Phase::Connecting | Phase::Down(_));
         let before = std::mem::replace(&mut state.phase, next);
         self.signals.reachable_again.store(false, Ordering::Relaxed);
@@ -331,10 +331,10 @@ impl Connection {
         let log = &self.shared.env.log;
         match before {
             Phase::Up if should_log => {
-                slog::info!(log, "connection lost"; "to" => %to, "for" => self.traffic_class, "why" => &why);
+                slog::info!(log, "connection lost"; "to" => %to, "kind" => self.traffic_class, "reason" => &why);
             }
             Phase::Connecting if should_log => {
-                slog::info!(log, "cannot connect"; "to" => %to, "for" => self.traffic_class, "why" => &why);
+                slog::info!(log, "cannot connect"; "to" => %to, "kind" => self.traffic_class, "reason" => &why);
             }
             _ => {}
         }
@@ -352,7 +352,9 @@ impl Connection {
         had_calls
     }
 
-    /// Gives up if there was no call for so long; the next call connects again.
+    /// Becomes idle if no call was made within `idle_timeout`. The next call reconnects.
+    ///
+    /// Returns whether the task should stop.
     fn go_idle_if_unused(&self, idle_timeout: Duration) -> bool {
         let now = self.now();
         let mut state = self.state.lock();
@@ -367,7 +369,10 @@ impl Connection {
     }
 }
 
-/// The task of a connection. Without it no call expires, so it ends the calls when it is dropped, for example with its loop.
+/// The background task of a connection.
+///
+/// Calls cannot time out without it, so it fails them if it is dropped early, for example when the
+/// event loop stops.
 struct ConnectionTask(Option<Arc<Connection>>);
 
 impl ConnectionTask {
@@ -375,7 +380,7 @@ impl ConnectionTask {
         if let Some(connection) = &self.0 {
             connection.keep_connected().await;
         }
-        // The task ended by itself, and another one may have begun since.
+        // Disarm `Drop`: the task finished normally, and a new one may already be running.
         self.0 = None;
     }
 }
@@ -383,8 +388,8 @@ impl ConnectionTask {
 impl Drop for ConnectionTask {
     fn drop(&mut self) {
         if let Some(connection) = self.0.take() {
-            // Not closed for good: after a panic, for example, the next call connects again.
-            connection.fail_all(Phase::Idle, "the loop of the client has ended");
+            // Not `Closed`: after a panic, for example, the next call should reconnect.
+            connection.fail_all(Phase::Idle, "the client's event loop has stopped");
         }
     }
 }
@@ -403,14 +408,15 @@ impl Outbound for Connection {
     }
 }
 
-/// With more unsent bytes than this, calls fail.
+/// Maximum unsent bytes before new calls fail.
 const MAX_UNSENT: usize = 64 << 20;
-/// The same while the first attempt to connect runs.
+/// Maximum unsent bytes while connecting.
 const MAX_UNSENT_CONNECTING: usize = 4 << 20;
-/// Calls that may wait for answers at a time.
+/// Maximum number of calls in flight.
 const MAX_CALLS: usize = 65_536;
-/// A connection that was lost while it had nothing to do is made again only within this time after the last call. A
-/// server with too many connections closes those that rest (after the same time), and must not get them back at once.
+/// A connection that is lost with no call in flight reconnects only if it was used this recently. A
+/// full server evicts connections that are idle for this long, and they must not come straight
+/// back.
 const RECONNECT_WINDOW: Duration = Duration::from_secs(1);
-/// If attempts fail, they go on for so long after the last call.
+/// How long after the last call to keep retrying a failed connection.
 const RETRY_WINDOW: Duration = Duration::from_secs(60);

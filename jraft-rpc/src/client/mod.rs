@@ -1,4 +1,7 @@
-//! The side that connects: up to two connections for each endpoint, kept up in the background (`BoltRpcClient`).
+//! The RPC client (SOFAJRaft's `BoltRpcClient`).
+//!
+//! It keeps up to two connections per endpoint (`peer`), reconnects in the background
+//! (`connection`), and detects dead connections with timeouts and bolt heartbeats (`session`).
 
 mod backoff;
 mod connection;
@@ -27,7 +30,7 @@ use connection::Shared;
 use peer::{Peer, TrafficClass};
 use pending_calls::Waiter;
 
-/// A client with connections of its own. Dropping it closes them.
+/// A client that owns its connections. Dropping it closes them.
 pub(crate) struct BoltClient {
     shared: Arc<Shared>,
     peers: Mutex<BTreeMap<Endpoint, Arc<Peer>>>,
@@ -108,12 +111,12 @@ fn wait<T: Send + 'static>(
         let on_dropped = |_| {
             Err(RpcError::ConnectionLost {
                 to,
-                reason: "the loop of the client has ended".to_owned(),
+                reason: "the client's event loop has stopped".to_owned(),
             })
         };
         receiver.await.unwrap_or_else(on_dropped)
     })
 }
 
-/// With more endpoints than this, those that are not in use are forgotten.
+/// Number of endpoints at which idle ones are removed.
 const MAX_IDLE_PEERS: usize = 256;

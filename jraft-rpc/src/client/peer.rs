@@ -1,9 +1,9 @@
-//! An endpoint that was called, and the two connections to it.
+//! The two connections to one endpoint.
 //!
-//! A heartbeat or a vote must not wait behind megabytes of entries: on a slow line it would expire, and a leader that
-//! is only busy would lose its leadership. So these have a connection of their own. All entries and probes of a node
-//! share one, since a SOFAJRaft follower keeps their order for each connection, and forgets its answers when one of
-//! them closes.
+//! Heartbeats and votes must not queue behind megabytes of entries: on a slow link they would time
+//! out, and a healthy leader would lose its leadership. They therefore use a separate connection.
+//! All entries and probes share the other one, because a SOFAJRaft follower orders them per
+//! connection, and discards its pending responses when a connection closes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +16,15 @@ use super::connection::{Connection, Shared, Signals};
 use super::pending_calls::Waiter;
 use crate::convert::EncodedRequest;
 
-/// See the [module](self).
+/// A remote endpoint and the connections to it.
 pub(super) struct Peer {
-    /// Entries, probes, and requests of the application.
+    /// Carries entries, probes, snapshots and application requests.
     bulk: Arc<Connection>,
-    /// Short requests: heartbeats, votes, pings, TimeoutNow, and those of tools.
+    /// Carries short requests: heartbeats, votes, pings, TimeoutNow, ReadIndex and CLI requests.
     urgent: Arc<Connection>,
 }
 
-/// Which of the two carries a request.
+/// Selects the connection that carries a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TrafficClass {
     Bulk,
@@ -61,7 +61,7 @@ impl Peer {
         }
     }
 
-    /// Queues a call, or ends it at once. A connection is made by its first call.
+    /// Queues a call, or fails it immediately. Each connection opens on its first call.
     pub(super) fn send(
         &self,
         class: TrafficClass,
@@ -76,17 +76,16 @@ impl Peer {
         connection.send(request, waiter, timeout);
     }
 
-    /// Whether neither connection is needed.
     pub(super) fn is_idle(&self) -> bool {
         self.both().all(|connection| connection.is_idle())
     }
 
-    /// Closes both connections for good.
+    /// Closes both connections permanently.
     pub(super) fn close(&self) {
         self.both().for_each(|connection| connection.close());
     }
 
-    /// What both have counted.
+    /// Returns the combined statistics of both connections.
     pub(super) fn traffic(&self) -> PeerStats {
         let mut traffic = PeerStats::new(self.bulk.to.clone());
         for connection in self.both() {

@@ -1,4 +1,4 @@
-//! The calls that wait for an answer, by id and by deadline (`InvokeFuture`s of a `Connection`).
+//! The calls in flight on a connection, indexed by ID and by deadline (bolt's `InvokeFuture`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::oneshot::Sender;
 use crate::bolt::ResponseFrame;
 use crate::convert::{Expected, ResponseError, decode_response, decode_user_response};
 
-/// The caller that waits for an answer.
+/// The channel to the caller that awaits a response.
 #[derive(Debug)]
 pub(super) enum Waiter {
     Raft(Expected, Sender<Result<RaftResponse, RpcError>>),
@@ -24,7 +24,7 @@ impl Waiter {
         matches!(self, Self::Raft(..))
     }
 
-    /// Ends the call. It is no error if the caller has stopped waiting.
+    /// Fails the call. Does nothing if the caller has stopped waiting.
     pub(super) fn fail(self, error: RpcError) {
         match self {
             Self::Raft(_, to) => drop(to.send(Err(error))),
@@ -32,7 +32,8 @@ impl Waiter {
         }
     }
 
-    /// Hands over what arrived. Tells whether the process there has no node for the request.
+    /// Decodes and delivers the response. Returns whether the server has no node or processor for
+    /// the request.
     pub(super) fn complete(self, from: &Endpoint, frame: &ResponseFrame) -> bool {
         let to_rpc_error = |error| match error {
             ResponseError::Remote(status) => RpcError::Remote(status),
@@ -49,7 +50,7 @@ impl Waiter {
     }
 }
 
-/// Tells whether the answer says that there is no node, or no processor, for the request.
+/// Sends the result to the caller. Returns whether it is a remote `ENOENT`.
 fn deliver<T>(to: Sender<Result<T, RpcError>>, result: Result<T, RpcError>) -> bool {
     let is_unknown = matches!(&result, Err(RpcError::Remote(why)) if why.is(RaftError::ENOENT));
     // The caller may have stopped waiting.
@@ -70,14 +71,15 @@ impl Call {
     }
 }
 
-/// The open calls of one connection.
+/// The calls in flight on one connection.
 #[derive(Debug, Default)]
 pub(super) struct PendingCalls {
     calls: BTreeMap<i32, Call>,
     deadlines: BTreeSet<(MonoTime, i32)>,
-    /// How many of them are requests of the protocol, which a living peer answers soon.
+    /// The number of Raft calls, to which a live peer responds promptly.
     raft_calls: usize,
-    /// Since when these are without an answer, also if they have expired: the first one since something was last read.
+    /// Since when a Raft call has been waiting with nothing read. Expiry of the call does not reset
+    /// it.
     awaiting_since: Option<MonoTime>,
 }
 
@@ -90,7 +92,7 @@ impl PendingCalls {
         self.calls.contains_key(&id)
     }
 
-    /// Adds a call; tells whether [`Self::next_times`] became earlier.
+    /// Adds a call. Returns whether [`Self::next_times`] now has an earlier time.
     pub(super) fn insert(
         &mut self,
         id: i32,
@@ -106,12 +108,12 @@ impl PendingCalls {
         let call = Call { sent: now, timeout, waiter };
         let deadline = call.deadline();
         let replaced = self.calls.insert(id, call);
-        assert!(replaced.is_none(), "the caller picks an id that is free");
+        assert!(replaced.is_none(), "request ID is already in use");
         self.deadlines.insert((deadline, id));
         is_first || self.deadlines.first() == Some(&(deadline, id))
     }
 
-    /// Takes out the call that an answer belongs to; none if it has expired, or never was.
+    /// Removes the call with this ID. Returns `None` if it has expired or is unknown.
     pub(super) fn remove(&mut self, id: i32) -> Option<Waiter> {
         let call = self.calls.remove(&id)?;
         self.deadlines.remove(&(call.deadline(), id));
@@ -119,17 +121,18 @@ impl PendingCalls {
         Some(call.waiter)
     }
 
-    /// Something was read, and the answers in it are taken out.
+    /// Records a read. Call it after removing the calls whose responses were read.
     pub(super) fn record_read(&mut self, now: MonoTime) {
         self.awaiting_since = (self.raft_calls > 0).then_some(now);
     }
 
-    /// When the next call expires, and since when requests of the protocol wait in silence.
+    /// Returns the earliest deadline, and since when Raft calls have been waiting with nothing
+    /// read.
     pub(super) fn next_times(&self) -> (Option<MonoTime>, Option<MonoTime>) {
         (self.deadlines.first().map(|(deadline, _)| *deadline), self.awaiting_since)
     }
 
-    /// Takes out one call that has expired.
+    /// Removes and returns one expired call.
     pub(super) fn expire(&mut self, now: MonoTime) -> Option<Call> {
         let (deadline, id) = *self.deadlines.first()?;
         if deadline > now {
@@ -141,7 +144,7 @@ impl PendingCalls {
         Some(call)
     }
 
-    /// Takes out all calls, in the order in which they were made unless ids have wrapped around.
+    /// Removes all calls. They are returned in call order, unless the IDs have wrapped around.
     pub(super) fn drain(&mut self) -> Vec<Waiter> {
         std::mem::take(self).calls.into_values().map(|call| call.waiter).collect()
     }
@@ -183,9 +186,9 @@ mod tests {
         assert!(!send(&mut pending, 2, 2, 60));
         assert_eq!(pending.next_times().1, Some(at(1)));
         pending.record_read(at(3));
-        assert_eq!(pending.next_times().1, Some(at(3)), "two still wait");
+        assert_eq!(pending.next_times().1, Some(at(3)), "two calls are still pending");
         assert!(pending.expire(at(6)).is_some() && pending.remove(2).is_some());
-        assert_eq!(pending.next_times(), (None, Some(at(3))), "expired is not answered");
+        assert_eq!(pending.next_times(), (None, Some(at(3))), "expiry must not reset the wait");
         pending.record_read(at(7));
         assert_eq!(pending.next_times(), (None, None));
     }

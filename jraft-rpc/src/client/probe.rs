@@ -1,4 +1,4 @@
-//! Finds out whether a process has ended: its machine refuses new connections then.
+//! Detects that a process has exited, from its host refusing new connections.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -10,10 +10,13 @@ use tokio::io::AsyncReadExt;
 
 use super::connection::Shared;
 
-/// When the connection was tried that the machine has refused. It is a new one: those that carry calls may be between two attempts.
+/// Returns the start time of a refused connection attempt, or `None` if none was refused in time.
 ///
-/// A process that ends closes its connections before its port. In between, the system still accepts a connection, and ends it together with
-/// the port. So a connection that ends says nothing, and the next one is tried. One that lasts was accepted by a living process.
+/// The probe opens its own connections, because the regular ones may be in backoff.
+///
+/// An exiting process closes its connections before its listening socket. In between, the kernel
+/// still accepts connections and then resets them. A connection that closes is therefore
+/// inconclusive, and the probe retries. One that stays open was accepted by a live process.
 pub(super) async fn refusal(shared: Arc<Shared>, to: Endpoint) -> Option<MonoTime> {
     let timeout = shared.env.sleep(PROBE_TIMEOUT);
     let refused = async {
@@ -37,9 +40,8 @@ pub(super) async fn refusal(shared: Arc<Shared>, to: Endpoint) -> Option<MonoTim
     }
 }
 
-/// How long a refusal may take.
+/// Timeout for the entire probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The pause between two connections; it doubles.
+/// Initial delay between attempts. It doubles after each one.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
-/// See [`MIN_RETRY_DELAY`].
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(16);

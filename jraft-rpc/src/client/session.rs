@@ -1,4 +1,9 @@
-//! One life of a connection: connect, write, read answers, expire calls, send heartbeats (`HeartbeatHandler`).
+//! One session of a client connection: connecting, I/O, call timeouts and liveness checks (bolt's
+//! `HeartbeatHandler`).
+//!
+//! A session ends on an I/O error, after [`MAX_MISSED_ACKS`] missed heartbeats on an idle
+//! connection, or after a single missed heartbeat once the endpoint is suspected. It is suspected
+//! when calls get no response for [`SUSPECT_TIMEOUT`].
 
 use std::future::Future;
 use std::io;
@@ -18,27 +23,28 @@ use crate::bolt::{Accepts, BoltCodec, FixedHeader, Frame, FrameError, FrameKind}
 use crate::io::Stream;
 use crate::stream_io::{Outbound, read_some, write_all};
 
-/// How a life ended.
+/// The outcome of a session.
 pub(super) struct Session {
-    /// When the attempt to connect began.
+    /// When the connection attempt started.
     pub(super) started: MonoTime,
-    /// Whether it carried a frame or lasted a while, so that the next attempt need not wait.
+    /// Whether it received a frame or lasted long enough. If so, the next attempt skips the
+    /// backoff.
     pub(super) was_healthy: bool,
     pub(super) why: String,
 }
 
-/// Whether the port has read nothing but the first bytes, and refused them.
+/// Returns whether the server rejected the plaintext connection before reading any request.
 fn is_tls_required(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|error| error.downcast_ref());
     matches!(error, Some(FrameError::TlsRequired))
 }
 
 impl Connection {
-    /// Connects, at `not_before` or later, and serves the connection to its end.
+    /// Connects no earlier than `not_before`, and serves the connection until it ends.
     pub(super) async fn run_session(&self, not_before: MonoTime) -> Session {
         tokio::select! {
             biased;
-            // Runs all the time: calls expire also while the connection is being made.
+            // Calls must also time out while connecting.
             never = self.run_timers() => match never {},
             session = self.connect_and_serve(not_before) => session,
         }
@@ -56,7 +62,7 @@ impl Connection {
         self.mark_up();
         let up = self.now();
         let why = self.serve(stream, &addresses).await;
-        // Bytes alone prove nothing: another service on the port may speak first, or answer with an error of its own.
+        // Only a valid frame counts. Another service on the port may send a banner or an error.
         let has_response = self.has_response.load(Ordering::Relaxed);
         Session {
             started,
@@ -65,7 +71,7 @@ impl Connection {
         }
     }
 
-    /// Also returns where the endpoint was looked for.
+    /// Connects, and also returns the addresses that were used for the endpoint.
     async fn connect(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), String> {
         let Shared { net, options, observed_addrs, .. } = &*self.shared;
         let limit = Duration::from_millis(options.rpc_connect_timeout_ms);
@@ -84,7 +90,8 @@ impl Connection {
         Ok((net.connect(&self.to).await?, addresses))
     }
 
-    /// The member has called from this address a moment ago. Its name may still lead to an old one.
+    /// Tries the address from which the member recently connected, and shortly afterwards its host
+    /// name, which may still resolve to an old address.
     async fn connect_to_observed(
         &self,
         observed: SocketAddr,
@@ -98,7 +105,7 @@ impl Connection {
             biased;
             Ok(stream) = self.shared.net.connect(&at) => Ok((stream, vec![observed])),
             Ok(connected) = by_name => Ok(connected),
-            else => Err(io::Error::other(format!("no answer at its name, nor at {observed}, from where it has called"))),
+            else => Err(io::Error::other(format!("unreachable by host name and at its observed address {observed}"))),
         }
     }
 
@@ -110,7 +117,7 @@ impl Connection {
         tokio::select! {
             biased;
             connected = connected => connected.map_err(|error| error.to_string()),
-            () = self.shared.env.sleep(limit) => Err(format!("no connection within {limit:?}")),
+            () = self.shared.env.sleep(limit) => Err(format!("connect timed out after {limit:?}")),
         }
     }
 
@@ -139,11 +146,11 @@ impl Connection {
             loop {
                 match codec.decode(&mut buffer) {
                     Ok(Some(frame)) => {
-                        // Before the caller gets the response: it may use the other one next.
+                        // Signal first: the caller may use the sibling right after this response.
                         if !self.reachable.swap(true, Ordering::Relaxed) {
                             self.sibling.reachable_again.store(true, Ordering::Relaxed);
                             self.sibling.reachable.notify_one();
-                            // If that one is older, it may lead to a machine that has vanished.
+                            // If the sibling is older, it may be connected to a host that is gone.
                             self.sibling.suspect.notify_one();
                         }
                         self.handle_frame(&frame);
@@ -167,7 +174,7 @@ impl Connection {
     }
 
     fn handle_frame(&self, frame: &Frame) {
-        // An ack needs no more than the note that something was read. A response without a call came too late.
+        // For a heartbeat ack, the time of the read suffices. Late responses are dropped.
         if let Frame::Response(response) = frame {
             let waiter = self.state.lock().calls.remove(response.id);
             if waiter.is_some_and(|waiter| waiter.complete(&self.to, response)) {
@@ -176,7 +183,7 @@ impl Connection {
         }
     }
 
-    /// Ends calls whose time is over, and casts doubt on the endpoint when it is silent while it is asked.
+    /// Expires calls, and suspects the endpoint if calls are pending and nothing is received.
     async fn run_timers(&self) -> std::convert::Infallible {
         let mut last_suspected = MonoTime::ZERO;
         loop {
@@ -204,20 +211,21 @@ impl Connection {
             let expired = self.state.lock().calls.expire(now);
             let Some(Call { sent, timeout, waiter }) = expired else { return };
             self.fail(waiter, RpcError::TimedOut { to: self.to.clone(), after: timeout });
-            // What was read in the very instant of the call counts as read before it.
+            // A read at the same instant as the call counts as preceding it.
             if self.last_read() <= sent && now.since(self.last_read()) >= SUSPECT_TIMEOUT {
                 self.mark_suspect();
             }
         }
     }
 
-    /// One of the two connections finds a partition first. The other one is asked, too, and need not wait for a timeout.
+    /// Triggers a liveness check on both connections, so that the sibling detects a partition
+    /// without waiting for its own timeout.
     fn mark_suspect(&self) {
         self.signals.suspect_at.notify_one();
         self.sibling.suspect_at.notify_one();
     }
 
-    /// Asks a silent connection whether it is alive; ends if it is not.
+    /// Sends heartbeats while nothing is received. Returns when too many are missed.
     async fn send_heartbeats(&self) -> String {
         let env = &self.shared.env;
         let mut misses = 0;
@@ -234,53 +242,56 @@ impl Connection {
             }
             misses += 1;
             if misses == MAX_MISSED_ACKS {
-                return format!("{MAX_MISSED_ACKS} heartbeats without an answer");
+                return format!("{MAX_MISSED_ACKS} heartbeats were not acknowledged");
             }
             env.sleep(HEARTBEAT_INTERVAL - ACK_TIMEOUT).await;
         }
     }
 
-    /// Asks a connection that is in doubt whether it is alive; ends if it is not. After a partition the kernel
-    /// retransmits at longer and longer intervals, and all queued data waits for it. A new connection does not wait.
+    /// Sends a heartbeat whenever the endpoint is suspected. Returns if it is not acknowledged.
+    ///
+    /// After a partition, TCP retransmits with exponential backoff and all queued data waits for
+    /// it. Reconnecting recovers faster.
     async fn check_when_suspected(&self) -> String {
         loop {
             self.signals.suspect_at.notified().await;
-            // The doubt may be older than what was read last.
+            // Data may have been received since the signal was sent.
             let is_fresh = self.now().since(self.last_read()) < ACK_TIMEOUT;
-            // A peer that is only slow with a request answers a heartbeat at once.
+            // A peer that is merely slow to handle a request still acknowledges heartbeats.
             if !is_fresh && !self.is_alive().await {
                 self.other.sibling_dead.notify_one();
-                return "neither a call nor a heartbeat was answered".to_owned();
+                return "no response to calls or heartbeats".to_owned();
             }
         }
     }
 
-    /// Ends if the other connection ended without answers and this one is silent as well. It may have megabytes in
-    /// flight, and would wait for their acks much longer.
+    /// Returns if the sibling was unresponsive and this connection is silent too. With megabytes in
+    /// flight, its own heartbeat would take much longer to time out.
     async fn close_with_sibling(&self) -> String {
         loop {
             self.signals.sibling_dead.notified().await;
             if self.now().since(self.last_read()) >= SUSPECT_TIMEOUT {
-                return "nothing arrives on either connection".to_owned();
+                return "no response on either connection".to_owned();
             }
         }
     }
 
-    /// Ends if the process there has no such node, and the name of the endpoint leads elsewhere now. When containers start again, they may get
-    /// each other's addresses, and a name may lead to an old one for a while.
+    /// Returns if the server has no such node and the host name now resolves to other addresses.
+    ///
+    /// Restarted containers can swap addresses, while DNS returns the old ones for some time.
     async fn detect_address_change(&self, addresses: &[SocketAddr]) -> String {
         loop {
             self.node_not_found.notified().await;
             let resolved = self.shared.net.addresses(&self.to).await;
             if !resolved.is_empty() && resolved.iter().all(|address| !addresses.contains(address)) {
-                return "another process answers there: the name has another address now"
+                return "connected to the wrong process: the host name resolves to a new address"
                     .to_owned();
             }
             self.shared.env.sleep(RESOLVE_INTERVAL).await;
         }
     }
 
-    /// Sends a heartbeat; whether anything arrives soon after.
+    /// Sends a heartbeat, and returns whether anything is received before it times out.
     async fn is_alive(&self) -> bool {
         let last_read = self.last_read();
         let (mut is_queued, heartbeat_end) = self.with_out(|out| {
@@ -295,7 +306,7 @@ impl Connection {
             if self.last_read() != last_read {
                 return true;
             }
-            // While a large request is being sent before the heartbeat, a missing ack proves nothing.
+            // Keep waiting while a large request ahead of the heartbeat is making progress.
             if !is_queued || self.written() == written {
                 return false;
             }
@@ -303,35 +314,35 @@ impl Connection {
         }
     }
 
-    /// How long the ack of a heartbeat may take. On a slow line the heartbeat waits behind bytes that the operating
-    /// system has taken and not sent yet. Their number is unknown.
+    /// Returns the timeout for a heartbeat ack. It allows for the bytes that may be ahead of the
+    /// heartbeat in the socket buffer, whose exact number is unknown.
     fn ack_timeout(&self) -> Duration {
         let ahead = self.written_since_last_read().min(MAX_SOCKET_BUFFER);
         ACK_TIMEOUT + Duration::from_millis(ahead / MIN_BYTES_PER_MS)
     }
 }
 
-/// The pause between two looks at the address of a name.
+/// Minimum interval between DNS lookups that check for an address change.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
-/// So much earlier the address from which a member has called is tried than those of its name.
+/// How long the observed address is tried before the host name is tried too.
 const OBSERVED_ADDR_HEAD_START: Duration = Duration::from_millis(200);
-/// How long the other side may take to greet us. It may have to greet hundreds of others, too.
+/// Timeout for the TLS handshake. The server may have hundreds of handshakes queued.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection that lasted this long was of use.
+/// A session that lasts this long counts as healthy even without a response.
 const MIN_HEALTHY_DURATION: Duration = Duration::from_secs(1);
-/// Silence after which a heartbeat is sent (Java: `bolt.tcp.heartbeat.interval`).
+/// Idle time after which a heartbeat is sent (Java: `bolt.tcp.heartbeat.interval`).
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
-/// Silence after which requests of the protocol without an answer cast doubt on their endpoint, and so does every call that
-/// expires: longer than a pause of a busy process or a few lost packets take, and of the order of an election, which must
-/// not wait for three heartbeats.
+/// Time without a read after which a pending Raft call, or any call that times out, makes the
+/// endpoint suspect. It outlasts a scheduling pause or a few lost packets, but is short enough that
+/// an election does not wait for three missed heartbeats.
 const SUSPECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How soon the ack of a heartbeat must come, if nothing is sent before the heartbeat.
+/// Timeout for a heartbeat ack, if no data is ahead of the heartbeat.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// So many missing acks end the connection (Java: `bolt.tcp.heartbeat.maxtimes`).
+/// Missed acks after which the connection is closed (Java: `bolt.tcp.heartbeat.maxtimes`).
 const MAX_MISSED_ACKS: u32 = 3;
-/// The most bytes that an operating system takes before it has sent them (Linux: `tcp_wmem`).
+/// Maximum size of the kernel's send buffer (Linux: `tcp_wmem`).
 const MAX_SOCKET_BUFFER: u64 = 4 << 20;
-/// A line on which they take longer than this counts as broken: 8 Mbit/s.
+/// Minimum throughput of a working link: 8 Mbit/s.
 const MIN_BYTES_PER_MS: u64 = 1000;
-/// How long to sleep without a deadline.
+/// How long the timer sleeps if there is no deadline.
 const IDLE_SLEEP: Duration = Duration::from_secs(3600);

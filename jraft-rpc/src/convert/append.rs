@@ -1,4 +1,6 @@
-//! AppendEntries, by hand: the one message whose number and size decide how fast a group is.
+//! A hand-written codec for AppendEntries, whose cost determines the throughput of a group.
+//!
+//! It avoids the copies and allocations of generated protobuf code.
 
 use std::ops::Range;
 
@@ -16,18 +18,18 @@ use super::wire::{
 };
 use crate::bolt::Class;
 
-/// The most entries of one request. A Java leader sends 1,024 at most.
+/// Maximum number of entries per request. A SOFAJRaft leader sends at most 1,024.
 pub const MAX_ENTRIES: usize = 65_536;
-/// The most peers, all four lists together, of one entry.
+/// Maximum number of peers per entry, over all four lists.
 pub const MAX_PEERS: usize = 4096;
 
-/// Encodes a request. Metas and payloads are encoded once for all peers and not copied here.
+/// Encodes a request. Entry metadata and payloads are encoded once and shared by all peers.
 pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
     let mut fields = Vec::with_capacity(256);
     put_string(&mut fields, 0x0a, request.group.as_str());
     put_string(&mut fields, 0x12, &request.server.to_string());
     put_string(&mut fields, 0x1a, &request.peer.to_string());
-    // The bolt header is the same three fields.
+    // The bolt header consists of these three fields.
     let header_len = fields.len();
     put_varint_field(&mut fields, 0x20, request.term.0);
     put_varint_field(&mut fields, 0x28, request.prev.term.0);
@@ -63,7 +65,7 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
     EncodedRequest { class, header_len, fields, split, metas, data }
 }
 
-/// Encodes the parts of a request that do not depend on the peer.
+/// Encodes the entry metadata and payloads, which are the same for every peer.
 pub fn encode_batch(entries: &[LogEntry]) -> EncodedBatch {
     let mut metas = Vec::with_capacity(24 * entries.len());
     let mut total = 0;
@@ -121,7 +123,7 @@ fn put_meta_fields(out: &mut Vec<u8>, entry: &LogEntry) {
     }
 }
 
-/// What is left out counts as 1.
+/// Appends the version fields, omitting those with the default value 1.
 fn put_supported_versions(
     out: &mut Vec<u8>,
     SupportedVersions { protocol_version: level, app_version }: SupportedVersions,
@@ -133,13 +135,13 @@ fn put_supported_versions(
     }
 }
 
-/// A number in one of the fields of this library.
+/// Appends a varint in one of this library's extension fields.
 fn put_extension(out: &mut Vec<u8>, key: [u8; 2], number: u64) {
     out.extend_from_slice(&key);
     put_varint(out, number);
 }
 
-/// Decodes a request and compares it with its bolt header. Payloads are slices of `content`.
+/// Decodes a request and checks it against its bolt header. Payloads are slices of `content`.
 pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequest, DecodeError> {
     let body = Body::read(content)?;
     let [group_id, server_id, peer_id] = body.ids;
@@ -174,7 +176,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
     })
 }
 
-/// Gives each entry its index and its slice of the data.
+/// Assigns each entry its log index and its slice of `data`.
 fn assign_indexes_and_data(
     entries: &mut [LogEntry],
     lens: &[usize],
@@ -182,7 +184,7 @@ fn assign_indexes_and_data(
     data: &Bytes,
 ) -> Result<(), DecodeError> {
     if prev.index.0 + entries.len() as u64 > i64::MAX as u64 {
-        return Err(DecodeError::invalid("prev_log_index and the entries pass the last index"));
+        return Err(DecodeError::invalid("entry indexes exceed the maximum log index"));
     }
     let mut offset = 0_usize;
     let mut next = prev.index;
@@ -203,7 +205,7 @@ fn assign_indexes_and_data(
     Ok(())
 }
 
-/// What stands in the content, with the metas already read.
+/// The fields of a request, before validation.
 #[derive(Default)]
 struct Body<'a> {
     ids: [Option<&'a str>; 3],
@@ -211,14 +213,14 @@ struct Body<'a> {
     prev_term: Option<i64>,
     prev_index: Option<i64>,
     committed: Option<i64>,
-    /// The entries, without index and data.
+    /// The entries, still without their indexes and payloads.
     entries: Vec<LogEntry>,
-    /// The data_len of each.
+    /// The `data_len` of each entry.
     lens: Vec<usize>,
     data: Option<Range<usize>>,
     lease: Option<LeaseRequest>,
     cluster_id: ClusterId,
-    /// 0 if it is missing, like the next one.
+    /// This field and `app_version` are 0 if absent.
     level: u32,
     app_version: u32,
 }
@@ -265,7 +267,8 @@ impl<'a> Body<'a> {
             return Err(DecodeError::invalid(format!("more than {MAX_ENTRIES} entries")));
         }
         if self.entries.is_empty() {
-            // All of about the length of the first. A guess must not cost more than what was received.
+            // Assume that all entries are about as long as the first. The estimate is bounded by
+            // the received bytes, so a peer cannot force a large allocation.
             let guess = (remaining / (meta.remaining() + 2) + 1).min(1024);
             self.entries.reserve(guess);
             self.lens.reserve(guess);
@@ -279,7 +282,7 @@ impl<'a> Body<'a> {
         Ok(())
     }
 
-    /// The header must name what the body names.
+    /// Checks that the bolt header has the same group, sender and receiver as the body.
     fn check_header(&self, header: &[u8]) -> Result<(), DecodeError> {
         let mut ids = [None; 3];
         let mut reader = Reader::new(header);
@@ -293,12 +296,13 @@ impl<'a> Body<'a> {
             return Ok(());
         }
         Err(DecodeError::invalid(
-            "the bolt header names another group, sender or peer than the request",
+            "group, server or peer ID differs between bolt header and request",
         ))
     }
 }
 
-// The fields of this library; SOFAJRaft ignores them. A key is a varint of the number and the wire type 0.
+// Extension fields, which SOFAJRaft ignores. Each key is the varint encoding of the field number
+// and wire type 0.
 const INCARNATION: u64 = 100;
 const INCARNATION_KEY: [u8; 2] = [0xa0, 0x06];
 const LEASE_NUMBER: u64 = 101;
@@ -312,8 +316,8 @@ const APP_VERSION_KEY: [u8; 2] = [0xc0, 0x06];
 const CLUSTER_ID: u64 = 105;
 const CLUSTER_ID_KEY: [u8; 2] = [0xc8, 0x06];
 
-/// Reads the meta of a command if its fields are those that leaders write, in their order. Nearly every meta is one, and this takes half as
-/// long as to read it field by field.
+/// Fast path for the metadata of a data entry whose fields are in the order that leaders write. It
+/// covers nearly all entries, and is twice as fast as [`read_meta`].
 #[inline]
 fn read_data_meta(meta: &[u8]) -> Option<(LogEntry, usize)> {
     let (term, meta) = strip_varint_field(0x08, meta)?;
@@ -343,7 +347,7 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), DecodeError> {
     while let Some(key) = reader.key()? {
         match key.field {
             1 => entry_term = Some(reader.int64(key)?),
-            // An unknown number in a required enum field counts as missing, as in Java.
+            // As in Java, an unknown value of a required enum field counts as missing.
             2 => kind = known_kind(reader.int64(key)?).or(kind),
             4 => data_len = reader.int64(key)?,
             6 => checksum = Some(reader.int64(key)?.cast_unsigned()),
@@ -369,8 +373,8 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), DecodeError> {
             _ => reader.skip(key)?,
         }
     }
-    let id = LogId::new(LogIndex::ZERO, term("term of an entry", entry_term)?);
-    let kind = required("type of an entry", kind)?;
+    let id = LogId::new(LogIndex::ZERO, term("entry term", entry_term)?);
+    let kind = required("entry type", kind)?;
     let data_len = usize::try_from(data_len).map_err(|_| negative("data_len", data_len))?;
     let mut entry = build_entry(kind, id, conf)?;
     entry.checksum = checksum;
@@ -389,12 +393,12 @@ fn build_entry(
             Ok(LogEntry::configuration(id, conf))
         }
         (EntryType::Configuration, _) => {
-            Err(DecodeError::invalid("a configuration entry without peers"))
+            Err(DecodeError::invalid("configuration entry has no peers"))
         }
         (EntryType::Data | EntryType::NoOp, Some(_)) => {
-            Err(DecodeError::invalid("peers in an entry that is no configuration"))
+            Err(DecodeError::invalid("non-configuration entry has peers"))
         }
-        (EntryType::Unknown, _) => Err(DecodeError::invalid("an entry of type UNKNOWN")),
+        (EntryType::Unknown, _) => Err(DecodeError::invalid("entry has type UNKNOWN")),
     }
 }
 
@@ -410,7 +414,7 @@ fn add_peer(conf: &mut EntryPeers, field: u64, text: &str) -> Result<(), DecodeE
         7 => &mut conf.learners,
         _ => &mut conf.old_learners,
     };
-    list.push(peer("a peer of an entry", Some(text))?);
+    list.push(peer("entry peer", Some(text))?);
     Ok(())
 }
 

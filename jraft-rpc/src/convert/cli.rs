@@ -1,4 +1,4 @@
-//! The requests of tools, and their answers.
+//! Requests and responses of the CLI service (SOFAJRaft's `CliRequests`).
 
 use bytes::Bytes;
 use jraft_spi::message::{CliCommand, CliRequest, CliResponse, PeerListChange};
@@ -14,7 +14,7 @@ use crate::bolt::Class;
 
 pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
     let group_id = Some(request.group.to_string());
-    // Java calls the addressed node leader_id where only a leader can do it.
+    // SOFAJRaft names the target `leader_id` in requests that only a leader can handle.
     let leader_id = request.peer.as_ref().map(PeerId::to_string);
     match &request.command {
         CliCommand::GetPeers { only_alive } => EncodedRequest::from_message(
@@ -124,12 +124,12 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Decode
                 CliCommand::Snapshot,
             )
         }
-        _ => return Err(DecodeError::invalid("no request of a tool")),
+        _ => return Err(DecodeError::invalid("not a CLI request")),
     };
     Ok(CliRequest { group: group(group_id.as_deref())?, peer: to, command, caller: String::new() })
 }
 
-/// The class of the answer.
+/// Returns the class of the response to `command`.
 pub(super) const fn response_class(command: &CliCommand) -> Class {
     match command {
         CliCommand::GetPeers { .. } => Class::GetPeersResponse,
@@ -149,11 +149,11 @@ fn leader(text: Option<String>) -> Result<Option<PeerId>, DecodeError> {
     peer("leader_id", text.as_deref()).map(Some)
 }
 
-/// An empty text is two bytes here, and 24 in memory.
+/// Limits the message size, because an empty string takes 2 bytes on the wire but 24 in memory.
 fn check_size(content: &Bytes) -> Result<(), DecodeError> {
     if content.len() > MAX_META_BYTES {
         return Err(DecodeError::invalid(format!(
-            "a message to or from a tool of {} bytes",
+            "CLI message is too large: {} bytes",
             content.len()
         )));
     }
@@ -162,7 +162,7 @@ fn check_size(content: &Bytes) -> Result<(), DecodeError> {
 
 fn peers(field: &str, ids: &[String]) -> Result<Vec<PeerId>, DecodeError> {
     if ids.len() > MAX_PEERS {
-        let text = format!("{field} has {} peers; {MAX_PEERS} are allowed", ids.len());
+        let text = format!("{field} has {} peers, the maximum is {MAX_PEERS}", ids.len());
         return Err(DecodeError::invalid(text));
     }
     ids.iter().map(|text| peer(field, Some(text))).collect()
@@ -172,7 +172,7 @@ fn ids(peers: &[PeerId]) -> Vec<String> {
     peers.iter().map(PeerId::to_string).collect()
 }
 
-/// An answer as bytes, and their class.
+/// Encodes a response, and returns its class and content.
 pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
     let (class, [first, second]) = match response {
         CliResponse::Done => return (Class::ErrorResponse, done().encode_to_vec()),
@@ -182,13 +182,13 @@ pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
         CliResponse::ChangePeers(voters) => (Class::ChangePeersResponse, voters.lists()),
         CliResponse::Learners(learners) => (Class::LearnersOpResponse, learners.lists()),
     };
-    // A Java client never gets its callback for an empty body. An error of code 0 is none.
+    // A Java client never completes a call whose response is empty, so add error code 0 (success).
     let error_response = (first.is_empty() && second.is_empty()).then(done);
     let lists = Lists { old_learners: ids(first), new_learners: ids(second), error_response };
     (class, lists.encode_to_vec())
 }
 
-/// The answer of this class. An error that it holds is for the caller.
+/// Decodes a response. The caller must check the embedded error that is returned with it.
 pub(super) fn decode_response(
     class: Class,
     content: &Bytes,
@@ -210,7 +210,8 @@ pub(super) fn decode_response(
     Ok((response, lists.error_response))
 }
 
-/// All answers but Done have two lists of peers, numbered 1 and 2, and perhaps an error.
+/// Every response except `Done` has this layout: peer lists in fields 1 and 2, and an optional
+/// error.
 type Lists = pb::LearnersOpResponse;
 
 const fn done() -> pb::ErrorResponse {

@@ -1,4 +1,4 @@
-//! A request as a client sends it.
+//! A serialized request, ready to be queued.
 
 use std::borrow::Cow;
 
@@ -8,13 +8,13 @@ use prost::Message;
 use crate::bolt::{CODEC_HESSIAN, Class, FixedHeader, FrameKind};
 use crate::out_queue::OutQueue;
 
-/// A request as bytes, but for its id: in parts, of which the large ones are not copied.
+/// A serialized request without its ID. It is kept in parts so that large payloads are not copied.
 #[derive(Clone, Debug)]
 pub struct EncodedRequest {
     pub(super) class: Cow<'static, str>,
-    /// The bolt header is the start of the content; this long.
+    /// The length of the bolt header, which is a prefix of the content.
     pub(super) header_len: usize,
-    /// Content before and after `metas`; divided at `split`.
+    /// The content other than `metas` and `data`. `metas` is inserted at offset `split`.
     pub(super) fields: Vec<u8>,
     pub(super) split: usize,
     pub(super) metas: Bytes,
@@ -22,17 +22,17 @@ pub struct EncodedRequest {
 }
 
 impl EncodedRequest {
-    /// Length of the class name.
+    /// Returns the length of the class name in bytes.
     pub fn class_len(&self) -> usize {
         self.class.len()
     }
 
-    /// Length of the content.
+    /// Returns the length of the content in bytes.
     pub fn content_len(&self) -> usize {
         self.fields.len() + self.metas.len() + self.data.len()
     }
 
-    /// Appends the frame.
+    /// Appends the frame to `out`.
     pub(crate) fn put(self, out: &mut OutQueue, id: i32, timeout_ms: i32) {
         let kind = FrameKind::Request { one_way: false, timeout_ms };
         let lens = [self.class.len(), self.header_len, self.content_len()];
@@ -47,7 +47,7 @@ impl EncodedRequest {
         out.put_bytes(self.data);
     }
 
-    /// The whole frame in one piece, for tests and tools.
+    /// Returns the frame as one contiguous buffer, for tests and tools.
     pub fn to_frame(&self, id: i32, timeout_ms: i32) -> Bytes {
         let mut out = OutQueue::default();
         self.clone().put(&mut out, id, timeout_ms);

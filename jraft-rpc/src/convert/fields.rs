@@ -1,4 +1,4 @@
-//! The fields of messages: whether they are there, and mean something.
+//! Presence checks and validation for message fields.
 
 use bytes::Bytes;
 use jraft_spi::{GroupId, LogIndex, PeerId, Term};
@@ -10,9 +10,9 @@ pub(super) fn parse<M: Message + Default>(content: &Bytes) -> Result<M, DecodeEr
     M::decode(content.clone()).map_err(|error| DecodeError::Unparsable(error.to_string()))
 }
 
-/// A field without which Java refuses a message.
+/// Unwraps a field that SOFAJRaft's schema declares `required`.
 pub(super) fn required<T>(field: &str, value: Option<T>) -> Result<T, DecodeError> {
-    value.ok_or_else(|| DecodeError::Unparsable(format!("the required field {field} is missing")))
+    value.ok_or_else(|| DecodeError::Unparsable(format!("missing required field {field}")))
 }
 
 pub(super) fn group(text: Option<&str>) -> Result<GroupId, DecodeError> {
@@ -27,7 +27,7 @@ pub(super) fn peer(field: &str, text: Option<&str>) -> Result<PeerId, DecodeErro
         .map_err(|error| DecodeError::invalid(format!("{field}: {error}")))
 }
 
-/// A peer that may be left out. An empty text is one that was never set.
+/// Parses an optional peer ID. An empty string counts as absent.
 pub(super) fn optional_peer(
     field: &str,
     text: Option<&str>,
@@ -36,14 +36,15 @@ pub(super) fn optional_peer(
     text.map(|text| peer(field, Some(text))).transpose()
 }
 
-/// A term of a peer. Once adopted it is kept for ever, so one that no election can have made is refused here.
+/// Parses a term, rejecting values that no election can reach. A node that adopted such a term
+/// would persist it and could never campaign again.
 pub(super) fn term(field: &str, value: Option<i64>) -> Result<Term, DecodeError> {
     let value = required(field, value)?;
     let term = u64::try_from(value).map(Term).map_err(|_| negative(field, value))?;
     if term > Term::MAX {
         let last = Term::MAX;
         return Err(DecodeError::invalid(format!(
-            "{field} is beyond the last term, {last}: {value}"
+            "{field} exceeds the maximum term {last}: {value}"
         )));
     }
     Ok(term)

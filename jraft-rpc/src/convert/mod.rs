@@ -1,4 +1,6 @@
-//! Messages of the wire to plain values and back, refusing bytes that make no message (`ProtobufSerializer`).
+//! Serialization and validation of RPC messages (SOFAJRaft's `ProtobufSerializer`).
+//!
+//! Public only for tests, benchmarks and fuzz targets.
 
 mod append;
 mod cli;
@@ -19,12 +21,13 @@ pub use response::{
     Expected, ResponseError, decode_response, decode_user_response, encode_error, encode_response,
 };
 
-/// Why bytes make no request.
+/// The reason that a message cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// Not protobuf, or a required field is missing: answered at the level of bolt, as the reference does.
+    /// Invalid protobuf or a missing required field. As in SOFAJRaft, the server responds with a
+    /// bolt error status.
     Unparsable(String),
-    /// A message that says something impossible: answered with this status.
+    /// A well-formed message with an invalid value. The server responds with this status.
     Invalid(Status),
 }
 

@@ -1,4 +1,4 @@
-//! ReadIndex.
+//! Serialization of ReadIndex messages.
 
 use bytes::Bytes;
 use jraft_spi::message::{ReadIndexRequest, ReadIndexResponse};
@@ -19,7 +19,7 @@ pub(super) fn encode(read: &ReadIndexRequest) -> EncodedRequest {
         &pb::ReadIndexRequest {
             group_id: Some(read.group.to_string()),
             server_id: Some(read.server.to_string()),
-            // The contexts of the readers, which no leader looks at. One is always there.
+            // Reader contexts. Leaders ignore their content, but there is always at least one.
             entries: vec![Bytes::new()],
             peer_id: read.peer.as_ref().map(ToString::to_string),
             read_only_options: Some(option.into()),
@@ -29,7 +29,7 @@ pub(super) fn encode(read: &ReadIndexRequest) -> EncodedRequest {
 
 pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, DecodeError> {
     let read: pb::ReadIndexRequest = parse(content)?;
-    // Old versions have no such field, and mean `Safe`.
+    // Older versions omit this field, which means `Safe`.
     let option = match read.read_only_options() {
         pb::ReadOnlyType::ReadOnlySafe => ReadOnlyOption::Safe,
         pb::ReadOnlyType::ReadOnlyLeaseBased => ReadOnlyOption::LeaseBased,

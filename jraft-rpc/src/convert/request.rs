@@ -1,4 +1,4 @@
-//! Requests of the protocol: encoded by a client, decoded by a server.
+//! Serialization of requests.
 
 use bytes::Bytes;
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RequestVoteRequest, TimeoutNowRequest};
@@ -10,7 +10,7 @@ use super::fields::{group, index, optional_peer, parse, peer, required, term};
 use super::{DecodeError, append, cli, read_index, snapshot};
 use crate::bolt::Class;
 
-/// Encodes a request. `wall_ms` is the wall clock in milliseconds, which pings carry and servers ignore.
+/// Encodes a request. `wall_ms` is the Unix time in milliseconds, which only pings carry.
 pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
     match request {
         RaftRequest::Ping => {
@@ -57,12 +57,16 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
     }
 }
 
-/// Encodes a request of the application.
+/// Encodes an application request.
 pub fn encode_user_request(request: UserMessage) -> EncodedRequest {
     EncodedRequest::from_content(request.name.into(), request.body)
 }
 
-/// Decodes a request of a known class.
+/// Decodes and validates a request.
+///
+/// # Errors
+/// Returns [`DecodeError::Unparsable`] for malformed protobuf or a missing required field, and
+/// [`DecodeError::Invalid`] for an invalid value.
 pub fn decode_request(
     class: Class,
     header: &[u8],

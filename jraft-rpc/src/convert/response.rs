@@ -1,4 +1,4 @@
-//! Responses of the protocol: encoded by a server, decoded by a client.
+//! Serialization of responses.
 
 use bytes::{BufMut, Bytes};
 use jraft_spi::message::{
@@ -14,7 +14,7 @@ use super::fields::{index, parse, peer, required, term};
 use super::{DecodeError, cli, read_index, snapshot};
 use crate::bolt::{Class, FixedHeader, ResponseFrame, ResponseStatus};
 
-/// Appends the frame of an answer.
+/// Appends a response frame to `out`.
 pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &RaftResponse) {
     match response {
         RaftResponse::Ping => {
@@ -86,9 +86,9 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
     }
 }
 
-/// Appends the frame of a failure: a bare ErrorResponse.
+/// Appends an `ErrorResponse` frame to `out`.
 ///
-/// A status of code 0 would pass for an answer, so it goes out as EINTERNAL.
+/// Code 0 would be read as success, so it is sent as `EINTERNAL`.
 pub fn encode_error(out: &mut impl BufMut, id: i32, codec: u8, status: &Status) {
     let mut error_code = status.code();
     if error_code == 0 {
@@ -101,15 +101,15 @@ pub fn encode_error(out: &mut impl BufMut, id: i32, codec: u8, status: &Status) 
 
 fn put(out: &mut impl BufMut, id: i32, codec: u8, class: Class, message: &impl Message) {
     let len = message.encoded_len();
-    debug_assert!(len > 0, "a Java client never gets its callback for an empty body");
+    debug_assert!(len > 0, "a Java client never completes a call whose response is empty");
     FixedHeader::put_success(out, id, codec, class.name(), len);
     message.encode_raw(out);
 }
 
-/// What a call waits for.
+/// The type of response that a call expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// The answer to a ping: an ErrorResponse of code 0.
+    /// An `ErrorResponse` with code 0.
     Ping,
     /// A RequestVoteResponse.
     RequestVote,
@@ -125,12 +125,12 @@ pub enum Expected {
     InstallSnapshot,
     /// A GetFileResponse.
     GetFile,
-    /// The answer to a tool, of this class; an ErrorResponse of code 0, too.
+    /// A CLI response of this class, which may be an `ErrorResponse` with code 0.
     Cli(Class),
 }
 
 impl Expected {
-    /// What the answer to `request` is.
+    /// Returns the type of response that `request` expects.
     pub const fn of(request: &RaftRequest) -> Self {
         match request {
             RaftRequest::Ping => Self::Ping,
@@ -160,12 +160,12 @@ impl Expected {
     }
 }
 
-/// Why a frame is not the answer that was waited for.
+/// The reason that a frame does not hold the expected response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseError {
-    /// The other side answered with an error.
+    /// The server responded with an error.
     Remote(Status),
-    /// The other side answered with something else: a text for the error.
+    /// The response is malformed or of the wrong class. Holds a description.
     Unexpected(String),
 }
 
@@ -178,7 +178,11 @@ impl From<DecodeError> for ResponseError {
     }
 }
 
-/// Decodes the answer to a request of the protocol.
+/// Decodes the response to a Raft or CLI request.
+///
+/// # Errors
+/// Returns [`ResponseError::Remote`] if the server reports an error, and
+/// [`ResponseError::Unexpected`] if the response is malformed or of another class.
 pub fn decode_response(
     expected: Expected,
     frame: &ResponseFrame,
@@ -273,13 +277,13 @@ fn write_applied(AppliedHash { after, last: upto, hash: sum }: AppliedHash) -> V
     vec![after.0, upto.0, sum]
 }
 
-/// Nothing if a newer version of this library says it in another way.
+/// Returns `None` if the field is absent, or has a layout from a newer version.
 fn read_applied(numbers: &[u64]) -> Option<AppliedHash> {
     let [after, upto, sum] = *numbers else { return None };
     Some(AppliedHash { after: LogIndex(after), last: LogIndex(upto), hash: sum })
 }
 
-/// The fields of a [`MemberReport`] that two answers have. One that says nothing is left out.
+/// The [`MemberReport`] fields common to vote and append responses. Default values are omitted.
 struct ReportFields {
     level: Option<u32>,
     app_version: Option<u32>,
@@ -309,14 +313,19 @@ impl ReportFields {
     }
 }
 
-/// No log goes further: an index is a signed number on the wire.
+/// The maximum log index, since indexes are signed on the wire.
 const MAX_INDEX: u64 = i64::MAX as u64;
 
-/// Decodes the answer to a request of the application: any message that is not a failure.
+/// Decodes the response to an application request, which may be of any class.
+///
+/// # Errors
+/// Returns [`ResponseError::Remote`] if the server reports an error (`ENOENT` if it has no
+/// processor), and [`ResponseError::Unexpected`] if the class name is empty or not UTF-8.
 pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, ResponseError> {
     if is_no_processor(frame) {
         let text = format!(
-            "the program there does not know this request: is it another one than you meant? (bolt status {})",
+            "the server has no processor for this request; check that it runs the expected \
+             application (bolt status {})",
             frame.status
         );
         return Err(ResponseError::Remote(Status::new(RaftError::ENOENT, text)));
@@ -328,10 +337,10 @@ pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, Respon
     }
 }
 
-/// Whether the request was certainly not handled, because the server has no processor for it.
+/// Returns whether the server has no processor for the request, and so certainly did not handle it.
 ///
-/// Our servers answer a bare SERVER_EXCEPTION in this case only. That of a Java server carries an exception, whether a
-/// processor threw or is missing, and so proves nothing.
+/// Our servers send an empty `SERVER_EXCEPTION` only in this case. A Java server attaches an
+/// exception both when the processor is missing and when it throws, which is inconclusive.
 fn is_no_processor(frame: &ResponseFrame) -> bool {
     let bare = frame.class.is_empty() && frame.content.is_empty();
     match frame.status {
@@ -341,11 +350,12 @@ fn is_no_processor(frame: &ResponseFrame) -> bool {
     }
 }
 
-/// The class of an answer, if it is in the table. Fails for a status other than success and for an ErrorResponse.
+/// Fails on a bolt error status or an `ErrorResponse` with a nonzero code. Otherwise returns the
+/// class, or `None` if it is not one of SOFAJRaft's.
 fn check_failure(frame: &ResponseFrame) -> Result<Option<Class>, ResponseError> {
     if frame.status != ResponseStatus::SUCCESS {
-        // The content is a Java exception or nothing. The status says enough.
-        let text = format!("the server answered with bolt status {}", frame.status);
+        // The content is empty or a serialized Java exception, which is ignored.
+        let text = format!("the server responded with bolt status {}", frame.status);
         return Err(ResponseError::Remote(Status::new(RaftError::EINTERNAL, text)));
     }
     let class = Class::find(&frame.class);
@@ -355,6 +365,7 @@ fn check_failure(frame: &ResponseFrame) -> Result<Option<Class>, ResponseError> 
     Ok(class)
 }
 
+/// Fails if `error` has a nonzero code. Responses embed it as field 99.
 fn check_error_response(error: Option<pb::ErrorResponse>) -> Result<(), ResponseError> {
     let Some(error) = error else { return Ok(()) };
     match required("error_code", error.error_code)? {
@@ -366,7 +377,7 @@ fn check_error_response(error: Option<pb::ErrorResponse>) -> Result<(), Response
     }
 }
 
-/// Names the class, cut to a short text.
+/// Builds an error with the class name, truncated and escaped.
 fn unexpected_class(frame: &ResponseFrame) -> ResponseError {
     let shown = &frame.class[..frame.class.len().min(MAX_LOGGED_NAME_LEN)];
     let shown = String::from_utf8_lossy(shown).escape_debug().to_string();

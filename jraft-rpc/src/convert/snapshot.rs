@@ -1,4 +1,4 @@
-//! InstallSnapshot and GetFile.
+//! Serialization of InstallSnapshot and GetFile messages.
 
 use bytes::Bytes;
 use jraft_spi::message::{
@@ -28,10 +28,10 @@ pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest
 }
 
 pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, DecodeError> {
-    // An empty member is two bytes here, and 24 in memory.
+    // Limit the size: an empty peer ID takes 2 bytes on the wire but 24 in memory.
     if content.len() > MAX_META_BYTES {
         return Err(DecodeError::invalid(format!(
-            "a request to install of {} bytes",
+            "InstallSnapshot request is too large: {} bytes",
             content.len()
         )));
     }
@@ -45,7 +45,7 @@ pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, 
         term: term("term", install.term)?,
         cluster_id: ClusterId::from_wire(&install.cluster_id),
         last: read_snapshot_meta(&meta)
-            .map_err(|why| DecodeError::invalid(format!("the snapshot: {why}")))?
+            .map_err(|why| DecodeError::invalid(format!("invalid snapshot metadata: {why}")))?
             .into(),
         uri: uri
             .parse()
@@ -77,13 +77,16 @@ pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, DecodeE
         DecodeError::Invalid(Status::new(RaftError::EREQUEST, text))
     };
     if name.len() > MAX_NAME_BYTES {
-        return Err(bad(&format!("a file name of {} bytes", name.len())));
+        return Err(bad(&format!("file name of {} bytes", name.len())));
     }
     Ok(GetFileRequest {
         reader_id,
         name,
-        offset: u64::try_from(offset).map_err(|_| bad("a negative offset"))?,
-        count: u64::try_from(count).ok().filter(|n| *n > 0).ok_or_else(|| bad("no bytes"))?,
+        offset: u64::try_from(offset).map_err(|_| bad("negative offset"))?,
+        count: u64::try_from(count)
+            .ok()
+            .filter(|n| *n > 0)
+            .ok_or_else(|| bad("count is not positive"))?,
     })
 }
 
@@ -93,7 +96,8 @@ pub(super) fn install_response(install: InstallSnapshotResponse) -> pb::InstallS
     pb::InstallSnapshotResponse { term, success, error_response: None }
 }
 
-/// A Java follower goes on at its offset plus `read_size`, except at the end of the file, where that is -1.
+/// Builds the response. A SOFAJRaft follower advances its offset by `read_size`, and expects -1 at
+/// the end of the file.
 pub(super) fn file_response(part: &GetFileResponse) -> pb::GetFileResponse {
     let read_size = if part.eof { -1 } else { part.data.len() as i64 };
     pb::GetFileResponse {

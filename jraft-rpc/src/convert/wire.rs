@@ -1,10 +1,10 @@
-//! Reads and writes protobuf by hand, where the generated code would copy or allocate.
+//! Protobuf primitives, for messages where generated code would copy or allocate.
 
 use std::ops::Range;
 
 use super::DecodeError;
 
-/// A key of a field: its number and its wire type.
+/// The key of a protobuf field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Key {
     pub(crate) field: u64,
@@ -16,7 +16,7 @@ pub(crate) const VARINT: u8 = 0;
 /// Wire type of strings, bytes and messages.
 pub(crate) const LENGTH_DELIMITED: u8 = 2;
 
-/// Walks the fields of a part of a message.
+/// A cursor over the fields of a message.
 pub(crate) struct Reader<'a> {
     bytes: &'a [u8],
     offset: usize,
@@ -28,7 +28,7 @@ impl<'a> Reader<'a> {
         Self { bytes, offset: 0, end: bytes.len() }
     }
 
-    /// A reader of the message inside, whose ranges count from the start of the message outside.
+    /// Returns a reader for a nested message. Its ranges remain relative to the outer message.
     pub(crate) const fn inner(&self, range: &Range<usize>) -> Self {
         Self { bytes: self.bytes, offset: range.start, end: range.end }
     }
@@ -37,7 +37,7 @@ impl<'a> Reader<'a> {
         self.end - self.offset
     }
 
-    /// The next key; `None` at the end.
+    /// Reads the next key, or returns `None` at the end of the message.
     pub(crate) fn key(&mut self) -> Result<Option<Key>, DecodeError> {
         if self.offset == self.end {
             return Ok(None);
@@ -56,18 +56,18 @@ impl<'a> Reader<'a> {
     pub(crate) fn varint(&mut self) -> Result<u64, DecodeError> {
         let (value, len) = read_varint(&self.bytes[self.offset..self.end]);
         if len == 0 {
-            return Err(DecodeError::unparsable("a number without an end"));
+            return Err(DecodeError::unparsable("unterminated varint"));
         }
         self.offset += len;
         Ok(value)
     }
 
-    /// What is left to be read.
+    /// Returns the unread bytes.
     pub(crate) fn rest(&self) -> &'a [u8] {
         &self.bytes[self.offset..self.end]
     }
 
-    /// The place of the bytes of a length-delimited field.
+    /// Reads a length-delimited field, and returns the range of its bytes.
     pub(crate) fn range(&mut self, key: Key) -> Result<Range<usize>, DecodeError> {
         if key.wire_type != LENGTH_DELIMITED {
             return Err(wrong_wire_type(key));
@@ -80,18 +80,18 @@ impl<'a> Reader<'a> {
                 self.offset = end;
                 Ok(start..end)
             }
-            _ => Err(DecodeError::unparsable("a length beyond the end")),
+            _ => Err(DecodeError::unparsable("field length exceeds the message")),
         }
     }
 
-    /// The text of a string field.
+    /// Reads a string field.
     pub(crate) fn string(&mut self, key: Key) -> Result<&'a str, DecodeError> {
         let range = self.range(key)?;
         std::str::from_utf8(&self.bytes[range])
             .map_err(|_| DecodeError::unparsable(format!("field {} is not UTF-8", key.field)))
     }
 
-    /// The value of a field of type int64.
+    /// Reads an `int64` field.
     #[inline]
     pub(crate) fn int64(&mut self, key: Key) -> Result<i64, DecodeError> {
         if key.wire_type != VARINT {
@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
         self.varint().map(u64::cast_signed)
     }
 
-    /// Passes over a field that is not ours.
+    /// Skips an unknown field.
     pub(crate) fn skip(&mut self, key: Key) -> Result<(), DecodeError> {
         let len = match key.wire_type {
             VARINT => return self.varint().map(drop),
@@ -110,14 +110,14 @@ impl<'a> Reader<'a> {
             _ => return Err(wrong_wire_type(key)),
         };
         if self.remaining() < len {
-            return Err(DecodeError::unparsable("a number beyond the end"));
+            return Err(DecodeError::unparsable("truncated fixed-width field"));
         }
         self.offset += len;
         Ok(())
     }
 }
 
-/// The varint at the beginning, and its length; that is 0 if it has no end.
+/// Decodes the leading varint. Returns its value and length, or length 0 if it is unterminated.
 #[inline]
 fn read_varint(bytes: &[u8]) -> (u64, usize) {
     match bytes.first() {
@@ -138,7 +138,8 @@ fn read_long_varint(bytes: &[u8]) -> (u64, usize) {
     (0, 0)
 }
 
-/// The number in the field with this key of one byte, if `message` begins with it, and the rest of the message.
+/// If `message` starts with the one-byte `key`, returns that field's varint and the remaining
+/// bytes.
 #[inline]
 pub(crate) fn strip_varint_field(key: u8, message: &[u8]) -> Option<(u64, &[u8])> {
     let (first, rest) = message.split_first()?;
@@ -160,20 +161,20 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// How many bytes [`put_varint`] appends.
+/// Returns the number of bytes that [`put_varint`] appends.
 #[inline]
 pub(crate) const fn varint_len(value: u64) -> usize {
     (((value | 1).ilog2() + 7) / 7) as usize
 }
 
-/// Appends a field of integers. `tag` is its number times eight.
+/// Appends a varint field. `tag` is the one-byte key.
 #[inline]
 pub(crate) fn put_varint_field(out: &mut Vec<u8>, tag: u8, value: u64) {
     out.push(tag);
     put_varint(out, value);
 }
 
-/// Appends a length-delimited field. `tag` is its number times eight, plus two.
+/// Appends a string field. `tag` is `field_number << 3 | 2`.
 pub(crate) fn put_string(out: &mut Vec<u8>, tag: u8, text: &str) {
     put_varint_field(out, tag, text.len() as u64);
     out.extend_from_slice(text.as_bytes());

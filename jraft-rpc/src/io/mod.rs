@@ -1,4 +1,7 @@
-//! The seam to the network: bytes over any two-way stream, be it TCP or a pipe in a test.
+//! The network abstraction: byte streams over TCP, TLS or in-memory pipes.
+//!
+//! Clients and servers use only the [`Net`] trait, so they are independent of TLS. A port may have
+//! an [`Acceptor`], which authenticates each new connection and returns its [`PeerIdentity`].
 
 mod pending;
 mod pipe;
@@ -21,22 +24,38 @@ pub use pending::{PendingConnections, PendingSlot};
 pub use pipe::PipeNet;
 pub use tcp::TcpNet;
 
-/// A two-way stream of bytes.
+/// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Connects and listens.
+/// A network that opens connections and listening ports.
+///
+/// The futures of this trait may be dropped at any time, which cancels the operation.
 pub trait Net: Send + Sync + 'static {
-    /// Connects. A name is resolved anew every time. May take for ever: the caller has a timeout.
+    /// Opens a connection, resolving the host name on every call. The caller applies the timeout.
+    ///
+    /// # Errors
+    /// Fails if the name cannot be resolved or the connection cannot be established. Return
+    /// `ConnectionRefused` only if no process is listening: followers treat it as the leader's
+    /// exit.
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 
-    /// The addresses to which the name of the endpoint leads now. Empty if its host is no name, or if the name has no address.
+    /// Resolves the endpoint's host name.
+    ///
+    /// Returns an empty list if the host is an IP address or cannot be resolved. The default
+    /// implementation always does.
     fn addresses(&self, _endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
         ready(Vec::new())
     }
 
-    /// Makes a new connection to this endpoint ready for frames. It may take a while, as the other side greets one after the other.
+    /// Performs the client side of the handshake on a new connection to the endpoint.
+    ///
+    /// This can be slow, because servers rate-limit handshakes. The default implementation returns
+    /// the stream unchanged.
+    ///
+    /// # Errors
+    /// Fails if the handshake fails or the server is not trusted.
     fn client_handshake(
         &self,
         stream: Box<dyn Stream>,
@@ -45,79 +64,101 @@ pub trait Net: Send + Sync + 'static {
         ready(Ok(stream))
     }
 
-    /// Opens a port. Port 0 stands for any free one.
+    /// Opens a listening port. Port 0 selects a free port.
+    ///
+    /// # Errors
+    /// Returns `AddrInUse` if the port is taken, `InvalidInput` if its number is out of range, and
+    /// `AddrNotAvailable` if the address is not local.
     fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>>;
 }
 
-/// An open port. Dropping it closes the port.
+/// A listening port. Dropping it closes the port.
 pub trait Accept: Send {
-    /// The number of the port.
+    /// Returns the bound port number.
     fn port(&self) -> i32;
 
-    /// The addresses of this machine at which it is open, if it is a port of the operating system.
+    /// Returns the bound socket addresses. The list is empty for a port without a socket.
     fn addresses(&self) -> &[SocketAddr] {
         &[]
     }
 
-    /// How many connections the system can bear, if that is known.
+    /// Returns the maximum number of connections that the system allows, or `usize::MAX` if
+    /// unknown.
     fn connection_limit(&self) -> usize {
         usize::MAX
     }
 
-    /// Who decides about new connections. None: they are let in as they come.
+    /// Returns the acceptor that authenticates new connections, or `None` if they need no
+    /// handshake.
     fn acceptor(&self) -> Option<Arc<dyn Acceptor>> {
         None
     }
 
-    /// The next connection. Cancelling loses no connection.
+    /// Accepts the next connection.
+    ///
+    /// # Errors
+    /// Returns the error of the underlying `accept`, for example when file descriptors run out. The
+    /// port stays usable.
+    ///
+    /// # Cancel safety
+    /// Implementations must not lose a connection when the future is dropped.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>>;
 }
 
 /// An accepted connection.
 pub struct Accepted {
-    /// The connection.
+    /// The byte stream, before any handshake.
     pub stream: Box<dyn Stream>,
-    /// The client, for log lines.
+    /// The client's address, usually `ip:port`. Used for logging and for per-host limits.
     pub from: String,
 }
 
-/// Finds out who is at the other end of a new connection.
+/// Authenticates incoming connections.
 pub trait Acceptor: Send + Sync {
-    /// Who may come in, for the log.
+    /// Describes the access policy, for logging.
     fn describe_policy(&self) -> String;
 
-    /// Greets a client from this address, in the task of its connection: a slow one keeps nobody else out. An error of the kind
-    /// `UnexpectedEof` says that it left without a word.
+    /// Performs the server side of the handshake with the client at address `from`.
+    ///
+    /// It runs in the connection's own task, so a slow client does not block others.
+    ///
+    /// # Errors
+    /// Returns `UnexpectedEof` if the client disconnects without sending anything, which is not
+    /// logged. Any other error is the reason for rejecting the client.
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes the connection.
     fn handshake<'a>(
         &'a self,
         stream: Box<dyn Stream>,
         from: &'a str,
     ) -> BoxFuture<'a, io::Result<Authenticated>>;
 
-    /// What it has counted so far.
+    /// Returns the handshake and certificate statistics.
     fn traffic(&self) -> TlsStats;
 }
 
-/// A connection that was let in.
+/// A connection that an [`Acceptor`] has accepted.
 pub struct Authenticated {
-    /// The connection, ready for frames.
+    /// The byte stream, ready for frames.
     pub stream: Box<dyn Stream>,
-    /// What its certificate tells; none if it came without one, and may do everything.
+    /// The client's identity, or `None` for a plaintext connection, which has **full access**.
     pub peer: Option<PeerIdentity>,
 }
 
-/// What a certificate tells.
+/// The authenticated identity of a client.
 pub struct PeerIdentity {
-    /// Whose it is.
+    /// The names in its certificate, and the roles that they grant.
     pub identity: Arc<Identity>,
-    /// Whether it lets its owner speak for a member at this host. None: nobody asks.
+    /// Checks whether the client may send requests as the member on a given host. `None` disables
+    /// the check.
     pub host_check: Option<HostCheck>,
     /// Whether an explicit list of members names the certificate. Such a connection does not count
     /// towards `max_connections`, so clients cannot lock a member out.
     pub is_listed_member: bool,
 }
 
-/// Tells whether a certificate is valid for a host.
+/// Returns whether a certificate is valid for the given host.
 pub type HostCheck = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// Returns the host part of [`Accepted::from`].
@@ -125,8 +166,8 @@ pub(crate) fn host_of(from: &str) -> &str {
     from.rsplit_once(':').map_or(from, |(host, _)| host)
 }
 
-/// The port as the operating system wants it.
+/// Validates the endpoint's port number.
 fn port_number(at: &Endpoint) -> io::Result<u16> {
-    let invalid = |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{at}: no valid port"));
+    let invalid = |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{at}: invalid port"));
     u16::try_from(at.port()).map_err(invalid)
 }

@@ -1,4 +1,4 @@
-//! A network inside the process: pipes in memory. For tests and simulators.
+//! An in-memory network for tests and simulations.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,12 +12,14 @@ use tokio::sync::mpsc;
 
 use super::{Accept, Accepted, Net, Stream, port_number};
 
-/// Connects the users of clones of one value by pipes. Hosts are only compared, never resolved.
+/// An in-memory [`Net`]. All clones belong to the same network.
+///
+/// Host names are compared literally and never resolved.
 #[derive(Clone, Default)]
 pub struct PipeNet(Arc<Mutex<BTreeMap<Endpoint, mpsc::Sender<DuplexStream>>>>);
 
 impl PipeNet {
-    /// A network without open ports.
+    /// Creates a network with no open ports.
     pub fn new() -> Self {
         Self::default()
     }
@@ -75,18 +77,16 @@ impl Accept for PipeAccept {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
             match self.accepted.recv().await {
-                Some(stream) => {
-                    Ok(Accepted { stream: Box::new(stream), from: "a pipe".to_owned() })
-                }
+                Some(stream) => Ok(Accepted { stream: Box::new(stream), from: "pipe".to_owned() }),
                 None => Err(io::ErrorKind::AddrInUse.into()),
             }
         })
     }
 }
 
-/// What a pipe holds in each direction.
+/// Buffer size of a pipe, per direction.
 const PIPE_BYTES: usize = 64 << 10;
-/// Connections not yet accepted.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 128;
-/// Where free ports are looked for.
+/// The lowest port that is assigned for port 0.
 const FIRST_PORT: i32 = 40_000;

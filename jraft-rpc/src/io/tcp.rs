@@ -1,4 +1,4 @@
-//! TCP: no delay, keepalive, and where a port is opened (`RpcServer`, `AbstractConnectionFactory`).
+//! The TCP network (bolt's `RpcServer` and `AbstractConnectionFactory`).
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -11,10 +11,11 @@ use tokio::net::{TcpListener, TcpSocket, lookup_host};
 
 use super::{Accept, Accepted, Net, Stream, port_number};
 
-/// The network of the operating system. Must be used inside a tokio runtime with I/O enabled.
+/// A [`Net`] over TCP, with `TCP_NODELAY` and keepalive. Requires a tokio runtime with I/O enabled.
 ///
-/// **Where a port is opened.** The reference opens it on all addresses. We open it where the endpoint says, on its address or on those
-/// of its name, so that no other network reaches it by mistake. `0.0.0.0`, `[::]` and an empty host stand for all addresses.
+/// SOFAJRaft listens on all interfaces. `TcpNet` binds only the endpoint's IP address, or the
+/// addresses of its host name, so that the port is not exposed to other networks by accident. Use
+/// `0.0.0.0`, `[::]` or an empty host to listen on all interfaces.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpNet;
 
@@ -24,7 +25,7 @@ impl Net for TcpNet {
         Box::pin(async move {
             let addresses = resolve(&to).await?;
             if addresses.is_empty() {
-                return Err(io::Error::other(format!("{to}: the name has no address")));
+                return Err(io::Error::other(format!("{to}: host name has no address")));
             }
             connect_any(addresses).await
         })
@@ -57,13 +58,15 @@ async fn resolve(to: &Endpoint) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// The address, if the host is one and not a name.
+/// Returns the socket address if the host is an IP literal.
 fn literal(endpoint: &Endpoint, port: u16) -> Option<SocketAddr> {
     format!("{}:{port}", endpoint.host()).parse().ok()
 }
 
-/// Connects to whichever address answers first. One after another would not do: an address that does not answer at all, such
-/// as an old one, or IPv6 without a route, takes longer than the caller waits. Says "refused" only if all addresses refuse.
+/// Connects to all addresses concurrently, and returns the first connection.
+///
+/// Sequential attempts would time out on an unresponsive address, such as a stale one or an IPv6
+/// address without a route. Returns `ConnectionRefused` only if every address refuses.
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> {
     let attempts = addresses.into_iter().take(MAX_ADDRESSES);
     let mut attempts: Vec<_> = attempts.map(|address| Box::pin(connect(address))).collect();
@@ -98,7 +101,7 @@ async fn connect(address: SocketAddr) -> io::Result<Box<dyn Stream>> {
     Ok(Box::new(stream))
 }
 
-/// Opens the port on each address of the host that this machine has. A name may have several, and clients try them all.
+/// Binds every local address of the host, since clients try all addresses of a name.
 async fn open_port(at: &Endpoint) -> io::Result<Vec<TcpListener>> {
     let mut port = port_number(at)?;
     if at.host().is_empty() {
@@ -106,14 +109,14 @@ async fn open_port(at: &Endpoint) -> io::Result<Vec<TcpListener>> {
     }
     let addresses = resolve(at)
         .await
-        .map_err(|error| with_listen_hint(&format!("its name has no address: {error}")))?;
+        .map_err(|error| with_listen_hint(&format!("cannot resolve host name: {error}")))?;
     let mut listeners = Vec::new();
     let mut unavailable = Vec::new();
     for mut address in addresses {
         address.set_port(port);
         match bind(address) {
             Ok(listener) => {
-                // Port 0 was any free one, and is now this one.
+                // If port 0 was requested, bind the remaining addresses to the same port.
                 port = listener.local_addr()?.port();
                 listeners.push(listener);
             }
@@ -124,25 +127,23 @@ async fn open_port(at: &Endpoint) -> io::Result<Vec<TcpListener>> {
         }
     }
     if listeners.is_empty() {
-        return Err(with_listen_hint(&format!(
-            "this machine does not have the address {}",
-            unavailable.join(", ")
-        )));
+        return Err(with_listen_hint(&format!("not a local address: {}", unavailable.join(", "))));
     }
     Ok(listeners)
 }
 
-/// Where to go on from, behind NAT or in a container.
+/// Builds an error that explains how to listen behind NAT or in a container.
 fn with_listen_hint(what: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::AddrNotAvailable,
         format!(
-            "{what}. Say where to listen with `RaftGroupBuilder::listen`, or `counter-server --listen`; 0.0.0.0 stands for all addresses of this machine"
+            "{what}; set the address with `RaftGroupBuilder::listen` or `counter-server \
+             --listen` (0.0.0.0 listens on all interfaces)"
         ),
     )
 }
 
-/// IPv6's "all addresses" includes IPv4's, where there is IPv6.
+/// Binds the IPv6 wildcard address, which includes IPv4. Falls back to IPv4 if IPv6 is unavailable.
 fn bind_all(port: u16) -> io::Result<TcpListener> {
     bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port)).or_else(|error| {
         if error.kind() == io::ErrorKind::AddrInUse {
@@ -154,7 +155,7 @@ fn bind_all(port: u16) -> io::Result<TcpListener> {
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket_for(&address)?;
-    // A restarted node must get its port back while old connections linger.
+    // Lets a restarted node bind its port while old connections are in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     // Accepted connections inherit it.
     socket.set_keepalive(true)?;
@@ -166,7 +167,7 @@ fn socket_for(address: &SocketAddr) -> io::Result<TcpSocket> {
     if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
 
-/// One port on some addresses; at least one.
+/// One port, bound on at least one address.
 struct TcpAccept {
     listeners: Vec<TcpListener>,
     addresses: Vec<SocketAddr>,
@@ -181,7 +182,8 @@ impl Accept for TcpAccept {
         &self.addresses
     }
 
-    /// Half of the files that the process may open. The log needs some as well: a node that cannot open one ends.
+    /// Returns half of the file descriptor limit. The rest is reserved, because a node that cannot
+    /// open a log file stops.
     fn connection_limit(&self) -> usize {
         std::fs::read_to_string("/proc/self/limits")
             .ok()
@@ -204,15 +206,15 @@ impl Accept for TcpAccept {
     }
 }
 
-/// The soft limit of open files, from Linux's table of limits.
+/// Parses the soft limit on open files from `/proc/self/limits`.
 fn open_file_limit(limits: &str) -> Option<usize> {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// Addresses of one name that are tried.
+/// Maximum number of addresses to try per host name.
 const MAX_ADDRESSES: usize = 8;
-/// Connections that the operating system keeps until they are accepted.
+/// The `listen` backlog.
 const BACKLOG: u32 = 4096;
 
 #[cfg(test)]
@@ -224,7 +226,7 @@ mod tests {
     fn unresponsive_address_does_not_delay_others() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            // Linux does not answer a new connection while the queue of the port is full.
+            // Linux ignores new connections while the backlog is full.
             let socket = TcpSocket::new_v4().unwrap();
             socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
             let full = socket.listen(0).unwrap();
@@ -234,9 +236,9 @@ mod tests {
             let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let addresses = vec![refusing, silent, alive.local_addr().unwrap(), refusing];
             let limit = std::time::Duration::from_secs(1);
-            #[allow(clippy::disallowed_methods, reason = "this is the clock of the test")]
+            #[allow(clippy::disallowed_methods, reason = "test timeout")]
             let connected = tokio::time::timeout(limit, connect_any(addresses)).await;
-            assert!(connected.expect("it waits for the address that is silent").is_ok());
+            assert!(connected.expect("blocked on the unresponsive address").is_ok());
             assert!(connect_any(vec![refusing, refusing]).await.is_err());
         });
     }

@@ -1,4 +1,7 @@
-//! Who may send which request, where certificates tell who it is.
+//! Authorizes requests, based on the client's certificate.
+//!
+//! Every request type declares its [`Access`], here or in `UserProcessor::access`. It is checked
+//! before the request is decoded. SECURITY.md has the resulting table.
 
 use jraft_spi::PeerId;
 use jraft_spi::identity::Access;
@@ -46,15 +49,16 @@ pub(super) const fn required_access(class: Class) -> Option<Access> {
     }
 }
 
-/// Why a client may not send such a request. Without a certificate it may do everything.
+/// Returns a reason if the client lacks the access `needs`. A plaintext client has full access.
 pub(super) fn denial_reason(peer: Option<&PeerIdentity>, needs: Access) -> Option<String> {
     let identity = &peer?.identity;
     let hint = "see `members` and `admins` in the server's TLS settings";
-    let why = || format!("this is for {needs} only, and the sender is {identity}: {hint}");
+    let why =
+        || format!("only {needs} may send this request, but the sender is {identity}; {hint}");
     (!identity.has_access(needs)).then(why)
 }
 
-/// Why a client may not speak for the member in whose name it sends a request.
+/// Returns a reason if the client's certificate is not valid for the request's claimed sender.
 pub(super) fn impersonation_reason(
     peer: Option<&PeerIdentity>,
     request: &RaftRequest,

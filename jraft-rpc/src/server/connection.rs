@@ -1,4 +1,5 @@
-//! A connection that a client opened to this server: its limits, and the answers that wait to leave (`Connection`).
+//! The state of an accepted connection: requests in flight, queued responses and backpressure
+//! (bolt's `Connection`).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,41 +23,42 @@ use crate::io::PeerIdentity;
 use crate::out_queue::OutQueue;
 use crate::stream_io::Outbound;
 
-/// A connection. Shared by its reader and writer and by the requests that are not answered yet.
+/// An accepted connection, shared by its reader, its writer and its requests in flight.
 pub(super) struct Connection {
     pub(super) context: Arc<Context>,
-    /// The client, for log lines.
+    /// The client's address.
     pub(super) from: String,
-    /// What its certificate tells, once it was greeted.
+    /// The client's identity, set by the TLS handshake.
     pub(super) peer: OnceLock<PeerIdentity>,
     pub(super) state: Mutex<State>,
     wake_writer: Notify,
-    /// Whether more requests may be read: not while too much is open or unsent.
+    /// Whether more requests may be read. `false` while too much is in flight or unsent.
     pub(super) has_capacity: AtomicBool,
-    /// Told to the reader when there is room again.
+    /// Wakes the reader when `has_capacity` becomes `true`.
     pub(super) capacity_available: Notify,
     pub(super) stop: Notify,
-    /// When something was last read or written.
+    /// The time of the last read or write, in [`MonoTime`] nanoseconds.
     last_traffic: AtomicU64,
 }
 
 pub(super) struct State {
     pub(super) out: OutQueue,
     pub(super) order: ResponseOrder<Response>,
-    /// The addresses of the leaders that send heartbeats here: one, or some for a process with several addresses.
+    /// The leaders that send heartbeats on this connection. There is more than one only if their
+    /// process has several addresses.
     leaders: BTreeSet<Endpoint>,
     pub(super) in_flight: InFlight,
     pub(super) kind: ConnectionKind,
-    /// The end of the last request; before the first, when the connection was accepted.
+    /// When the last request completed, or else when the connection was admitted or accepted.
     last_active: MonoTime,
-    /// Bytes that were read and are no complete frame yet.
+    /// Bytes received of an incomplete frame.
     pub(super) buffered: usize,
     pub(super) progress: FrameProgress,
-    /// Bytes that the port counts as its own.
+    /// Bytes that this connection has charged to the port's memory budget.
     pub(super) held: usize,
-    /// It must make room for another one.
+    /// Whether it is being closed to free its slot.
     pub(super) is_evicted: bool,
-    /// Nothing is sent any more.
+    /// Whether it has closed, so that responses are discarded.
     ended: bool,
 }
 
@@ -88,32 +90,32 @@ impl Connection {
         })
     }
 
-    /// Gives the connection one of the port's places.
+    /// Gives the connection one of the port's slots.
     pub(super) fn admit(&self, kind: ConnectionKind) {
         let mut state = self.state.lock();
         state.kind = kind;
         state.last_active = self.context.env.clock.now();
     }
 
-    /// Asks for its end.
+    /// Signals the connection's task to close it.
     pub(super) fn stop(&self) {
         self.stop.notify_one();
     }
 
-    /// Asks for its end, to make room for another connection.
+    /// Closes the connection to free its slot for another one.
     pub(super) fn evict(&self) {
         self.state.lock().is_evicted = true;
         self.stop();
     }
 
-    /// Its place; none if it is leaving already.
+    /// Returns its slot, or `None` if it is being evicted.
     pub(super) fn slot(&self) -> Option<Slot> {
         let state = self.state.lock();
         let State { kind, last_active, .. } = *state;
         (!state.is_evicted).then(|| Slot { kind, last_active, is_busy: state.in_flight.len() > 0 })
     }
 
-    /// A leader sends heartbeats on this connection.
+    /// Records that `leader` sends heartbeats on this connection.
     pub(super) fn record_leader(&self, leader: &Endpoint) {
         let leaders = &mut self.state.lock().leaders;
         if leaders.len() < MAX_LEADERS && !leaders.contains(leader) {
@@ -121,7 +123,8 @@ impl Connection {
         }
     }
 
-    /// The connection has ended: later answers are dropped, and nodes hear that their leader may be gone.
+    /// Releases the state of a closed connection, and notifies the nodes that its leaders may have
+    /// exited. Later responses are discarded.
     pub(super) fn end(&self) {
         self.expire_requests(MonoTime::from_nanos(u64::MAX));
         let leaders = self.with_state(|state| {
@@ -133,7 +136,8 @@ impl Connection {
         leaders.iter().for_each(|leader| self.context.raft.on_leader_disconnected(leader));
     }
 
-    /// Changes the state, wakes the tasks that wait for the change, and tells the port how much this connection holds.
+    /// Calls `f` with the locked state, then updates the memory budget and the backpressure flag
+    /// and wakes the affected tasks.
     pub(super) fn with_state<R>(&self, f: impl FnOnce(&mut State) -> R) -> R {
         let Context { options, limits, .. } = &*self.context;
         let mut state = self.state.lock();
@@ -159,10 +163,12 @@ impl Connection {
         result
     }
 
-    /// Keeps a request until it is answered, or the sender gives up; its number. None if too many connections wait for the application.
+    /// Tracks a request until it completes or times out, and returns its sequence number.
+    ///
+    /// Returns `None` if too many connections are waiting for the application.
     pub(super) fn track(&self, request: &RequestFrame, handler: Handler) -> Option<u64> {
         let Context { env, limits, .. } = &*self.context;
-        // A request that is never answered must not hold its place for ever.
+        // A request that never gets a response must not use up capacity forever.
         let deadline = env.clock.now() + request_timeout(request);
         let to = ReplyTo::of(request);
         let bytes = request.size();
@@ -177,12 +183,11 @@ impl Connection {
         })
     }
 
-    /// Answers a request, unless it has expired.
+    /// Sends the response to a request, unless the request has expired.
     pub(super) fn respond(&self, number: u64, content: Content) {
         self.with_state(|state| self.finish(state, number, content));
     }
 
-    /// Forgets the requests whose time is over.
     pub(super) fn expire_requests(&self, now: MonoTime) {
         self.with_state(|state| {
             for number in state.in_flight.expired(now) {
@@ -208,7 +213,7 @@ impl Connection {
         }
     }
 
-    /// Something was read or written.
+    /// Records a read or a write.
     pub(super) fn record_traffic(&self) {
         let now = self.context.env.clock.now().as_nanos();
         self.last_traffic.store(now, Ordering::Relaxed);
@@ -218,13 +223,13 @@ impl Connection {
         MonoTime::from_nanos(self.last_traffic.load(Ordering::Relaxed))
     }
 
-    /// Counts a bad request or frame, and writes a line about it.
+    /// Counts and logs a bad request or frame.
     pub(super) fn report_bad_request(&self, kind: BadRequest, message: &str, detail: &str) {
         self.context.metrics.count(kind);
         self.warn(message, detail);
     }
 
-    /// A line about the client; at most one a second for the port.
+    /// Logs a warning about the client, subject to the port's rate limit.
     pub(super) fn warn(&self, message: &str, detail: &str) {
         let Context { env, log_limit, .. } = &*self.context;
         if let Some(suppressed) = log_limit.try_acquire(env.clock.now()) {
@@ -249,17 +254,17 @@ impl Outbound for Connection {
     }
 }
 
-/// How long the sender of a request waits for the answer.
+/// Returns how long the sender waits for the response.
 fn request_timeout(request: &RequestFrame) -> Duration {
     let timeout_ms = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
     timeout_ms.map_or(DEFAULT_REQUEST_TIMEOUT, Duration::from_millis)
 }
 
-/// How long a request without a timeout may take: the longest timeout of the reference.
+/// Timeout for a request that specifies none. Equal to SOFAJRaft's longest timeout.
 const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-/// Addresses of leaders that are remembered for a connection.
+/// Maximum number of leader addresses recorded per connection.
 const MAX_LEADERS: usize = 8;
-/// With more unsent answers than this, no further requests are read.
+/// Unsent bytes above which no more requests are read.
 const MAX_UNSENT_TO_READ: usize = 4 << 20;
-/// With more unsent answers than this, the other side does not read at all: the connection is closed.
+/// Unsent bytes above which the connection is closed, because the client is not reading.
 pub(super) const MAX_UNSENT: usize = 256 << 20;

@@ -1,4 +1,4 @@
-//! What all connections of a port share: the services that answer, and the limits.
+//! State shared by all connections of a port.
 
 use std::sync::Arc;
 
@@ -12,17 +12,17 @@ use crate::io::Acceptor;
 use crate::log_limit::LogLimit;
 use crate::observed_addrs::ObservedAddrs;
 
-/// See the [module](self).
+/// The request handlers, limits and metrics of a port.
 pub(crate) struct Context {
     pub(crate) env: Env,
     pub(crate) options: RpcOptions,
     pub(crate) raft: Arc<dyn RaftServerService>,
     pub(crate) user: Arc<dyn UserProcessors>,
-    /// Greets new connections. Without one they are let in as they come.
+    /// Authenticates new connections. `None` without TLS.
     pub(crate) acceptor: Option<Arc<dyn Acceptor>>,
     pub(crate) observed_addrs: ObservedAddrs,
     pub(crate) limits: PortLimits,
     pub(crate) metrics: PortMetrics,
-    /// For lines about bad requests and connections.
+    /// Limits warnings about bad requests and connections.
     pub(crate) log_limit: LogLimit,
 }

@@ -1,4 +1,4 @@
-//! Decides what becomes of a request: refused, answered at once, or handed to the node or the application.
+//! Authorizes and decodes requests, and routes them to the node or the application.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::bolt::{Class, RequestFrame, ResponseStatus};
 use crate::convert::{DecodeError, decode_request};
 use crate::io::host_of;
 
-/// Takes a request from a connection. Requests are handed on in the order of arrival.
+/// Handles one request. Requests of a connection are dispatched in the order of arrival.
 pub(super) fn dispatch(connection: &Arc<Connection>, request: RequestFrame) {
     match Class::find(&request.class).map(|class| (class, required_access(class))) {
         Some((class, Some(access))) => match denial_reason(connection.peer.get(), access) {
@@ -31,16 +31,16 @@ pub(super) fn dispatch(connection: &Arc<Connection>, request: RequestFrame) {
     }
 }
 
-/// The certificate of the client does not allow the request.
+/// Rejects a request that the client's certificate does not allow.
 fn deny(connection: &Arc<Connection>, request: &RequestFrame, why: &str) {
-    let message = format!("refused {}", printable_class(request));
-    connection.report_bad_request(BadRequest::Forbidden, &message, why);
+    let message = format!("{}: {why}", printable_class(request));
+    connection.report_bad_request(BadRequest::Forbidden, "denied a request", &message);
     respond_now(connection, request, Content::Error(Status::new(RaftError::EACCES, why)));
 }
 
 fn raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFrame) {
     if class == Class::AppendEntriesRequest && request.header.is_empty() {
-        // The reference drops it as well, so the sender expects no answer.
+        // SOFAJRaft drops such a request too, so the sender expects no response.
         let why = "AppendEntriesRequest without a bolt header";
         connection.report_bad_request(BadRequest::Frame, "ignored a request", why);
         return;
@@ -51,12 +51,16 @@ fn raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFra
             None => forward_to_node(connection, request, message),
         },
         Err(DecodeError::Unparsable(why)) => {
-            connection.report_bad_request(BadRequest::Frame, "refused a request", &why);
+            connection.report_bad_request(BadRequest::Frame, "rejected a request", &why);
             let status = ResponseStatus::SERVER_DESERIAL_EXCEPTION;
             respond_now(connection, request, Content::BoltStatus(status));
         }
         Err(DecodeError::Invalid(status)) => {
-            connection.report_bad_request(BadRequest::Frame, "refused a request", status.message());
+            connection.report_bad_request(
+                BadRequest::Frame,
+                "rejected a request",
+                status.message(),
+            );
             respond_now(connection, request, Content::Error(status));
         }
     }
@@ -85,7 +89,7 @@ fn forward_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut mes
     }
 }
 
-/// The address of a client, without its port, and the names in its certificate.
+/// Returns the client's host, and the names in its certificate if it has one.
 fn describe_client(connection: &Connection) -> String {
     let host = host_of(&connection.from);
     match connection.peer.get() {
@@ -94,7 +98,8 @@ fn describe_client(connection: &Connection) -> String {
     }
 }
 
-/// Keeps a request until it is answered. None if too many connections wait for the application.
+/// Tracks a request and returns its replier, or `None` if too many connections are waiting for the
+/// application.
 fn track<T: 'static>(
     connection: &Arc<Connection>,
     request: &RequestFrame,
@@ -102,7 +107,7 @@ fn track<T: 'static>(
     content: fn(T) -> Content,
 ) -> Option<Replier<T>> {
     let number = connection.track(request, handler)?;
-    // A node that holds the replier must not keep the port, and so itself, in memory.
+    // A strong reference would form a cycle: node, replier, port, node.
     let connection = Arc::downgrade(connection);
     Some(Replier::new(move |result| {
         if let Some(connection) = connection.upgrade() {
@@ -130,15 +135,16 @@ fn user_request(
     }
     let identity = peer.map(|peer| Arc::clone(&peer.identity));
     let Some(reply) = track(connection, &request, Handler::Application, Content::User) else {
-        let text = "too many connections wait for answers: try again later";
+        let text = "too many connections have requests in flight; retry later";
         let status = Status::new(RaftError::EBUSY, text);
-        connection.report_bad_request(BadRequest::Busy, "refused a request", text);
+        connection.report_bad_request(BadRequest::Busy, "rejected a request", text);
         return respond_now(connection, &request, Content::Error(status));
     };
     processor.handle(UserRequest::new(request.content).with_identity(identity), reply);
 }
 
-/// Only this case gets the bare status: clients take it as proof that the request was not handled.
+/// Responds with an empty `SERVER_EXCEPTION`. No other case may use it, because clients treat it as
+/// proof that the request was not handled.
 fn no_processor(connection: &Arc<Connection>, request: &RequestFrame) {
     connection.report_bad_request(
         BadRequest::Unknown,
@@ -148,7 +154,7 @@ fn no_processor(connection: &Arc<Connection>, request: &RequestFrame) {
     respond_now(connection, request, Content::BoltStatus(ResponseStatus::SERVER_EXCEPTION));
 }
 
-/// The name of a request, for a log line.
+/// Returns the class name of a request, truncated and escaped for logging.
 fn printable_class(request: &RequestFrame) -> String {
     let name = &request.class[..request.class.len().min(MAX_LOGGED_NAME_LEN)];
     String::from_utf8_lossy(name).escape_debug().to_string()
@@ -160,5 +166,4 @@ fn respond_now(connection: &Arc<Connection>, request: &RequestFrame, content: Co
     connection.with_state(|state| response.put(&mut state.out, max_content));
 }
 
-/// Bytes of a class name that are shown in a log line.
 const MAX_LOGGED_NAME_LEN: usize = 100;

@@ -1,4 +1,4 @@
-//! Requests that wait for their answers. They expire, since they may never be answered.
+//! Requests that await a response. They expire, because a handler may never respond.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +7,35 @@ use jraft_spi::env::MonoTime;
 use super::order::Position;
 use super::response::ReplyTo;
 
-/// Those of one connection, by number.
+/// The requests in flight on one connection, by sequence number.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
     next: u64,
     requests: BTreeMap<u64, Request>,
-    /// Their bytes.
+    /// Their total size in bytes.
     pub(super) bytes: usize,
-    /// How many of them the application answers.
+    /// The number of application requests among them.
     pub(super) for_application: usize,
 }
 
-/// How a request is answered.
+/// The component that responds to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Handler {
     Application,
-    /// By a node, after the earlier requests of the same pair of peers.
+    /// A node. The response is sent after those to earlier requests between the same peers.
     NodeInOrder,
-    /// By a node, at any time.
+    /// A node. The response is sent as soon as it is ready.
     Node,
 }
 
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) to: ReplyTo,
-    /// The place of its answer, if that must leave after those to earlier requests.
+    /// The position of its response, if that is ordered.
     pub(super) position: Option<Position>,
     pub(super) bytes: usize,
     pub(super) for_application: bool,
-    /// When the sender gives up.
+    /// When the sender's timeout expires.
     pub(super) deadline: MonoTime,
 }
 
@@ -44,7 +44,7 @@ impl InFlight {
         self.requests.len()
     }
 
-    /// Keeps a request; its number.
+    /// Adds a request and returns its sequence number.
     pub(super) fn add(&mut self, request: Request) -> u64 {
         self.next += 1;
         self.bytes += request.bytes;
@@ -53,7 +53,7 @@ impl InFlight {
         self.next
     }
 
-    /// Takes a request out, unless it has expired.
+    /// Removes a request. Returns `None` if it has already expired.
     pub(super) fn remove(&mut self, number: u64) -> Option<Request> {
         let request = self.requests.remove(&number)?;
         self.bytes -= request.bytes;
@@ -61,7 +61,7 @@ impl InFlight {
         Some(request)
     }
 
-    /// Those whose time is over.
+    /// Returns the sequence numbers of the requests whose deadline has passed.
     pub(super) fn expired(&self, now: MonoTime) -> Vec<u64> {
         let expired = self.requests.iter().filter(|(_, request)| request.deadline <= now);
         expired.map(|(number, _)| *number).collect()

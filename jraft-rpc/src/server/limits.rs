@@ -1,4 +1,4 @@
-//! What all connections of a port have in common: their places and their memory.
+//! The connection and memory limits of a port.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -6,17 +6,17 @@ use jraft_spi::RpcOptions;
 
 use crate::io::PendingConnections;
 
-/// Limits, and how much of them is used.
+/// The limits of a port, and their current usage.
 #[derive(Debug)]
 pub(crate) struct PortLimits {
-    /// How many connections there may be besides those of members.
+    /// Maximum number of admitted connections, excluding those of members.
     pub(super) max_clients: usize,
     /// Maximum number of admitted connections, including those of members.
     pub(super) max_admitted: usize,
     /// Maximum number of connections that are not admitted yet.
     pub(super) pending: usize,
-    /// How many of them may wait for the application at a time. The others soon rest and can be closed, so that a new
-    /// connection, perhaps that of a member, finds a place.
+    /// Maximum number of connections with an application request in flight. The others soon become
+    /// idle and evictable, so a new connection, which may be a member's, can get a slot.
     max_busy: usize,
     busy: AtomicUsize,
     max_held: usize,
@@ -24,7 +24,7 @@ pub(crate) struct PortLimits {
 }
 
 impl PortLimits {
-    /// The limits of a port, on a system that allows so many connections.
+    /// Derives the limits from the options and from the system's limit on connections.
     pub(crate) fn new(options: &RpcOptions, max_admitted: usize) -> Self {
         let pending = PendingConnections::capacity_for(max_admitted);
         let max_admitted = max_admitted.saturating_sub(pending);
@@ -40,18 +40,19 @@ impl PortLimits {
         }
     }
 
-    /// One more connection waits for the application, if it may.
+    /// Counts one more connection with application requests in flight. Returns `false` at the
+    /// limit.
     pub(super) fn try_begin_busy(&self) -> bool {
         let more = |busy| (busy < self.max_busy).then_some(busy + 1);
         self.busy.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
-    /// A connection waits for nothing any more.
+    /// Reverts [`Self::try_begin_busy`].
     pub(super) fn end_busy(&self) {
         self.busy.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// A connection holds `after` bytes instead of `before`.
+    /// Records that a connection's memory usage changed from `before` to `after` bytes.
     pub(super) fn update_held(&self, before: usize, after: usize) {
         if after >= before {
             self.held.fetch_add(after - before, Ordering::Relaxed);
@@ -60,12 +61,13 @@ impl PortLimits {
         }
     }
 
-    /// Whether a connection that holds so much must not read more. Each may have its share, whatever the others do.
+    /// Returns whether a connection that holds `held` bytes must pause reading. Each connection may
+    /// always use its equal share of the budget.
     pub(super) fn is_over_budget(&self, held: usize) -> bool {
         let share = self.max_held / (self.max_clients + self.pending);
         held > share && self.held.load(Ordering::Relaxed) > self.max_held
     }
 }
 
-/// So many of the largest frames may be held by all connections together.
+/// The memory budget of a port, in multiples of `max_frame_bytes`.
 const MAX_HELD_FRAMES: usize = 8;

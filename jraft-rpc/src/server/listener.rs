@@ -1,4 +1,8 @@
-//! An open port: accepts connections up to a limit and closes them with itself (`RpcServer`).
+//! The accept loop and connection admission of a port (bolt's `RpcServer`).
+//!
+//! A new connection starts in the pending pool, where it does not count towards `max_connections`.
+//! Once it has authenticated, it takes a slot. If none is free, an idle client is evicted, or the
+//! connection waits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +22,7 @@ use super::context::Context;
 use super::slots::{ConnectionKind, Slot, usage};
 use crate::io::{Accept, Accepted, PendingConnections, PendingSlot};
 
-/// The handle of an open port.
+/// The handle of a listening port. Dropping it closes the port and its connections.
 pub(crate) struct Listener {
     endpoint: Endpoint,
     shared: Arc<Shared>,
@@ -27,12 +31,12 @@ pub(crate) struct Listener {
 struct Shared {
     context: Arc<Context>,
     pending: PendingConnections,
-    /// Clients that wait for a place, in order. Only the first one scans the connections.
+    /// Clients that wait for a slot, in FIFO order. Only the first one scans the connections.
     client_queue: Semaphore,
     state: Mutex<State>,
-    /// Ends the task that accepts.
+    /// Stops the accept loop.
     stop: Notify,
-    /// Notified when that task or a connection has ended.
+    /// Notified when the accept loop or a connection has ended.
     ended: Notify,
 }
 
@@ -45,14 +49,14 @@ struct State {
 }
 
 impl State {
-    /// The connections that are not leaving already.
+    /// Returns the connections that are not being evicted.
     fn slots(&self) -> impl Iterator<Item = (&Arc<Connection>, Slot)> {
         self.connections.values().filter_map(|connection| Some((connection, connection.slot()?)))
     }
 }
 
 impl Listener {
-    /// Starts accepting. `at` is the endpoint that was asked for.
+    /// Starts the accept loop. `at` is the requested endpoint, whose port may be 0.
     pub(crate) fn start(at: &Endpoint, accept: Box<dyn Accept>, context: Context) -> Self {
         let endpoint = Endpoint::new(at.host(), accept.port());
         let shared = Arc::new(Shared {
@@ -114,7 +118,7 @@ impl fmt::Debug for Listener {
 
 impl Shared {
     async fn accept(self: Arc<Self>, mut accept: Box<dyn Accept>) {
-        // Dropped in every case, also when the task is dropped.
+        // The guard also runs if the task is dropped.
         let _ended = OnDrop(|| self.on_accept_ended());
         loop {
             let accepted = tokio::select! {
@@ -127,8 +131,8 @@ impl Shared {
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     self.warn("cannot accept a connection", &error.to_string());
-                    // Out of file descriptors, most likely, and the log needs some as well. Trying at once would only burn
-                    // the CPU.
+                    // Most likely out of file descriptors, which the Raft log needs too. Free one,
+                    // and pause so that the retries do not spin.
                     let now = self.context.env.clock.now();
                     if !self.pending.evict()
                         && let Some(connection) = usage(now, self.state.lock().slots()).longest_idle
@@ -175,13 +179,13 @@ impl Shared {
         });
     }
 
-    /// Waits for a free place, and moves the connection there from the pending pool.
+    /// Waits for a free slot, and moves the connection there from the pending pool.
     async fn admit(&self, connection: &Connection, slot: &PendingSlot) {
         let is_member = connection.peer.get().is_some_and(|peer| peer.is_listed_member);
         let kind = if is_member { ConnectionKind::Member } else { ConnectionKind::Client };
         let _first = if is_member { None } else { self.client_queue.acquire().await.ok() };
         while !self.try_admit(connection, kind) {
-            self.warn("new connections must wait", "`max_connections` reached, and none is idle");
+            self.warn("delaying new connections", "`max_connections` reached, and none is idle");
             self.context.env.sleep(RETRY_INTERVAL).await;
         }
         slot.release();
@@ -240,7 +244,7 @@ impl Shared {
     }
 }
 
-/// Runs something when it goes out of scope, however the scope is left.
+/// Calls a closure when dropped.
 struct OnDrop<F: FnMut()>(F);
 
 impl<F: FnMut()> Drop for OnDrop<F> {
@@ -249,7 +253,7 @@ impl<F: FnMut()> Drop for OnDrop<F> {
     }
 }
 
-/// Whether the next connection can be accepted all the same: this one ended before it was accepted.
+/// Returns whether an `accept` error affects only one connection, so that no pause is needed.
 fn is_connection_error(error: &io::Error) -> bool {
     use std::io::ErrorKind::{
         ConnectionAborted, ConnectionReset, HostUnreachable, Interrupted, NetworkUnreachable,
@@ -260,10 +264,10 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// Who may have the port.
-const IN_USE: &str = "the address is in use, by another process or by another `Runtime` of this one. Groups share a port if they share a `Runtime`";
+const IN_USE: &str = "address is in use by another process or another `Runtime`; groups can share a port only if \
+ they share a `Runtime`";
 
-/// Says why a port cannot be opened.
+/// Converts a bind error into an [`RpcError::Listen`].
 pub(crate) fn listen_error(at: &Endpoint, error: &io::Error) -> RpcError {
     let why = match error.kind() {
         io::ErrorKind::AddrInUse => IN_USE.to_owned(),

@@ -1,4 +1,4 @@
-//! What a port counts.
+//! The metrics of a port.
 
 use std::io;
 
@@ -8,16 +8,17 @@ use jraft_spi::stats::{BadRequests, Connections, PortStats};
 use super::slots::ConnectionKind;
 use crate::bolt::FrameError;
 
-/// Counted once for each read and write of a socket, and for each refusal: never for a request that is answered.
+/// Counters of a port. They are updated per socket operation and per rejection, so a successful
+/// request adds no overhead.
 #[derive(Debug, Default)]
 pub(crate) struct PortMetrics {
     pub(super) received_bytes: Counter,
     pub(super) sent_bytes: Counter,
-    /// By [`BadRequest`].
+    /// Indexed by [`BadRequest`].
     bad_requests: [Counter; 6],
 }
 
-/// Why a request is refused before anybody sees it.
+/// The reason that the transport rejected a request or frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BadRequest {
     Frame,
@@ -29,7 +30,7 @@ pub(super) enum BadRequest {
 }
 
 impl BadRequest {
-    /// That of bytes that the codec does not take.
+    /// Classifies a codec error.
     pub(super) fn of(error: &io::Error) -> Self {
         let frame = error.get_ref().and_then(|error| error.downcast_ref());
         match frame {
@@ -44,7 +45,7 @@ impl PortMetrics {
         self.bad_requests[kind as usize].add(1);
     }
 
-    /// A copy, with the connections that are open now.
+    /// Returns a snapshot of the counters, together with the counts of `open` connections.
     pub(super) fn traffic(&self, open: impl Iterator<Item = ConnectionKind>) -> PortStats {
         let mut traffic = PortStats::default();
         traffic.connections = by_kind(open);

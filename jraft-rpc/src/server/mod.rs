@@ -1,4 +1,7 @@
-//! The side that is connected to: an open port, its connections, their requests (`BoltRpcServer`).
+//! The RPC server (SOFAJRaft's `BoltRpcServer`).
+//!
+//! `listener` accepts and admits connections, `serve` runs each of them, and `dispatch` routes
+//! their requests.
 
 mod access;
 mod connection;

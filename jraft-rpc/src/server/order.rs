@@ -1,21 +1,23 @@
-//! Keeps the answers to the AppendEntries of one pair of peers in order (`AppendEntriesRequestProcessor`).
+//! Sends AppendEntries responses in request order, per leader and follower (SOFAJRaft's
+//! `AppendEntriesRequestProcessor`).
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-/// The pairs of one connection, by the bytes of the bolt header that names them.
+/// The response queues of one connection, keyed by the bolt header, which identifies the pair of
+/// peers.
 #[derive(Debug)]
 pub(super) struct ResponseOrder<T>(BTreeMap<Bytes, PairQueue<T>>);
 
 #[derive(Debug)]
 struct PairQueue<T> {
-    /// Number of the first slot.
+    /// The sequence number of the first element of `responses`.
     first: u64,
     responses: VecDeque<Option<T>>,
 }
 
-/// The place of one answer among those of its pair.
+/// The position of one response in the queue of its pair.
 #[derive(Clone, Debug)]
 pub(super) struct Position {
     pair: Bytes,
@@ -27,7 +29,7 @@ impl<T> ResponseOrder<T> {
         Self(BTreeMap::new())
     }
 
-    /// The place of the answer to a request that has just arrived.
+    /// Reserves the position for the response to a new request.
     pub(super) fn reserve(&mut self, header: &Bytes) -> Position {
         if let Some(pair) = self.0.get_mut(header) {
             pair.responses.push_back(None);
@@ -37,13 +39,13 @@ impl<T> ResponseOrder<T> {
         if self.0.len() >= MAX_IDLE_PAIRS {
             self.0.retain(|_, pair| !pair.responses.is_empty());
         }
-        // A copy, so that the name does not keep the whole frame in memory.
+        // Copy the key, so that it does not keep the entire frame in memory.
         let name = Bytes::copy_from_slice(header);
         self.0.insert(name.clone(), PairQueue { first: 0, responses: VecDeque::from([None]) });
         Position { pair: name, number: 0 }
     }
 
-    /// Puts an answer in its place, and hands out those whose turn it now is.
+    /// Stores a response, and passes to `send` all responses that are now in order.
     pub(super) fn fill(&mut self, position: &Position, response: T, mut send: impl FnMut(T)) {
         let Some(pair) = self.0.get_mut(&position.pair) else { return };
         let cell = position.number.checked_sub(pair.first).and_then(|at| usize::try_from(at).ok());
@@ -58,7 +60,7 @@ impl<T> ResponseOrder<T> {
     }
 }
 
-/// Pairs without open requests that are remembered.
+/// Number of pairs at which those without a request in flight are removed.
 const MAX_IDLE_PAIRS: usize = 64;
 
 #[cfg(test)]

@@ -1,20 +1,20 @@
-//! Whether a frame that has begun to arrive makes progress.
+//! Detects frames that arrive too slowly.
 
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 
-/// Watches the bytes of the frame that is being read.
+/// Tracks the progress of the frame that is being read.
 #[derive(Debug, Default)]
 pub(super) struct FrameProgress {
-    /// How many have arrived; 0 between two frames.
+    /// Bytes received of the current frame. 0 between frames.
     received: usize,
-    /// Since when the next piece is awaited, and how many were there then.
+    /// The start time of the current window, and the value of `received` at that time.
     window_start: (MonoTime, usize),
 }
 
 impl FrameProgress {
-    /// So many bytes of the frame have arrived.
+    /// Records that `received` bytes of the frame have arrived in total.
     pub(super) const fn record(&mut self, now: MonoTime, received: usize) {
         if self.received == 0 {
             self.window_start = (now, 0);
@@ -22,7 +22,8 @@ impl FrameProgress {
         self.received = received;
     }
 
-    /// Whether the frame is still incomplete after [`PROGRESS_WINDOW`], and has not grown by a piece.
+    /// Returns whether the frame grew too little in a full [`PROGRESS_WINDOW`]. Starts the next
+    /// window if one has elapsed.
     pub(super) fn is_stuck(&mut self, now: MonoTime) -> bool {
         let (since, received_before) = self.window_start;
         if self.received == 0 || now.since(since) < PROGRESS_WINDOW {
@@ -33,10 +34,10 @@ impl FrameProgress {
     }
 }
 
-/// How long a piece may take.
+/// The period over which progress is measured.
 pub(super) const PROGRESS_WINDOW: Duration = Duration::from_secs(30);
-/// A line that carries less in that time (70 kbit/s) is of no use to a group. A client that sends a byte now and then
-/// must not keep a frame open for ever.
+/// Equivalent to 70 kbit/s, which is too slow for any group. Prevents a client from holding a frame
+/// open forever by sending an occasional byte.
 const MIN_BYTES_PER_WINDOW: usize = 256 << 10;
 
 #[cfg(test)]
@@ -63,7 +64,7 @@ mod tests {
         progress.record(at(0), 10 << 20);
         assert!(!progress.is_stuck(at(30)));
         assert!(progress.is_stuck(at(60)));
-        // Between two frames nothing is awaited.
+        // No progress is required between frames.
         progress.record(at(61), 0);
         assert!(!progress.is_stuck(at(1000)));
         progress.record(at(1000), 1);

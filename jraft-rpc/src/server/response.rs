@@ -1,4 +1,4 @@
-//! An answer that is ready to leave, and its frame.
+//! Responses that are ready to be sent.
 
 use jraft_spi::message::RaftResponse;
 use jraft_spi::rpc::UserMessage;
@@ -9,7 +9,7 @@ use crate::bolt::{FixedHeader, FrameKind, MAX_PART_LEN, RequestFrame, ResponseSt
 use crate::convert::{encode_error, encode_response};
 use crate::out_queue::OutQueue;
 
-/// What an answer needs of its request.
+/// The fields of a request that its response needs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplyTo {
     id: i32,
@@ -23,7 +23,6 @@ impl ReplyTo {
     }
 }
 
-/// An answer that is ready to leave.
 #[derive(Debug)]
 pub(super) struct Response {
     pub(super) to: ReplyTo,
@@ -35,14 +34,14 @@ pub(super) enum Content {
     Raft(RaftResponse),
     User(UserMessage),
     Error(Status),
-    /// A status of bolt and nothing else.
+    /// A bolt status without content.
     BoltStatus(ResponseStatus),
-    /// The sender has stopped waiting.
+    /// The request timed out, so nothing is sent.
     Expired,
 }
 
 impl Response {
-    /// Appends its frame.
+    /// Appends the response frame to `out`, unless the request was one-way or has expired.
     pub(super) fn put(self, out: &mut OutQueue, max_content: usize) {
         let ReplyTo { id, codec, one_way } = self.to;
         if one_way {
@@ -52,7 +51,7 @@ impl Response {
             Content::Raft(response) => encode_response(out.tail(), id, codec, &response),
             Content::User(message) if is_too_long(&message, max_content) => {
                 let text = format!(
-                    "an answer of {} bytes is too long: the option `max_frame_bytes` is {max_content}",
+                    "response of {} bytes exceeds `max_frame_bytes` ({max_content})",
                     message.body.len()
                 );
                 let status = Status::new(RaftError::EINTERNAL, text);
@@ -72,7 +71,8 @@ impl Response {
 }
 
 impl Content {
-    /// What the answer shows of the client: some answers go to other members only.
+    /// Classifies the client by this response. Only members get a granted vote, or a successful
+    /// AppendEntries or TimeoutNow.
     pub(super) const fn connection_kind(&self) -> ConnectionKind {
         let is_to_member = match self {
             Self::Raft(RaftResponse::RequestVote(vote)) => vote.granted,

@@ -1,4 +1,4 @@
-//! The life of a connection: reads frames, writes answers, ends when it must.
+//! The task of an accepted connection: handshake, I/O, backpressure and timeouts.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -41,13 +41,13 @@ impl Connection {
         }
     }
 
-    /// Finds out who is there, if the port has a door.
+    /// Authenticates the client, if the port has an acceptor.
     async fn handshake(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         let Some(acceptor) = &self.context.acceptor else { return Ok(stream) };
         let result = acceptor.handshake(stream, &self.from).await;
         let Authenticated { stream, peer } = result.inspect_err(|error| {
             if error.kind() != io::ErrorKind::UnexpectedEof {
-                self.warn("refused a connection", &error.to_string());
+                self.warn("rejected a connection", &error.to_string());
             }
         })?;
         if let Some(peer) = peer {
@@ -70,7 +70,7 @@ impl Connection {
             error = &mut writer => return self.log_end(&error.to_string()),
             why = self.enforce_timeouts() => why,
         };
-        // Answers that are ready are still sent if the socket takes them at once.
+        // Flush the queued responses if that does not block.
         poll_fn(|context| {
             let _ = writer.as_mut().poll(context);
             Poll::Ready(())
@@ -80,14 +80,14 @@ impl Connection {
     }
 
     fn log_end(&self, why: &str) {
-        slog::debug!(self.context.env.log, "connection closed"; "from" => &self.from, "why" => why);
+        slog::debug!(self.context.env.log, "connection closed"; "from" => &self.from, "reason" => why);
     }
 
     fn stop_reason(&self) -> &'static str {
         let state = self.state.lock();
         match (state.is_evicted, state.out.unsent() > MAX_UNSENT) {
-            (true, _) => "it made room for another one",
-            (false, true) => "the other side does not read its answers",
+            (true, _) => "evicted for a new connection",
+            (false, true) => "client is not reading its responses",
             (false, false) => "the port is closed",
         }
     }
@@ -135,7 +135,7 @@ impl Connection {
                 Err(error)
                     if error.kind() == io::ErrorKind::UnexpectedEof && !buffer.is_empty() =>
                 {
-                    return "closed by the other side in the middle of a frame".to_owned();
+                    return "connection closed by peer in the middle of a frame".to_owned();
                 }
                 Err(error) => return error.to_string(),
             }
@@ -149,22 +149,25 @@ impl Connection {
                 FixedHeader::without_body(FrameKind::HeartbeatAck, id).put(state.out.tail())
             }),
             Frame::Request(request) => dispatch(self, request),
-            // The codec of this side lets no other frame through.
+            // The server's codec rejects these.
             Frame::Response(_) | Frame::HeartbeatAck { .. } => {}
         }
     }
 
-    /// The reader stops while too much is open or unsent; the sender notices by its own queue.
+    /// Pauses reading while too much is in flight or unsent. TCP passes the backpressure on to the
+    /// sender.
     async fn wait_for_capacity(&self) {
         while !self.has_capacity.load(Ordering::Acquire) {
-            // The next frame may be complete already: its sender is not late.
+            // The delay is ours, so it must not count against the sender's progress.
             self.state.lock().progress = FrameProgress::default();
             self.capacity_available.notified().await;
         }
     }
 
-    /// While all connections together hold too much, incomplete frames are not read any further. Complete frames are
-    /// still handled, since only their answers free memory. A frame without progress ends its connection.
+    /// Pauses reading while the port is over its memory budget. Members are exempt.
+    ///
+    /// Complete frames are still handled, since only their responses free memory. A frame that
+    /// makes no progress eventually closes its connection.
     async fn wait_for_memory(&self) {
         let limits = &self.context.limits;
         let must_wait = || {
@@ -188,14 +191,14 @@ impl Connection {
         });
     }
 
-    /// Ends when nothing has moved for too long, or a frame takes too long to arrive. Expires requests meanwhile.
+    /// Expires requests periodically. Returns when the connection is idle or a frame is stuck.
     async fn enforce_timeouts(&self) -> String {
         let env = &self.context.env;
         loop {
             env.sleep(TIMEOUT_CHECK_INTERVAL).await;
             let now = env.clock.now();
             if now.since(self.last_traffic()) >= IDLE_TIMEOUT && !self.is_blocked_on_responses() {
-                return "nothing was read or written for 90 s".to_owned();
+                return "idle for 90 s".to_owned();
             }
             if self.state.lock().progress.is_stuck(now) {
                 let why = format!("a frame made no progress for {PROGRESS_WINDOW:?}");
@@ -206,7 +209,8 @@ impl Connection {
         }
     }
 
-    /// Whether the other side waits for our answers: then not even its heartbeats are read.
+    /// Returns whether reading is paused for responses that we owe. The client's heartbeats are
+    /// then not read either, so the connection only appears idle.
     fn is_blocked_on_responses(&self) -> bool {
         let state = self.state.lock();
         !self.has_capacity.load(Ordering::Relaxed)
@@ -215,9 +219,9 @@ impl Connection {
     }
 }
 
-/// A connection without traffic is closed after this (Java: `bolt.tcp.server.idle.interval`).
+/// Time without traffic after which a connection is closed (Java: `bolt.tcp.server.idle.interval`).
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How often a connection is checked for traffic and progress.
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a reader checks whether there is memory again.
+/// How often a paused reader checks the memory budget.
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(200);

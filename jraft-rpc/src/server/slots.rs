@@ -1,4 +1,4 @@
-//! Which connection is closed when there are more of them than places.
+//! Selects the connection to evict when a port has no free slot.
 
 use jraft_spi::env::MonoTime;
 use std::time::Duration;
@@ -14,11 +14,11 @@ pub(super) enum ConnectionKind {
     Member,
 }
 
-/// A place that is taken.
+/// The state of an occupied slot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
     pub(super) kind: ConnectionKind,
-    /// Whether a request waits for its answer.
+    /// Whether a request is in flight.
     pub(super) is_busy: bool,
     /// When the last request was completed, or else when the connection was admitted.
     pub(super) last_active: MonoTime,
@@ -53,8 +53,8 @@ pub(super) fn usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)>) ->
     Usage { clients, members, longest_idle: longest_idle.map(|(connection, _)| connection) }
 }
 
-/// A connection has this long to send something. Closing it earlier could cut off a request that is on its way, and a
-/// SOFAJRaft 1.3 node may never again dial an address that closes at once.
+/// Minimum idle time before eviction. An earlier close could lose a request in transit, and a
+/// SOFAJRaft 1.3 node may never reconnect to an address that closes connections immediately.
 const MIN_IDLE_TIME: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -70,13 +70,13 @@ mod tests {
             ("busy", slot(ConnectionKind::Client, true, 2)),
             ("old client", slot(ConnectionKind::Client, false, 3)),
             ("client", slot(ConnectionKind::Client, false, 4)),
-            ("newcomer", slot(ConnectionKind::Client, false, 1000)),
+            ("new client", slot(ConnectionKind::Client, false, 1000)),
         ];
         for expected in ["old client", "client"] {
             assert_eq!(usage(at(1010), slots.iter().copied()).longest_idle, Some(expected));
             slots.retain(|(name, _)| *name != expected);
         }
         assert_eq!(usage(at(1010), slots.iter().copied()).longest_idle, None);
-        assert_eq!(usage(at(2000), slots.iter().copied()).longest_idle, Some("newcomer"));
+        assert_eq!(usage(at(2000), slots.iter().copied()).longest_idle, Some("new client"));
     }
 }

@@ -1,4 +1,4 @@
-//! Authorities for tests, and the certificates that they sign. All of it is made in the test.
+//! Generates CAs and certificates for tests.
 
 use std::path::Path;
 
@@ -10,10 +10,10 @@ use rcgen::{
     SanType, SerialNumber, SignatureAlgorithm,
 };
 
-/// A key that needs no C compiler.
+/// A signing key implemented in pure Rust, so that the tests need no C compiler.
 struct Key {
     key: SigningKey<P256>,
-    /// The public half, as it stands in certificates.
+    /// The public key, as encoded in a certificate.
     public: Vec<u8>,
 }
 
@@ -22,7 +22,7 @@ impl Key {
         let key = SigningKey::generate().unwrap();
         let mut buffer = [0; 256];
         let info = key.to_spki_der(&mut buffer).unwrap();
-        // A point of the curve ends it.
+        // The last 65 bytes are the uncompressed curve point.
         let public = info[info.len() - 65..].to_vec();
         Self { key, public }
     }
@@ -52,14 +52,14 @@ impl rcgen::SigningKey for Key {
     }
 }
 
-/// What certificates lead to.
+/// A certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, Key>,
     certificate: Certificate,
 }
 
 impl Authority {
-    /// One of this name, which signs itself.
+    /// Creates a self-signed CA with this common name.
     pub fn new(name: &str) -> Self {
         let mut params = request(&[]);
         params.distinguished_name.push(DnType::CommonName, name);
@@ -69,24 +69,25 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), certificate }
     }
 
-    /// Its own certificate.
+    /// Returns the CA certificate in PEM format.
     pub fn pem(&self) -> String {
         self.certificate.pem()
     }
 
-    /// Signs what is asked for: the certificate, and its key.
+    /// Issues a certificate for a new key. Returns both in PEM format.
     pub fn sign(&self, request: &CertificateParams) -> [String; 2] {
         let key = Key::new();
         [request.signed_by(&key, &self.issuer).unwrap().pem(), key.pem()]
     }
 
-    /// Writes the files of a process with these names, which trusts the authority. It may have files there already.
+    /// Issues a certificate for `names`, and writes it with its key and the CA certificate to
+    /// `folder`, replacing existing files.
     pub fn issue_files(&self, folder: &Path, names: &[&str]) -> TlsFiles {
         write(folder, &self.sign(&request(names)), &self.pem())
     }
 }
 
-/// A certificate to ask for, with these DNS names, addresses and URIs.
+/// Returns certificate parameters with these DNS names, IP addresses and URIs.
 pub fn request(names: &[&str]) -> CertificateParams {
     let (uris, others): (Vec<&str>, Vec<&str>) =
         names.iter().partition(|name| name.contains("://"));
@@ -99,7 +100,7 @@ pub fn request(names: &[&str]) -> CertificateParams {
     params
 }
 
-/// Writes the files of a process.
+/// Writes a certificate, its key and the trusted CAs to `folder`.
 pub fn write(folder: &Path, [certificate, key]: &[String; 2], authorities: &str) -> TlsFiles {
     let files = [("own.pem", certificate.as_str()), ("own.key", key), ("ca.pem", authorities)];
     for (name, text) in files {

@@ -1,4 +1,4 @@
-//! A client on a network that can refuse and hang, and the side it connects to, played by hand.
+//! A client on an unreliable network, and a server whose frames the test scripts.
 
 use std::io;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tokio_util::codec::Framed;
 
 use super::{TIMEOUT, append, appended, encode, env, next_frame, spawn, wait_ms};
 
-/// A network that can refuse and hang, and counts attempts.
+/// A network whose connection attempts are recorded, and can be slow or hang.
 #[derive(Clone, Default)]
 pub struct UnreliableNet {
     pipes: PipeNet,
@@ -32,7 +32,7 @@ pub struct State {
     began: Option<Instant>,
     pub hangs: bool,
     pub slow: bool,
-    /// What the operating system takes before it has sent it; 0 for nearly nothing.
+    /// The size of a simulated socket send buffer in bytes. 0 disables it.
     pub buffer: usize,
 }
 
@@ -66,7 +66,7 @@ impl Net for UnreliableNet {
     }
 }
 
-/// A client, and the place where the other side listens if a test wants it.
+/// A client, and the endpoint on which a test may listen.
 pub struct Setup {
     pub net: UnreliableNet,
     pub client: Arc<dyn RaftClientService>,
@@ -89,7 +89,7 @@ impl Setup {
         self.client.call(&self.at, RaftRequest::Ping, TIMEOUT)
     }
 
-    /// Sends something small.
+    /// Sends a small request of the given kind.
     pub fn send(
         &self,
         kind: CallKind,
@@ -107,7 +107,7 @@ impl Setup {
         Box::pin(async move { answer.await.map(drop) })
     }
 
-    /// The first attempts to connect lay so far apart, or up to a quarter further.
+    /// Asserts the delays between the first connection attempts, allowing for 25% jitter.
     pub fn assert_retry_delays(&self, expected_ms: &[u128]) {
         let attempts = self.attempts_ms();
         assert!(attempts.len() > expected_ms.len(), "{attempts:?}");
@@ -122,7 +122,7 @@ impl Setup {
     }
 }
 
-/// What a call asks for.
+/// The type of a test request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallKind {
     Ping,
@@ -130,7 +130,7 @@ pub enum CallKind {
     User,
 }
 
-/// The side that is connected to, by hand.
+/// The server side of one connection.
 pub struct MockServer {
     pub frames: Framed<Box<dyn Stream>, BoltCodec>,
 }
@@ -145,7 +145,7 @@ impl MockServer {
         next_frame(&mut self.frames).await
     }
 
-    /// The id of the next request; heartbeats before it get no answer.
+    /// Returns the ID of the next request, ignoring heartbeats.
     pub async fn request_id(&mut self) -> i32 {
         loop {
             match self.frame().await {
@@ -164,7 +164,7 @@ impl MockServer {
         tokio::io::AsyncWriteExt::write_all(self.frames.get_mut(), bytes).await.unwrap();
     }
 
-    /// The answer to [`Setup::ask`].
+    /// Responds to a request from [`Setup::send`].
     pub async fn respond(&mut self, kind: CallKind, id: i32) {
         if kind != CallKind::Entries {
             return self.pong(id).await;
@@ -179,14 +179,14 @@ impl MockServer {
     }
 }
 
-/// A successful answer.
+/// Builds a successful response frame.
 pub fn success(id: i32, class: &'static str, content: &[u8]) -> Frame {
     let (class, content) = (Bytes::from_static(class.as_bytes()), Bytes::copy_from_slice(content));
     let (status, header) = (ResponseStatus::SUCCESS, Bytes::new());
     Frame::Response(ResponseFrame { id, codec: 1, status, class, header, content })
 }
 
-/// The clock of the tests.
+/// Reads tokio's clock, which the lints forbid elsewhere.
 pub trait TestNow {
     fn test_now() -> Self;
 }

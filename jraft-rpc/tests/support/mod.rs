@@ -1,4 +1,4 @@
-//! What the tests of this package share: an environment on tokio, a node that answers, raw frames.
+//! Shared test support: a tokio environment, a fake node and a raw client.
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses a part of it")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -31,7 +31,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio_util::codec::{Decoder, Encoder, Framed};
 
-/// An environment on the runtime that is running. Virtual time if that is paused.
+/// Returns an environment on the current tokio runtime. Its time is virtual if that is paused.
 #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
 pub fn env() -> Env {
     env_with_log(slog::Logger::root(slog::Discard, slog::o!()))
@@ -60,7 +60,7 @@ pub fn run_paused<T>(test: impl Future<Output = T>) -> T {
 fn run_for<T>(limit: Duration, test: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().start_paused(true).build().unwrap();
-    runtime.block_on(async { within(limit, test).await }).expect("the test takes too long")
+    runtime.block_on(async { within(limit, test).await }).expect("the test timed out")
 }
 
 pub fn wait_ms(ms: u64) -> impl Future<Output = ()> {
@@ -68,7 +68,7 @@ pub fn wait_ms(ms: u64) -> impl Future<Output = ()> {
     tokio::time::sleep(Duration::from_millis(ms))
 }
 
-/// Waits for something, but not for long.
+/// Awaits a future with a timeout.
 pub fn within<T>(
     limit: Duration,
     what: impl Future<Output = T>,
@@ -77,7 +77,7 @@ pub fn within<T>(
     tokio::time::timeout(limit, what)
 }
 
-/// Waits until `done`; fails after ten seconds of the clock.
+/// Polls until `done` returns `true`. Panics after ten seconds.
 pub async fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     for _ in 0..10_000 {
         if done() {
@@ -85,14 +85,14 @@ pub async fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
         }
         wait_ms(1).await;
     }
-    panic!("never: {what}");
+    panic!("timed out waiting until {what}");
 }
 
-/// A node that answers everything, notes what came, and keeps back the answers to what it is told to.
+/// A node that records all requests and responds to them, optionally after a delay.
 #[derive(Default)]
 pub struct FakeNode {
     pub seen: Mutex<Vec<RaftRequest>>,
-    /// Whether AppendEntries with entries wait until they are released.
+    /// Whether responses to requests with entries are held until [`Self::release`].
     pub holds_entries: Mutex<bool>,
     pub held: Mutex<Vec<(u64, Replier<RaftResponse>)>>,
 }
@@ -104,7 +104,7 @@ impl FakeNode {
         Arc::new(node)
     }
 
-    /// Answers the held request whose first entry has this index.
+    /// Responds to the held request whose first entry has this index.
     pub fn release(&self, first: u64) {
         let mut held = self.held.lock();
         let at = held.iter().position(|(index, _)| *index == first).unwrap();
@@ -123,7 +123,7 @@ impl FakeNode {
     }
 }
 
-/// The answer to entries that tells which: real followers leave the index out.
+/// Returns a successful append response. Unlike a real one, it identifies its request by index.
 pub fn appended(first: u64) -> RaftResponse {
     RaftResponse::AppendEntries(AppendEntriesResponse {
         term: Term(1),
@@ -140,7 +140,7 @@ impl RaftServerService for FakeNode {
         self.seen.lock().push(request.clone());
         let answer = match request {
             RaftRequest::Ping => Ok(RaftResponse::Ping),
-            RaftRequest::RequestVote(vote) if vote.group.as_str() == "refused" => {
+            RaftRequest::RequestVote(vote) if vote.group.as_str() == "unknown" => {
                 Err(Status::new(RaftError::ENOENT, "no such group"))
             }
             RaftRequest::RequestVote(vote) => Ok(RaftResponse::RequestVote(RequestVoteResponse {
@@ -183,7 +183,7 @@ impl RaftServerService for FakeNode {
     }
 }
 
-/// Processors of an application, by name.
+/// Application processors, by request name.
 #[derive(Default)]
 pub struct Processors(pub BTreeMap<String, Arc<dyn UserProcessor>>);
 
@@ -196,7 +196,7 @@ impl UserProcessors for Processors {
     }
 }
 
-/// Answers with what it got, or refuses, or drops the request, as the body says.
+/// Echoes the request body. A few special bodies trigger other behaviour.
 pub struct Echo;
 
 impl UserProcessor for Echo {
@@ -208,7 +208,7 @@ impl UserProcessor for Echo {
     }
     fn handle(&self, request: UserRequest, reply: Replier) {
         match &request.body[..] {
-            b"refuse" => reply.send(Err(Status::new(RaftError::EPERM, "refused"))),
+            b"reject" => reply.send(Err(Status::new(RaftError::EPERM, "rejected"))),
             b"drop" => drop(reply),
             b"keep" => std::mem::forget(reply),
             b"large" => reply.send(Ok(UserMessage::new("x", vec![0; (64 << 20) + 1]))),
@@ -258,7 +258,7 @@ impl Server {
         RawClient::new(self.net.connect(&self.at).await.unwrap())
     }
 
-    /// A client whose connections are counted.
+    /// Returns a client, and a network that counts its connections.
     pub fn counted_client(&self) -> (Arc<dyn RaftClientService>, Arc<CountingNet>) {
         let net = Arc::new(CountingNet {
             inner: Arc::clone(&self.net),
@@ -270,7 +270,7 @@ impl Server {
     }
 }
 
-/// Counts the connections that are made through it.
+/// Counts connection attempts.
 pub struct CountingNet {
     inner: Arc<dyn Net>,
     pub connections: AtomicUsize,
@@ -287,7 +287,7 @@ impl Net for CountingNet {
     }
 }
 
-/// The next frame; `None` if the other side closes.
+/// Returns the next frame, or `None` if the peer closes the connection.
 pub async fn next_frame(frames: &mut Framed<Box<dyn Stream>, BoltCodec>) -> Option<Frame> {
     match frames.next().await? {
         Err(error) if error.kind() == std::io::ErrorKind::InvalidData => panic!("{error}"),
@@ -295,20 +295,19 @@ pub async fn next_frame(frames: &mut Framed<Box<dyn Stream>, BoltCodec>) -> Opti
     }
 }
 
-/// The first frame in some bytes.
+/// Decodes the first frame in `bytes`.
 pub fn decode(accepts: Accepts, limit: usize, bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
     let decoded = BoltCodec::new(accepts, limit).decode(&mut BytesMut::from(bytes));
     decoded.map_err(|error| error.downcast().unwrap())
 }
 
-/// The bytes of a frame.
 pub fn encode(frame: Frame) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     BoltCodec::new(Accepts::Requests, 64 << 20).encode(frame, &mut bytes).unwrap();
     bytes.to_vec()
 }
 
-/// A connection without a client behind it.
+/// A client connection that sends raw bytes.
 pub struct RawClient {
     pub frames: Framed<Box<dyn Stream>, BoltCodec>,
 }
@@ -322,7 +321,7 @@ impl RawClient {
         self.frames.get_mut().write_all(bytes).await.unwrap();
     }
 
-    /// The next frame; `None` if the other side closes.
+    /// Returns the next frame, or `None` if the server closes the connection.
     pub async fn frame(&mut self) -> Option<Frame> {
         next_frame(&mut self.frames).await
     }
@@ -350,7 +349,7 @@ pub fn vote(group: &str, term: u64) -> RaftRequest {
     })
 }
 
-/// A request with `count` entries from `first` on; a heartbeat if there are none.
+/// Returns a request with `count` entries starting at `first`, or a heartbeat if `count` is 0.
 pub fn append(first: u64, count: u64) -> RaftRequest {
     append_of(first, (0..count).map(|_| Bytes::from_static(b"0123456789abcdef")).collect())
 }
@@ -373,7 +372,7 @@ pub fn append_of(first: u64, payloads: Vec<Bytes>) -> RaftRequest {
     })
 }
 
-/// Log lines, for tests that count them.
+/// A log drain that sends each record to a channel.
 pub struct Lines(pub mpsc::UnboundedSender<String>);
 
 impl slog::Drain for Lines {
@@ -404,7 +403,7 @@ impl slog::Drain for Lines {
     }
 }
 
-/// Runs something beside the test.
+/// Spawns a background task.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> tokio::task::JoinHandle<()> {
     #[allow(clippy::disallowed_methods, reason = "this is the loop of the tests")]
     tokio::spawn(task)

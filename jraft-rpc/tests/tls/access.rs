@@ -1,10 +1,10 @@
-//! Who may send what.
+//! Authorization of requests by certificate.
 
 use super::*;
 use jraft_rpc::io::tls::PlainRule;
 use jraft_spi::RaftError;
 
-/// Requests, by who may send them: members, admins, everybody.
+/// Returns the requests that are for members, for admins and for anyone.
 fn requests() -> [Vec<RaftRequest>; 3] {
     let peer = || "server:1".parse().unwrap();
     let cli = |command| {
@@ -45,7 +45,7 @@ fn requests() -> [Vec<RaftRequest>; 3] {
     [member_requests, admin_requests, public_requests]
 }
 
-/// Whether each request came through; it may be answered with something else than this fake node can say.
+/// Sends each request, and returns whether it passed authorization. Other errors are ignored.
 async fn accepted(
     client: &Arc<dyn RaftClientService>,
     port: &Port,
@@ -89,7 +89,10 @@ fn certificate_names_determine_access() {
             assert_eq!(accepted(&client, &port, &admin_requests).await, expected[1], "{names:?}");
             assert_eq!(accepted(&client, &port, &public_requests).await, expected[2], "{names:?}");
         }
-        port.expect_log("is for admins only, and the sender is spiffe://prod/orders/a").await;
+        port.expect_log(
+            "only admins may send this request, but the sender is spiffe://prod/orders/a",
+        )
+        .await;
         assert!(port.listening.stats().bad_requests.forbidden > 20);
     });
 }
@@ -111,7 +114,7 @@ fn bind_names_prevents_impersonation() {
     run(async {
         let fixture = TlsFixture::new();
         let port = fixture.port(fixture.files(&["server"]).bind_names(true)).await;
-        // In the name of 127.0.0.1 these requests are sent.
+        // The requests below claim to come from 127.0.0.1.
         let own = fixture.client(fixture.files(&["a", "127.0.0.1"]));
         let other = fixture.client(fixture.files(&["a", "127.0.0.2"]));
         for request in [vote("g", 5), append(1, 0), append(1, 1)] {

@@ -1,4 +1,4 @@
-//! Certificates that must not do, each with a sentence of its own.
+//! Certificate verification, and the error message for each kind of invalid certificate.
 
 use rcgen::{BasicConstraints, ExtendedKeyUsagePurpose, IsCa, date_time_ymd};
 use tokio::io::AsyncReadExt;
@@ -21,7 +21,7 @@ fn mutual_tls_passes_identity_to_processor() {
         assert_eq!(identity.body, "spiffe://prod/b, b.example");
         let tls = port.listening.stats().tls.unwrap();
         assert_eq!((tls.handshakes, tls.failed_handshakes, tls.plaintext), (2, 0, 0));
-        assert_eq!(tls.cert_expires, 67_090_118_400, "the first of January 4096");
+        assert_eq!(tls.cert_expires, 67_090_118_400, "4096-01-01");
     });
 }
 
@@ -35,14 +35,14 @@ fn client_reports_untrusted_server() {
             error.contains("is not valid for server") && error.contains("other.example"),
             "{error}"
         );
-        // One name for all members will do.
+        // A shared server name replaces the host name.
         let client = fixture.client(fixture.files(&["b"]).server_name("other.example"));
         assert_eq!(ping(&client, &port.at).await, Ok(RaftResponse::Ping));
 
-        let untrusted = Authority::new("stranger");
-        let files = untrusted.issue_files(&fixture.path("stranger"), &["b"]);
+        let untrusted = Authority::new("untrusted");
+        let files = untrusted.issue_files(&fixture.path("untrusted"), &["b"]);
         let error = ping(&fixture.client(files), &port.at).await.unwrap_err();
-        assert!(error.contains("comes from no authority that is trusted here"), "{error}");
+        assert!(error.contains("is not signed by a trusted CA"), "{error}");
     });
 }
 
@@ -52,25 +52,25 @@ fn both_sides_report_untrusted_client() {
         let fixture = TlsFixture::new();
         let mut port = fixture.port(fixture.files(&["server"])).await;
 
-        let untrusted = Authority::new("stranger");
+        let untrusted = Authority::new("untrusted");
         let both = untrusted.pem() + &fixture.authority.pem();
-        let files = write(&fixture.path("stranger"), &untrusted.sign(&request(&["b"])), &both);
+        let files = write(&fixture.path("untrusted"), &untrusted.sign(&request(&["b"])), &both);
         for failed in 1..=2 {
             let error = ping(&fixture.client(files.clone()), &port.at).await.unwrap_err();
-            assert!(error.contains("does not trust the authority of our certificate"), "{error}");
-            // The client hears of it first.
+            assert!(error.contains("does not trust the CA of our certificate"), "{error}");
+            // The client may see the failure before the server counts it.
             while port.listening.stats().tls.unwrap().failed_handshakes < failed {
                 wait_ms(1).await;
             }
         }
-        port.expect_log("comes from no authority that is trusted here").await;
+        port.expect_log("is not signed by a trusted CA").await;
         assert_eq!(port.listening.stats().tls.unwrap().failed_handshakes, 2);
 
         // By its own clock, the certificate of the client is valid.
         for (year, from, to, line) in
             [(2001, 2000, 2002, "has expired"), (3001, 3000, 3002, "is not valid yet")]
         {
-            // Another port, since each logs one such line a second.
+            // Use a new port, because each one rate-limits its warnings.
             let fixture = TlsFixture::new();
             let mut port = fixture.port(fixture.files(&["server"])).await;
             let mut wanted = request(&["b"]);
@@ -81,28 +81,28 @@ fn both_sides_report_untrusted_client() {
             let mut env = env();
             FakeWallClock::install(&mut env, year);
             let error = ping(&client(&env, fixture.net(&env, files)), &port.at).await.unwrap_err();
-            assert!(error.contains("our certificate is not valid now"), "{error}");
+            assert!(error.contains("our certificate is expired or not yet valid"), "{error}");
             port.expect_log(line).await;
         }
     });
 }
 
-/// The commands of the documents make an authority of the same name again.
+/// Running the documented commands twice creates a second CA with the same name.
 #[test]
 fn reports_recreated_ca_with_same_name() {
     run(async {
         let fixture = TlsFixture::new();
         let mut port = fixture.port(fixture.files(&["server"])).await;
         let recreated = Authority::new("first");
-        let client = fixture.client(recreated.issue_files(&fixture.path("anew"), &["b"]));
+        let client = fixture.client(recreated.issue_files(&fixture.path("recreated"), &["b"]));
         let error = ping(&client, &port.at).await.unwrap_err();
-        let why = "comes from another authority of the same name as one that is trusted here";
+        let why = "is signed by a different CA with the same name as a trusted CA";
         assert!(error.contains(why), "{error}");
 
         let both = recreated.pem() + &fixture.authority.pem();
         let files = write(&fixture.path("both"), &recreated.sign(&request(&["b"])), &both);
         let error = ping(&fixture.client(files), &port.at).await.unwrap_err();
-        let alert = "it trusts another authority of the same name as that of our certificate";
+        let alert = "it trusts a different CA with the same name as our certificate's CA";
         assert!(error.contains(alert), "{error}");
         port.expect_log(why).await;
     });
@@ -125,11 +125,11 @@ fn rejects_client_without_certificate() {
         let mut stream = connector.connect("server".try_into().unwrap(), stream).await.unwrap();
         let error = stream.read(&mut [0]).await.unwrap_err().to_string();
         assert!(error.contains("CertificateRequired"), "{error}");
-        port.expect_log("the other side shows no certificate").await;
+        port.expect_log("peer presented no certificate").await;
     });
 }
 
-/// Why a process does not start with these files.
+/// Returns the error from loading these files.
 fn startup_error(files: TlsFiles) -> String {
     TlsNet::new(&env(), Arc::new(PipeNet::new()), files).err().unwrap().to_string()
 }
@@ -150,16 +150,28 @@ fn startup_errors_name_the_invalid_file() {
         let other_key = [good[0].clone(), fixture.authority.sign(&request(&["a"]))[1].clone()];
         let none = String::new();
         for (pair, authorities, expected) in [
-            (other_key, &pem, "own.key: this is not the key of "),
-            (fixture.authority.sign(&leaf_of_ca), &pem, "own.pem is that of an authority"),
-            (fixture.authority.sign(&for_servers), &pem, "own.pem is made for another purpose"),
+            (other_key, &pem, "own.key: key does not match the certificate in "),
+            (fixture.authority.sign(&leaf_of_ca), &pem, "own.pem is a CA certificate"),
+            (
+                fixture.authority.sign(&for_servers),
+                &pem,
+                "own.pem has the wrong extended key usage",
+            ),
             (fixture.authority.sign(&old), &pem, "own.pem has expired"),
-            (Authority::new("x").sign(&request(&["a"])), &pem, "own.pem comes from no authority"),
-            ([none.clone(), good[1].clone()], &pem, "own.pem: it holds no certificate"),
-            ([good[0].clone(), none.clone()], &pem, "own.key: it holds no private key"),
-            (good.clone(), &none, "ca.pem: it holds no certificate"),
+            (
+                Authority::new("x").sign(&request(&["a"])),
+                &pem,
+                "own.pem is not signed by a trusted CA",
+            ),
+            ([none.clone(), good[1].clone()], &pem, "own.pem: no PEM certificate found"),
+            (
+                [good[0].clone(), none.clone()],
+                &pem,
+                "own.key: no unencrypted PEM private key found",
+            ),
+            (good.clone(), &none, "ca.pem: no PEM certificate found"),
             (good.clone(), &pem[..pem.len() / 2].to_owned(), "ca.pem: "),
-            ([good[0].clone(), "x".repeat(2 << 20)], &pem, "own.key: it is longer than"),
+            ([good[0].clone(), "x".repeat(2 << 20)], &pem, "own.key: file is larger than"),
         ] {
             let error = startup_error(write(&path, &pair, authorities));
             assert!(error.contains(expected), "{expected:?} is not in {error:?}");
@@ -167,9 +179,9 @@ fn startup_errors_name_the_invalid_file() {
         let files = write(&path, &good, &pem);
         let error = startup_error(files.clone().members(["orders_0 or so"]));
         assert!(error.contains("neither a DNS name nor a URI"), "{error}");
-        assert!(startup_error(files.server_name("a b")).contains("no DNS name"));
+        assert!(startup_error(files.server_name("a b")).contains("not a valid DNS name"));
         let folder = TlsFiles::new(&path, path.join("own.key"), path.join("ca.pem"));
-        assert!(startup_error(folder).contains("this is no file"));
+        assert!(startup_error(folder).contains("not a regular file"));
         let missing =
             TlsFiles::new(path.join("nothing"), path.join("own.key"), path.join("ca.pem"));
         assert!(startup_error(missing).contains("nothing: "));

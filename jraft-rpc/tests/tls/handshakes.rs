@@ -1,9 +1,9 @@
-//! Clients that are slow with their handshake keep nobody out.
+//! Handshakes that are slow or never start.
 
 use super::*;
 use tokio::io::AsyncWriteExt;
 
-/// How a greeting of TLS begins that never ends.
+/// The start of a `ClientHello` that is never completed.
 const HELLO: [u8; 9] = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc];
 
 #[test]
@@ -20,7 +20,7 @@ fn slow_handshake_times_out() {
             wait_ms(1000).await;
         }
         assert!((5..=6).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
-        port.expect_log("no TLS handshake within 5s").await;
+        port.expect_log("TLS handshake timed out after 5s").await;
     });
 }
 
@@ -30,11 +30,11 @@ fn port_probe_is_not_a_failed_handshake() {
         let fixture = TlsFixture::new();
         let port = fixture.port(fixture.files(&["server"])).await;
         let client = fixture.client(fixture.files(&["b"]));
-        assert_eq!(client.probe_port_closed(&port.at).await, None, "somebody listens there");
+        assert_eq!(client.probe_port_closed(&port.at).await, None, "the port is open");
         drop(fixture.pipes.connect(&port.at).await.unwrap());
         wait_ms(20).await;
         assert_eq!(port.listening.stats().tls.unwrap().failed_handshakes, 0);
         port.listening.close().await;
-        assert!(client.probe_port_closed(&port.at).await.is_some(), "nobody listens there");
+        assert!(client.probe_port_closed(&port.at).await.is_some(), "the port is closed");
     });
 }

@@ -1,4 +1,4 @@
-//! TLS between clients and ports, over pipes and mostly in virtual time.
+//! TLS tests. They run over pipes, and most use virtual time.
 
 mod access;
 mod certificates;
@@ -24,7 +24,7 @@ use jraft_spi::{Endpoint, RpcOptions};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-/// A network, an authority, and folders for the files of its processes.
+/// A network, a CA, and a directory for certificate files.
 struct TlsFixture {
     pipes: PipeNet,
     authority: Authority,
@@ -43,7 +43,7 @@ impl TlsFixture {
         path
     }
 
-    /// The files of a process with these names.
+    /// Issues a certificate for these names, and returns its configuration.
     fn files(&self, names: &[&str]) -> TlsFiles {
         self.authority.issue_files(&self.path(&names.join("").replace('/', "_")), names)
     }
@@ -52,7 +52,7 @@ impl TlsFixture {
         Arc::new(TlsNet::new(env, Arc::new(self.pipes.clone()), files).unwrap())
     }
 
-    /// A port that is called `server`.
+    /// Opens a port on the host `server`.
     async fn port(&self, files: TlsFiles) -> Port {
         Port::open(|env| self.net(env, files)).await
     }
@@ -70,7 +70,7 @@ fn client(env: &Env, net: Arc<dyn Net>) -> Arc<dyn RaftClientService> {
     BoltRpcFactory::new(env.clone(), net, RpcOptions::default()).client()
 }
 
-/// An open port, and what it logs.
+/// A listening port and its log output.
 struct Port {
     at: Endpoint,
     node: Arc<FakeNode>,
@@ -91,7 +91,7 @@ impl Port {
         Self { at, node, listening, lines }
     }
 
-    /// Waits for a line that contains this.
+    /// Waits for a log line that contains the given text.
     async fn expect_log(&mut self, what: &str) {
         let mut seen = Vec::new();
         while let Ok(Some(line)) = within(TIMEOUT, self.lines.recv()).await {
@@ -108,7 +108,7 @@ async fn ping(client: &Arc<dyn RaftClientService>, to: &Endpoint) -> Result<Raft
     client.call(to, RaftRequest::Ping, TIMEOUT).await.map_err(|error| error.to_string())
 }
 
-/// A clock that shows any year, which can be changed.
+/// A clock whose wall time is a configurable year.
 #[derive(Clone)]
 struct FakeWallClock {
     clock: Arc<dyn Clock>,
@@ -116,7 +116,7 @@ struct FakeWallClock {
 }
 
 impl FakeWallClock {
-    /// Puts it into an environment.
+    /// Replaces the clock of `env`.
     fn install(env: &mut Env, year: u64) -> Self {
         let wall_clock = Self { clock: Arc::clone(&env.clock), year: Arc::new(year.into()) };
         env.clock = Arc::new(wall_clock.clone());
@@ -133,7 +133,7 @@ impl Clock for FakeWallClock {
         self.clock.now()
     }
 
-    /// In the middle of the year.
+    /// Returns the middle of the year.
     fn wall(&self) -> SystemTime {
         let half_years = (self.year.load(Ordering::Relaxed) - 1970) * 2 + 1;
         SystemTime::UNIX_EPOCH + Duration::from_secs(half_years * 15_778_476)

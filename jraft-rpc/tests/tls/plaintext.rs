@@ -1,4 +1,4 @@
-//! One side speaks TLS, the other one does not.
+//! Connections on which only one side uses TLS.
 
 use super::*;
 use jraft_rpc::io::tls::PlainRule;
@@ -9,24 +9,24 @@ fn both_sides_report_tls_mismatch() {
         let fixture = TlsFixture::new();
         let mut port = fixture.port(fixture.files(&["server"])).await;
         let error = ping(&fixture.plain_client(), &port.at).await.unwrap_err();
-        assert!(error.contains("TLS. That port takes nothing else"), "{error}");
-        port.expect_log("it speaks bolt without TLS, and this port takes nothing but TLS").await;
+        assert!(error.contains("the server requires TLS"), "{error}");
+        port.expect_log("this port requires TLS, but received plaintext bolt").await;
         let call = fixture.plain_client().call(&port.at, append(1, 3), TIMEOUT).await;
         assert!(matches!(call, Err(RpcError::NotConnected { .. })), "not handled: {call:?}");
 
-        // Another port, since each logs one such line a second.
+        // Use a new port, because each one rate-limits its warnings.
         let fixture = TlsFixture::new();
         let mut port = fixture.port(fixture.files(&["server"])).await;
         let mut browser = RawClient::new(fixture.pipes.connect(&port.at).await.unwrap());
         browser.send(b"GET / HTTP/1.1\r\n\r\n").await;
-        port.expect_log("it speaks an HTTP request").await;
+        port.expect_log("this port requires TLS, but received an HTTP request").await;
 
         let fixture = TlsFixture::new();
         let pipes = Arc::new(fixture.pipes.clone());
         let mut port = Port::open(|_| pipes).await;
         let error = ping(&fixture.client(fixture.files(&["b"])), &port.at).await.unwrap_err();
-        assert!(error.contains("does the other side speak TLS?"), "{error}");
-        port.expect_log("a TLS handshake, and this port has no certificate").await;
+        assert!(error.contains("check that the peer has TLS enabled"), "{error}");
+        port.expect_log("a TLS handshake, but TLS is not enabled on this port").await;
     });
 }
 
@@ -38,7 +38,7 @@ fn accepts_tls_and_plaintext_during_migration() {
         let net = fixture.net(&env(), files.clone().plain(PlainRule::Accept));
         let shared = Arc::clone(&net);
         let mut port = Port::open(|_| shared).await;
-        port.expect_log("WITHOUT TLS, EVERYBODY MAY DO EVERYTHING").await;
+        port.expect_log("PLAINTEXT CONNECTIONS HAVE FULL ACCESS").await;
         let clients = [
             fixture.client(fixture.files(&["b"])),
             fixture.client(fixture.files(&["b"]).connect_plain(true)),
@@ -51,7 +51,7 @@ fn accepts_tls_and_plaintext_during_migration() {
         assert_eq!((tls.handshakes, tls.plaintext, tls.failed_handshakes), (1, 2, 0));
 
         net.change(files).unwrap();
-        wait_until("both without TLS are closed", || {
+        wait_until("plaintext connections are closed", || {
             port.listening.stats().connections.members == 1
         })
         .await;

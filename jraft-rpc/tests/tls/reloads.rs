@@ -1,11 +1,11 @@
-//! Files change while connections are open.
+//! Reloading certificates while connections are open.
 
 use rcgen::date_time_ymd;
 
 use super::*;
 use crate::support::certificates::{request, write};
 
-/// The files are looked at every 10 s.
+/// Slightly longer than the reload interval of 10 s.
 const RELOAD_MS: u64 = 11_000;
 
 #[test]
@@ -21,20 +21,20 @@ fn reloads_only_consistent_files() {
             (tls.reloads, tls.failed_reloads)
         };
 
-        // The key of another certificate, for example because only one of two files was copied yet.
+        // The key no longer matches, as when only one of the two files has been copied.
         let [certificate, key] = fixture.authority.sign(&request(&["server"]));
         std::fs::write(path.join("own.pem"), &certificate).unwrap();
         wait_ms(3 * RELOAD_MS).await;
-        port.expect_log("own.key: this is not the key of").await;
-        assert_eq!(reloads(&port), (0, 1), "it is said once");
+        port.expect_log("own.key: key does not match").await;
+        assert_eq!(reloads(&port), (0, 1), "the failure must be counted once");
         ping(&fixture.client(fixture.files(&["c"])), &port.at).await.unwrap();
 
         std::fs::write(path.join("own.key"), &key).unwrap();
         wait_ms(RELOAD_MS).await;
-        port.expect_log("took new certificates").await;
+        port.expect_log("reloaded TLS certificates").await;
         assert_eq!(reloads(&port), (1, 1));
         ping(&fixture.client(fixture.files(&["d"])), &port.at).await.unwrap();
-        // The old connection did not notice.
+        // The existing connection is unaffected.
         ping(&client, &port.at).await.unwrap();
         assert_eq!(client.stats()[0].lost, 0);
     });
@@ -61,12 +61,12 @@ fn revokes_connections_of_removed_ca_or_name() {
         for client in [&old_client, &new_client] {
             ping(client, &port.at).await.unwrap();
         }
-        // The port shows a certificate of the new authority, and trusts no other one.
+        // The server switches to the new CA, and stops trusting the old one.
         let _same = write(&fixture.path("server"), &new.sign(&request(&["server"])), &new.pem());
         wait_ms(RELOAD_MS).await;
         ping(&new_client, &port.at).await.unwrap();
         let error = ping(&old_client, &port.at).await.unwrap_err();
-        assert!(error.contains("does not trust the authority of our certificate"), "{error}");
+        assert!(error.contains("does not trust the CA of our certificate"), "{error}");
         assert_eq!(port.listening.stats().connections.clients, 1);
 
         net.change(files.clone().members(["c"])).unwrap();
@@ -76,8 +76,8 @@ fn revokes_connections_of_removed_ca_or_name() {
         wait_ms(1).await;
         let rejected =
             new_client.call(&port.at, vote("g", 5), TIMEOUT).await.unwrap_err().to_string();
-        assert!(rejected.contains("this is for members only"), "{rejected}");
-        port.expect_log("refused").await;
+        assert!(rejected.contains("only members may send this request"), "{rejected}");
+        port.expect_log("denied a request").await;
     });
 }
 

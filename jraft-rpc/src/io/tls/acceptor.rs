@@ -1,4 +1,4 @@
-//! The side of TLS_HANDSHAKE that is connected to: who comes in, and how long that may take.
+//! The server side of the TLS handshake.
 
 use std::io;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use super::trust::Side;
 use crate::bolt::looks_like;
 use crate::io::{Acceptor, Authenticated, HostCheck, PeerIdentity, Stream};
 
-/// The door of one port.
+/// Authenticates the connections of one port.
 pub(super) struct TlsAcceptor {
     shared: Arc<Shared>,
-    /// Clients may have no certificate.
+    /// Whether clients may connect without a certificate.
     allows_anonymous: bool,
     limiter: HandshakeLimiter,
     succeeded: Counter,
@@ -45,6 +45,7 @@ impl TlsAcceptor {
         }
     }
 
+    /// Detects the protocol from the first bytes, and accepts or rejects the connection.
     async fn detect_and_accept(
         &self,
         mut stream: Box<dyn Stream>,
@@ -75,16 +76,15 @@ impl TlsAcceptor {
                     () = self.shared.env.sleep(REJECT_LINGER) => {}
                 }
                 let protocol = match first[0] {
-                    BOLT_1 | BOLT_2 => "bolt without TLS".to_owned(),
+                    BOLT_1 | BOLT_2 => "plaintext bolt".to_owned(),
                     _ => looks_like(first),
                 };
-                Err(io::Error::other(format!(
-                    "it speaks {protocol}, and this port takes nothing but TLS"
-                )))
+                Err(io::Error::other(format!("this port requires TLS, but received {protocol}")))
             }
         }
     }
 
+    /// Completes the TLS handshake and derives the client's identity from its certificate.
     async fn authenticate(
         &self,
         stream: Box<dyn Stream>,
@@ -99,7 +99,7 @@ impl TlsAcceptor {
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let Some(leaf) = certificates.first().cloned() else {
             if !self.allows_anonymous {
-                return Err(io::Error::other("the other side shows no certificate"));
+                return Err(io::Error::other("peer presented no certificate"));
             }
             self.succeeded.add(1);
             let peer = PeerIdentity {
@@ -137,7 +137,8 @@ impl TlsAcceptor {
     ) -> io::Result<TlsStream<Box<dyn Stream>>> {
         let mut acceptor = server::Acceptor::default();
         acceptor.read_tls(&mut first)?;
-        // Reading the `ClientHello` needs no cryptography, so a slow sender stays out of the gate.
+        // Reading the `ClientHello` needs no cryptography, so it happens outside the limiter, where
+        // a slow sender cannot delay others.
         let hello = LazyConfigAcceptor::new(acceptor, stream).await?;
         self.limiter.run(from, async { hello.into_stream(config).await }).await
     }
@@ -150,13 +151,13 @@ impl Acceptor for TlsAcceptor {
             [] => default.to_owned(),
             names => names.join(", "),
         };
-        let members = list_or(&files.members, "every certificate of the authorities");
+        let members = list_or(&files.members, "every certificate of the trusted CAs");
         let admins = list_or(&files.admins, "every member");
         let plain = match files.plain {
             PlainRule::Reject => "",
-            PlainRule::Accept => ". WITHOUT TLS, EVERYBODY MAY DO EVERYTHING",
+            PlainRule::Accept => "; PLAINTEXT CONNECTIONS HAVE FULL ACCESS",
         };
-        format!("TLS by {}; members: {members}; admins: {admins}{plain}", keys.provider)
+        format!("TLS ({}); members: {members}; admins: {admins}{plain}", keys.provider)
     }
 
     fn handshake<'a>(
@@ -168,9 +169,9 @@ impl Acceptor for TlsAcceptor {
             let result = tokio::select! {
                 biased;
                 result = self.detect_and_accept(stream, from) => result,
-                () = self.shared.env.sleep(HANDSHAKE_TIMEOUT) => Err(io::Error::other(format!("no TLS handshake within {HANDSHAKE_TIMEOUT:?}"))),
+                () = self.shared.env.sleep(HANDSHAKE_TIMEOUT) => Err(io::Error::other(format!("TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}"))),
             };
-            // Who leaves without a word has only looked whether somebody listens.
+            // A client that disconnects without sending anything is a port probe, not a failure.
             if result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
                 self.failed.add(1);
             }
@@ -188,25 +189,25 @@ impl Acceptor for TlsAcceptor {
     }
 }
 
-/// Says no to a client without TLS_HANDSHAKE, in the words of TLS_HANDSHAKE, and waits until it has heard that.
+/// Sends a TLS alert to a plaintext client, and waits for the client to disconnect.
 async fn reject_plaintext(mut stream: Box<dyn Stream>) {
     if stream.write_all(&PROTOCOL_VERSION_ALERT).await.is_ok() && stream.shutdown().await.is_ok() {
-        // Closed with unread bytes, the connection would take the answer with it.
+        // Closing with unread data would reset the connection, and could discard the alert.
         drop(tokio::io::copy(&mut stream.take(MAX_DRAINED_BYTES), &mut tokio::io::sink()).await);
     }
 }
 
-/// Enough to recognize other protocols, and less than any greeting of TLS_HANDSHAKE.
+/// Enough bytes to recognize other protocols, and fewer than any `ClientHello`.
 const SNIFF_BYTES: usize = 16;
-/// The first byte of a handshake.
+/// The first byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
 const BOLT_1: u8 = 1;
 const BOLT_2: u8 = 2;
-/// A fatal alert: `protocol_version`.
+/// A fatal `protocol_version` alert.
 const PROTOCOL_VERSION_ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 70];
-/// What a client may still send after that, and how long.
+/// Maximum bytes to drain from a rejected client.
 const MAX_DRAINED_BYTES: u64 = 1 << 20;
+/// Maximum time to wait for a rejected client to disconnect.
 const REJECT_LINGER: Duration = Duration::from_millis(500);
 
-/// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! What connections are made with: certificate, key and authorities, if they fit together.
+//! Builds and validates the rustls configurations.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,25 +18,25 @@ use super::pem::PemFiles;
 use super::provider::provider;
 use super::trust::{Side, Trust, unix_time};
 
-/// See the [module](self).
+/// The rustls configurations for one version of the certificate files.
 pub(super) struct TlsConfigs {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
-    /// For ports that greet clients without a certificate, too.
+    /// For ports that also accept clients without a certificate.
     pub(super) anonymous_server: Arc<ServerConfig>,
     pub(super) trust: Trust,
-    /// Our own certificate.
+    /// The certificate of this process.
     pub(super) own: CertificateDer<'static>,
-    /// The library that computes.
+    /// The name of the cryptography provider.
     pub(super) provider: &'static str,
-    /// When our own certificate ends, in seconds since 1970.
+    /// The expiry of `own`, in seconds since the Unix epoch.
     pub(super) cert_expires: u64,
-    /// The same for the first of the authorities.
+    /// The earliest expiry of a trusted CA, in seconds since the Unix epoch.
     pub(super) ca_expires: u64,
 }
 
 impl TlsConfigs {
-    /// Reads what the files hold. An error names the file.
+    /// Parses the files, and checks that the certificate, key and CAs are consistent.
     pub(super) fn new(files: &TlsFiles, pem: &PemFiles, env: &Env) -> Result<Self, TlsError> {
         let (provider, name) = provider()?;
         let provider = Arc::new(provider);
@@ -60,7 +60,7 @@ impl TlsConfigs {
         let (client, server, anonymous_server) = configs.map_err(|error| match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsError::file(
                 &files.key,
-                format!("this is not the key of {}", files.certificate.display()),
+                format!("key does not match the certificate in {}", files.certificate.display()),
             ),
             error => TlsError::file(&files.key, error),
         })?;
@@ -81,18 +81,17 @@ fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     let found = found.map_err(|error| error.to_string())?;
     if found.is_empty() {
-        return Err(format!("it holds no certificate in the PEM format. {PKCS12_HINT}"));
+        return Err(format!("no PEM certificate found; {PKCS12_HINT}"));
     }
     Ok(found)
 }
 
 fn private_key(text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(text).map_err(|_| {
-        format!("it holds no private key in the PEM format without a password. {PKCS12_HINT}")
-    })
+    PrivateKeyDer::from_pem_slice(text)
+        .map_err(|_| format!("no unencrypted PEM private key found; {PKCS12_HINT}"))
 }
 
-const PKCS12_HINT: &str = "`openssl pkcs12 -in FILE -nodes` makes one from PKCS#12";
+const PKCS12_HINT: &str = "to convert PKCS#12, run `openssl pkcs12 -in FILE -nodes`";
 
 type Providers = (Arc<CryptoProvider>, Arc<dyn TimeProvider>);
 
@@ -106,7 +105,7 @@ fn client_config(
         .with_safe_default_protocol_versions()?
         .with_webpki_verifier(Arc::clone(&trust.servers))
         .with_client_auth_cert(chain.to_vec(), key.clone_key())?;
-    // A resumed connection does not show its certificate again, so somebody who was shut out could come back.
+    // A resumed session skips certificate verification, which would readmit a revoked peer.
     client.resumption = Resumption::disabled();
     Ok(client)
 }
@@ -126,7 +125,7 @@ fn server_config(
     Ok(server)
 }
 
-/// The wall clock of the environment.
+/// Provides rustls with the wall clock of the [`Env`].
 struct WallTime(Arc<dyn Clock>);
 
 impl TimeProvider for WallTime {

@@ -1,13 +1,22 @@
-//! `TlsFiles`: which certificates are used, and who may do what with them.
+//! TLS configuration: the certificate files and the access rules.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// The certificate of this process, whom it trusts, and what others may do.
+/// The TLS configuration of a process: its certificate, its trusted CAs, and the roles of peers.
 ///
-/// The files are in the PEM format. They are read again when they change, so a new certificate needs no restart.
+/// All files are in PEM format. They are checked for changes every 10 seconds, so rotating a
+/// certificate needs no restart.
+///
+/// ```
+/// use jraft_rpc::io::tls::TlsFiles;
+///
+/// let tls = TlsFiles::new("node.pem", "node.key", "ca.pem")
+///     .members(["spiffe://prod/orders/*"])
+///     .admins(["ops.example.com"]);
+/// ```
 #[derive(Clone, Debug)]
-#[must_use = "it does nothing until a runtime gets it"]
+#[must_use = "the configuration has no effect until it is passed to a runtime"]
 pub struct TlsFiles {
     pub(super) certificate: PathBuf,
     pub(super) key: PathBuf,
@@ -20,19 +29,23 @@ pub struct TlsFiles {
     pub(super) bind_names: bool,
 }
 
-/// What becomes of connections without TLS.
+/// How a TLS port treats incoming plaintext connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PlainRule {
-    /// They are closed.
+    /// Closes plaintext connections. This is the default.
     #[default]
     Reject,
-    /// They are let in, and may do everything: while a group moves to TLS.
+    /// Accepts plaintext connections **with full access**. Use it only while migrating to TLS.
     Accept,
 }
 
 impl TlsFiles {
-    /// The certificate of this process with those between it and its authority, its private key, and the certificates of the authorities
-    /// that are trusted. There may be several of these, such as an old one and its successor.
+    /// Creates a configuration from three paths. The files are not read yet.
+    ///
+    /// - `certificate`: the certificate of this process, followed by any intermediates.
+    /// - `key`: its unencrypted private key.
+    /// - `ca_certs`: one or more trusted CA certificates, such as the old and the new one during a
+    ///   rotation.
     pub fn new(
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
@@ -71,26 +84,30 @@ impl TlsFiles {
         self
     }
 
-    /// A name that the certificates of all members have. Left out, each must be valid for the host at which it is called.
+    /// Sets the name to verify in every server certificate. Default: the host being connected to.
     pub fn server_name(mut self, name: impl Into<String>) -> Self {
         self.server_name = Some(name.into());
         self
     }
 
-    /// What becomes of connections without TLS. Left out, they are closed.
+    /// Sets how incoming plaintext connections are treated. Default: [`PlainRule::Reject`].
     pub const fn plain(mut self, rule: PlainRule) -> Self {
         self.plain = rule;
         self
     }
 
-    /// Calls others without TLS: the first step of a migration.
+    /// Makes outgoing connections use plaintext, as the first step of a migration to TLS. Default:
+    /// `false`.
     pub const fn connect_plain(mut self, plain: bool) -> Self {
         self.connect_plain = plain;
         self
     }
 
-    /// Whether a member must have a certificate for the host in whose name it speaks. Then a stolen certificate of one member cannot speak as
-    /// another one. Members that run SOFAJRaft may have no such names.
+    /// Requires each member's certificate to be valid for the host in its peer ID. Default:
+    /// `false`.
+    ///
+    /// This prevents a stolen certificate from impersonating other members. The certificates of
+    /// SOFAJRaft members may lack these names.
     pub const fn bind_names(mut self, bind: bool) -> Self {
         self.bind_names = bind;
         self

@@ -1,7 +1,8 @@
-//! Handshakes take turns, so that a flood of them does not delay heartbeats.
+//! Rate-limits TLS handshakes, so that a flood of them does not delay heartbeats.
 //!
-//! A handshake costs the loop up to a millisecond. After each step, the gate stays closed for four times as long as the step took. So all of
-//! them together take a fifth of the loop at most.
+//! A handshake occupies the event loop for up to a millisecond. Handshakes run one step (one poll)
+//! at a time, and each step is followed by a pause four times as long. Together they use at most a
+//! fifth of the event loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
@@ -17,17 +18,18 @@ use tokio::sync::Semaphore;
 
 use crate::io::host_of;
 
-/// See the [module](self).
+/// Schedules the handshake steps of one port.
 pub(super) struct HandshakeLimiter {
     env: Env,
-    /// The turn to compute. Whoever waits longest gets it next.
+    /// The permit to run a step, granted in FIFO order.
     step_permit: Semaphore,
-    /// Strangers stand in a line of their own: only its first one waits for the turn. So a member waits for one stranger at most.
+    /// A queue for hosts from which no member has connected. Only its head competes for
+    /// `step_permit`, so a member waits behind at most one such host.
     unknown_hosts: Semaphore,
     /// Queues by source host, so that a flood delays other hosts by one step at most.
     hosts: Mutex<BTreeMap<String, Weak<HostQueues>>>,
     next_step_at: AtomicU64,
-    /// Hosts from which members have come.
+    /// Hosts from which a member has connected.
     member_hosts: Mutex<BTreeSet<String>>,
 }
 
@@ -50,7 +52,7 @@ impl HandshakeLimiter {
         }
     }
 
-    /// Carries out a handshake with a client at this address.
+    /// Drives the `handshake` with the client at address `from` to completion.
     pub(super) async fn run<T>(&self, from: &str, handshake: impl Future<Output = T>) -> T {
         let mut handshake = pin!(handshake);
         let is_known = self.member_hosts.lock().contains(host_of(from));
@@ -74,7 +76,7 @@ impl HandshakeLimiter {
         }
     }
 
-    /// A member has come from this address. The next time it need not stand in the line of strangers.
+    /// Gives future handshakes from this host priority over those from unknown hosts.
     pub(super) fn record_member_host(&self, from: &str) {
         let mut member_hosts = self.member_hosts.lock();
         if member_hosts.len() < MAX_MEMBER_HOSTS && !member_hosts.contains(host_of(from)) {
@@ -95,7 +97,7 @@ impl HandshakeLimiter {
 
     async fn wait_for_next_step(&self) {
         let next_step_at = MonoTime::from_nanos(self.next_step_at.load(Ordering::Relaxed));
-        // Timers are no finer than that, and most steps only find that nothing has arrived.
+        // Shorter pauses accumulate: timers are too coarse for them, and most steps do no work.
         if next_step_at.since(self.env.clock.now()) >= MIN_PAUSE {
             self.env.clock.sleep_until(next_step_at).await;
         }
@@ -104,13 +106,13 @@ impl HandshakeLimiter {
     fn delay_next_step(&self, started: MonoTime) {
         let now = self.env.clock.now();
         let next_step_at = MonoTime::from_nanos(self.next_step_at.load(Ordering::Relaxed)).max(now);
-        // If the system gave the processor to somebody else meanwhile, the step seems long.
+        // Cap the pause, because a step appears long if the thread was descheduled during it.
         let pause = (now.since(started) * PAUSE_FACTOR).min(MAX_PAUSE);
         self.next_step_at.store((next_step_at + pause).as_nanos(), Ordering::Relaxed);
     }
 }
 
-/// Resolves when the task is woken, for example because something has arrived.
+/// Resolves the next time the task is woken, for example by incoming data.
 async fn woken() {
     let mut is_woken = false;
     poll_fn(
@@ -119,11 +121,10 @@ async fn woken() {
     .await;
 }
 
-/// How many times longer than a step the pause after it is.
+/// The ratio of a pause to the step before it.
 const PAUSE_FACTOR: u32 = 4;
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 const MAX_PAUSE: Duration = Duration::from_millis(20);
-/// Hosts that are remembered.
 const MAX_MEMBER_HOSTS: usize = 1024;
 
 #[cfg(test)]
@@ -137,7 +138,7 @@ mod tests {
 
     use super::*;
 
-    /// Time passes when somebody computes, and when somebody sleeps.
+    /// A clock that advances only by simulated work and by sleeping.
     #[derive(Default)]
     struct ManualClock(AtomicU64);
 
@@ -152,7 +153,7 @@ mod tests {
 
         fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
             self.0.fetch_max(at.as_nanos(), Ordering::Relaxed);
-            // Others have their turn meanwhile.
+            // Let other tasks run.
             Box::pin(tokio::task::yield_now())
         }
     }

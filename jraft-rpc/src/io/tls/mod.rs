@@ -1,8 +1,9 @@
-//! TLS around any network, with a certificate on both sides.
+//! Mutual TLS on top of any [`Net`](super::Net).
 //!
-//! [`TlsFiles`] says which files to use and who may do what. [`TlsNet`] is the network: it reads the files again when they change, and
-//! closes connections that would not be let in any more. A handshake runs in the task of its connection, and waits for its turn: a flood of
-//! them must not delay heartbeats.
+//! [`TlsFiles`] configures the certificates and the roles of peers. [`TlsNet`] applies that
+//! configuration, reloads the files when they change, and closes connections that are no longer
+//! authorized. Handshakes are limited to a fifth of the event loop per port, so that a flood of
+//! them does not delay heartbeats.
 
 mod acceptor;
 mod configs;

@@ -1,4 +1,4 @@
-//! Who a certificate belongs to, by its names.
+//! Maps the subject alternative names of a certificate to roles and hosts.
 
 use std::net::IpAddr;
 
@@ -17,7 +17,7 @@ fn check_name(name: &str) -> Result<(), TlsError> {
     Err(TlsError::InvalidName(name.to_owned()))
 }
 
-/// Whether all names in the settings are some.
+/// Validates all names in the configuration.
 pub(super) fn check_names(files: &TlsFiles) -> Result<(), TlsError> {
     files.members.iter().chain(&files.admins).try_for_each(|name| check_name(name))?;
     match &files.server_name {
@@ -32,10 +32,10 @@ fn is_uri(name: &str) -> bool {
     name.contains("://")
 }
 
-/// Who shows this certificate, and what it may do.
+/// Returns the names and roles of a verified certificate.
 pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Identity {
     let mut identity = Identity::default();
-    // It was checked before, so it can be read.
+    // The certificate was already verified, so parsing succeeds.
     let Ok(certificate) = EndEntityCert::try_from(certificate) else { return identity };
     let names = certificate.valid_uri_names().chain(certificate.valid_dns_names());
     identity.names = names.map(str::to_owned).collect();
@@ -86,12 +86,13 @@ fn is_valid_for(certificate: &EndEntityCert<'_>, host: &str) -> bool {
         .is_some_and(|name| certificate.verify_is_valid_for_subject_name(&name).is_ok())
 }
 
-/// The host of a peer as TLS wants it: an address of IPv6 without its brackets.
+/// Converts a host to a TLS server name, removing the brackets of an IPv6 address.
 pub(super) fn server_name(host: &str) -> Option<ServerName<'_>> {
     ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']')).ok()
 }
 
-/// The hosts for which a member may speak. It is asked with each request, and most often with the same host.
+/// The hosts for which a certificate is valid. Caches the last match, because every request is
+/// checked and the host rarely changes.
 pub(super) struct CertifiedHosts {
     certificate: CertificateDer<'static>,
     last: Mutex<String>,

@@ -1,4 +1,4 @@
-//! `TlsNet`: a network whose connections are encrypted.
+//! The TLS implementation of [`Net`].
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use super::shared::Shared;
 use super::trust::Side;
 use crate::io::{Accept, Accepted, Acceptor, Net, Stream};
 
-/// TLS around another network. Clones share their certificates.
+/// A [`Net`] that adds mutual TLS to another one. Clones share their configuration.
 #[derive(Clone)]
 pub struct TlsNet {
     net: Arc<dyn Net>,
@@ -26,25 +26,35 @@ pub struct TlsNet {
 }
 
 impl TlsNet {
-    /// Reads the files. They are read again when they change, on a lane of `env`.
+    /// Loads the certificate files, and starts checking them for changes on a worker thread of
+    /// `env`.
+    ///
+    /// This call blocks on file I/O.
     ///
     /// # Errors
-    /// A file cannot be read, or the three do not fit together.
+    /// - [`TlsError::File`] if a file is unreadable or invalid, or the key does not match.
+    /// - [`TlsError::InvalidCertificate`] if the certificate fails verification against the CAs.
+    /// - [`TlsError::InvalidName`] or [`TlsError::InvalidServerName`] if a name is malformed.
+    /// - [`TlsError::UnsupportedCpu`] if the default provider cannot run on this CPU.
     pub fn new(env: &Env, net: Arc<dyn Net>, files: TlsFiles) -> Result<Self, TlsError> {
         Ok(Self { net, shared: Shared::start(env, files)?, allows_anonymous: false })
     }
 
-    /// The same network for ports at which clients need no certificate. The badge of such a client allows nothing but
-    /// [`Access::Anyone`](jraft_spi::identity::Access::Anyone).
+    /// Returns a clone whose ports also accept clients without a certificate.
+    ///
+    /// Such clients have only [`Access::Anyone`](jraft_spi::identity::Access::Anyone).
     pub fn allow_anonymous(&self) -> Self {
         Self { allows_anonymous: true, ..self.clone() }
     }
 
-    /// Takes other settings, for new connections and for those that are open: they are closed if they would not be let in now, or not with
-    /// the same rights. Reads files.
+    /// Replaces the configuration, for both new and open connections.
+    ///
+    /// Open connections are closed if they would now be rejected or have different roles. This call
+    /// blocks on file I/O.
     ///
     /// # Errors
-    /// As for [`Self::new`]. Then nothing changes.
+    /// Returns [`TlsError::File`], [`TlsError::InvalidCertificate`], [`TlsError::InvalidName`] or
+    /// [`TlsError::InvalidServerName`] if `files` is invalid. The old configuration stays in use.
     pub fn change(&self, files: TlsFiles) -> Result<(), TlsError> {
         self.shared.change(files)
     }
@@ -54,7 +64,8 @@ impl TlsNet {
         !self.shared.current().files.members.is_empty()
     }
 
-    /// The name that others look for in our certificate when they call us at this host, if it is not there: they do not connect then.
+    /// Returns the name that clients connecting to `host` will verify, if this process's
+    /// certificate lacks it. Such clients cannot connect.
     pub fn missing_name(&self, host: &str) -> Option<String> {
         let current = self.shared.current();
         let name = current.files.server_name.as_deref().unwrap_or(host);
@@ -86,7 +97,7 @@ impl Net for TlsNet {
         let host = current.files.server_name.clone().unwrap_or_else(|| to.host().to_owned());
         Box::pin(async move {
             let name = server_name(&host).ok_or_else(|| {
-                io::Error::other(format!("{host:?} cannot be the name of a certificate"))
+                io::Error::other(format!("{host:?} is not a valid TLS server name"))
             })?;
             let connector = TlsConnector::from(Arc::clone(&current.keys.client));
             let stream = connector.connect(name.to_owned(), stream).await;

@@ -1,4 +1,4 @@
-//! The files as they are on the disk.
+//! Reads the certificate files.
 
 use std::fs::File;
 use std::io::Read;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::files::{TlsError, TlsFiles};
 
-/// Their bytes.
+/// The raw contents of the three files, which are compared to detect changes.
 #[derive(PartialEq, Eq)]
 pub(super) struct PemFiles {
     pub(super) certificate: Vec<u8>,
@@ -15,7 +15,6 @@ pub(super) struct PemFiles {
 }
 
 impl PemFiles {
-    /// Reads all three. An error names the file.
     pub(super) fn read(files: &TlsFiles) -> Result<Self, TlsError> {
         Ok(Self {
             certificate: read(&files.certificate)?,
@@ -27,18 +26,18 @@ impl PemFiles {
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let io_error = |error| TlsError::file(path, error);
-    // A pipe would wait for its writer, perhaps for ever.
+    // Opening a FIFO could block forever.
     if !path.metadata().map_err(io_error)?.is_file() {
-        return Err(TlsError::file(path, "this is no file"));
+        return Err(TlsError::file(path, "not a regular file"));
     }
     let file = File::open(path).map_err(io_error)?;
     let mut bytes = Vec::new();
     file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(io_error)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(TlsError::file(path, format!("it is longer than {MAX_FILE_BYTES} bytes")));
+        return Err(TlsError::file(path, format!("file is larger than {MAX_FILE_BYTES} bytes")));
     }
     Ok(bytes)
 }
 
-/// A hundred authorities have less.
+/// Large enough for more than a hundred CA certificates.
 const MAX_FILE_BYTES: u64 = 1 << 20;

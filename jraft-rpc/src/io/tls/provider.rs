@@ -1,38 +1,27 @@
-//! Which library computes. The features only add: the first one of aws-lc, ring and graviola that is on is taken.
+//! Selects the cryptography provider. Features are additive: aws-lc takes precedence over ring, and
+//! ring over graviola.
 
 use tokio_rustls::rustls::crypto::CryptoProvider;
 
 use super::files::TlsError;
 
-/// The library, and its name for the log.
-///
-/// # Errors
-/// It cannot run on this processor.
+/// Returns the provider and its name.
 #[cfg(feature = "tls-aws-lc")]
 pub(super) fn provider() -> Result<(CryptoProvider, &'static str), TlsError> {
     Ok((tokio_rustls::rustls::crypto::aws_lc_rs::default_provider(), "aws-lc"))
 }
 
-/// The library, and its name for the log.
-///
-/// # Errors
-/// It cannot run on this processor.
+/// Returns the provider and its name.
 #[cfg(all(feature = "tls-ring", not(feature = "tls-aws-lc")))]
-#[allow(
-    deprecated,
-    reason = "it has no keys that quantum computers cannot find; whoever asks for it gets it"
-)]
+#[allow(deprecated, reason = "ring has no post-quantum key exchange, but was selected explicitly")]
 pub(super) fn provider() -> Result<(CryptoProvider, &'static str), TlsError> {
     Ok((tokio_rustls::rustls::crypto::ring::default_provider(), "ring"))
 }
 
-/// The library, and its name for the log.
-///
-/// # Errors
-/// It cannot run on this processor.
+/// Returns the provider and its name, or an error if it does not support this CPU.
 #[cfg(not(any(feature = "tls-ring", feature = "tls-aws-lc")))]
 pub(super) fn provider() -> Result<(CryptoProvider, &'static str), TlsError> {
-    // Otherwise it panics.
+    // graviola panics on an unsupported CPU.
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     if graviola::util::is_cpu_supported() {
         return Ok((rustls_graviola::default_provider(), "graviola"));

@@ -1,4 +1,4 @@
-//! A connection that ends when its certificate is not accepted any more.
+//! Streams that can be closed when their peer is no longer authorized.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,14 +14,14 @@ use super::describe::describe_error;
 use super::trust::Side;
 use crate::io::Stream;
 
-/// Who is at the other end, for later looks.
+/// The credentials of a connection's peer, kept so that they can be verified again.
 pub(super) struct Peer {
-    /// Its own one, and those between it and the authority. None on a connection without TLS.
+    /// The peer's certificate chain, leaf first. Empty for a plaintext connection.
     pub(super) certificates: Vec<CertificateDer<'static>>,
     pub(super) side: Side,
-    /// What a client may do.
+    /// The roles of a client, as determined at the handshake.
     pub(super) identity: Option<Arc<Identity>>,
-    /// When its certificate ends, in seconds since 1970.
+    /// The expiry of its certificate, in seconds since the Unix epoch.
     pub(super) expires: u64,
     close_state: Mutex<CloseState>,
 }
@@ -42,7 +42,7 @@ impl Peer {
         Self { certificates, side, identity, expires, close_state: Mutex::default() }
     }
 
-    /// Ends the connection.
+    /// Makes all further reads fail, which closes the connection.
     pub(super) fn revoke(&self, why: String) {
         let reader = {
             let mut close_state = self.close_state.lock();
@@ -52,7 +52,8 @@ impl Peer {
         reader.into_iter().for_each(Waker::wake);
     }
 
-    /// Why the connection must end. If it need not, `reader` hears of it later.
+    /// Returns the reason if the connection is revoked, and registers `reader` for a later
+    /// revocation.
     fn poll_revoked(&self, reader: &Waker) -> Option<String> {
         let mut close_state = self.close_state.lock();
         if !close_state.reader.as_ref().is_some_and(|known| known.will_wake(reader)) {
@@ -62,7 +63,7 @@ impl Peer {
     }
 }
 
-/// See the [module](self).
+/// A stream whose reads fail once its [`Peer`] is revoked.
 pub(super) struct RevocableStream {
     stream: Box<dyn Stream>,
     peer: Arc<Peer>,
@@ -84,7 +85,8 @@ impl AsyncRead for RevocableStream {
             return Poll::Ready(Err(io::Error::other(why)));
         }
         match ready!(Pin::new(&mut self.stream).poll_read(context, buffer)) {
-            // Many processes end without the goodbye of TLS. Frames have lengths, so nothing can be cut off unseen.
+            // Many peers exit without `close_notify`. Frames are length-prefixed, so truncation is
+            // still detected.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             read => Poll::Ready(
                 read.map_err(|error| io::Error::new(error.kind(), describe_error(&error))),
@@ -124,7 +126,7 @@ impl AsyncWrite for RevocableStream {
 }
 
 impl Drop for RevocableStream {
-    /// Says goodbye if the socket takes it at once: some clients log a connection without that as broken.
+    /// Sends `close_notify` if that does not block. Some clients log an error without it.
     fn drop(&mut self) {
         let _ = Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
     }

@@ -1,4 +1,5 @@
-//! The certificates in use, and the connections that were made with them.
+//! The active TLS configuration: reloads certificates, and revokes connections that they no longer
+//! allow.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,18 +19,18 @@ use super::revocable::{Peer, RevocableStream};
 use super::trust::{Side, unix_time};
 use crate::io::Stream;
 
-/// What all ports and clients of a network share.
+/// State shared by all ports and clients of a `TlsNet`.
 pub(super) struct Shared {
     pub(super) env: Env,
     current: Mutex<Arc<Current>>,
     peers: Mutex<Vec<Weak<Peer>>>,
     reloads: Counter,
     failed_reloads: Counter,
-    /// Why the files of the last look were not taken over, so that it is said once.
+    /// The error of the last reload, kept so that it is logged only once.
     last_error: Mutex<Option<TlsError>>,
 }
 
-/// What new connections are made with.
+/// The configuration for new connections.
 pub(super) struct Current {
     pub(super) files: TlsFiles,
     pub(super) keys: TlsConfigs,
@@ -44,7 +45,7 @@ impl Current {
         Ok(Arc::new(Self { files, keys, pem }))
     }
 
-    /// Why a connection would not be let in now, or not with the same rights.
+    /// Returns a reason if this configuration would reject `peer` or give it different roles.
     fn revocation_reason(&self, peer: &Peer, env: &Env) -> Option<String> {
         let Some(certificate) = peer.certificates.first() else {
             let is_allowed = match peer.side {
@@ -54,19 +55,19 @@ impl Current {
             return (!is_allowed).then(|| "plaintext connections are no longer allowed".to_owned());
         };
         if let Err(why) = self.keys.trust.check(&peer.certificates, peer.side, &*env.clock) {
-            return Some(format!("the certificate of the other side {why}"));
+            return Some(format!("peer certificate {why}"));
         }
         if peer.side == Side::Server {
             return check_server(certificate, &self.files).err();
         }
         let identity = peer.identity.as_ref()?;
         let now = identify(certificate, &self.files);
-        (now != **identity).then(|| format!("{identity} has other rights now"))
+        (now != **identity).then(|| format!("the roles of {identity} have changed"))
     }
 }
 
 impl Shared {
-    /// Reads the files, and looks at them again from time to time.
+    /// Loads the files, and spawns a task that polls them for changes.
     pub(super) fn start(env: &Env, files: TlsFiles) -> Result<Arc<Self>, TlsError> {
         let current = Current::load(files, env)?;
         let shared = Arc::new(Self {
@@ -84,7 +85,7 @@ impl Shared {
                 timer.sleep(RELOAD_INTERVAL).await;
                 let Some(shared) = weak.upgrade() else { return };
                 let (guard, done) = oneshot::channel::<()>();
-                // Reading files may take long, and so does looking at thousands of certificates.
+                // File I/O and verifying thousands of certificates would block the event loop.
                 timer.spawn_on_thread("certificates", "jraft-tls", async move {
                     shared.poll_files();
                     drop(guard);
@@ -99,7 +100,7 @@ impl Shared {
         Arc::clone(&self.current.lock())
     }
 
-    /// Takes other settings. If they cannot be used, the old ones stay.
+    /// Replaces the configuration. On error, the old one stays in use.
     pub(super) fn change(self: &Arc<Self>, files: TlsFiles) -> Result<(), TlsError> {
         let next = Current::load(files, &self.env)?;
         *self.current.lock() = next;
@@ -116,7 +117,7 @@ impl Shared {
         self.recheck_peers(|peer| is_new || peer.expires < now);
     }
 
-    /// Takes the files if they have changed and fit together; whether it did.
+    /// Reloads the files if they have changed and are valid. Returns whether it did.
     fn reload(&self) -> bool {
         let current = self.current();
         if PemFiles::read(&current.files).is_ok_and(|pem| pem == current.pem) {
@@ -129,7 +130,7 @@ impl Shared {
                 if !self.replace(&current, &next) {
                     return false;
                 }
-                info!(log, "took new certificates"; "from" => next.files.certificate.display());
+                info!(log, "reloaded TLS certificates"; "file" => next.files.certificate.display());
                 self.reloads.add(1);
                 *self.last_error.lock() = None;
                 true
@@ -137,7 +138,7 @@ impl Shared {
             Err(error) => {
                 let mut last_error = self.last_error.lock();
                 if last_error.as_ref() != Some(&error) {
-                    warn!(log, "the certificates have changed, and do not fit together: the old ones stay in use"; "error" => %error);
+                    warn!(log, "cannot reload TLS certificates, keeping the old ones"; "error" => %error);
                     self.failed_reloads.add(1);
                     *last_error = Some(error);
                 }
@@ -156,11 +157,12 @@ impl Shared {
         is_unchanged
     }
 
-    /// Closes connections that would not be let in now. Runs on a lane.
+    /// Revokes the connections that are no longer authorized. Blocks, so it runs on a worker
+    /// thread.
     fn recheck_peers(&self, needs_check: impl Fn(&Peer) -> bool) {
         let current = self.current();
         let peers: Vec<_> = self.peers.lock().iter().filter_map(Weak::upgrade).collect();
-        // Their clients come back at once, and are greeted one after the other.
+        // Spread out the revocations, because each client reconnects at once and needs a handshake.
         let pause = (MAX_REVOKE_DURATION / u32::try_from(peers.len()).unwrap_or(u32::MAX).max(1))
             .min(MAX_REVOKE_INTERVAL);
         for peer in peers.iter().filter(|peer| needs_check(peer)) {
@@ -171,7 +173,8 @@ impl Shared {
         }
     }
 
-    /// Keeps an eye on a connection that was made with these settings.
+    /// Registers a connection for revocation. It is checked immediately if the configuration
+    /// changed during its handshake.
     pub(super) fn track(
         &self,
         created_with: &Arc<Current>,
@@ -195,7 +198,7 @@ impl Shared {
         Box::new(RevocableStream::new(stream, peer))
     }
 
-    /// Adds what it knows.
+    /// Sets the reload counters and the expiry times.
     pub(super) fn fill_stats(&self, traffic: &mut TlsStats) {
         let keys = &self.current().keys;
         traffic.reloads = self.reloads.get();
@@ -206,7 +209,7 @@ impl Shared {
 }
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-/// Between two connections that are closed.
+/// Maximum pause between two revocations.
 const MAX_REVOKE_INTERVAL: Duration = Duration::from_millis(10);
-/// If there are thousands, the pauses are shorter.
+/// Maximum total of the pauses. With thousands of connections, each pause is shorter.
 const MAX_REVOKE_DURATION: Duration = Duration::from_secs(40);

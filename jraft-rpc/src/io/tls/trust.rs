@@ -1,4 +1,4 @@
-//! Whose certificates are accepted.
+//! Certificate verification against the trusted CAs.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -15,19 +15,19 @@ use tokio_rustls::rustls::{CertificateError, Error, RootCertStore};
 
 use super::describe::describe_certificate_error;
 
-/// What a process is to us that shows a certificate.
+/// The peer's role in the TLS handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
     Client,
     Server,
 }
 
-/// The authorities that are trusted.
+/// The trusted CAs, and verifiers that use them.
 pub(super) struct Trust {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
-    /// The same, but a client may have no certificate.
+    /// Like `clients`, but also accepts a client without a certificate.
     pub(super) optional_clients: Arc<dyn ClientCertVerifier>,
     pub(super) servers: Arc<WebPkiServerVerifier>,
 }
@@ -59,8 +59,8 @@ impl Trust {
         })
     }
 
-    /// Whether a certificate, with those between it and its authority, is accepted now. An error is the end of a sentence that begins with
-    /// the certificate.
+    /// Verifies a certificate chain at the current time. The error is a phrase that follows
+    /// "certificate", such as "has expired".
     pub(super) fn check(
         &self,
         chain: &[CertificateDer<'_>],
@@ -69,7 +69,7 @@ impl Trust {
     ) -> Result<(), String> {
         self.verify(chain, side, unix_time(clock)).map_err(|error| match error {
             Error::InvalidCertificate(error) => describe_certificate_error(&error),
-            error => format!("is not accepted: {error}"),
+            error => format!("is invalid: {error}"),
         })
     }
 
@@ -87,7 +87,9 @@ impl Trust {
         }
     }
 
-    /// When a certificate ends, in seconds since 1970. Only an error tells it: that of a look at the end of all time.
+    /// Returns the expiry of a certificate, in seconds since the Unix epoch.
+    ///
+    /// webpki exposes it only in an error, so this verifies the certificate at the maximum time.
     pub(super) fn expires(&self, certificate: &CertificateDer<'_>) -> u64 {
         let at = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
         match self.verify(std::slice::from_ref(certificate), Side::Client, at) {
@@ -99,7 +101,7 @@ impl Trust {
     }
 }
 
-/// The wall clock, as certificates want it.
+/// Returns the wall clock time in rustls's format.
 pub(super) fn unix_time(clock: &dyn Clock) -> UnixTime {
     let since = clock.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     UnixTime::since_unix_epoch(since)
