@@ -35,27 +35,27 @@ fn encode_and_decode() {
         request.entries = EntryBatch::new(entries.collect());
         let rounds = 2_000_000 / count.max(8);
         let entries = request.entries.entries();
-        let began = Instant::now();
+        let started = Instant::now();
         for _ in 0..rounds {
             std::hint::black_box(encode_batch(std::hint::black_box(entries)));
         }
-        let encode = began.elapsed();
+        let encode = started.elapsed();
         let request = RaftRequest::AppendEntries(request);
         let frame = encode_request(&request, 0).to_frame(7, 5000);
-        let began = Instant::now();
+        let started = Instant::now();
         for _ in 0..rounds {
             // The batch is cached, as it is for every peer after the first.
             std::hint::black_box(encode_request(&request, 0).to_frame(7, 5000));
         }
-        let again = began.elapsed();
-        let began = Instant::now();
+        let again = started.elapsed();
+        let started = Instant::now();
         for _ in 0..rounds {
             let decoded = decode(Accepts::Requests, 64 << 20, &frame);
             let Ok(Some(Frame::Request(frame))) = decoded else { panic!() };
             let class = Class::find(&frame.class).unwrap();
             std::hint::black_box(decode_request(class, &frame.header, &frame.content).unwrap());
         }
-        let decode = began.elapsed();
+        let decode = started.elapsed();
         let per_entry = |time: Duration| time.as_nanos() as u64 / (rounds * count);
         println!(
             "{count:5} x {size:4} B: encode {:4} ns/entry, frame from cached batch {:5} ns, \
@@ -83,20 +83,20 @@ fn over_tcp_on_one_loop() {
             let server = Server::start(net, Arc::clone(&node), RpcOptions::default()).await;
             let client = server.factory.client();
             let mut waiting = std::collections::VecDeque::new();
-            let began = Instant::now();
+            let started = Instant::now();
             let before = cpu_time();
             let mut calls = 0_u64;
-            while began.elapsed() < Duration::from_millis(800) {
+            while started.elapsed() < Duration::from_millis(800) {
                 while waiting.len() < open {
                     let payloads = (0..count).map(|_| Bytes::from(vec![7; size])).collect();
                     waiting.push_back(client.call(&server.at, append_of(1, payloads), TIMEOUT));
                 }
-                let answer: Result<RaftResponse, RpcError> = waiting.pop_front().unwrap().await;
-                answer.unwrap();
+                let result: Result<RaftResponse, RpcError> = waiting.pop_front().unwrap().await;
+                result.unwrap();
                 calls += 1;
                 node.seen.lock().clear();
             }
-            let seconds = began.elapsed().as_secs_f64();
+            let seconds = started.elapsed().as_secs_f64();
             let micros = (cpu_time() - before).as_secs_f64() * 1e6 / calls as f64;
             println!(
                 "{count:4} x {size:4} B, {open:2} in flight: {:8.0} calls/s, {:9.0} \

@@ -46,8 +46,8 @@ fn raft_requests_round_trip() {
                 group: "counter".parse().unwrap(),
                 peer: Some("127.0.0.1:8082::7".parse().unwrap()),
             };
-            let answer = call(RaftRequest::GetLeader(leader)).await;
-            assert_eq!(answer, Ok(RaftResponse::GetLeader("127.0.0.1:8082".parse().unwrap())));
+            let result = call(RaftRequest::GetLeader(leader)).await;
+            assert_eq!(result, Ok(RaftResponse::GetLeader("127.0.0.1:8082".parse().unwrap())));
             let seen = server.node.seen.lock();
             assert_eq!(seen[3], append(5, 0));
             assert_eq!(seen[4], append(5, 3));
@@ -92,10 +92,10 @@ fn append_responses_are_ordered_and_heartbeats_bypass_them() {
             let order = Arc::new(parking_lot::Mutex::new(Vec::new()));
             let mut waits = Vec::new();
             for first in [1, 2, 3] {
-                let (answer, order) =
+                let (result, order) =
                     (client.call(&server.at, append(first, 1), TIMEOUT), order.clone());
                 waits.push(spawn(async move {
-                    assert_eq!(answer.await, Ok(appended(first)));
+                    assert_eq!(result.await, Ok(appended(first)));
                     order.lock().push(first);
                 }));
             }

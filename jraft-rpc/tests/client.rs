@@ -39,20 +39,20 @@ fn calls_fail_fast_while_reconnecting_in_background() {
         let error = setup.ping().await.unwrap_err();
         assert!(error.is_not_sent(), "{error}");
         assert_eq!(error.to_string(), "not connected to a:1: connection refused");
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         for _ in 0..100 {
             assert!(setup.ping().await.unwrap_err().is_not_sent());
         }
-        assert_eq!(began.elapsed(), Duration::ZERO, "calls do not wait for the next attempt");
+        assert_eq!(started.elapsed(), Duration::ZERO, "calls do not wait for the next attempt");
         wait_ms(4000).await;
         setup.assert_retry_delays(&[50, 100, 200, 400, 800, 1000]);
         // Once the server starts, the client connects within a second, without a call.
         let mut accept = setup.listen().await;
         let mut server = MockServer::accept(&mut *accept).await;
-        let answer = setup.ping();
+        let response = setup.ping();
         let id = server.request_id().await;
         server.pong(id).await;
-        assert_eq!(answer.await, Ok(RaftResponse::Ping));
+        assert_eq!(response.await, Ok(RaftResponse::Ping));
     });
 }
 
@@ -100,9 +100,9 @@ fn calls_wait_only_for_first_reconnect_attempt() {
         assert_eq!(second.await, Ok(RaftResponse::Ping));
         drop((server, accept));
         wait_until("the reconnect is refused", || setup.attempts_ms().len() == 4).await;
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         assert!(setup.ping().await.unwrap_err().is_not_sent());
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        assert_eq!(started.elapsed(), Duration::ZERO);
     });
 }
 
@@ -178,14 +178,14 @@ fn connect_times_out_and_bounds_queued_calls() {
     run_paused(async {
         let setup = Setup::new();
         setup.net.state.lock().hangs = true;
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         let short = setup.client.call(&setup.at, RaftRequest::Ping, Duration::from_millis(300));
         let long = setup.ping();
         assert!(matches!(short.await, Err(RpcError::TimedOut { .. })));
-        assert_eq!(began.elapsed().as_millis(), 300);
+        assert_eq!(started.elapsed().as_millis(), 300);
         let error = long.await.unwrap_err();
         assert_eq!(error.to_string(), "not connected to a:1: connect timed out after 1s");
-        assert_eq!(began.elapsed().as_millis(), 1000);
+        assert_eq!(started.elapsed().as_millis(), 1000);
         // The queue of waiting calls is bounded.
         let setup = Setup::new();
         setup.net.state.lock().hangs = true;
@@ -208,7 +208,7 @@ fn calls_time_out_individually_and_late_responses_are_dropped() {
     run_paused(async {
         let setup = Setup::new();
         let mut accept = setup.listen().await;
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         let call = |ms| setup.client.call(&setup.at, RaftRequest::Ping, Duration::from_millis(ms));
         let calls = [call(5000), call(500), call(1500), call(70_000)];
         let mut server = MockServer::accept(&mut *accept).await;
@@ -222,19 +222,19 @@ fn calls_time_out_individually_and_late_responses_are_dropped() {
             after: Duration::from_millis(ms),
         };
         assert_eq!(fast.await, Err(timed_out(500)));
-        assert_eq!(began.elapsed().as_millis(), 500);
+        assert_eq!(started.elapsed().as_millis(), 500);
         assert_eq!(middle.await, Err(timed_out(1500)));
         server.pong(ids[1]).await;
         server.pong(4711).await;
         assert_eq!(slow.await, Err(timed_out(5000)));
-        assert_eq!(began.elapsed().as_millis(), 5000);
+        assert_eq!(started.elapsed().as_millis(), 5000);
         server.pong(ids[3]).await;
         assert_eq!(longest.await, Ok(RaftResponse::Ping));
         // A later call with an earlier deadline.
-        let (_slow, began) = (call(5000), Instant::test_now());
+        let (_slow, started) = (call(5000), Instant::test_now());
         wait_ms(10).await;
         assert_eq!(call(300).await, Err(timed_out(300)));
-        assert_eq!(began.elapsed().as_millis(), 310);
+        assert_eq!(started.elapsed().as_millis(), 310);
     });
 }
 
@@ -297,9 +297,7 @@ fn stalled_server_causes_backpressure() {
         let (mut overflows, mut others) = (0, 0);
         for call in calls {
             match call.await.unwrap_err() {
-                RpcError::NotConnected { reason: why, .. }
-                    if why.contains("write queue is full") =>
-                {
+                RpcError::NotConnected { reason, .. } if reason.contains("write queue is full") => {
                     overflows += 1
                 }
                 RpcError::TimedOut { .. } => others += 1,
@@ -311,10 +309,10 @@ fn stalled_server_causes_backpressure() {
         for _ in 0..64 {
             server.request_id().await;
         }
-        let answer = setup.client.invoke(&setup.at, UserMessage::new("x", ""), TIMEOUT);
+        let response = setup.client.invoke(&setup.at, UserMessage::new("x", ""), TIMEOUT);
         let id = server.request_id().await;
         server.pong(id).await;
-        assert!(answer.await.is_ok());
+        assert!(response.await.is_ok());
     });
 }
 

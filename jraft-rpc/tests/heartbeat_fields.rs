@@ -42,7 +42,7 @@ fn round_trip_request(entries: u64, readable: SupportedVersions) -> (Vec<u8>, Su
 
 /// Returns the encoded content of a response with this report, and the report decoded from it.
 fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
-    let answer = AppendEntriesResponse {
+    let response = AppendEntriesResponse {
         term: Term(7),
         success: true,
         last_log_index: Some(LogIndex(9)),
@@ -51,7 +51,7 @@ fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
         report,
     };
     let mut bytes = Vec::new();
-    encode_response(&mut bytes, 3, 1, &RaftResponse::AppendEntries(answer));
+    encode_response(&mut bytes, 3, 1, &RaftResponse::AppendEntries(response));
     let Ok(Some(Frame::Response(frame))) = decode(Accepts::Responses, 1000, &bytes) else {
         panic!("no response")
     };

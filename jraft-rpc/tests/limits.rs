@@ -33,10 +33,10 @@ fn expired_user_requests_free_capacity() {
             let held_request = encode_user_request(UserMessage::new("test.Echo", "keep"));
             raw.send(&held_request.to_frame(id, 500)).await;
         }
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         raw.send(&ping(5)).await;
         assert_eq!(raw.response().await.id, 5, "expired requests must get no response");
-        assert!((5..=15).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+        assert!((5..=15).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
     });
 }
 
@@ -108,7 +108,7 @@ fn limits_memory_across_connections() {
         let large = large.to_frame(7, 1);
         let head = large.slice(..large.len() - content_len);
         let taken = Arc::new(Mutex::new(0));
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         let mut senders = Vec::new();
         for _ in 0..40 {
             let (mut raw, head, taken) = (server.raw().await, head.clone(), Arc::clone(&taken));
@@ -142,7 +142,7 @@ fn limits_memory_across_connections() {
         for sender in senders {
             sender.await.unwrap();
         }
-        assert!((30..=70).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+        assert!((30..=70).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
         assert!(
             server
                 .factory
@@ -193,11 +193,11 @@ fn aborted_connection_does_not_delay_accept() {
             let net =
                 FailingNet(PipeNet::new(), Arc::new(Mutex::new((0..3).map(|_| error()).collect())));
             let server = Server::start(Arc::new(net), Arc::default(), RpcOptions::default()).await;
-            let began = Instant::test_now();
+            let started = Instant::test_now();
             let mut raw = server.raw().await;
             raw.send(&ping(1)).await;
             assert_eq!(raw.response().await.id, 1);
-            assert_eq!(began.elapsed(), Duration::from_millis(pause_ms));
+            assert_eq!(started.elapsed(), Duration::from_millis(pause_ms));
         }
     });
 }
@@ -214,10 +214,10 @@ fn evicts_silent_connection_when_out_of_descriptors() {
         assert_eq!(busy.response().await.id, 1);
         // The pending `accept` has already polled the queue, so the next one returns this error.
         net.1.lock().push_back(io::Error::from_raw_os_error(24));
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         drop(server.raw().await);
         assert_eq!(silent.frame().await, None);
-        assert!(began.elapsed().as_secs() < 1, "{:?}", began.elapsed());
+        assert!(started.elapsed().as_secs() < 1, "{:?}", started.elapsed());
         busy.send(&ping(2)).await;
         assert_eq!(busy.response().await.id, 2);
     });

@@ -56,14 +56,14 @@ fn unavailable_address_fails_with_hint() {
     run(async {
         let factory = listen("127.0.0.1:0").await.factory;
         // 203.0.113.0/24 is reserved for documentation, and names in `.invalid` never resolve.
-        for (at, why) in [
+        for (at, reason) in [
             ("203.0.113.7:0", "not a local address: 203.0.113.7"),
             ("node.invalid:0", "cannot resolve host name"),
         ] {
             let node: Arc<FakeNode> = Arc::default();
             let error = factory.listen(&at.parse().unwrap(), node, users()).await.err().unwrap();
             let text = error.to_string();
-            assert!(text.contains(why) && text.contains("`RaftGroupBuilder::listen`"), "{text}");
+            assert!(text.contains(reason) && text.contains("`RaftGroupBuilder::listen`"), "{text}");
         }
     });
 }

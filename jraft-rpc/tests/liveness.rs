@@ -21,11 +21,11 @@ fn closes_idle_connection_after_missed_heartbeats() {
         let id = server.request_id().await;
         server.pong(id).await;
         call.await.unwrap();
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         // Acknowledged heartbeats keep the connection open.
         for round in 1..=8 {
             let Some(Frame::Heartbeat { id }) = server.frame().await else { panic!() };
-            assert_eq!(began.elapsed().as_secs(), 15 * round);
+            assert_eq!(started.elapsed().as_secs(), 15 * round);
             server.ack(id).await;
         }
         // So does an ack after two missed ones.
@@ -35,12 +35,12 @@ fn closes_idle_connection_after_missed_heartbeats() {
                 server.ack(id).await;
             }
         }
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         for _ in 0..3 {
             assert!(matches!(server.frame().await, Some(Frame::Heartbeat { .. })));
         }
         assert_eq!(server.frame().await, None);
-        assert_eq!(began.elapsed().as_secs(), 46);
+        assert_eq!(started.elapsed().as_secs(), 46);
     });
 }
 
@@ -155,11 +155,11 @@ fn large_request_on_slow_link_keeps_its_connection() {
             assert_eq!(first.await, Ok(()));
             // 8 MiB take over 6 s, but with the buffer the client finishes writing after about 3 s.
             for mib in [8, 32] {
-                let (began, large) = (Instant::test_now(), call(mib, 60));
+                let (started, large) = (Instant::test_now(), call(mib, 60));
                 let id = read_slowly(&mut server, 1250).await;
                 server.respond(CallKind::Entries, id).await;
                 assert_eq!(large.await, Ok(appended(1)));
-                let took = began.elapsed().as_millis() as usize;
+                let took = started.elapsed().as_millis() as usize;
                 assert!((800..=900).contains(&(took / mib)), "{took} ms for {mib} MiB");
             }
             let expires = call(8, 4);

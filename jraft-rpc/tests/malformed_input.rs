@@ -74,8 +74,8 @@ fn garbage_closes_only_its_own_connection() {
                 let mut raw = server.raw().await;
                 raw.send(&bytes).await;
                 // The valid frame before the garbage still gets a response.
-                let answer = raw.frame().await;
-                assert_eq!(answer.is_some(), bytes.starts_with(&ping(1)), "{bytes:02x?}");
+                let response = raw.frame().await;
+                assert_eq!(response.is_some(), bytes.starts_with(&ping(1)), "{bytes:02x?}");
                 assert_eq!(raw.frame().await, None, "{bytes:02x?}");
             }
         }
@@ -103,10 +103,10 @@ fn unknown_class_returns_server_exception() {
             let mut raw = server.raw().await;
             for name in names {
                 raw.send(&frame(&name, b"", b"body", 1000)).await;
-                let answer = raw.response().await;
-                assert_eq!(answer.status, ResponseStatus::SERVER_EXCEPTION);
-                assert!(answer.class.is_empty() && answer.content.is_empty());
-                assert_eq!(answer.id, 7);
+                let response = raw.response().await;
+                assert_eq!(response.status, ResponseStatus::SERVER_EXCEPTION);
+                assert!(response.class.is_empty() && response.content.is_empty());
+                assert_eq!(response.id, 7);
             }
             assert_alive(&mut raw).await;
         }
@@ -129,22 +129,22 @@ fn unparsable_content_returns_deserial_exception() {
             (Class::PingRequest, b"\x08\x01\x00"),
         ] {
             raw.send(&frame(class.name().as_bytes(), b"h", content, 1000)).await;
-            let answer = raw.response().await;
-            assert_eq!(answer.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
-            assert!(answer.class.is_empty() && answer.content.is_empty());
+            let response = raw.response().await;
+            assert_eq!(response.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
+            assert!(response.class.is_empty() && response.content.is_empty());
         }
         assert_alive(&mut raw).await;
     });
 }
 
 /// Asserts that the frame is an `ErrorResponse` with EINVAL, whose message ends with `text`.
-fn assert_einval(answer: &ResponseFrame, text: &str) {
+fn assert_einval(response: &ResponseFrame, text: &str) {
     assert_eq!(
-        (answer.status, &answer.class[..]),
+        (response.status, &response.class[..]),
         (ResponseStatus::SUCCESS, Class::ErrorResponse.name().as_bytes())
     );
-    assert!(answer.content.ends_with(text.as_bytes()), "{answer:?}");
-    assert_eq!(answer.content[..3], [8, 0xf7, 7], "EINVAL");
+    assert!(response.content.ends_with(text.as_bytes()), "{response:?}");
+    assert_eq!(response.content[..3], [8, 0xf7, 7], "EINVAL");
 }
 
 /// The CLI requests: class, the field that names the target node, and whether it is required.
@@ -171,15 +171,15 @@ fn rejects_invalid_cli_requests() {
                 raw.response().await
             };
             for garbage in [&b"\xff\xff\xff"[..], b"\x0a\x05g", b"\x12\x01\xff"] {
-                let answer = request(garbage).await;
-                assert_eq!(answer.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
+                let response = request(garbage).await;
+                assert_eq!(response.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
             }
             // A request with only a group ID.
-            let answer = request(b"\x0a\x01g").await;
+            let response = request(b"\x0a\x01g").await;
             if is_needed {
-                assert_eq!(answer.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
+                assert_eq!(response.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
             } else {
-                assert_eq!(answer.status, ResponseStatus::SUCCESS, "{class:?}");
+                assert_eq!(response.status, ResponseStatus::SUCCESS, "{class:?}");
             }
             // An invalid target node, and a valid peer in field 3 where the request has one.
             let bad = [
@@ -295,12 +295,12 @@ fn closes_stalled_and_idle_connections() {
     run_paused(async {
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
         let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let mut silent = server.raw().await;
         assert_eq!(silent.frame().await, None);
-        assert!((90..=100).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+        assert!((90..=100).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
 
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let mut slow = server.raw().await;
         let bytes = ping(1);
         let mut sent = 0;
@@ -312,7 +312,7 @@ fn closes_stalled_and_idle_connections() {
             sent += 1;
             wait_ms(1000).await;
         }
-        assert!((30..=40).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+        assert!((30..=40).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
 
         // A connection with traffic stays open.
         let mut busy = server.raw().await;

@@ -74,7 +74,7 @@ fn decode_append(content: Proto) -> Result<AppendEntriesRequest, String> {
     match decode_request(Class::AppendEntriesRequest, &header.0, &content.0.into()) {
         Ok(RaftRequest::AppendEntries(append)) => Ok(append),
         Ok(other) => panic!("{other:?}"),
-        Err(DecodeError::Unparsable(why)) => Err(format!("unparsable: {why}")),
+        Err(DecodeError::Unparsable(reason)) => Err(format!("unparsable: {reason}")),
         Err(DecodeError::Invalid(status)) => {
             assert!(status.is(RaftError::EINVAL));
             Err(status.message().to_owned())
@@ -123,8 +123,8 @@ fn rejects_invalid_entries() {
             "entry term is negative: -1",
         ),
     ];
-    for (result, why) in cases {
-        assert_eq!(result.unwrap_err(), why);
+    for (result, reason) in cases {
+        assert_eq!(result.unwrap_err(), reason);
     }
     assert_eq!(case(&[meta(2, 5)], data).unwrap().kind, AppendKind::Entries);
     assert_eq!(case(&[conf(3)], None).unwrap().entries.len(), 1);
@@ -161,8 +161,8 @@ fn rejects_invalid_append_fields() {
     let case = |prev, metas: &[Proto]| decode_append(Proto::default().append(prev, metas, None));
     let last = i64::MAX as u64;
     assert_eq!(case(last - 1, &[Proto::meta(2, 0)]).unwrap().entries.entries()[0].id.index.0, last);
-    let why = case(last, &[Proto::meta(2, 0)]).unwrap_err();
-    assert_eq!(why, "entry indexes exceed the maximum log index");
+    let reason = case(last, &[Proto::meta(2, 0)]).unwrap_err();
+    assert_eq!(reason, "entry indexes exceed the maximum log index");
     assert_eq!(case(MINUS_ONE, &[]).unwrap_err(), "prev_log_index is negative: -1");
     assert!(case(last, &[]).is_ok());
     let with = |change: fn(Proto) -> Proto| {
@@ -197,12 +197,12 @@ fn rejects_terms_above_maximum() {
         body.bytes(7, entry(of_entry).0).number(8, 0)
     };
     let request = |class, body: &Proto| decode_request(class, &ids().0, &body.0.clone().into());
-    let answer = |class: Class, expected, term| {
+    let decode = |class: Class, expected, term| {
         let content = Proto::default().number(1, term).number(2, 1).0;
         let frame = response_of(&encode(success(1, class.name(), &content)));
         decode_response(expected, &frame)
     };
-    let answers = [
+    let responses = [
         (Class::RequestVoteResponse, Expected::RequestVote),
         (Class::AppendEntriesResponse, Expected::AppendEntries),
         (Class::TimeoutNowResponse, Expected::TimeoutNow),
@@ -216,19 +216,19 @@ fn rejects_terms_above_maximum() {
             (Class::AppendEntriesRequest, append(1, 1, term), "entry term"),
             (Class::TimeoutNowRequest, ids().number(4, term), "term"),
         ] {
-            let why = format!("{field} exceeds the maximum term {last}: {term}");
-            let invalid = Err(DecodeError::Invalid(Status::new(RaftError::EINVAL, why)));
+            let reason = format!("{field} exceeds the maximum term {last}: {term}");
+            let invalid = Err(DecodeError::Invalid(Status::new(RaftError::EINVAL, reason)));
             assert_eq!(request(class, &body), invalid, "{class:?}");
         }
-        for (class, expected) in answers {
-            assert!(matches!(answer(class, expected, term), Err(ResponseError::Unexpected(_))));
+        for (class, expected) in responses {
+            assert!(matches!(decode(class, expected, term), Err(ResponseError::Unexpected(_))));
         }
     }
     assert!(request(Class::RequestVoteRequest, &vote(last, last)).is_ok());
     assert!(request(Class::AppendEntriesRequest, &append(last, last, last)).is_ok());
     assert!(request(Class::TimeoutNowRequest, &ids().number(4, last)).is_ok());
-    for (class, expected) in answers {
-        assert!(answer(class, expected, last).is_ok());
+    for (class, expected) in responses {
+        assert!(decode(class, expected, last).is_ok());
     }
 }
 
@@ -240,14 +240,14 @@ fn rejects_too_many_entries_or_peers() {
         MAX_ENTRIES
     );
     let metas = vec![Proto::meta(1, 0); MAX_ENTRIES + 1];
-    let why = decode_append(Proto::default().append(0, &metas, None)).unwrap_err();
-    assert_eq!(why, "more than 65536 entries");
+    let reason = decode_append(Proto::default().append(0, &metas, None)).unwrap_err();
+    assert_eq!(reason, "more than 65536 entries");
     let mut meta = Proto::meta(3, 0);
     for _ in 0..10_000 {
         meta = meta.bytes(3, "a:1");
     }
-    let why = decode_append(Proto::default().append(0, &[meta], None)).unwrap_err();
-    assert_eq!(why, "more than 4096 peers in an entry");
+    let reason = decode_append(Proto::default().append(0, &[meta], None)).unwrap_err();
+    assert_eq!(reason, "more than 4096 peers in an entry");
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn error_responses_reach_the_caller() {
     let again = Status::new(RaftError::EAGAIN, "again");
     let remote = Err(ResponseError::Remote(again));
     assert_eq!(decode_response(Expected::RequestVote, &frame_99), remote);
-    for (frame, why) in [
+    for (frame, reason) in [
         (of_class("", vec![]), "class \"\" of 0 bytes"),
         (of_class("com.example.X", vec![1]), "class \"com.example.X\" of 1 bytes"),
         (of_class(Class::RequestVoteResponse.name(), vec![8, 1]), "missing required field granted"),
@@ -326,7 +326,7 @@ fn error_responses_reach_the_caller() {
             "class \"com.alipay.sofa.jraft.rpc.RpcRequests$ErrorResponse\" of 2 bytes",
         ),
     ] {
-        let unexpected = Err(ResponseError::Unexpected(why.to_owned()));
+        let unexpected = Err(ResponseError::Unexpected(reason.to_owned()));
         assert_eq!(decode_response(Expected::RequestVote, &frame), unexpected);
     }
 }

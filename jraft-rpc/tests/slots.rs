@@ -180,16 +180,16 @@ fn silent_connections_do_not_delay_calls() {
         let server = server(1024, Arc::new(PipeNet::new())).await;
         let (member, net) = server.counted_client();
         assert_eq!(member.call(&server.at, append(1, 1), TIMEOUT).await, Ok(appended(1)));
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let mut silent = Vec::new();
         for round in 2..=30 {
             for _ in 0..100 {
                 silent.push(server.raw().await);
             }
             let client = server.factory.client();
-            let answer =
+            let result =
                 client.invoke(&server.at, UserMessage::new("test.Echo", "x"), TIMEOUT).await;
-            assert!(answer.is_ok(), "{answer:?}");
+            assert!(result.is_ok(), "{result:?}");
             let vote = client.call(&server.at, vote("counter", round), TIMEOUT).await;
             assert!(vote.is_ok(), "{vote:?}");
             assert_eq!(
@@ -197,7 +197,7 @@ fn silent_connections_do_not_delay_calls() {
                 Ok(appended(round))
             );
         }
-        assert_eq!(began.elapsed(), std::time::Duration::ZERO);
+        assert_eq!(started.elapsed(), std::time::Duration::ZERO);
         assert_eq!(silent[0].frame().await, None, "the oldest one is evicted");
         assert_eq!(
             net.connections.load(Ordering::Relaxed),

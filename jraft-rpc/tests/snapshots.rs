@@ -46,9 +46,9 @@ fn changed<M: Message + Default>(request: &RaftRequest, change: impl FnOnce(&mut
     message.encode_to_vec().into()
 }
 
-fn refusal(class: Class, content: &Bytes) -> String {
+fn decode_error(class: Class, content: &Bytes) -> String {
     match decode_request(class, &[], content) {
-        Err(DecodeError::Unparsable(why)) => format!("unparsable: {why}"),
+        Err(DecodeError::Unparsable(reason)) => format!("unparsable: {reason}"),
         Err(DecodeError::Invalid(status)) => status.to_string(),
         other => panic!("not rejected: {other:?}"),
     }
@@ -56,12 +56,12 @@ fn refusal(class: Class, content: &Bytes) -> String {
 
 fn install_error(change: impl FnOnce(&mut pb::InstallSnapshotRequest)) -> String {
     let content = changed(&RaftRequest::InstallSnapshot(install()), change);
-    refusal(Class::InstallSnapshotRequest, &content)
+    decode_error(Class::InstallSnapshotRequest, &content)
 }
 
 fn get_file_error(change: impl FnOnce(&mut pb::GetFileRequest)) -> String {
     let content = changed(&RaftRequest::GetFile(get_file()), change);
-    refusal(Class::GetFileRequest, &content)
+    decode_error(Class::GetFileRequest, &content)
 }
 
 fn response_of(bytes: &[u8]) -> ResponseFrame {
@@ -71,7 +71,7 @@ fn response_of(bytes: &[u8]) -> ResponseFrame {
     }
 }
 
-fn answer(class: Class, message: &impl Message) -> ResponseFrame {
+fn response_frame(class: Class, message: &impl Message) -> ResponseFrame {
     response_of(&encode(success(1, class.name(), &message.encode_to_vec())))
 }
 
@@ -125,7 +125,7 @@ fn responses_round_trip_and_set_read_size() {
 
 #[test]
 fn rejects_invalid_install_snapshot_request() {
-    let invalid = |why: &str| format!("{why} (EINVAL)");
+    let invalid = |reason: &str| format!("{reason} (EINVAL)");
     let missing =
         |field: &str| format!("unparsable: InstallSnapshotRequest: missing required field {field}");
     assert_eq!(install_error(|install| install.meta = None), missing("meta"));
@@ -136,7 +136,7 @@ fn rejects_invalid_install_snapshot_request() {
     let meta = |change: fn(&mut pb::SnapshotMeta)| {
         install_error(|install| change(install.meta.as_mut().unwrap()))
     };
-    let snapshot = |why: &str| invalid(&format!("invalid snapshot metadata: {why}"));
+    let snapshot = |reason: &str| invalid(&format!("invalid snapshot metadata: {reason}"));
     let index = "negative last included index -1";
     assert_eq!(meta(|meta| meta.last_included_index = Some(-1)), snapshot(index));
     let first = "last included index 0 or term 6 is out of range";
@@ -154,8 +154,8 @@ fn rejects_invalid_install_snapshot_request() {
     });
     assert!(bomb.contains("InstallSnapshot request is too large: 10"), "{bomb}");
     for uri in ["", "file:///etc/passwd", "remote://a:1", "remote://a:1/-5", "remote://:/5"] {
-        let why = install_error(|install| install.uri = Some(uri.to_owned()));
-        assert!(why.contains(&format!("snapshot uri {uri:?}: ")), "{why}");
+        let reason = install_error(|install| install.uri = Some(uri.to_owned()));
+        assert!(reason.contains(&format!("snapshot uri {uri:?}: ")), "{reason}");
     }
     let long = install_error(|install| install.uri = Some("remote://".repeat(10_000)));
     assert!(long.len() < 300, "{long}");
@@ -163,7 +163,7 @@ fn rejects_invalid_install_snapshot_request() {
 
 #[test]
 fn rejects_invalid_get_file_request() {
-    let invalid = |why: &str| format!("Invalid request: {why} (EREQUEST)");
+    let invalid = |reason: &str| format!("Invalid request: {reason} (EREQUEST)");
     let missing =
         |field: &str| format!("unparsable: GetFileRequest: missing required field {field}");
     assert_eq!(get_file_error(|get| get.reader_id = None), missing("reader_id"));
@@ -171,15 +171,15 @@ fn rejects_invalid_get_file_request() {
     assert_eq!(get_file_error(|get| get.offset = None), missing("offset"));
     assert_eq!(get_file_error(|get| get.count = None), missing("count"));
     (0..2).for_each(|less| {
-        let why = get_file_error(|get| (get.offset, get.count) = (Some(3), Some(-less)));
-        assert_eq!(why, invalid(&format!("count is not positive, offset=3, count={}", -less)));
+        let reason = get_file_error(|get| (get.offset, get.count) = (Some(3), Some(-less)));
+        assert_eq!(reason, invalid(&format!("count is not positive, offset=3, count={}", -less)));
     });
-    let why = get_file_error(|get| get.offset = Some(-1));
-    assert_eq!(why, invalid("negative offset, offset=-1, count=131072"));
-    let why = get_file_error(|get| get.filename = Some("x".repeat(70_000)));
+    let reason = get_file_error(|get| get.offset = Some(-1));
+    assert_eq!(reason, invalid("negative offset, offset=-1, count=131072"));
+    let reason = get_file_error(|get| get.filename = Some("x".repeat(70_000)));
     let offset = i64::MAX;
     let long = format!("file name of 70000 bytes, offset={offset}, count=131072");
-    assert_eq!(why, invalid(&long));
+    assert_eq!(reason, invalid(&long));
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn rejects_invalid_responses() {
     let remote = Status::new(RaftError::EAGAIN, "throttled");
     let remote = Err(ResponseError::Remote(remote));
     let get = |part: &pb::GetFileResponse| {
-        decode_response(Expected::GetFile, &answer(Class::GetFileResponse, part))
+        decode_response(Expected::GetFile, &response_frame(Class::GetFileResponse, part))
     };
     assert_eq!(get(&part), remote, "field 99 holds an error");
     let part = pb::GetFileResponse { error_response: None, ..part };
@@ -205,7 +205,10 @@ fn rejects_invalid_responses() {
     assert_eq!(get(&pb::GetFileResponse { eof: None, ..part.clone() }), missing("eof"));
 
     let install = |install: &pb::InstallSnapshotResponse| {
-        decode_response(Expected::InstallSnapshot, &answer(Class::InstallSnapshotResponse, install))
+        decode_response(
+            Expected::InstallSnapshot,
+            &response_frame(Class::InstallSnapshotResponse, install),
+        )
     };
     let done = pb::InstallSnapshotResponse {
         term: Some(1),
@@ -221,6 +224,7 @@ fn rejects_invalid_responses() {
     let negative = install(&pb::InstallSnapshotResponse { term: Some(-1), ..done.clone() });
     assert_eq!(negative, Err(ResponseError::Unexpected("term is negative: -1".into())));
     assert_eq!(install(&pb::InstallSnapshotResponse { success: None, ..done }), missing("success"));
-    let other = decode_response(Expected::InstallSnapshot, &answer(Class::GetFileResponse, &part));
+    let other =
+        decode_response(Expected::InstallSnapshot, &response_frame(Class::GetFileResponse, &part));
     assert!(matches!(other, Err(ResponseError::Unexpected(_))));
 }

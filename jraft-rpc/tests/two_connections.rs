@@ -38,22 +38,22 @@ fn heartbeats_and_votes_do_not_wait_behind_entries() {
         probe.kind = AppendKind::Probe;
         let probe = call(RaftRequest::AppendEntries(probe));
         let user = setup.client.invoke(&setup.at, UserMessage::new("x", ""), TIMEOUT);
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         let heartbeat = append(9, 0);
         let get_leader = GetLeaderRequest { group: "counter".parse().unwrap(), peer: None };
         for request in [heartbeat, vote("counter", 7), RaftRequest::GetLeader(get_leader)] {
             let name = request.name();
-            let answer = call(request);
+            let response = call(request);
             let id = heartbeats.request_id().await;
             heartbeats.pong(id).await;
             // The response has the wrong class, but it shows that the request arrived.
-            assert!(matches!(answer.await, Err(RpcError::Unexpected { .. })), "{name}");
+            assert!(matches!(response.await, Err(RpcError::Unexpected { .. })), "{name}");
         }
-        assert_eq!(began.elapsed(), Duration::ZERO);
-        for answer in [large, probe] {
+        assert_eq!(started.elapsed(), Duration::ZERO);
+        for response in [large, probe] {
             let id = entries.request_id().await;
             entries.respond(CallKind::Entries, id).await;
-            assert_eq!(answer.await, Ok(appended(1)));
+            assert_eq!(response.await, Ok(appended(1)));
         }
         let id = entries.request_id().await;
         entries.pong(id).await;
@@ -91,16 +91,16 @@ fn silence_on_one_connection_triggers_heartbeat_on_the_other() {
                 CallKind::Entries => (&mut entries, &mut heartbeats),
                 _ => (&mut heartbeats, &mut entries),
             };
-            let began = Instant::test_now();
+            let started = Instant::test_now();
             let call = setup.send(silent, Duration::from_secs(60));
             stalled.request_id().await;
             let Some(Frame::Heartbeat { id }) = other.frame().await else { panic!() };
-            assert_eq!(began.elapsed().as_millis(), 3000);
+            assert_eq!(started.elapsed().as_millis(), 3000);
             if !dies {
                 other.ack(id).await;
             }
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
-            assert_eq!(began.elapsed().as_millis(), 4000);
+            assert_eq!(started.elapsed().as_millis(), 4000);
             wait_ms(1).await;
             // The idle connection reconnects only on its next call.
             assert_eq!(setup.attempts_ms(), [0, 0, 4000]);
@@ -130,12 +130,12 @@ fn response_on_new_connection_triggers_check_of_old_one() {
         let call = setup.send(CallKind::Ping, TIMEOUT);
         let mut heartbeats = MockServer::accept(&mut *accept).await;
         let id = heartbeats.request_id().await;
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         heartbeats.pong(id).await;
         assert_eq!(call.await, Ok(()));
         assert!(matches!(entries.frame().await, Some(Frame::Heartbeat { .. })));
         assert_eq!(entries.frame().await, None);
-        assert_eq!(began.elapsed().as_millis(), 1000);
+        assert_eq!(started.elapsed().as_millis(), 1000);
     });
 }
 
@@ -146,7 +146,7 @@ fn partition_closes_both_connections_despite_data_in_flight() {
             let setup = Setup::new();
             setup.net.state.lock().buffer = 4 << 20;
             let (_accept, _entries, mut heartbeats) = connect(&setup).await;
-            let began = Instant::test_now();
+            let started = Instant::test_now();
             let entry = vec![Bytes::from(vec![7; 16 << 20])];
             let entries =
                 setup.client.call(&setup.at, append_of(1, entry), Duration::from_secs(60));
@@ -160,7 +160,7 @@ fn partition_closes_both_connections_despite_data_in_flight() {
             assert!(matches!(entries.await, Err(RpcError::ConnectionLost { .. })));
             // If the sibling responds, the link may only be slow.
             let expected = if sibling_responds { 8000..=10_000 } else { 4000..=4000 };
-            assert!(expected.contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
+            assert!(expected.contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
             acks.abort();
         }
     });
@@ -183,9 +183,9 @@ fn response_on_one_connection_ends_backoff_of_the_other() {
         drop((setup.send(CallKind::Ping, TIMEOUT), setup.send(CallKind::Entries, TIMEOUT)));
         let id = first.request_id().await;
         first.pong(id).await;
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         MockServer::accept(&mut *accept).await;
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        assert_eq!(started.elapsed(), Duration::ZERO);
     });
 }
 
@@ -214,8 +214,8 @@ fn after_a_response_on_one_connection_calls_wait_for_the_other_to_reconnect() {
         // After the next failed attempt, calls fail immediately again.
         server.await.unwrap();
         wait_ms(100).await;
-        let began = Instant::test_now();
+        let started = Instant::test_now();
         assert!(setup.send(CallKind::Ping, TIMEOUT).await.unwrap_err().is_not_sent());
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        assert_eq!(started.elapsed(), Duration::ZERO);
     });
 }

@@ -125,8 +125,8 @@ fn requests_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
         };
         let request = match decode_request(class, header, &frame.content) {
             Ok(request) => request,
-            Err(refusal) => {
-                rejected.push((file.name.split_once('/').unwrap().1.to_owned(), refusal));
+            Err(error) => {
+                rejected.push((file.name.split_once('/').unwrap().1.to_owned(), error));
                 continue;
             }
         };
@@ -165,8 +165,8 @@ fn requests_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
 fn check_rejected(rejected: Vec<(String, DecodeError)>) {
     let mut texts = rejected
         .into_iter()
-        .map(|(name, refusal)| match refusal {
-            DecodeError::Unparsable(why) => format!("{name}: unparsable: {why}"),
+        .map(|(name, error)| match error {
+            DecodeError::Unparsable(reason) => format!("{name}: unparsable: {reason}"),
             DecodeError::Invalid(status) => format!("{name}: {status}"),
         })
         .collect::<Vec<_>>();
@@ -203,10 +203,10 @@ fn responses_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
                 failures += 1;
                 continue;
             }
-            Err(ResponseError::Unexpected(what)) => {
+            Err(ResponseError::Unexpected(description)) => {
                 assert!(
                     file.name.ends_with("odd.null_answer.response.txt"),
-                    "{}: {what}",
+                    "{}: {description}",
                     file.name
                 );
                 continue;
@@ -463,8 +463,8 @@ fn describe_response(response: &RaftResponse) -> Values {
     lines.0
 }
 
-fn describe_cli_response(lines: &mut Lines, answer: &CliResponse) {
-    let (names, [first, second]) = match answer {
+fn describe_cli_response(lines: &mut Lines, response: &CliResponse) {
+    let (names, [first, second]) = match response {
         CliResponse::Done => return lines.add("content.errorCode", 0),
         CliResponse::Members(conf) => (["peers", "learners"], [conf.peers(), conf.learners()]),
         CliResponse::AddPeer(voters)

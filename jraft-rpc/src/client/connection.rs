@@ -68,7 +68,7 @@ pub(super) struct Connection {
 /// Counts of calls that ended without a response.
 #[derive(Debug, Default)]
 pub(super) struct FailureCounters {
-    pub(super) refused: Counter,
+    pub(super) not_connected: Counter,
     pub(super) timed_out: Counter,
     pub(super) lost: Counter,
 }
@@ -129,7 +129,7 @@ impl Connection {
             close: Notify::new(),
             node_not_found: Notify::new(),
             last_read: AtomicU64::new(0),
-            reachable: AtomicBool::new(false),
+            has_response: AtomicBool::new(false),
             written: AtomicU64::new(0),
             received: Counter::default(),
             failed: FailureCounters::default(),
@@ -153,12 +153,12 @@ impl Connection {
         if starts_task {
             state.phase = Phase::Connecting;
         }
-        if let Err(why) = self.check_send(&state, &request) {
+        if let Err(reason) = self.check_send(&state, &request) {
             if starts_task {
                 state.phase = Phase::Idle;
             }
             drop(state);
-            return self.fail(waiter, RpcError::NotConnected { to: self.to.clone(), reason: why });
+            return self.fail(waiter, RpcError::NotConnected { to: self.to.clone(), reason });
         }
         let id = self.free_id(&state.calls);
         let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX).max(1);
@@ -179,7 +179,7 @@ impl Connection {
     /// Fails a call and counts the failure.
     pub(super) fn fail(&self, waiter: Waiter, error: RpcError) {
         let count = match error {
-            RpcError::NotConnected { .. } => &self.failed.refused,
+            RpcError::NotConnected { .. } => &self.failed.not_connected,
             RpcError::TimedOut { .. } => &self.failed.timed_out,
             _ => &self.failed.lost,
         };
@@ -236,7 +236,7 @@ impl Connection {
             Phase::Down(_) if self.signals.reachable_again.load(Ordering::Relaxed) => {
                 MAX_UNSENT_CONNECTING
             }
-            Phase::Down(why) => return Err(why.clone()),
+            Phase::Down(reason) => return Err(reason.clone()),
             Phase::Idle | Phase::Closed => return Err("the client is closed".to_owned()),
         };
         if state.out.unsent() > limit {
@@ -270,10 +270,10 @@ impl Connection {
             let idle_timeout = if session.was_healthy {
                 backoff.reset();
                 // Reconnect without backoff, and queue calls in the meantime.
-                let had_calls = self.fail_all(Phase::Connecting, &session.why);
+                let had_calls = self.fail_all(Phase::Connecting, &session.reason);
                 if had_calls { RETRY_WINDOW } else { RECONNECT_WINDOW }
             } else {
-                self.fail_all(Phase::Down(session.why), "");
+                self.fail_all(Phase::Down(session.reason), "");
                 tokio::select! {
                     biased;
                     () = self.close.notified() => return,
@@ -290,7 +290,7 @@ impl Connection {
 
     pub(super) fn mark_up(&self) {
         self.record_read(self.now());
-        self.reachable.store(false, Ordering::Relaxed);
+        self.has_response.store(false, Ordering::Relaxed);
         let mut state = self.state.lock();
         if state.phase == Phase::Closed {
             return;
@@ -311,14 +311,14 @@ impl Connection {
     /// Enters phase `next`, discards unsent data and fails all pending calls.
     ///
     /// Returns whether any call was pending.
-    fn fail_all(&self, next: Phase, why: &str) -> bool {
+    fn fail_all(&self, next: Phase, reason: &str) -> bool {
         let mut state = self.state.lock();
         if state.phase == Phase::Closed {
             return false;
         }
-        let why = match &next {
-            Phase::Down(why) => why.clone(),
-            _ => why.to_owned(),
+        let reason = match &next {
+            Phase::Down(reason) => reason.clone(),
+            _ => reason.to_owned(),
         };
         // Client shutdown is not logged, because the logger may already have stopped.
         let should_log = matches!(next, Phase::Connecting | Phase::Down(_));
@@ -331,21 +331,21 @@ impl Connection {
         let log = &self.shared.env.log;
         match before {
             Phase::Up if should_log => {
-                slog::info!(log, "connection lost"; "to" => %to, "kind" => self.traffic_class, "reason" => &why);
+                slog::info!(log, "connection lost"; "to" => %to, "kind" => self.traffic_class, "reason" => &reason);
             }
             Phase::Connecting if should_log => {
-                slog::info!(log, "cannot connect"; "to" => %to, "kind" => self.traffic_class, "reason" => &why);
+                slog::info!(log, "cannot connect"; "to" => %to, "kind" => self.traffic_class, "reason" => &reason);
             }
             _ => {}
         }
         let had_calls = !waiters.is_empty();
         for waiter in waiters {
             let to = to.clone();
-            let why = why.clone();
+            let reason = reason.clone();
             let error = if before == Phase::Up {
-                RpcError::ConnectionLost { to, reason: why }
+                RpcError::ConnectionLost { to, reason }
             } else {
-                RpcError::NotConnected { to, reason: why }
+                RpcError::NotConnected { to, reason }
             };
             self.fail(waiter, error);
         }

@@ -89,11 +89,11 @@ impl RaftClientService for BoltClient {
     }
 
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
-        Box::pin(probe::refusal(Arc::clone(&self.shared), to.clone()))
+        Box::pin(probe::detect_closed_port(Arc::clone(&self.shared), to.clone()))
     }
 
     fn stats(&self) -> Vec<PeerStats> {
-        self.peers.lock().values().map(|peer| peer.traffic()).collect()
+        self.peers.lock().values().map(|peer| peer.stats()).collect()
     }
 }
 

@@ -86,16 +86,16 @@ impl Peer {
     }
 
     /// Returns the combined statistics of both connections.
-    pub(super) fn traffic(&self) -> PeerStats {
-        let mut traffic = PeerStats::new(self.bulk.to.clone());
+    pub(super) fn stats(&self) -> PeerStats {
+        let mut stats = PeerStats::new(self.bulk.to.clone());
         for connection in self.both() {
-            traffic.received_bytes += connection.received.get();
-            traffic.sent_bytes += connection.written();
-            traffic.not_connected += connection.failed.refused.get();
-            traffic.timed_out += connection.failed.timed_out.get();
-            traffic.lost += connection.failed.lost.get();
+            stats.received_bytes += connection.received.get();
+            stats.sent_bytes += connection.written();
+            stats.not_connected += connection.failed.not_connected.get();
+            stats.timed_out += connection.failed.timed_out.get();
+            stats.lost += connection.failed.lost.get();
         }
-        traffic
+        stats
     }
 
     fn both(&self) -> impl Iterator<Item = &Arc<Connection>> {

@@ -37,8 +37,8 @@ impl Waiter {
     pub(super) fn complete(self, from: &Endpoint, frame: &ResponseFrame) -> bool {
         let to_rpc_error = |error| match error {
             ResponseError::Remote(status) => RpcError::Remote(status),
-            ResponseError::Unexpected(what) => {
-                RpcError::Unexpected { to: from.clone(), response: what }
+            ResponseError::Unexpected(response) => {
+                RpcError::Unexpected { to: from.clone(), response }
             }
         };
         match self {
@@ -52,7 +52,8 @@ impl Waiter {
 
 /// Sends the result to the caller. Returns whether it is a remote `ENOENT`.
 fn deliver<T>(to: Sender<Result<T, RpcError>>, result: Result<T, RpcError>) -> bool {
-    let is_unknown = matches!(&result, Err(RpcError::Remote(why)) if why.is(RaftError::ENOENT));
+    let is_unknown =
+        matches!(&result, Err(RpcError::Remote(reason)) if reason.is(RaftError::ENOENT));
     // The caller may have stopped waiting.
     drop(to.send(result));
     is_unknown

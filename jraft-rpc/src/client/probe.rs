@@ -17,7 +17,7 @@ use super::connection::Shared;
 /// An exiting process closes its connections before its listening socket. In between, the kernel
 /// still accepts connections and then resets them. A connection that closes is therefore
 /// inconclusive, and the probe retries. One that stays open was accepted by a live process.
-pub(super) async fn refusal(shared: Arc<Shared>, to: Endpoint) -> Option<MonoTime> {
+pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Option<MonoTime> {
     let timeout = shared.env.sleep(PROBE_TIMEOUT);
     let refused = async {
         let mut delay = MIN_RETRY_DELAY;

@@ -30,7 +30,7 @@ pub(super) struct Session {
     /// Whether it received a frame or lasted long enough. If so, the next attempt skips the
     /// backoff.
     pub(super) was_healthy: bool,
-    pub(super) why: String,
+    pub(super) reason: String,
 }
 
 /// Returns whether the server rejected the plaintext connection before reading any request.
@@ -57,17 +57,17 @@ impl Connection {
         let started = self.now();
         let (stream, addresses) = match self.connect().await {
             Ok(connected) => connected,
-            Err(why) => return Session { started, was_healthy: false, why },
+            Err(reason) => return Session { started, was_healthy: false, reason },
         };
         self.mark_up();
         let up = self.now();
-        let why = self.serve(stream, &addresses).await;
+        let reason = self.serve(stream, &addresses).await;
         // Only a valid frame counts. Another service on the port may send a banner or an error.
         let has_response = self.has_response.load(Ordering::Relaxed);
         Session {
             started,
             was_healthy: has_response || self.now().since(up) >= MIN_HEALTHY_DURATION,
-            why,
+            reason,
         }
     }
 
@@ -125,12 +125,12 @@ impl Connection {
         let (read_half, write_half) = split(stream);
         tokio::select! {
             biased;
-            why = self.read(read_half) => why,
+            reason = self.read(read_half) => reason,
             error = write_all(self, write_half) => error.to_string(),
-            why = self.send_heartbeats() => why,
-            why = self.check_when_suspected() => why,
-            why = self.close_with_sibling() => why,
-            why = self.detect_address_change(addresses) => why,
+            reason = self.send_heartbeats() => reason,
+            reason = self.check_when_suspected() => reason,
+            reason = self.close_with_sibling() => reason,
+            reason = self.detect_address_change(addresses) => reason,
         }
     }
 
@@ -147,7 +147,7 @@ impl Connection {
                 match codec.decode(&mut buffer) {
                     Ok(Some(frame)) => {
                         // Signal first: the caller may use the sibling right after this response.
-                        if !self.reachable.swap(true, Ordering::Relaxed) {
+                        if !self.has_response.swap(true, Ordering::Relaxed) {
                             self.sibling.reachable_again.store(true, Ordering::Relaxed);
                             self.sibling.reachable.notify_one();
                             // If the sibling is older, it may be connected to a host that is gone.
@@ -221,8 +221,8 @@ impl Connection {
     /// Triggers a liveness check on both connections, so that the sibling detects a partition
     /// without waiting for its own timeout.
     fn mark_suspect(&self) {
-        self.signals.suspect_at.notify_one();
-        self.sibling.suspect_at.notify_one();
+        self.signals.suspect.notify_one();
+        self.sibling.suspect.notify_one();
     }
 
     /// Sends heartbeats while nothing is received. Returns when too many are missed.
@@ -254,12 +254,12 @@ impl Connection {
     /// it. Reconnecting recovers faster.
     async fn check_when_suspected(&self) -> String {
         loop {
-            self.signals.suspect_at.notified().await;
+            self.signals.suspect.notified().await;
             // Data may have been received since the signal was sent.
             let is_fresh = self.now().since(self.last_read()) < ACK_TIMEOUT;
             // A peer that is merely slow to handle a request still acknowledges heartbeats.
             if !is_fresh && !self.is_alive().await {
-                self.other.sibling_dead.notify_one();
+                self.sibling.sibling_dead.notify_one();
                 return "no response to calls or heartbeats".to_owned();
             }
         }

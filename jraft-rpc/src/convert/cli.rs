@@ -168,7 +168,7 @@ fn peers(field: &str, ids: &[String]) -> Result<Vec<PeerId>, DecodeError> {
     ids.iter().map(|text| peer(field, Some(text))).collect()
 }
 
-fn ids(peers: &[PeerId]) -> Vec<String> {
+fn to_strings(peers: &[PeerId]) -> Vec<String> {
     peers.iter().map(PeerId::to_string).collect()
 }
 
@@ -184,7 +184,8 @@ pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
     };
     // A Java client never completes a call whose response is empty, so add error code 0 (success).
     let error_response = (first.is_empty() && second.is_empty()).then(done);
-    let lists = Lists { old_learners: ids(first), new_learners: ids(second), error_response };
+    let lists =
+        Lists { old_learners: to_strings(first), new_learners: to_strings(second), error_response };
     (class, lists.encode_to_vec())
 }
 

@@ -32,11 +32,11 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    pub(crate) fn unparsable(why: impl Into<String>) -> Self {
-        Self::Unparsable(why.into())
+    pub(crate) fn unparsable(reason: impl Into<String>) -> Self {
+        Self::Unparsable(reason.into())
     }
 
-    pub(crate) fn invalid(why: impl Into<String>) -> Self {
-        Self::Invalid(Status::new(RaftError::EINVAL, why))
+    pub(crate) fn invalid(reason: impl Into<String>) -> Self {
+        Self::Invalid(Status::new(RaftError::EINVAL, reason))
     }
 }

@@ -87,9 +87,9 @@ pub fn decode_request(
         Class::GetFileRequest => snapshot::decode_get_file(content).map(RaftRequest::GetFile),
         _ => cli::decode(class, content).map(RaftRequest::Cli),
     };
-    decoded.map_err(|refusal| match refusal {
-        DecodeError::Unparsable(why) => {
-            DecodeError::Unparsable(format!("{}: {why}", class.short_name()))
+    decoded.map_err(|error| match error {
+        DecodeError::Unparsable(reason) => {
+            DecodeError::Unparsable(format!("{}: {reason}", class.short_name()))
         }
         other => other,
     })

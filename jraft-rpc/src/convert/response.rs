@@ -25,14 +25,14 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
             let term = Some(vote.term.0.cast_signed());
             let granted = Some(vote.granted);
             let incarnation = Some(vote.incarnation).filter(|known| *known != 0);
-            let refusal = vote.rejection.map(|refusal| refusal as u32);
+            let rejection = vote.rejection.map(|rejection| rejection as u32);
             let report = ReportFields::of(vote.report);
             let vote = pb::RequestVoteResponse {
                 term,
                 granted,
                 error_response: None,
                 incarnation,
-                rejection: refusal,
+                rejection,
                 protocol_version: report.level,
                 app_version: report.app_version,
                 wall_ms: report.wall_ms,
@@ -170,9 +170,9 @@ pub enum ResponseError {
 }
 
 impl From<DecodeError> for ResponseError {
-    fn from(refusal: DecodeError) -> Self {
-        match refusal {
-            DecodeError::Unparsable(why) => Self::Unexpected(why),
+    fn from(error: DecodeError) -> Self {
+        match error {
+            DecodeError::Unparsable(reason) => Self::Unexpected(reason),
             DecodeError::Invalid(status) => Self::Unexpected(status.message().to_owned()),
         }
     }

@@ -45,7 +45,7 @@ pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, 
         term: term("term", install.term)?,
         cluster_id: ClusterId::from_wire(&install.cluster_id),
         last: read_snapshot_meta(&meta)
-            .map_err(|why| DecodeError::invalid(format!("invalid snapshot metadata: {why}")))?
+            .map_err(|reason| DecodeError::invalid(format!("invalid snapshot metadata: {reason}")))?
             .into(),
         uri: uri
             .parse()
@@ -72,8 +72,8 @@ pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, DecodeE
     let count = required("count", get.count)?;
     let reader_id = required("reader_id", get.reader_id)?;
     let name = required("filename", get.filename)?;
-    let bad = |what: &str| {
-        let text = format!("Invalid request: {what}, offset={offset}, count={count}");
+    let bad = |problem: &str| {
+        let text = format!("Invalid request: {problem}, offset={offset}, count={count}");
         DecodeError::Invalid(Status::new(RaftError::EREQUEST, text))
     };
     if name.len() > MAX_NAME_BYTES {

@@ -135,7 +135,7 @@ pub trait Acceptor: Send + Sync {
     ) -> BoxFuture<'a, io::Result<Authenticated>>;
 
     /// Returns the handshake and certificate statistics.
-    fn traffic(&self) -> TlsStats;
+    fn stats(&self) -> TlsStats;
 }
 
 /// A connection that an [`Acceptor`] has accepted.

@@ -133,11 +133,11 @@ async fn open_port(at: &Endpoint) -> io::Result<Vec<TcpListener>> {
 }
 
 /// Builds an error that explains how to listen behind NAT or in a container.
-fn with_listen_hint(what: &str) -> io::Error {
+fn with_listen_hint(problem: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::AddrNotAvailable,
         format!(
-            "{what}; set the address with `RaftGroupBuilder::listen` or `counter-server \
+            "{problem}; set the address with `RaftGroupBuilder::listen` or `counter-server \
              --listen` (0.0.0.0 listens on all interfaces)"
         ),
     )

@@ -53,9 +53,9 @@ pub(super) const fn required_access(class: Class) -> Option<Access> {
 pub(super) fn denial_reason(peer: Option<&PeerIdentity>, needs: Access) -> Option<String> {
     let identity = &peer?.identity;
     let hint = "see `members` and `admins` in the server's TLS settings";
-    let why =
+    let reason =
         || format!("only {needs} may send this request, but the sender is {identity}; {hint}");
-    (!identity.has_access(needs)).then(why)
+    (!identity.has_access(needs)).then(reason)
 }
 
 /// Returns a reason if the client's certificate is not valid for the request's claimed sender.
@@ -66,8 +66,8 @@ pub(super) fn impersonation_reason(
     let peer = peer?;
     let host_check = peer.host_check.as_ref()?;
     let sender = sender(request)?;
-    let why = || format!("{} has no certificate for {sender}", peer.identity);
-    (!host_check(sender.endpoint().host())).then(why)
+    let reason = || format!("{} has no certificate for {sender}", peer.identity);
+    (!host_check(sender.endpoint().host())).then(reason)
 }
 
 const fn sender(request: &RaftRequest) -> Option<&PeerId> {

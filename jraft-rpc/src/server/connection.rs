@@ -16,7 +16,7 @@ use super::in_flight::{Handler, InFlight, Request};
 use super::metrics::BadRequest;
 use super::order::ResponseOrder;
 use super::progress::FrameProgress;
-use super::respond::{Content, ReplyTo, Response};
+use super::response::{Content, ReplyTo, Response};
 use super::slots::{ConnectionKind, Slot};
 use crate::bolt::RequestFrame;
 use crate::io::PeerIdentity;
@@ -203,7 +203,7 @@ impl Connection {
             limits.end_busy();
         }
         state.last_active = env.clock.now();
-        state.connection_kind = state.connection_kind.max(content.connection_kind());
+        state.kind = state.kind.max(content.connection_kind());
         let mut put =
             |response: Response| response.put(&mut state.out, options.max_frame_bytes as usize);
         let response = Response { to: request.to, content };

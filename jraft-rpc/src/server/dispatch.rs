@@ -11,7 +11,7 @@ use super::connection::Connection;
 use super::context::Context;
 use super::in_flight::Handler;
 use super::metrics::BadRequest;
-use super::respond::{Content, ReplyTo, Response};
+use super::response::{Content, ReplyTo, Response};
 use crate::bolt::{Class, RequestFrame, ResponseStatus};
 use crate::convert::{DecodeError, decode_request};
 use crate::io::host_of;
@@ -20,7 +20,7 @@ use crate::io::host_of;
 pub(super) fn dispatch(connection: &Arc<Connection>, request: RequestFrame) {
     match Class::find(&request.class).map(|class| (class, required_access(class))) {
         Some((class, Some(access))) => match denial_reason(connection.peer.get(), access) {
-            Some(why) => deny(connection, &request, &why),
+            Some(reason) => deny(connection, &request, &reason),
             None => raft_request(connection, class, &request),
         },
         Some((_, None)) => no_processor(connection, &request),
@@ -32,26 +32,26 @@ pub(super) fn dispatch(connection: &Arc<Connection>, request: RequestFrame) {
 }
 
 /// Rejects a request that the client's certificate does not allow.
-fn deny(connection: &Arc<Connection>, request: &RequestFrame, why: &str) {
-    let message = format!("{}: {why}", printable_class(request));
+fn deny(connection: &Arc<Connection>, request: &RequestFrame, reason: &str) {
+    let message = format!("{}: {reason}", printable_class(request));
     connection.report_bad_request(BadRequest::Forbidden, "denied a request", &message);
-    respond_now(connection, request, Content::Error(Status::new(RaftError::EACCES, why)));
+    respond_now(connection, request, Content::Error(Status::new(RaftError::EACCES, reason)));
 }
 
 fn raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFrame) {
     if class == Class::AppendEntriesRequest && request.header.is_empty() {
         // SOFAJRaft drops such a request too, so the sender expects no response.
-        let why = "AppendEntriesRequest without a bolt header";
-        connection.report_bad_request(BadRequest::Frame, "ignored a request", why);
+        let reason = "AppendEntriesRequest without a bolt header";
+        connection.report_bad_request(BadRequest::Frame, "ignored a request", reason);
         return;
     }
     match decode_request(class, &request.header, &request.content) {
         Ok(message) => match impersonation_reason(connection.peer.get(), &message) {
-            Some(why) => deny(connection, request, &why),
+            Some(reason) => deny(connection, request, &reason),
             None => forward_to_node(connection, request, message),
         },
-        Err(DecodeError::Unparsable(why)) => {
-            connection.report_bad_request(BadRequest::Frame, "rejected a request", &why);
+        Err(DecodeError::Unparsable(reason)) => {
+            connection.report_bad_request(BadRequest::Frame, "rejected a request", &reason);
             let status = ResponseStatus::SERVER_DESERIAL_EXCEPTION;
             respond_now(connection, request, Content::BoltStatus(status));
         }
@@ -130,8 +130,8 @@ fn user_request(
     request: RequestFrame,
 ) {
     let peer = connection.peer.get();
-    if let Some(why) = denial_reason(peer, processor.access()) {
-        return deny(connection, &request, &why);
+    if let Some(reason) = denial_reason(peer, processor.access()) {
+        return deny(connection, &request, &reason);
     }
     let identity = peer.map(|peer| Arc::clone(&peer.identity));
     let Some(reply) = track(connection, &request, Handler::Application, Content::User) else {

@@ -95,12 +95,12 @@ impl RpcListener for Listener {
 
     fn stats(&self) -> PortStats {
         let Context { metrics, acceptor, .. } = &*self.shared.context;
-        let mut traffic = {
+        let mut stats = {
             let state = self.shared.state.lock();
-            metrics.traffic(state.slots().map(|(_, slot)| slot.kind))
+            metrics.stats(state.slots().map(|(_, slot)| slot.kind))
         };
-        traffic.tls = acceptor.as_ref().map(|acceptor| acceptor.traffic());
-        traffic
+        stats.tls = acceptor.as_ref().map(|acceptor| acceptor.stats());
+        stats
     }
 }
 
@@ -269,11 +269,11 @@ const IN_USE: &str = "address is in use by another process or another `Runtime`;
 
 /// Converts a bind error into an [`RpcError::Listen`].
 pub(crate) fn listen_error(at: &Endpoint, error: &io::Error) -> RpcError {
-    let why = match error.kind() {
+    let reason = match error.kind() {
         io::ErrorKind::AddrInUse => IN_USE.to_owned(),
         _ => error.to_string(),
     };
-    RpcError::Listen { endpoint: at.clone(), reason: why }
+    RpcError::Listen { endpoint: at.clone(), reason }
 }
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -46,13 +46,13 @@ impl PortMetrics {
     }
 
     /// Returns a snapshot of the counters, together with the counts of `open` connections.
-    pub(super) fn traffic(&self, open: impl Iterator<Item = ConnectionKind>) -> PortStats {
-        let mut traffic = PortStats::default();
-        traffic.connections = by_kind(open);
-        traffic.received_bytes = self.received_bytes.get();
-        traffic.sent_bytes = self.sent_bytes.get();
-        traffic.bad_requests = self.bad_requests();
-        traffic
+    pub(super) fn stats(&self, open: impl Iterator<Item = ConnectionKind>) -> PortStats {
+        let mut stats = PortStats::default();
+        stats.connections = by_kind(open);
+        stats.received_bytes = self.received_bytes.get();
+        stats.sent_bytes = self.sent_bytes.get();
+        stats.bad_requests = self.bad_requests();
+        stats
     }
 
     fn bad_requests(&self) -> BadRequests {

@@ -63,12 +63,12 @@ impl Connection {
     ) {
         let (read_half, write_half) = split(stream);
         let mut writer = std::pin::pin!(write_all(&**self, write_half));
-        let why = tokio::select! {
+        let reason = tokio::select! {
             biased;
             () = self.stop.notified() => self.stop_reason().to_owned(),
             error = self.read(read_half, admission) => error,
             error = &mut writer => return self.log_end(&error.to_string()),
-            why = self.enforce_timeouts() => why,
+            reason = self.enforce_timeouts() => reason,
         };
         // Flush the queued responses if that does not block.
         poll_fn(|context| {
@@ -76,11 +76,11 @@ impl Connection {
             Poll::Ready(())
         })
         .await;
-        self.log_end(&why);
+        self.log_end(&reason);
     }
 
-    fn log_end(&self, why: &str) {
-        slog::debug!(self.context.env.log, "connection closed"; "from" => &self.from, "reason" => why);
+    fn log_end(&self, reason: &str) {
+        slog::debug!(self.context.env.log, "connection closed"; "from" => &self.from, "reason" => reason);
     }
 
     fn stop_reason(&self) -> &'static str {
@@ -201,9 +201,9 @@ impl Connection {
                 return "idle for 90 s".to_owned();
             }
             if self.state.lock().progress.is_stuck(now) {
-                let why = format!("a frame made no progress for {PROGRESS_WINDOW:?}");
-                self.report_bad_request(BadRequest::Stuck, "closed a connection", &why);
-                return why;
+                let reason = format!("a frame made no progress for {PROGRESS_WINDOW:?}");
+                self.report_bad_request(BadRequest::Stuck, "closed a connection", &reason);
+                return reason;
             }
             self.expire_requests(now);
         }

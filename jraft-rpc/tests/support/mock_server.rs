@@ -29,7 +29,7 @@ pub struct UnreliableNet {
 #[derive(Default)]
 pub struct State {
     attempts: Vec<Duration>,
-    began: Option<Instant>,
+    started: Option<Instant>,
     pub hangs: bool,
     pub slow: bool,
     /// The size of a simulated socket send buffer in bytes. 0 disables it.
@@ -40,8 +40,8 @@ impl Net for UnreliableNet {
     #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let mut state = self.state.lock();
-        let began = *state.began.get_or_insert_with(Instant::now);
-        state.attempts.push(began.elapsed());
+        let started = *state.started.get_or_insert_with(Instant::now);
+        state.attempts.push(started.elapsed());
         if state.hangs {
             return Box::pin(std::future::pending());
         }
@@ -99,12 +99,12 @@ impl Setup {
             CallKind::Ping => RaftRequest::Ping,
             CallKind::Entries => append(1, 1),
             CallKind::User => {
-                let answer = self.client.invoke(&self.at, UserMessage::new("x", ""), timeout);
-                return Box::pin(async move { answer.await.map(drop) });
+                let result = self.client.invoke(&self.at, UserMessage::new("x", ""), timeout);
+                return Box::pin(async move { result.await.map(drop) });
             }
         };
-        let answer = self.client.call(&self.at, request, timeout);
-        Box::pin(async move { answer.await.map(drop) })
+        let result = self.client.call(&self.at, request, timeout);
+        Box::pin(async move { result.await.map(drop) })
     }
 
     /// Asserts the delays between the first connection attempts, allowing for 25% jitter.

@@ -71,21 +71,21 @@ pub fn wait_ms(ms: u64) -> impl Future<Output = ()> {
 /// Awaits a future with a timeout.
 pub fn within<T>(
     limit: Duration,
-    what: impl Future<Output = T>,
+    future: impl Future<Output = T>,
 ) -> impl Future<Output = Result<T, tokio::time::error::Elapsed>> {
     #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
-    tokio::time::timeout(limit, what)
+    tokio::time::timeout(limit, future)
 }
 
 /// Polls until `done` returns `true`. Panics after ten seconds.
-pub async fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
+pub async fn wait_until(description: &str, mut done: impl FnMut() -> bool) {
     for _ in 0..10_000 {
         if done() {
             return;
         }
         wait_ms(1).await;
     }
-    panic!("timed out waiting until {what}");
+    panic!("timed out waiting until {description}");
 }
 
 /// A node that records all requests and responds to them, optionally after a delay.
@@ -138,7 +138,7 @@ pub fn appended(first: u64) -> RaftResponse {
 impl RaftServerService for FakeNode {
     fn handle(&self, request: RaftRequest, reply: Replier<RaftResponse>) {
         self.seen.lock().push(request.clone());
-        let answer = match request {
+        let result = match request {
             RaftRequest::Ping => Ok(RaftResponse::Ping),
             RaftRequest::RequestVote(vote) if vote.group.as_str() == "unknown" => {
                 Err(Status::new(RaftError::ENOENT, "no such group"))
@@ -179,7 +179,7 @@ impl RaftServerService for FakeNode {
                 .map(RaftResponse::GetLeader)
                 .ok_or_else(|| Status::new(RaftError::EAGAIN, "Unknown leader")),
         };
-        reply.send(answer);
+        reply.send(result);
     }
 }
 

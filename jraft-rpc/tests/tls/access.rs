@@ -54,11 +54,11 @@ async fn accepted(
     let mut passed = Vec::new();
     for request in requests {
         let before = port.node.seen.lock().len();
-        let answer = client.call(&port.at, request.clone(), TIMEOUT).await;
+        let result = client.call(&port.at, request.clone(), TIMEOUT).await;
         let forbidden =
-            matches!(&answer, Err(RpcError::Remote(why)) if why.error() == RaftError::EACCES);
+            matches!(&result, Err(RpcError::Remote(reason)) if reason.error() == RaftError::EACCES);
         let arrived = port.node.seen.lock().len() > before || *request == RaftRequest::Ping;
-        assert_ne!(arrived, forbidden, "{request:?}: {answer:?}");
+        assert_ne!(arrived, forbidden, "{request:?}: {result:?}");
         passed.push(arrived);
     }
     passed

@@ -96,15 +96,15 @@ fn reports_recreated_ca_with_same_name() {
         let recreated = Authority::new("first");
         let client = fixture.client(recreated.issue_files(&fixture.path("recreated"), &["b"]));
         let error = ping(&client, &port.at).await.unwrap_err();
-        let why = "is signed by a different CA with the same name as a trusted CA";
-        assert!(error.contains(why), "{error}");
+        let reason = "is signed by a different CA with the same name as a trusted CA";
+        assert!(error.contains(reason), "{error}");
 
         let both = recreated.pem() + &fixture.authority.pem();
         let files = write(&fixture.path("both"), &recreated.sign(&request(&["b"])), &both);
         let error = ping(&fixture.client(files), &port.at).await.unwrap_err();
         let alert = "it trusts a different CA with the same name as our certificate's CA";
         assert!(error.contains(alert), "{error}");
-        port.expect_log(why).await;
+        port.expect_log(reason).await;
     });
 }
 

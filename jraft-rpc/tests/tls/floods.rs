@@ -31,9 +31,9 @@ fn check_flood(first_bytes: &'static [u8]) {
             // The previous client may have left one slot free.
             let pending = port.listening.stats().connections.unidentified;
             assert!((1023..=1024).contains(&pending), "{pending}");
-            let began = tokio::time::Instant::now();
+            let started = tokio::time::Instant::now();
             ping(&fixture.client(files.clone()), &port.at).await.unwrap();
-            assert!(began.elapsed() < Duration::from_millis(10), "{:?}", began.elapsed());
+            assert!(started.elapsed() < Duration::from_millis(10), "{:?}", started.elapsed());
         }
         ping(&idle, &port.at).await.unwrap();
         assert_eq!(port.listening.stats().tls.unwrap().handshakes, 6, "a client reconnected");

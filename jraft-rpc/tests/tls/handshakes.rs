@@ -11,7 +11,7 @@ fn slow_handshake_times_out() {
     run_paused(async {
         let fixture = TlsFixture::new();
         let mut port = fixture.port(fixture.files(&["server"])).await;
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let mut stream = fixture.pipes.connect(&port.at).await.unwrap();
         for byte in HELLO {
             if stream.write_all(&[byte]).await.is_err() {
@@ -19,7 +19,7 @@ fn slow_handshake_times_out() {
             }
             wait_ms(1000).await;
         }
-        assert!((5..=6).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+        assert!((5..=6).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
         port.expect_log("TLS handshake timed out after 5s").await;
     });
 }

@@ -92,15 +92,15 @@ impl Port {
     }
 
     /// Waits for a log line that contains the given text.
-    async fn expect_log(&mut self, what: &str) {
+    async fn expect_log(&mut self, text: &str) {
         let mut seen = Vec::new();
         while let Ok(Some(line)) = within(TIMEOUT, self.lines.recv()).await {
-            if line.contains(what) {
+            if line.contains(text) {
                 return;
             }
             seen.push(line);
         }
-        panic!("no line with {what:?} in {seen:?}");
+        panic!("no line with {text:?} in {seen:?}");
     }
 }
 

@@ -179,13 +179,13 @@ impl Acceptor for TlsAcceptor {
         })
     }
 
-    fn traffic(&self) -> TlsStats {
-        let mut traffic = TlsStats::default();
-        traffic.handshakes = self.succeeded.get();
-        traffic.failed_handshakes = self.failed.get();
-        traffic.plaintext = self.plain.get();
-        self.shared.fill_stats(&mut traffic);
-        traffic
+    fn stats(&self) -> TlsStats {
+        let mut stats = TlsStats::default();
+        stats.handshakes = self.succeeded.get();
+        stats.failed_handshakes = self.failed.get();
+        stats.plaintext = self.plain.get();
+        self.shared.fill_stats(&mut stats);
+        stats
     }
 }
 

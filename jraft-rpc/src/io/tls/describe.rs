@@ -65,7 +65,7 @@ pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
 
 /// Describes an alert that the peer sent.
 fn describe_alert(alert: AlertDescription) -> String {
-    let why = match alert {
+    let reason = match alert {
         AlertDescription::UnknownCA => "it does not trust the CA of our certificate",
         AlertDescription::DecryptError => {
             "it trusts a different CA with the same name as our certificate's CA"
@@ -80,5 +80,5 @@ fn describe_alert(alert: AlertDescription) -> String {
         AlertDescription::ProtocolVersion => "it uses a different TLS version",
         _ => return format!("peer rejected the TLS connection: {alert:?}"),
     };
-    format!("peer rejected the TLS connection: {why}")
+    format!("peer rejected the TLS connection: {reason}")
 }

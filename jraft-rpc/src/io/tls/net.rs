@@ -107,9 +107,9 @@ impl Net for TlsNet {
             check_server(leaf, &current.files).map_err(io::Error::other)?;
             // With a shared `server_name`, the handshake has not checked the host.
             if current.files.bind_names && !CertifiedHosts::new(leaf.clone()).contains(to.host()) {
-                let why =
+                let reason =
                     format!("`bind_names` is set, and the server has no certificate for {to}");
-                return Err(io::Error::other(why));
+                return Err(io::Error::other(reason));
             }
             let expires = current.keys.trust.expires(leaf);
             let peer = Peer::new(certificates, Side::Server, None, expires);

@@ -28,7 +28,7 @@ pub(super) struct Peer {
 
 #[derive(Default)]
 struct CloseState {
-    why: Option<String>,
+    reason: Option<String>,
     reader: Option<Waker>,
 }
 
@@ -43,10 +43,10 @@ impl Peer {
     }
 
     /// Makes all further reads fail, which closes the connection.
-    pub(super) fn revoke(&self, why: String) {
+    pub(super) fn revoke(&self, reason: String) {
         let reader = {
             let mut close_state = self.close_state.lock();
-            close_state.why = Some(why);
+            close_state.reason = Some(reason);
             close_state.reader.take()
         };
         reader.into_iter().for_each(Waker::wake);
@@ -59,7 +59,7 @@ impl Peer {
         if !close_state.reader.as_ref().is_some_and(|known| known.will_wake(reader)) {
             close_state.reader = Some(reader.clone());
         }
-        close_state.why.clone()
+        close_state.reason.clone()
     }
 }
 
@@ -81,8 +81,8 @@ impl AsyncRead for RevocableStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(why) = self.peer.poll_revoked(context.waker()) {
-            return Poll::Ready(Err(io::Error::other(why)));
+        if let Some(reason) = self.peer.poll_revoked(context.waker()) {
+            return Poll::Ready(Err(io::Error::other(reason)));
         }
         match ready!(Pin::new(&mut self.stream).poll_read(context, buffer)) {
             // Many peers exit without `close_notify`. Frames are length-prefixed, so truncation is

@@ -54,8 +54,8 @@ impl Current {
             };
             return (!is_allowed).then(|| "plaintext connections are no longer allowed".to_owned());
         };
-        if let Err(why) = self.keys.trust.check(&peer.certificates, peer.side, &*env.clock) {
-            return Some(format!("peer certificate {why}"));
+        if let Err(reason) = self.keys.trust.check(&peer.certificates, peer.side, &*env.clock) {
+            return Some(format!("peer certificate {reason}"));
         }
         if peer.side == Side::Server {
             return check_server(certificate, &self.files).err();
@@ -166,8 +166,8 @@ impl Shared {
         let pause = (MAX_REVOKE_DURATION / u32::try_from(peers.len()).unwrap_or(u32::MAX).max(1))
             .min(MAX_REVOKE_INTERVAL);
         for peer in peers.iter().filter(|peer| needs_check(peer)) {
-            if let Some(why) = current.revocation_reason(peer, &self.env) {
-                peer.revoke(why);
+            if let Some(reason) = current.revocation_reason(peer, &self.env) {
+                peer.revoke(reason);
                 self.env.clock.sleep_blocking(pause);
             }
         }
@@ -191,20 +191,20 @@ impl Shared {
         }
         let current = self.current();
         if !Arc::ptr_eq(created_with, &current)
-            && let Some(why) = current.revocation_reason(&peer, &self.env)
+            && let Some(reason) = current.revocation_reason(&peer, &self.env)
         {
-            peer.revoke(why);
+            peer.revoke(reason);
         }
         Box::new(RevocableStream::new(stream, peer))
     }
 
     /// Sets the reload counters and the expiry times.
-    pub(super) fn fill_stats(&self, traffic: &mut TlsStats) {
+    pub(super) fn fill_stats(&self, stats: &mut TlsStats) {
         let keys = &self.current().keys;
-        traffic.reloads = self.reloads.get();
-        traffic.failed_reloads = self.failed_reloads.get();
-        traffic.cert_expires = keys.cert_expires;
-        traffic.ca_expires = keys.ca_expires;
+        stats.reloads = self.reloads.get();
+        stats.failed_reloads = self.failed_reloads.get();
+        stats.cert_expires = keys.cert_expires;
+        stats.ca_expires = keys.ca_expires;
     }
 }
 
