@@ -423,7 +423,7 @@ mod tests {
     use super::*;
 
     /// Decodes a valid heartbeat followed by `fields`.
-    fn decode_with(fields: &[u8]) -> Result<AppendEntriesRequest, Rejection> {
+    fn decode_with(fields: &[u8]) -> Result<AppendEntriesRequest, DecodeError> {
         let header = b"\x0a\x01g\x12\x03a:1\x1a\x03b:1";
         decode(header, &[header, &b"\x20\x01\x28\x00\x30\x00\x40\x00"[..], fields].concat().into())
     }

@@ -47,7 +47,7 @@ impl<'a> Reader<'a> {
             return Err(DecodeError::unparsable("field number 0"));
         }
         if key > u64::from(u32::MAX) {
-            return Err(Rejection::unparsable("field key exceeds 32 bits"));
+            return Err(DecodeError::unparsable("field key exceeds 32 bits"));
         }
         Ok(Some(Key { field: key >> 3, wire_type: (key & 7) as u8 }))
     }
@@ -131,7 +131,7 @@ fn read_long_varint(bytes: &[u8]) -> (u64, usize) {
     for (position, byte) in bytes.iter().take(10).enumerate() {
         value |= u64::from(byte & 0x7f) << (7 * position);
         // The tenth byte may only hold the 64th bit.
-        if *byte < 0x80 && (place < 9 || *byte < 2) {
+        if *byte < 0x80 && (position < 9 || *byte < 2) {
             return (value, position + 1);
         }
     }

@@ -77,7 +77,7 @@ fn revokes_connections_of_removed_ca_or_name() {
         let rejected =
             new_client.call(&port.at, vote("g", 5), TIMEOUT).await.unwrap_err().to_string();
         assert!(rejected.contains("only members may send this request"), "{rejected}");
-        port.expect_log("denied a request").await;
+        port.expect_log("rejected a connection").await;
     });
 }
 
