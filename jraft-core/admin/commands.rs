@@ -12,7 +12,7 @@ use jraft_core::{PeerId, RaftError, Runtime, Status};
 use serde_json::json;
 
 use super::args::{Command, QUESTION, Successor};
-use super::report::{Failure, Report};
+use super::output::{Failure, Report};
 
 /// A group, and the way to it.
 pub(crate) struct Tool {

@@ -3,7 +3,7 @@
 
 mod args;
 mod commands;
-mod report;
+mod output;
 mod snapshot;
 mod status;
 mod top;
@@ -17,7 +17,7 @@ use jraft_core::admin::CliService;
 
 use args::Args;
 use commands::Tool;
-use report::{Failure, print};
+use output::{Failure, print};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {

@@ -8,7 +8,7 @@ use jraft_core::members::Configuration;
 use serde_json::json;
 
 use super::commands::Tool;
-use super::report::{Failure, Report};
+use super::output::{Failure, Report};
 
 impl Tool {
     /// A follower learns a moment later than the leader what is committed. Without a wait, its snapshot would lack that.

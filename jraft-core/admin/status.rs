@@ -6,7 +6,7 @@ use jraft_core::admin::{MemberRole, MemberRow, Membership, Overview};
 use serde_json::json;
 
 use super::commands::Tool;
-use super::report::Report;
+use super::output::Report;
 
 impl Tool {
     /// Queries all members. Does not need a leader.

@@ -8,7 +8,7 @@ use jraft_core::{RaftError, Status};
 use serde_json::json;
 
 use super::commands::Tool;
-use super::report::{Failure, Report};
+use super::output::{Failure, Report};
 
 /// Between two looks: the rates are those of this time.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::args::WhyArgs;
 use super::commands::Tool;
-use super::report::{Failure, Report};
+use super::output::{Failure, Report};
 
 impl Tool {
     pub(crate) async fn why(&self, args: &WhyArgs) -> Result<Report, Failure> {
