@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments and help texts.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,43 +7,49 @@ use clap::{Parser, Subcommand};
 use jraft_core::members::{Configuration, GroupId, ParseError};
 use jraft_core::{PeerId, Runtime, StartError, TlsFiles};
 
-/// Administers a group of jraft or SOFAJRaft nodes: members, leadership, snapshots
+/// How long a query waits for a leader.
+pub(crate) const QUERY_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a change waits for a leader. The previous command may have triggered an election.
+const CHANGE_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Administer a Raft group of jraft or SOFAJRaft nodes: health, membership, leadership, snapshots
 #[derive(Parser, Debug)]
 #[command(name = "jraft-admin", version, after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The name of the group
+    /// The group name
     pub(crate) group: GroupId,
-    /// Its members, or some of them: host:port,host:port,host:port
-    #[arg(value_parser = members)]
+    /// Some or all of the members: host:port,host:port,host:port
+    #[arg(value_parser = parse_peers)]
     pub(crate) peers: Configuration,
-    /// What to do
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// Print one line of JSON
+    /// Print the result as one line of JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// How long to wait for a change of members or a snapshot. Afterwards it goes on, and nobody tells you how it ends
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 86_400, value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    /// How long to wait for a membership change or snapshot. A timeout does not cancel it
+    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 86_400)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=86_400))]
     wait: u32,
-    /// Use TLS, with this certificate. All files are in the PEM format
+    /// Connect over TLS with this client certificate (PEM)
     #[arg(long, global = true, value_name = "FILE", requires = "key", requires = "ca")]
     cert: Option<PathBuf>,
-    /// The private key of the certificate
+    /// The private key of the client certificate (PEM)
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// The certificates of the authorities that are trusted
+    /// The trusted CA certificates (PEM)
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]
     ca: Option<PathBuf>,
-    /// A name that the certificates of all nodes have, if it is not that of their host
+    /// Verify server certificates against this name instead of the host name
     #[arg(long, global = true, value_name = "NAME", requires = "cert")]
     server_name: Option<String>,
-    /// Connect only to nodes whose certificate has this name; repeat it for several [default: every certificate of the CA]
+    /// Connect only to nodes whose certificate has this name; repeatable [default: any certificate
+    /// from the CA]
     #[arg(long = "member", global = true, value_name = "NAME", requires = "cert")]
     member_names: Vec<String>,
 }
 
 impl Args {
-    pub(crate) fn wait(&self) -> Duration {
+    pub(crate) fn change_timeout(&self) -> Duration {
         Duration::from_secs(self.wait.into())
     }
 
@@ -60,240 +66,246 @@ impl Args {
     }
 }
 
-/// What to do.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Show each member: whether it answers, which leader it knows, and the last entry of its log
+    /// Show the role, log position and health of each member
     Status,
-    /// Tell why the leader changed, or why there is none, and where to read on
+    /// Explain why the leader changed, or why there is no leader
     #[command(long_about = WHY)]
     Why(WhyArgs),
-    /// Show how all members are, once a second: how far behind, how fast
+    /// Show replication lag and latencies of all members, refreshed every second
     #[command(long_about = TOP)]
     Top {
-        /// Print it once, after a second
+        /// Sample for one second, print the result and exit
         #[arg(long)]
         once: bool,
     },
-    /// Show a browser how all members are. The page is on this machine
-    #[command(long_about = PAGE)]
-    Page {
-        /// Where to open it; with port 0 the system chooses one
+    /// Serve the group's status page from this machine
+    #[command(long_about = DASHBOARD)]
+    Dashboard {
+        /// The address to listen on; port 0 picks a free port
         #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
-        at: String,
+        listen: String,
     },
     /// Print the leader
     Leader,
-    /// Print the members that vote
+    /// List the voters
     Peers {
-        /// Only those that have answered the leader lately
+        /// List only those that responded to the leader recently
         #[arg(long)]
         alive: bool,
     },
-    /// Print the learners: members that get the log and never vote
+    /// List the learners (non-voting members)
     Learners {
-        /// Only those that have answered the leader lately
+        /// List only those that responded to the leader recently
         #[arg(long)]
         alive: bool,
     },
-    /// Add a voter. Start its node first, without members of its own
+    /// Add a voter. Start its node first, with an empty configuration
     Add {
         /// The new voter
-        #[arg(value_parser = member)]
+        #[arg(value_parser = parse_peer)]
         peer: PeerId,
     },
     /// Remove a voter. Stop its node afterwards
     Remove {
-        /// The voter
+        /// The voter to remove
         peer: PeerId,
     },
-    /// Make these the voters, in one change. A SOFAJRaft leader also drops the learners
+    /// Set the voters in one membership change. A SOFAJRaft leader also removes all learners
     Change {
         /// All voters after the change: host:port,host:port,host:port
-        #[arg(value_parser = members)]
+        #[arg(value_parser = parse_peers)]
         voters: Configuration,
-        /// Do not ask if the group would survive fewer losses than before
+        /// Skip the confirmation if the change lowers the failure tolerance
         #[arg(long)]
         yes: bool,
     },
-    /// Put a new voter into the place of an old one, in one change. After a break, run it again
+    /// Replace a voter in one membership change. Safe to retry
     Replace {
-        /// The voter that goes; it may be dead
+        /// The voter to remove; it may be down
         old: PeerId,
-        /// The voter that comes. Start its node first
-        #[arg(value_parser = member)]
+        /// The voter to add. Start its node first
+        #[arg(value_parser = parse_peer)]
         new: PeerId,
     },
     /// Add a learner
     AddLearner {
         /// The new learner
-        #[arg(value_parser = member)]
+        #[arg(value_parser = parse_peer)]
         peer: PeerId,
     },
     /// Remove a learner
     RemoveLearner {
-        /// The learner
+        /// The learner to remove
         peer: PeerId,
     },
-    /// Make a learner a voter, in two changes. After a break, run it again, or `add`
+    /// Promote a learner to voter in two membership changes. If interrupted, retry or use `add`
     Promote {
-        /// The learner
+        /// The learner to promote
         peer: PeerId,
     },
-    /// Hand leadership over
+    /// Transfer leadership
     Transfer {
-        /// Who should lead, or `best`: the follower that has most of the log
-        to: Successor,
+        /// The new leader, or `best` for the most up-to-date follower
+        to: TransferTarget,
     },
-    /// Make a node save a snapshot, and wait until it is saved
+    /// Save a snapshot on one node and wait for it to finish
     Snapshot {
         /// The node
-        #[arg(value_parser = member)]
+        #[arg(value_parser = parse_peer)]
         peer: PeerId,
     },
-    /// Compare the states of all members, and name one that differs. Commands wait a moment, as for a snapshot
-    Compare,
-    /// Spread the leaders of several groups over their members
+    /// Compare the state hashes of all members. Briefly pauses applying, like a snapshot
+    CheckHash,
+    /// Spread the leaders of several groups evenly over their members
     Rebalance {
-        /// The other groups, which have the same members
+        /// The other groups, which must have the same members
         groups: Vec<GroupId>,
     },
-    /// Only if most members are lost for ever: make a survivor go on without them. Name it alone as PEERS
-    #[command(long_about = RESET)]
+    /// Force a new configuration after permanent quorum loss. Unsafe: committed writes may be lost
+    #[command(long_about = RESET_PEERS)]
     ResetPeers {
-        /// The voters from now on; most often the survivor alone
-        #[arg(value_parser = members)]
+        /// The new voters; usually only the survivor
+        #[arg(value_parser = parse_peers)]
         voters: Configuration,
-        /// Do not ask
+        /// Skip the confirmation
         #[arg(long)]
         yes: bool,
     },
 }
 
-/// Which changes to tell, and from which sources.
 #[derive(clap::Args, Debug)]
 pub(crate) struct WhyArgs {
-    /// Tell the last N changes
+    /// Explain the last N leader changes
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) last: usize,
-    /// Tell all changes of the last 90s, 15m, 12h or 7d
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, conflicts_with = "last")]
+    /// Explain all leader changes in this period, such as 90s, 15m, 12h or 7d
+    #[arg(long, value_name = "DURATION", conflicts_with = "last")]
+    #[arg(value_parser = humantime::parse_duration)]
     pub(crate) since: Option<Duration>,
-    /// Print everything that the members remember, in its order
+    /// Print the flight records of all members in causal order
     #[arg(long)]
     pub(crate) timeline: bool,
-    /// Read these files instead of asking the members. Nodes write them into the folder `recorder` of their data
+    /// Read these files instead of querying the members. Nodes write them to `recorder/` in their
+    /// data directory
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub(crate) file: Vec<PathBuf>,
 }
 
 impl Command {
-    /// How long to wait for a leader, if only a leader can do it. A change waits longer: the command before may have caused an election.
-    pub(crate) const fn patience(&self) -> Option<Duration> {
+    /// Returns how long to wait for a leader, or `None` if the command does not need one.
+    pub(crate) const fn leader_timeout(&self) -> Option<Duration> {
         match self {
             Self::Status
             | Self::Top { .. }
-            | Self::Page { .. }
+            | Self::Dashboard { .. }
             | Self::Why(_)
             | Self::Snapshot { .. }
             | Self::ResetPeers { .. } => None,
-            Self::Leader | Self::Peers { .. } | Self::Learners { .. } => Some(QUESTION),
-            _ => Some(CHANGE),
+            Self::Leader | Self::Peers { .. } | Self::Learners { .. } => Some(QUERY_LEADER_TIMEOUT),
+            _ => Some(CHANGE_LEADER_TIMEOUT),
         }
     }
 }
 
-pub(crate) const QUESTION: Duration = Duration::from_secs(2);
-const CHANGE: Duration = Duration::from_secs(5);
-
-fn member(text: &str) -> Result<PeerId, ParseError> {
+fn parse_peer(text: &str) -> Result<PeerId, ParseError> {
     text.parse().and_then(PeerId::validate_port)
 }
 
-fn members(text: &str) -> Result<Configuration, ParseError> {
+fn parse_peers(text: &str) -> Result<Configuration, ParseError> {
     text.parse().and_then(Configuration::validate_ports)
 }
 
-/// Who should lead next.
+/// The target of a leadership transfer. With `None`, the leader chooses.
 #[derive(Clone, Debug)]
-pub(crate) struct Successor(pub(crate) Option<PeerId>);
+pub(crate) struct TransferTarget(pub(crate) Option<PeerId>);
 
-impl std::str::FromStr for Successor {
+impl std::str::FromStr for TransferTarget {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if text == "best" { Ok(Self(None)) } else { member(text).map(|peer| Self(Some(peer))) }
+        if text == "best" { Ok(Self(None)) } else { parse_peer(text).map(|peer| Self(Some(peer))) }
     }
 }
 
 const WHY: &str = "\
-Tell why the leader changed, or why there is none, and where to read on
+Explain why the leader changed, or why there is no leader
 
   jraft-admin counter $PEERS why                  the last change
-  jraft-admin counter $PEERS why --since 12h      all changes of the night
+  jraft-admin counter $PEERS why --since 12h      all changes in the last 12 hours
 
-If there is no leader now, that comes first. Each cause is a sentence, then what it rests on, and the paragraph of docs/operations.md that says what to do. \
-Times are UTC, by the clock of this machine.
+If the group has no leader now, that is explained first. Each explanation gives the cause, the
+records that support it, and the section of docs/operations.md with the remedy. Times are UTC,
+converted to this machine's clock.
 
-All members are asked. Each remembers the last thousand things that it noticed about leaders, members and disks, since its process began. If a member was \
-restarted, others may still know.
+The command queries the flight recorder of every member, which holds its last 1024 events about
+leaders, membership and disks. A restart clears it, but the other members may have enough evidence.
 
-Exit status: 0 the cause is told; 1 a member does not answer, so there may be another cause; 3 a cause is not known.";
+Exit status:
+  0  the cause was found
+  1  a member returned no records, so there may be another cause
+  3  a cause is unknown";
 
 const TOP: &str = "\
-Show how all members are, once a second: how far behind, how fast
+Show replication lag and latencies of all members, refreshed every second
 
-The first line says whether the group works, and how many members it can lose. Lines below a member say what is wrong with it.
+The first line shows the leader and how many failures the group tolerates. Warnings appear below
+the affected member.
 
-  BEHIND      entries that it lacks; it catches up if that shrinks
-  HEARD       since its last answer to the leader
-  ROUND TRIP  the network between it and the leader
-  SYNC p99    its disk: one write in a hundred takes longer
-  APPLY p99   its state machine: one batch in a hundred takes longer
+  LAG           entries by which the member trails the leader's log
+  LAST CONTACT  time since its last response to the leader
+  ROUND TRIP    network round-trip time from the leader
+  FSYNC p99     latency of a log fsync
+  APPLY p99     time for the state machine to apply a batch
 
-Exit status with --once: 0 all is well; 1 a member needs help.";
+Exit status with --once: 0 if the group is healthy, 1 otherwise.";
 
-const PAGE: &str = "\
-Show a browser how all members are. The page is on this machine
+const DASHBOARD: &str = "\
+Serve the group's status page from this machine
 
-It prints the address. Is the browser on another machine? Choose a port, and forward it from there:
-  jraft-admin counter $PEERS page --at 127.0.0.1:9000
+Prints the URL of the page. To open it from another machine, choose a port and forward it:
+  jraft-admin counter $PEERS dashboard --listen 127.0.0.1:9000
   ssh -L 9000:127.0.0.1:9000 THIS_MACHINE         then open http://127.0.0.1:9000";
 
-const RESET: &str = "\
-Only if most members are lost for ever: make a survivor go on without them
+const RESET_PEERS: &str = "\
+Force a new configuration after permanent quorum loss. Unsafe: committed writes may be lost
 
-A group without a majority stands still, and cannot change its members. This command makes the one node that is named \
-as PEERS believe that VOTERS are the voters, without asking anybody. What only the lost members had is lost, though it was acknowledged. If some of them live \
-on and elect a leader, there are two groups. So make sure that they are gone, then add new members with `add`. \
-If a majority follows a leader, the command refuses: use `change`.";
+A group without a quorum cannot commit entries, including membership changes. This command sets the
+voters on one surviving node without consensus. PEERS must be that node only.
+
+Writes that only the lost members stored are lost, even if they were acknowledged. If those members
+are still running and elect a leader, the group splits in two, so make sure that they cannot return.
+Afterwards, add new members with `add`.
+
+The command is rejected if a quorum still follows a leader. Use `change` in that case.";
 
 const EXAMPLES: &str = "\
 Exit status:
-  0  done
-  1  refused, or there is no leader: the message says why. `status`, `top`: a member needs help. `compare`: states differ
-  2  the command line is wrong
-  3  outcome unknown: perhaps it is done, or still under way. Look at `peers`
+  0  success
+  1  rejected, no leader, an unhealthy member (`status`, `top`), or a failed `check-hash`
+  2  invalid arguments
+  3  outcome unknown: the change may have taken effect or still be in progress; check `peers`
 
-Examples, for a group `counter` of three nodes:
+Examples for a three-node group named `counter`:
   PEERS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
-  jraft-admin counter $PEERS status                                   (something is wrong: which member?)
-  jraft-admin counter $PEERS why                                      (no leader, or another one: why?)
-  jraft-admin counter $PEERS why --since 12h                          (all changes of the night)
+  jraft-admin counter $PEERS status                                   (find an unhealthy member)
+  jraft-admin counter $PEERS why                                      (explain the last election)
+  jraft-admin counter $PEERS why --since 12h
   jraft-admin counter $PEERS top
-  jraft-admin counter $PEERS page
+  jraft-admin counter $PEERS dashboard
   jraft-admin counter $PEERS leader
   jraft-admin counter $PEERS peers --alive
   jraft-admin counter $PEERS learners --json
   jraft-admin counter $PEERS add 127.0.0.1:8084
   jraft-admin counter $PEERS remove 127.0.0.1:8084
   jraft-admin counter $PEERS change 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8085
-  jraft-admin counter $PEERS replace 127.0.0.1:8083 127.0.0.1:8084    (8083 is broken)
+  jraft-admin counter $PEERS replace 127.0.0.1:8083 127.0.0.1:8084    (8083 has failed)
   jraft-admin counter $PEERS add-learner 127.0.0.1:8086
   jraft-admin counter $PEERS remove-learner 127.0.0.1:8086
   jraft-admin counter $PEERS promote 127.0.0.1:8086
-  jraft-admin counter $PEERS transfer best                            (before you stop the leader)
+  jraft-admin counter $PEERS transfer best                            (before stopping the leader)
   jraft-admin counter $PEERS snapshot 127.0.0.1:8081
-  jraft-admin counter $PEERS compare                                  (does `apply` do the same everywhere?)
+  jraft-admin counter $PEERS check-hash                               (detect diverged replicas)
   jraft-admin orders $PEERS rebalance users stock                     (three groups)
   jraft-admin counter 127.0.0.1:8081 reset-peers 127.0.0.1:8081       (the other two are lost)";

@@ -1,4 +1,4 @@
-//! What each command does.
+//! Dispatches commands, and implements those that change membership or leadership.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -11,44 +11,43 @@ use jraft_core::storage::LogIndex;
 use jraft_core::{PeerId, RaftError, Runtime, Status};
 use serde_json::json;
 
-use super::args::{Command, QUESTION, Successor};
-use super::output::{Failure, Report};
+use super::args::{Command, QUERY_LEADER_TIMEOUT, TransferTarget};
+use super::output::{Failure, Output};
 
-/// A group, and the way to it.
-pub(crate) struct Tool {
+/// Runs commands against one group.
+pub(crate) struct Admin {
     pub(crate) cli: CliService,
     pub(crate) runtime: Runtime,
     pub(crate) group: GroupId,
+    /// The peers from the command line, which may differ from the group's configuration.
     pub(crate) peers: Configuration,
 }
 
-impl Tool {
-    pub(crate) async fn run(&self, command: Command) -> Result<Report, Failure> {
-        if let Some(patience) = command.patience() {
-            self.await_leader(patience).await?;
+impl Admin {
+    pub(crate) async fn run(&self, command: Command) -> Result<Output, Failure> {
+        if let Some(timeout) = command.leader_timeout() {
+            self.wait_for_leader(timeout).await?;
         }
-        let cli = &self.cli;
-        let group = &self.group;
-        let peers = &self.peers;
-        let voters = |voters: Vec<PeerId>| Report::peers("peers", &voters);
-        let changed = |voters: Vec<PeerId>| Report::new_voters(&voters);
-        let learners = |learners: Vec<PeerId>| Report::peers("learners", &learners);
+        let Self { cli, group, peers, .. } = self;
+        let voters = |voters: Vec<PeerId>| Output::peers("peers", &voters);
+        let changed = |voters: Vec<PeerId>| Output::new_voters(&voters);
+        let learners = |learners: Vec<PeerId>| Output::peers("learners", &learners);
         match command {
             Command::Status => Ok(self.status().await),
             Command::Top { once } => self.top(once).await,
-            Command::Page { at } => self.page(&at).await,
+            Command::Dashboard { listen } => self.dashboard(&listen).await,
             Command::Leader => self.leader().await,
             Command::Peers { alive: false } => {
-                cli.get_peers(group, peers).await.map(voters).map_err(Failure::question)
+                cli.get_peers(group, peers).await.map(voters).map_err(Failure::rejected)
             }
             Command::Peers { alive: true } => {
-                cli.get_alive_peers(group, peers).await.map(voters).map_err(Failure::question)
+                cli.get_alive_peers(group, peers).await.map(voters).map_err(Failure::rejected)
             }
             Command::Learners { alive: false } => {
-                cli.get_learners(group, peers).await.map(learners).map_err(Failure::question)
+                cli.get_learners(group, peers).await.map(learners).map_err(Failure::rejected)
             }
             Command::Learners { alive: true } => {
-                cli.get_alive_learners(group, peers).await.map(learners).map_err(Failure::question)
+                cli.get_alive_learners(group, peers).await.map(learners).map_err(Failure::rejected)
             }
             Command::Add { peer } => {
                 cli.add_peer(group, peers, &peer).await.map(changed).map_err(Failure::change)
@@ -61,223 +60,213 @@ impl Tool {
             Command::AddLearner { peer } => {
                 cli.add_learners(group, peers, &[peer]).await.map(learners).map_err(Failure::change)
             }
-            Command::RemoveLearner { peer } => {
-                let members = cli.get_members(group, peers).await.map_err(Failure::question)?;
-                if members.contains(&peer) {
-                    return Err(wrong(format!("{peer} is no learner, it votes: use `remove`")));
-                }
-                if !members.is_learner(&peer) {
-                    return Err(wrong(format!("{peer} is no learner of {group}")));
-                }
-                let left = cli.remove_learners(group, peers, &[peer]).await;
-                left.map(learners).map_err(Failure::change)
-            }
-            Command::Promote { peer } => self.add_voter(&peer).await.map(changed),
-            Command::Transfer { to: Successor(to) } => {
+            Command::RemoveLearner { peer } => self.remove_learner(peer).await.map(learners),
+            Command::Promote { peer } => self.promote(&peer).await.map(changed),
+            Command::Transfer { to: TransferTarget(to) } => {
                 cli.transfer_leader(group, peers, to.as_ref()).await.map_err(Failure::change)?;
                 self.leader().await
             }
             Command::Snapshot { peer } => self.snapshot(&peer).await,
-            Command::Compare => self.compare().await,
+            Command::CheckHash => self.check_hash().await,
             Command::Why(args) => self.why(&args).await,
             Command::Rebalance { groups } => self.rebalance(groups).await,
-            Command::ResetPeers { voters, yes } => self.reset(&voters, yes).await,
+            Command::ResetPeers { voters, yes } => self.reset_peers(&voters, yes).await,
         }
     }
 
-    async fn compare(&self) -> Result<Report, Failure> {
-        let found =
-            self.cli.check_hash(&self.group, &self.peers).await.map_err(Failure::question)?;
-        let states: Vec<Vec<String>> = (found.states().iter())
-            .map(|peers| peers.iter().map(|peer| peer.to_string()).collect())
-            .collect();
-        let equal_at = found.last_match.map(|at| at.0);
-        let json = json!({ "index": found.index.0, "states": states, "last_match": equal_at, "message": found.to_string() });
-        Ok(Report::new(found.to_string(), json).with_trouble(!found.is_consistent()))
+    async fn check_hash(&self) -> Result<Output, Failure> {
+        let check = self.cli.check_hash(&self.group, &self.peers).await.map_err(Failure::rejected)?;
+        let message = check.to_string();
+        let json = json!({
+            "index": check.index,
+            "states": check.states(),
+            "last_match": check.last_match,
+            "message": message,
+        });
+        Ok(Output::new(message, json).fail_if(!check.is_consistent()))
     }
 
-    async fn leader(&self) -> Result<Report, Failure> {
-        let leader = self.await_leader(QUESTION).await?;
-        Ok(Report::new(leader.to_string(), json!({ "leader": leader.to_string() })))
+    async fn leader(&self) -> Result<Output, Failure> {
+        let leader = self.wait_for_leader(QUERY_LEADER_TIMEOUT).await?;
+        Ok(Output::new(leader.to_string(), json!({ "leader": leader })))
     }
 
-    async fn await_leader(&self, patience: Duration) -> Result<PeerId, Failure> {
-        let leader = self.cli.wait_for_leader(&self.group, &self.peers, patience).await;
-        leader.map_err(Failure::question)
+    async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Failure> {
+        let leader = self.cli.wait_for_leader(&self.group, &self.peers, timeout).await;
+        leader.map_err(Failure::rejected)
+    }
+
+    async fn members(&self) -> Result<Configuration, Failure> {
+        self.cli.get_members(&self.group, &self.peers).await.map_err(Failure::rejected)
     }
 
     async fn change(&self, new: &Configuration, yes: bool) -> Result<Vec<PeerId>, Failure> {
-        only_voters(new)?;
-        let old =
-            self.cli.get_members(&self.group, &self.peers).await.map_err(Failure::question)?;
-        let spare = |voters: &Configuration| voters.peers().len() - voters.quorum();
-        if spare(new) < spare(&old) {
-            let before = old.peers().len();
-            let after = new.peers().len();
-            let stops = match spare(new) {
-                0 => "the next loss stops it".to_owned(),
-                left => format!("it survives {left} losses, not {}", spare(&old)),
-            };
-            let text = format!(
-                "{} will have {after} voters instead of {before}: {stops}.\nType yes to go on. To put one member into the place of another, use `replace`:",
-                self.group
+        reject_learners(new)?;
+        let old = self.members().await?;
+        let tolerance = |conf: &Configuration| conf.peers().len() - conf.quorum();
+        if tolerance(new) < tolerance(&old) {
+            let prompt = format!(
+                "Changing {} from {} to {} voters lowers its failure tolerance from {} to {}.\n\
+                 To swap one voter for another, use `replace`. Type yes to continue:",
+                self.group,
+                old.peers().len(),
+                new.peers().len(),
+                tolerance(&old),
+                tolerance(new),
             );
-            ask_for_yes(yes, &text)?;
+            confirm(yes, &prompt)?;
         }
-        let changed = self.cli.change_peers(&self.group, &self.peers, new.peers()).await;
-        changed.map_err(Failure::change)
+        let voters = self.cli.change_peers(&self.group, &self.peers, new.peers()).await;
+        voters.map_err(Failure::change)
     }
 
-    /// Does nothing if that is done already, so it can be repeated.
+    /// Idempotent: does nothing if `new` has already replaced `old`.
     async fn replace(&self, old: &PeerId, new: &PeerId) -> Result<Vec<PeerId>, Failure> {
-        let cli = &self.cli;
-        let group = &self.group;
-        let peers = &self.peers;
-        let members = cli.get_members(group, peers).await.map_err(Failure::question)?;
-        let has_old = members.contains(old);
-        let has_new = members.contains(new);
-        if !has_old && !has_new {
-            return Err(wrong(format!("{old} is no voter that {new} could replace")));
-        }
-        if !has_old {
-            return Ok(members.peers().to_vec());
+        let Self { cli, group, peers, .. } = self;
+        let members = self.members().await?;
+        if !members.contains(old) {
+            return match members.contains(new) {
+                true => Ok(members.peers().to_vec()),
+                false => Err(Failure::invalid(format!("{old} is not a voter of {group}"))),
+            };
         }
         if members.is_learner(new) {
             let learner = std::slice::from_ref(new);
             cli.remove_learners(group, peers, learner).await.map_err(Failure::change)?;
         }
         let mut voters = members.peers().to_vec();
-        // A member that is replaced by itself gets the data that it lost. The command ends when it has them.
+        // Replacing a voter with itself readmits it after data loss, and waits until it catches up.
         if old != new {
             voters.retain(|voter| voter != old && voter != new);
             voters.push(new.clone());
         }
-        let changed = cli.change_peers(group, peers, &voters).await.map_err(Failure::change);
-        changed.map_err(|failure| failure.hint(format!("Run `replace {old} {new}` again.")))
+        let voters = cli.change_peers(group, peers, &voters).await;
+        voters.map_err(|error| Failure::change(error).hint(format!("Retry `replace {old} {new}`.")))
     }
 
-    /// Makes it a voter, and if it is a learner no learner first.
-    async fn add_voter(&self, peer: &PeerId) -> Result<Vec<PeerId>, Failure> {
-        let cli = &self.cli;
-        let group = &self.group;
-        let peers = &self.peers;
-        let members = cli.get_members(group, peers).await.map_err(Failure::question)?;
+    async fn remove_learner(&self, peer: PeerId) -> Result<Vec<PeerId>, Failure> {
+        let Self { cli, group, peers, .. } = self;
+        let members = self.members().await?;
+        if members.contains(&peer) {
+            return Err(Failure::invalid(format!("{peer} is a voter: use `remove`")));
+        }
+        if !members.is_learner(&peer) {
+            return Err(Failure::invalid(format!("{peer} is not a learner of {group}")));
+        }
+        cli.remove_learners(group, peers, &[peer]).await.map_err(Failure::change)
+    }
+
+    /// Idempotent: does nothing if `peer` is already a voter.
+    async fn promote(&self, peer: &PeerId) -> Result<Vec<PeerId>, Failure> {
+        let Self { cli, group, peers, .. } = self;
+        let members = self.members().await?;
         if members.contains(peer) {
             return Ok(members.peers().to_vec());
         }
-        if members.is_learner(peer) {
-            // It is removed before it is added: then it must be there.
-            cli.leader_known_to(group, peer).await.map_err(|why| {
-                Failure::question(why).hint("It must follow its leader before it can vote.")
-            })?;
-            let changed = cli.learner_to_follower(group, peers, peer).await;
-            changed.map_err(|why| {
-                Failure::change(why)
-                    .hint(format!("If it is no learner any more, run `add {peer}`."))
-            })
-        } else {
-            Err(wrong(format!("{peer} is no learner of {group}: use `add`")))
+        if !members.is_learner(peer) {
+            return Err(Failure::invalid(format!("{peer} is not a learner of {group}: use `add`")));
         }
+        // The learner is removed before it is added as a voter. If it were down, it would end up as
+        // neither.
+        cli.leader_known_to(group, peer).await.map_err(|error| {
+            Failure::rejected(error).hint("The learner must be running and following the leader.")
+        })?;
+        cli.learner_to_follower(group, peers, peer).await.map_err(|error| {
+            Failure::change(error).hint(format!("If it is no longer a learner, run `add {peer}`."))
+        })
     }
 
-    async fn rebalance(&self, mut groups: Vec<GroupId>) -> Result<Report, Failure> {
+    async fn rebalance(&self, mut groups: Vec<GroupId>) -> Result<Output, Failure> {
         groups.insert(0, self.group.clone());
         let mut leaders = BTreeMap::new();
-        let ended = self.cli.rebalance(&groups, &self.peers, &mut leaders).await;
+        let result = self.cli.rebalance(&groups, &self.peers, &mut leaders).await;
         let lines: Vec<String> =
             leaders.iter().map(|(group, leader)| format!("{group}  {leader}")).collect();
         let text = lines.join("\n");
-        ended.map_err(|status| Failure::change(status).hint(text.clone()))?;
-        let leaders: BTreeMap<String, String> =
-            leaders.iter().map(|(group, leader)| (group.to_string(), leader.to_string())).collect();
-        Ok(Report::new(text, json!({ "leaders": leaders })))
+        result.map_err(|error| Failure::change(error).hint(text.clone()))?;
+        Ok(Output::new(text, json!({ "leaders": leaders })))
     }
 
-    async fn reset(&self, voters: &Configuration, yes: bool) -> Result<Report, Failure> {
-        only_voters(voters)?;
+    async fn reset_peers(&self, voters: &Configuration, yes: bool) -> Result<Output, Failure> {
+        reject_learners(voters)?;
         let [survivor] = self.peers.peers() else {
-            let text = "name the survivor alone: jraft-admin GROUP SURVIVOR reset-peers VOTERS";
-            return Err(wrong(text.to_owned()));
+            return Err(Failure::invalid(
+                "PEERS must be the survivor only: jraft-admin GROUP SURVIVOR reset-peers VOTERS",
+            ));
         };
-        // The checks below rely on the status.
         let status = match self.cli.node_status(&self.group, survivor).await {
-            Err(why) if why.is(RaftError::EACCES) => return Err(Failure::question(why)),
-            // SOFAJRaft nodes provide none.
+            // Without the status, the safety checks below would be skipped silently.
+            Err(error) if error.is(RaftError::EACCES) => return Err(Failure::rejected(error)),
+            // SOFAJRaft nodes have no status.
             status => status.ok(),
         };
-        if let Some(leader) = self.leader_of_majority(status.as_ref()).await {
+        if let Some(leader) = self.leader_with_quorum(status.as_ref()).await {
             if leader.members.is_some_and(|members| same_voters(&members, voters)) {
-                return Ok(Report::done(format!(
-                    "the voters are already {voters}: nothing changed"
-                )));
+                let message = format!("the voters are already {voters}: nothing changed");
+                return Ok(Output::message(message));
             }
             let leader = leader.peer;
-            return Err(wrong(format!("the group has a leader, {leader}: use `change`")));
+            return Err(Failure::invalid(format!("the group has a leader, {leader}: use `change`")));
         }
+        // Resetting a member that lost its data would discard the whole log.
         if status.is_some_and(|status| status.last_log.index == LogIndex::ZERO) {
-            return Err(wrong(format!(
-                "{survivor} has no data: choose another member; `status` shows the last index of each"
+            return Err(Failure::invalid(format!(
+                "{survivor} has no data: choose another member; `status` shows each last index"
             )));
         }
-        ask_for_yes(
-            yes,
-            &format!(
-                "{survivor} will go on, and only {voters} will vote. What only the other members had is lost. If some of them live on, there will \
-                 be two groups.\nType yes if they are lost for ever:"
-            ),
-        )?;
-        let reset = self.cli.reset_peer(&self.group, survivor, voters.peers()).await;
-        reset.map_err(Failure::change)?;
-        Ok(Report::done(format!("{survivor} goes on with {voters}")))
+        let prompt = format!(
+            "This forces the voters on {survivor} to {voters}. Writes that only the other members \
+             stored will be lost. If they are still running, there will be two groups.\n\
+             Type yes if they are permanently lost:"
+        );
+        confirm(yes, &prompt)?;
+        let result = self.cli.reset_peer(&self.group, survivor, voters.peers()).await;
+        result.map_err(Failure::change)?;
+        Ok(Output::message(format!("forced the voters on {survivor} to {voters}")))
     }
 
-    /// The leader of the group of `survivor`, if a majority follows it. Such a group needs no reset, and one would split it.
-    async fn leader_of_majority(&self, status: Option<&NodeStatus>) -> Option<MemberStatus> {
-        let members = status.map_or(&self.peers, |status| &status.conf);
-        let answers = self.cli.get_member_statuses(&self.group, members).await;
-        // Another group may live at the addresses of the lost members.
-        let is_foreign = |leader: &MemberStatus| match (leader.status(), status) {
+    /// Returns the leader of the survivor's group if a quorum follows it. Forcing a configuration
+    /// would split such a group.
+    async fn leader_with_quorum(&self, survivor: Option<&NodeStatus>) -> Option<MemberStatus> {
+        let conf = survivor.map_or(&self.peers, |status| &status.conf);
+        let statuses = self.cli.get_member_statuses(&self.group, conf).await;
+        // Another group may now use the addresses of the lost members.
+        let is_foreign = |leader: &MemberStatus| match (leader.status(), survivor) {
             (Some(leader), Some(survivor)) => !leader.cluster_id.accepts(survivor.cluster_id),
             _ => false,
         };
-        let has_majority = |leader: &MemberStatus| {
+        let has_quorum = |leader: &MemberStatus| {
             let Some(members) = &leader.members else { return false };
-            let follows = |answer: &&MemberStatus| {
-                members.contains(&answer.peer) && answer.leader.as_ref() == Ok(&leader.peer)
+            let follows = |member: &&MemberStatus| {
+                members.contains(&member.peer) && member.leader.as_ref() == Ok(&leader.peer)
             };
-            answers.iter().filter(follows).count() >= members.quorum()
+            statuses.iter().filter(follows).count() >= members.quorum()
         };
-        let leads = |answer: &&MemberStatus| has_majority(answer) && !is_foreign(answer);
-        answers.iter().find(leads).cloned()
+        statuses.iter().find(|member| has_quorum(member) && !is_foreign(member)).cloned()
     }
 }
 
-fn same_voters(one: &Configuration, other: &Configuration) -> bool {
-    one.diff(other) == (Vec::new(), Vec::new())
+fn same_voters(a: &Configuration, b: &Configuration) -> bool {
+    a.diff(b) == (Vec::new(), Vec::new())
 }
 
-/// The command makes no sense for this group.
-fn wrong(text: String) -> Failure {
-    Failure::question(Status::new(RaftError::EINVAL, text))
-}
-
-fn only_voters(peers: &Configuration) -> Result<(), Failure> {
-    if peers.learners().is_empty() {
+fn reject_learners(voters: &Configuration) -> Result<(), Failure> {
+    if voters.learners().is_empty() {
         return Ok(());
     }
-    Err(wrong("only voters can be named here, no learners".to_owned()))
+    Err(Failure::invalid("VOTERS must not contain learners"))
 }
 
-/// Asks on the terminal, unless the command line says yes. Anything but `yes` is a no, and so is the end of the input.
-fn ask_for_yes(yes: bool, question: &str) -> Result<(), Failure> {
-    let mut answer = String::new();
+/// Prompts for confirmation unless `yes` is set. Any input other than `yes` declines, as does EOF.
+fn confirm(yes: bool, prompt: &str) -> Result<(), Failure> {
+    let mut input = String::new();
     if yes
-        || writeln!(io::stderr(), "{question}").is_ok()
-            && io::stdin().read_line(&mut answer).is_ok()
-            && answer.trim() == "yes"
+        || writeln!(io::stderr(), "{prompt}").is_ok()
+            && io::stdin().read_line(&mut input).is_ok()
+            && input.trim() == "yes"
     {
         return Ok(());
     }
-    let status = Status::new(RaftError::ECANCELED, "nothing has changed, since nobody typed yes");
-    Err(Failure::question(status).hint("Run it again and type yes, or add --yes in a script."))
+    let status = Status::new(RaftError::ECANCELED, "not confirmed: nothing changed");
+    Err(Failure::rejected(status).hint("Run it again and type yes, or add --yes in a script."))
 }

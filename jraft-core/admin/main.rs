@@ -1,5 +1,5 @@
-//! `jraft-admin`: `CliService` for the command line.
-#![allow(clippy::print_stderr, reason = "a program says what is wrong")]
+//! `jraft-admin`: a command-line front end for `CliService`.
+#![allow(clippy::print_stderr, reason = "a command-line tool prints its errors")]
 
 mod args;
 mod commands;
@@ -16,8 +16,8 @@ use clap::Parser;
 use jraft_core::admin::CliService;
 
 use args::Args;
-use commands::Tool;
-use output::{Failure, print};
+use commands::Admin;
+use output::{EXIT_FAILURE, EXIT_UNKNOWN, print};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -26,21 +26,21 @@ async fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("{error}");
-            return ExitCode::from(Failure::REFUSED);
+            return ExitCode::from(EXIT_FAILURE);
         }
     };
-    let tool = Tool {
-        cli: CliService::new(&runtime).change_timeout(args.wait()),
+    let admin = Admin {
+        cli: CliService::new(&runtime).change_timeout(args.change_timeout()),
         runtime,
         group: args.group,
         peers: args.peers,
     };
-    let ending = tool.run(args.command).await;
-    // Each line in one piece: others may write to the same file.
+    let result = admin.run(args.command).await;
+    // Write whole lines, because other processes may share the stream.
     let mut err = io::LineWriter::new(io::stderr());
-    print(ending, args.json, &mut io::stdout(), &mut err).unwrap_or_else(|error| {
-        // It was done, and the result cannot be shown.
-        eprintln!("cannot print: {error}");
-        ExitCode::from(Failure::UNKNOWN)
+    print(result, args.json, &mut io::stdout(), &mut err).unwrap_or_else(|error| {
+        // The command has run, but the caller does not learn its outcome.
+        eprintln!("cannot print the result: {error}");
+        ExitCode::from(EXIT_UNKNOWN)
     })
 }

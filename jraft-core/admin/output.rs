@@ -1,75 +1,82 @@
-//! How a command ended, as text, as JSON and as exit status.
+//! The result of a command, as text, as JSON and as an exit status.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use jraft_core::{AdminError, PeerId, Status};
+use jraft_core::{AdminError, PeerId, RaftError, Status};
 use serde_json::{Value, json};
 
-/// What was done, in both forms.
+/// The exit status if the command was rejected or found a problem.
+pub(crate) const EXIT_FAILURE: u8 = 1;
+/// The exit status if the outcome is unknown.
+pub(crate) const EXIT_UNKNOWN: u8 = 3;
+
+/// The output of a command that ran to completion.
 #[derive(Debug)]
-pub(crate) struct Report {
+pub(crate) struct Output {
     pub(crate) text: String,
-    /// An object.
+    /// A JSON object, printed instead of `text` with `--json`.
     pub(crate) json: Value,
-    /// The exit status, if scripts must notice something.
-    pub(crate) exit: u8,
-    /// What to do now.
+    pub(crate) exit_code: u8,
+    /// A next step for the operator, printed to stderr.
     pub(crate) hint: Option<String>,
 }
 
-impl Report {
-    /// Peers under this name; one line each.
-    pub(crate) fn peers(name: &str, peers: &[PeerId]) -> Self {
-        let texts: Vec<String> = peers.iter().map(PeerId::to_string).collect();
-        Self::new(texts.join("\n"), json!({ name: texts }))
-    }
-
+impl Output {
     pub(crate) fn new(text: String, json: Value) -> Self {
-        Self { text, json, exit: 0, hint: None }
+        Self { text, json, exit_code: 0, hint: None }
     }
 
-    /// The voters after a change. Members that start with the old ones and empty disks could found a group beside this one.
+    pub(crate) fn message(message: String) -> Self {
+        Self::new(message.clone(), json!({ "message": message }))
+    }
+
+    /// Lists peers one per line, or as a JSON array under `key`.
+    pub(crate) fn peers(key: &str, peers: &[PeerId]) -> Self {
+        let peers: Vec<String> = peers.iter().map(PeerId::to_string).collect();
+        Self::new(peers.join("\n"), json!({ key: peers }))
+    }
+
+    /// Lists the voters after a membership change, with a reminder to update start commands. Nodes
+    /// started with the old list and empty disks could bootstrap a second group.
     pub(crate) fn new_voters(voters: &[PeerId]) -> Self {
-        let mut report = Self::peers("peers", voters);
+        let mut output = Self::peers("peers", voters);
         let list: Vec<String> = voters.iter().map(PeerId::to_string).collect();
         let hint = format!(
-            "From now on, start the members with the list {}, or with `-`, and no longer with the old list.",
+            "From now on, start the members with the list {}, or with `-`. Do not use the old list.",
             list.join(",")
         );
-        report.json["hint"] = json!(hint);
-        Self { hint: Some(hint), ..report }
+        output.json["hint"] = json!(hint);
+        Self { hint: Some(hint), ..output }
     }
 
-    /// It tells of trouble.
-    pub(crate) fn with_trouble(self, is_trouble: bool) -> Self {
-        Self { exit: if is_trouble { Failure::REFUSED } else { self.exit }, ..self }
-    }
-
-    pub(crate) fn done(what: String) -> Self {
-        Self::new(what.clone(), json!({ "message": what }))
+    /// Sets the exit status to [`EXIT_FAILURE`] if `failed` is true.
+    pub(crate) fn fail_if(self, failed: bool) -> Self {
+        Self { exit_code: if failed { EXIT_FAILURE } else { self.exit_code }, ..self }
     }
 }
 
-/// Why it is not done, or not known.
+/// A command that was rejected, or whose outcome is unknown.
 #[derive(Debug)]
 pub(crate) struct Failure {
     status: Status,
     is_unknown: bool,
-    /// What was done before, and what to do now.
+    /// Partial results, or a next step for the operator.
     hint: Option<String>,
 }
 
 impl Failure {
-    pub(crate) const REFUSED: u8 = 1;
-    pub(crate) const UNKNOWN: u8 = 3;
-
-    /// A question brought no answer: nothing has changed.
-    pub(crate) const fn question(status: Status) -> Self {
+    /// A failure that changed nothing, such as that of a query.
+    pub(crate) const fn rejected(status: Status) -> Self {
         Self { status, is_unknown: false, hint: None }
     }
 
-    /// Something should have changed.
+    /// The command does not apply to the group in its current state.
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::rejected(Status::new(RaftError::EINVAL, message))
+    }
+
+    /// The failure of a change, which may still have taken effect.
     pub(crate) fn change(error: AdminError) -> Self {
         Self { is_unknown: !error.is_rejected(), status: error.into(), hint: None }
     }
@@ -80,39 +87,39 @@ impl Failure {
     }
 }
 
-/// Prints results to `out`, and explanations to `err`. With `json`, there is one line on `out`, whatever happened.
+/// Prints results to `out`, and errors and hints to `err`. With `json`, prints exactly one line to
+/// `out` in every case.
 pub(crate) fn print(
-    ending: Result<Report, Failure>,
+    result: Result<Output, Failure>,
     json: bool,
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<ExitCode> {
-    let failure = match ending {
-        Ok(report) => {
+    let Failure { status, is_unknown, hint } = match result {
+        Ok(output) => {
             if json {
-                writeln!(out, "{}", report.json)?;
-            } else if !report.text.is_empty() {
-                writeln!(out, "{}", report.text)?;
+                writeln!(out, "{}", output.json)?;
+            } else if !output.text.is_empty() {
+                writeln!(out, "{}", output.text)?;
             }
-            if let Some(hint) = report.hint.filter(|_| !json) {
+            if let Some(hint) = output.hint.filter(|_| !json) {
                 writeln!(err, "{hint}")?;
             }
-            return Ok(ExitCode::from(report.exit));
+            return Ok(ExitCode::from(output.exit_code));
         }
         Err(failure) => failure,
     };
-    let Failure { status, is_unknown, hint } = failure;
-    let (outcome, exit) =
-        if is_unknown { ("unknown", Failure::UNKNOWN) } else { ("refused", Failure::REFUSED) };
+    let (outcome, exit_code) =
+        if is_unknown { ("unknown", EXIT_UNKNOWN) } else { ("rejected", EXIT_FAILURE) };
     if json {
         let code = status.error().name();
         let message = status.message();
         let line = json!({ "outcome": outcome, "code": code, "message": message, "hint": hint });
         writeln!(out, "{line}")?;
     } else {
-        let start = if is_unknown { "outcome unknown" } else { "refused" };
-        writeln!(err, "{start}: {} ({})", status.message(), status.error())?;
+        let prefix = if is_unknown { "outcome unknown" } else { "rejected" };
+        writeln!(err, "{prefix}: {} ({})", status.message(), status.error())?;
         hint.map_or(Ok(()), |hint| writeln!(err, "{hint}"))?;
     }
-    Ok(ExitCode::from(exit))
+    Ok(ExitCode::from(exit_code))
 }

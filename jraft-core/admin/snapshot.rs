@@ -1,4 +1,5 @@
-//! `snapshot`: a backup has what was acknowledged before the command.
+//! The `snapshot` command. The snapshot should contain every write acknowledged before the command
+//! started, so that it can serve as a backup.
 
 use std::time::Duration;
 
@@ -7,65 +8,64 @@ use jraft_core::admin::MemberStatus;
 use jraft_core::members::Configuration;
 use serde_json::json;
 
-use super::commands::Tool;
-use super::output::{Failure, Report};
+use super::commands::Admin;
+use super::output::{Failure, Output};
 
-impl Tool {
-    /// A follower learns a moment later than the leader what is committed. Without a wait, its snapshot would lack that.
-    pub(crate) async fn snapshot(&self, peer: &PeerId) -> Result<Report, Failure> {
-        let committed = self.committed_before(peer).await;
-        if let Some(committed) = committed {
-            self.await_entries(peer, committed).await;
+/// Allows 5 seconds in total. A healthy follower learns the commit index within one heartbeat.
+const MAX_POLLS: u32 = 50;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Admin {
+    pub(crate) async fn snapshot(&self, peer: &PeerId) -> Result<Output, Failure> {
+        // A follower learns the commit index after the leader, so let it catch up first.
+        let commit_index = self.leader_commit_index(peer).await;
+        if let Some(commit_index) = commit_index {
+            self.wait_until_applied(peer, commit_index).await;
         }
         self.cli.snapshot(&self.group, peer).await.map_err(Failure::change)?;
-        let only = Configuration::new(vec![peer.clone()], Vec::new());
-        let answers = self.cli.get_member_statuses(&self.group, &only).await;
-        let saved =
-            of(&answers, peer).and_then(|answer| Some(answer.report.as_ref()?.log.snapshot));
-        let Some(saved) = saved else {
-            return Ok(Report::done(format!("{peer} has saved a snapshot")));
+        let conf = Configuration::new(vec![peer.clone()], Vec::new());
+        let statuses = self.cli.get_member_statuses(&self.group, &conf).await;
+        let Some(report) = find(&statuses, peer).and_then(|member| member.report.as_ref()) else {
+            return Ok(Output::message(format!("{peer} saved a snapshot")));
         };
-        let mut text = format!("{peer} has saved a snapshot up to entry {saved}");
-        let missing = committed.map(|committed| committed.saturating_sub(saved));
+        let index = report.log.snapshot;
+        let mut text = format!("{peer} saved a snapshot at index {index}");
+        let missing = commit_index.map(|commit_index| commit_index.saturating_sub(index));
         match missing {
             Some(0) => {}
             Some(missing) => {
-                text +=
-                    &format!(". It lacks {missing} entries that the group has: ask another member");
+                text += &format!("; it is missing {missing} committed entries: try another member");
             }
-            None => text += ". No leader says whether that is all: another member may have more",
+            None => text += "; the commit index is unknown, so other members may have more entries",
         }
-        let json = json!({ "message": text, "entry": saved, "missing": missing });
-        Ok(Report::new(text, json).with_trouble(missing.is_some_and(|missing| missing > 0)))
+        let json = json!({ "message": text, "index": index, "missing": missing });
+        Ok(Output::new(text, json).fail_if(missing.is_some_and(|missing| missing > 0)))
     }
 
-    /// What the leader of a member has committed, if there is one.
-    async fn committed_before(&self, peer: &PeerId) -> Option<u64> {
-        let mut named = self.peers.peers().to_vec();
-        if !named.contains(peer) {
-            named.push(peer.clone());
+    /// Returns the commit index of the leader that `peer` follows.
+    async fn leader_commit_index(&self, peer: &PeerId) -> Option<u64> {
+        let mut peers = self.peers.peers().to_vec();
+        if !peers.contains(peer) {
+            peers.push(peer.clone());
         }
-        let named = Configuration::new(named, Vec::new());
-        let answers = self.cli.get_member_statuses(&self.group, &named).await;
-        let leader = of(&answers, peer)?.leader.as_ref().ok()?;
-        Some(of(&answers, leader)?.report.as_ref()?.log.committed)
+        let conf = Configuration::new(peers, Vec::new());
+        let statuses = self.cli.get_member_statuses(&self.group, &conf).await;
+        let leader = find(&statuses, peer)?.leader.as_ref().ok()?;
+        Some(find(&statuses, leader)?.report.as_ref()?.log.committed)
     }
 
-    async fn await_entries(&self, peer: &PeerId, committed: u64) {
-        for _ in 0..ROUNDS {
+    /// Gives up silently on an error or timeout. The caller reports any missing entries.
+    async fn wait_until_applied(&self, peer: &PeerId, index: u64) {
+        for _ in 0..MAX_POLLS {
             let status = self.cli.node_status(&self.group, peer).await;
-            if status.map_or(true, |status| status.applied.0 >= committed) {
+            if status.map_or(true, |status| status.applied.0 >= index) {
                 return;
             }
-            self.runtime.env().sleep(PAUSE).await;
+            self.runtime.env().sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn of<'a>(answers: &'a [MemberStatus], peer: &PeerId) -> Option<&'a MemberStatus> {
-    answers.iter().find(|answer| answer.peer == *peer)
+fn find<'a>(statuses: &'a [MemberStatus], peer: &PeerId) -> Option<&'a MemberStatus> {
+    statuses.iter().find(|member| member.peer == *peer)
 }
-
-/// A member that is only a heartbeat behind has caught up long before this is over.
-const ROUNDS: u32 = 50;
-const PAUSE: Duration = Duration::from_millis(100);

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use jraft_core::admin::{MemberRole, MemberRow, Membership, Overview};
 use serde_json::json;
 
-use super::commands::Tool;
-use super::output::Report;
+use super::commands::Admin;
+use super::output::Output;
 
-impl Tool {
+impl Admin {
     /// Queries all members. Does not need a leader.
-    pub(crate) async fn status(&self) -> Report {
+    pub(crate) async fn status(&self) -> Output {
         let overview = self.overview(None).await;
         let rows = &overview.members;
         let mut text = format!("{}: {}", overview.group, overview.summary);
@@ -26,7 +26,7 @@ impl Tool {
             text += &format!("\n{}  {message}", row.peer);
             json["members"][position]["message"] = json!(message);
         }
-        Report::new(text, json).with_trouble(overview.unhealthy)
+        Output::new(text, json).fail_if(overview.unhealthy)
     }
 
     pub(crate) async fn overview(&self, previous: Option<&Overview>) -> Overview {

@@ -1,4 +1,4 @@
-//! `why`: why the leader changed, from what the members remember.
+//! The `why` command: explains leader changes from the members' flight records.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,117 +11,111 @@ use jraft_core::{RaftError, Status};
 use serde_json::json;
 
 use super::args::WhyArgs;
-use super::commands::Tool;
-use super::output::{Failure, Report};
+use super::commands::Admin;
+use super::output::{EXIT_UNKNOWN, Failure, Output};
 
-impl Tool {
-    pub(crate) async fn why(&self, args: &WhyArgs) -> Result<Report, Failure> {
-        let told = match &args.file[..] {
-            [] => Told::new(self.cli.get_records(&self.group, &self.peers).await),
-            files => Told::read(files)?,
+impl Admin {
+    pub(crate) async fn why(&self, args: &WhyArgs) -> Result<Output, Failure> {
+        let evidence = match &args.file[..] {
+            [] => Evidence::from_members(self.cli.get_records(&self.group, &self.peers).await),
+            files => Evidence::from_files(files)?,
         };
-        if told.records.is_empty() {
-            let text = format!("no member of {} returned any records{}", self.group, told.gaps());
-            return Err(Failure::question(Status::new(RaftError::EAGAIN, text)));
+        let (records, missing) = (&evidence.records, evidence.missing_lines());
+        if records.is_empty() {
+            let message = format!("no member of {} returned any records{missing}", self.group);
+            return Err(Failure::rejected(Status::new(RaftError::EAGAIN, message)));
         }
-        let newest = told.records.iter().map(|record| record.at).max().unwrap_or_default();
-        let from = args.since.map_or(0, |span| newest.saturating_sub(in_millis(span)));
+        let newest = records.iter().map(|record| record.at).max().unwrap_or_default();
+        let start = args.since.map_or(0, |period| newest.saturating_sub(in_millis(period)));
         if args.timeline {
-            let records = timeline(&told.records);
-            let lines = records.iter().filter(|record| record.at >= from).map(Record::to_string);
+            let records = timeline(records);
+            let lines = records.iter().filter(|record| record.at >= start).map(Record::to_string);
             let text = lines.collect::<Vec<_>>().join("\n");
-            return Ok(Report::new(text + &told.gaps(), json!({ "records": records })));
+            return Ok(Output::new(text + &missing, json!({ "records": records })));
         }
-        let mut stories = explain(&told.records);
-        stories.retain(|story| story.at >= from);
+        let mut changes = explain(records);
+        changes.retain(|change| change.at >= start);
         if args.since.is_none() {
-            stories.drain(..stories.len().saturating_sub(args.last));
+            changes.drain(..changes.len().saturating_sub(args.last));
         }
-        Ok(told.report(explain_no_leader(&told.records).as_ref(), &stories))
+        Ok(evidence.output(explain_no_leader(records).as_ref(), &changes))
     }
 }
 
-/// What is known, and who says nothing.
-struct Told {
+/// The collected records, and what is missing from them.
+#[derive(Default)]
+struct Evidence {
     records: Vec<Record>,
+    /// One message for each member or file whose records are missing.
     missing: Vec<String>,
-    /// A member that could remember something does not answer.
-    is_silent: bool,
+    /// Whether a member that may have records did not provide them.
+    is_incomplete: bool,
 }
 
-impl Told {
-    fn new(members: Vec<MemberRecords>) -> Self {
-        let mut told = Self { records: Vec::new(), missing: Vec::new(), is_silent: false };
+impl Evidence {
+    fn from_members(members: Vec<MemberRecords>) -> Self {
+        let mut evidence = Self::default();
         for MemberRecords { peer, records, .. } in members {
             match records {
-                Ok(records) => told.records.extend(records),
-                Err(why) if why.is(RaftError::ENOENT) => {
-                    told.missing.push(format!("{peer} remembers nothing: {}", why.message()));
-                }
-                Err(why) if why.is(RaftError::EINVAL) => {
-                    told.is_silent = true;
-                    told.missing.push(format!("{peer} is left out: {}", why.message()));
-                }
-                Err(why) => {
-                    told.is_silent = true;
-                    told.missing.push(format!("{peer} does not tell: {}", why.message()));
+                Ok(records) => evidence.records.extend(records),
+                Err(error) => {
+                    // `ENOENT` means that there is no flight recorder, as on SOFAJRaft nodes.
+                    evidence.is_incomplete |= !error.is(RaftError::ENOENT);
+                    evidence.missing.push(format!("no records from {peer}: {}", error.message()));
                 }
             }
         }
-        told
+        evidence
     }
 
-    /// Lines that make no record are skipped: the last one may be torn.
-    fn read(files: &[PathBuf]) -> Result<Self, Failure> {
-        let mut told = Self::new(Vec::new());
+    /// Skips malformed lines, because a crash may have torn the last one.
+    fn from_files(files: &[PathBuf]) -> Result<Self, Failure> {
+        let mut evidence = Self::default();
         for path in files {
-            let text = fs::read(path).map_err(|error| {
-                let text = format!("{}: {error}", path.display());
-                Failure::question(Status::new(RaftError::ENOENT, text))
+            let bytes = fs::read(path).map_err(|error| {
+                let message = format!("{}: {error}", path.display());
+                Failure::rejected(Status::new(RaftError::ENOENT, message))
             })?;
-            let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-            let before = told.records.len();
-            let mut count = 0;
-            for line in lines {
-                count += 1;
-                told.records.extend(serde_json::from_slice::<Record>(line));
+            let mut skipped = 0;
+            for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+                match serde_json::from_slice(line) {
+                    Ok(record) => evidence.records.push(record),
+                    Err(_) => skipped += 1,
+                }
             }
-            let skipped = count - (told.records.len() - before);
             if skipped > 0 {
-                told.missing.push(format!("{}: {skipped} lines skipped", path.display()));
+                evidence.missing.push(format!("{}: {skipped} lines skipped", path.display()));
             }
         }
-        Ok(told)
+        Ok(evidence)
     }
 
-    fn gaps(&self) -> String {
+    fn missing_lines(&self) -> String {
         self.missing.iter().map(|line| format!("\n{line}")).collect()
     }
 
-    /// What is wrong now comes first.
-    fn report(&self, no_leader: Option<&Diagnosis>, stories: &[Diagnosis]) -> Report {
-        let texts: Vec<String> = no_leader.into_iter().chain(stories).map(tell).collect();
-        let text = match &texts[..] {
-            [] => "no change of leaders is remembered. `status` says who leads".to_owned(),
-            texts => texts.join("\n\n"),
+    fn output(&self, no_leader: Option<&Diagnosis>, changes: &[Diagnosis]) -> Output {
+        // An ongoing outage comes first.
+        let diagnoses = || no_leader.into_iter().chain(changes);
+        let paragraphs: Vec<String> = diagnoses().map(describe).collect();
+        let text = match &paragraphs[..] {
+            [] => "no leader change was recorded; `status` shows the current leader".to_owned(),
+            paragraphs => paragraphs.join("\n\n"),
         };
-        let json = json!({ "no_leader": no_leader, "stories": stories, "missing": self.missing });
-        let mut told = no_leader.into_iter().chain(stories);
-        let is_unknown = told.any(|story| story.code == Cause::Unknown);
-        let exit = match () {
-            () if is_unknown => Failure::UNKNOWN,
-            () if self.is_silent => Failure::REFUSED,
-            () => 0,
-        };
-        Report { exit, ..Report::new(text + &self.gaps(), json) }
+        let json = json!({ "no_leader": no_leader, "changes": changes, "missing": self.missing });
+        let output = Output::new(text + &self.missing_lines(), json);
+        if diagnoses().any(|diagnosis| diagnosis.code == Cause::Unknown) {
+            return Output { exit_code: EXIT_UNKNOWN, ..output };
+        }
+        output.fail_if(self.is_incomplete)
     }
 }
 
-fn tell(story: &Diagnosis) -> String {
-    let facts: String = story.facts.iter().map(|fact| format!("\n  {fact}")).collect();
-    let advice = match story.code {
+fn describe(diagnosis: &Diagnosis) -> String {
+    let records: String = diagnosis.facts.iter().map(|record| format!("\n  {record}")).collect();
+    let remedy = match diagnosis.code {
         Cause::Unknown => String::new(),
-        code => format!("\nWhat to do: see `{code}` in docs/operations.md"),
+        cause => format!("\nWhat to do: see `{cause}` in docs/operations.md"),
     };
-    format!("{}{facts}{advice}", story.text)
+    format!("{}{records}{remedy}", diagnosis.text)
 }

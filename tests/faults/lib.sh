@@ -161,8 +161,8 @@ explained() { # GROUP CAUSE ...: demands that they name one of these causes of t
   say "  ${told//$'\n'/$'\n'          }"
   code=$(inside "$clients_in" "$programs/jraft-admin" "$1" "$peers" why --json)
   case $code in
-    *'"stories":[]'*) code=none ;;
-    *'"stories":'*) code=$(grep -o '"code":"[a-z_]*"' <<<"${code#*\"stories\":}" | head -1 | cut -d'"' -f4) ;;
+    *'"changes":[]'*) code=none ;;
+    *'"changes":'*) code=$(grep -o '"code":"[a-z_]*"' <<<"${code#*\"changes\":}" | head -1 | cut -d'"' -f4) ;;
     *) code=unanswered ;;
   esac
   case " ${*:2} " in *" $code "*) known=1 ;; *) known=0 ;; esac

@@ -93,7 +93,7 @@ fn members_and_leadership_are_administered_from_the_command_line() {
     assert_eq!(admin.changed(&["add", &new]), four);
     assert_eq!(admin.changed(&["change", &admin.peers]), peers);
     let (exit, _, err) = admin.run(&["change", &leader]);
-    assert!(exit == 1 && err.contains("1 voters instead of 3: the next loss stops it"), "{err}");
+    assert!(exit == 1 && err.contains("lowers its failure tolerance from 1 to 0"), "{err}");
     assert_eq!(admin.done(&["peers"]), peers);
 
     // One of the first three gives way to the new one, and once more after that is done.
@@ -202,20 +202,20 @@ fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
     }
     let (exit, out, err) = admin.run(&["remove", &nobody]);
     assert_eq!((exit, &out[..]), (1, ""));
-    assert_eq!(err, format!("refused: {nobody} not found in current configuration (EINVAL)"));
+    assert_eq!(err, format!("rejected: {nobody} not found in current configuration (EINVAL)"));
     let (exit, refused) = admin.json(&["replace", &nobody, "127.0.0.1:1"]);
     assert_eq!(
         (exit, &refused["outcome"], &refused["code"]),
-        (1, &json!("refused"), &json!("EINVAL"))
+        (1, &json!("rejected"), &json!("EINVAL"))
     );
     assert_eq!(admin.json(&["add", &nobody]).1["code"], "ECATCHUP");
-    assert!(admin.run(&["promote", &nobody]).2.contains("is no learner of unit: use `add`"));
+    assert!(admin.run(&["promote", &nobody]).2.contains("is not a learner of unit: use `add`"));
     assert!(
-        admin.run(&["remove-learner", cluster.address(0)]).2.contains("it votes: use `remove`")
+        admin.run(&["remove-learner", cluster.address(0)]).2.contains("is a voter: use `remove`")
     );
-    assert!(admin.run(&["remove-learner", &nobody]).2.contains("is no learner of unit"));
+    assert!(admin.run(&["remove-learner", &nobody]).2.contains("is not a learner of unit"));
     admin.done(&["add-learner", &nobody]);
-    assert!(admin.run(&["promote", &nobody]).2.contains("It must follow its leader"));
+    assert!(admin.run(&["promote", &nobody]).2.contains("must be running and following the leader"));
     admin.done(&["remove-learner", &nobody]);
     // Its state machine has no snapshots.
     assert_eq!(admin.run(&["snapshot", cluster.address(0)]).0, 1);
@@ -229,7 +229,7 @@ fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
     let (exit, _, err) = alone.run(&["reset-peers", &survivor, "--yes"]);
     let leader = cluster.address(cluster.await_leader());
     assert_eq!(exit, 1);
-    assert_eq!(err, format!("refused: the group has a leader, {leader}: use `change` (EINVAL)"));
+    assert_eq!(err, format!("rejected: the group has a leader, {leader}: use `change` (EINVAL)"));
     cluster.stop(1);
     cluster.stop(2);
     let is_alone = || cluster.node(0).status().leader.is_none();
@@ -283,7 +283,7 @@ fn two_groups_of_one_name_are_told_apart() {
     assert_eq!(status.matches("another group with the same name").count(), 3, "{status}");
     let (exit, why, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
     assert_eq!(
-        (exit, why.matches("is left out: it belongs to another group").count()),
+        (exit, why.matches(": it belongs to another group").count()),
         (1, 3),
         "{why}"
     );
@@ -360,10 +360,10 @@ fn the_tool_tells_why_the_leader_changed() {
     let old = cluster.await_leader();
     admin.done(&["transfer", "best"]);
     let (exit, told) = admin.json(&["why"]);
-    assert_eq!((exit, &told["stories"][0]["code"]), (0, &json!("asked")), "{told}");
+    assert_eq!((exit, &told["changes"][0]["code"]), (0, &json!("transfer")), "{told}");
     let (exit, text, _) = admin.run(&["why", "--since", "1h"]);
     assert!(exit == 0 && text.contains("127.0.0.1 asked it to hand over to"), "{text}");
-    assert!(text.contains("What to do: see `asked` in docs/operations.md"), "{text}");
+    assert!(text.contains("What to do: see `transfer` in docs/operations.md"), "{text}");
 
     // From files, of which one was written while the power went.
     let (_, all) = admin.json(&["why", "--timeline"]);
@@ -392,6 +392,6 @@ fn the_tool_tells_why_the_leader_changed() {
     cluster.stop(old);
     let (exit, text, _) = admin.run(&["why"]);
     assert!(exit == 1 && text.contains("it was asked to hand over to"), "{text}");
-    assert!(text.contains(&format!("{} does not tell", cluster.address(old))), "{text}");
+    assert!(text.contains(&format!("no records from {}", cluster.address(old))), "{text}");
     cluster.shutdown();
 }

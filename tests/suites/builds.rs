@@ -278,7 +278,7 @@ fn a_member_whose_apply_reads_the_clock_is_named() {
     let members = Members::start(folder, [&right, &wrong, &right]);
     let compare = || {
         let begun = Instant::now();
-        let (is_equal, said) = members.admin(&["compare"]);
+        let (is_equal, said) = members.admin(&["check-hash"]);
         record(&format!("after {:?}: {said}", begun.elapsed()));
         (is_equal, said)
     };
@@ -290,5 +290,5 @@ fn a_member_whose_apply_reads_the_clock_is_named() {
     let [first, odd, last] = &members.peers;
     let text = format!("{odd} diverged from {first} and {last} at index ");
     assert!(!is_equal && said.contains(&text), "{said}");
-    assert!(said.contains("; all were equal at entry "), "{said}");
+    assert!(said.contains("; all states matched at index "), "{said}");
 }

@@ -330,7 +330,7 @@ fn a_leader_that_falls_keeps_what_it_remembers() {
     let folder = cluster.data(leader).join("recorder");
     let records: Vec<Record> = world.until_some("a file", || {
         let file = std::fs::read_dir(&folder).ok()?.next()?.unwrap().path();
-        assert!(file.to_str().unwrap().ends_with("-majority_gone.jsonl"), "{}", file.display());
+        assert!(file.to_str().unwrap().ends_with("-quorum_lost.jsonl"), "{}", file.display());
         let text = std::fs::read_to_string(file).unwrap();
         // It may be half written.
         text.lines().map(serde_json::from_str).collect::<Result<Vec<_>, _>>().ok()

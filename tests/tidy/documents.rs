@@ -182,7 +182,7 @@ fn every_option_does_something_or_says_that_it_does_not() {
 
 /// Causes of a change of leaders without a paragraph that says what to do, and paragraphs without a cause.
 fn causes_have_advice(files: &[Source]) -> Vec<String> {
-    let known: BTreeSet<&str> = Cause::ALL.iter().map(|cause| cause.word()).collect();
+    let known: BTreeSet<&str> = Cause::ALL.iter().map(|cause| cause.as_str()).collect();
     // Other headings begin with a capital.
     let is_word = |heading: &&str| heading.starts_with(|first: char| first.is_ascii_lowercase());
     let mut found = Vec::new();
@@ -194,7 +194,7 @@ fn causes_have_advice(files: &[Source]) -> Vec<String> {
             .filter(is_word)
             .collect();
         // Nobody can say what to do about it.
-        told.insert(Cause::Unknown.word());
+        told.insert(Cause::Unknown.as_str());
         found.extend(told.symmetric_difference(&known).map(|word| format!("{word}: what to do?")));
     }
     found

@@ -1,4 +1,4 @@
-//! `Cause`: why a leader leads no longer, in one word. Messages, log lines, metrics, tools and `docs/operations.md` use the same words.
+//! The causes of leader changes and of groups without a leader.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -7,108 +7,113 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 macro_rules! causes {
-    ($($(#[$attribute:meta])+ $name:ident = $word:literal,)+) => {
-        /// See the [module](self).
+    ($($(#[$attribute:meta])+ $name:ident = $text:literal,)+) => {
+        /// The reason why a leader stepped down, or why a group has no leader.
+        ///
+        /// Logs, metrics, `jraft-admin why` and `docs/operations.md` all use the names returned by
+        /// [`as_str`](Self::as_str). The name is also sent in `TimeoutNow` requests, for
+        /// diagnostics only, and written to flight recorder files. It is not part of the persistent
+        /// Raft state.
         #[non_exhaustive]
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(from = "String", into = "&'static str")]
         pub enum Cause { $($(#[$attribute])+ $name,)+ }
 
         impl Cause {
-            /// All of them.
+            /// All causes.
             pub const ALL: &'static [Self] = &[$(Self::$name,)+];
 
-            /// The word.
-            pub const fn word(self) -> &'static str {
-                match self { $(Self::$name => $word,)+ }
+            /// Returns the name of the cause in `snake_case`, such as `quorum_lost`.
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$name => $text,)+ }
             }
         }
     };
 }
 
 causes! {
-    /// The leader broke an invariant: a bug in this library.
-    InternalError = "broken",
-    /// Its disk failed.
+    /// The leader violated an invariant. This is a bug in this library.
+    InternalError = "internal_error",
+    /// The leader's storage failed.
     StorageFailed = "storage_failed",
-    /// Its state machine failed, or does not return.
+    /// The leader's state machine failed or hung.
     StateMachineFailed = "state_machine_failed",
-    /// Its disk is full.
+    /// The leader's disk is full.
     DiskFull = "disk_full",
-    /// Its disk finished no write, while others went on.
+    /// The leader's disk stalled while other members made progress.
     DiskHung = "disk_hung",
-    /// Its machine was suspended.
+    /// The leader's machine was suspended.
     Suspended = "suspended",
-    /// Its clock jumped ahead.
+    /// The leader's clock jumped forward.
     ClockJumped = "clock_jumped",
-    /// Its process did not run for a while.
+    /// The leader's process was not scheduled for too long.
     Paused = "paused",
-    /// Somebody asked it to hand over.
-    Transfer = "asked",
-    /// A member of higher priority took over.
+    /// A leadership transfer was requested.
+    Transfer = "transfer",
+    /// Leadership was transferred to a member with a higher priority.
     Priority = "priority",
-    /// It was shut down.
+    /// The leader was shut down.
     ShutDown = "shut_down",
-    /// It was removed from the group.
+    /// The leader was removed from the group.
     Removed = "removed",
-    /// The members were named by hand.
+    /// A new configuration was forced with `reset_peers`.
     ResetPeers = "reset_peers",
-    /// Its process ended without a word.
+    /// The leader's process exited without shutting down.
     Killed = "killed",
-    /// Others refused its certificate, or it refused theirs.
+    /// A TLS certificate was rejected, by the leader or by its peers.
     Tls = "tls",
-    /// Messages went through in one direction only.
-    AsymmetricPartition = "one_way",
-    /// The network between it and the others was broken.
-    Partitioned = "cut_off",
-    /// Too few others answered.
-    QuorumLost = "majority_gone",
-    /// A member came with a higher term.
+    /// The network delivered messages in only one direction.
+    AsymmetricPartition = "asymmetric_partition",
+    /// The leader was partitioned from the other members.
+    Partitioned = "partitioned",
+    /// The leader received no responses from a quorum.
+    QuorumLost = "quorum_lost",
+    /// The leader observed a higher term.
     HigherTerm = "higher_term",
-    /// It stopped answering, and nobody knows why.
-    Unresponsive = "silent",
-    /// Two members led the same term.
+    /// The leader stopped responding, for an unknown reason.
+    Unresponsive = "unresponsive",
+    /// Two members were leader in the same term.
     TwoLeaders = "two_leaders",
-    /// Nobody leads: too few voters answer.
-    NoQuorum = "no_majority",
-    /// Nobody leads: a voter that is needed has lost its data.
-    DataLoss = "lost_data",
-    /// Nobody leads: those that stand for election lack entries that others have.
-    StaleLog = "old_log",
-    /// Nobody leads: voters wait until a lease ends that they may have granted.
-    WaitingForLease = "waits_for_lease",
-    /// Nobody leads: candidates take votes from each other.
+    /// No leader: too few voters are reachable.
+    NoQuorum = "no_quorum",
+    /// No leader: a voter needed for the quorum has lost its data.
+    DataLoss = "data_loss",
+    /// No leader: the logs of the candidates are older than those of other voters.
+    StaleLog = "stale_log",
+    /// No leader: voters are waiting for a lease that they may have granted to expire.
+    WaitingForLease = "waiting_for_lease",
+    /// No leader: the votes are split between candidates.
     SplitVote = "split_vote",
-    /// Nothing that is known explains it. Words of later versions are read as this one.
+    /// The cause is unknown. Names introduced by later versions also parse as this variant.
     #[default]
     Unknown = "unknown",
 }
 
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
 impl FromStr for Cause {
     type Err = Infallible;
 
-    fn from_str(word: &str) -> Result<Self, Infallible> {
-        let known = Self::ALL.iter().find(|cause| cause.word() == word);
+    fn from_str(name: &str) -> Result<Self, Infallible> {
+        let known = Self::ALL.iter().find(|cause| cause.as_str() == name);
         Ok(known.copied().unwrap_or_default())
     }
 }
 
 impl From<String> for Cause {
-    fn from(word: String) -> Self {
-        let Ok(cause) = word.parse();
+    fn from(name: String) -> Self {
+        let Ok(cause) = name.parse();
         cause
     }
 }
 
 impl From<Cause> for &'static str {
     fn from(cause: Cause) -> Self {
-        cause.word()
+        cause.as_str()
     }
 }
 
@@ -117,10 +122,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_is_read_as_it_is_written_and_later_ones_are_unknown() {
+    fn names_round_trip_and_unrecognized_ones_parse_as_unknown() {
         for cause in Cause::ALL {
             assert_eq!(Cause::from(cause.to_string()), *cause);
         }
-        assert_eq!(Cause::from("sabotaged".to_owned()), Cause::Unknown);
+        assert_eq!(Cause::from("from_a_later_version".to_owned()), Cause::Unknown);
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the leader of a group, though some of its members may hang.
+//! Finds the leader of a group, even if some members hang.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,19 +9,23 @@ use tokio::sync::oneshot;
 
 use super::service::CliService;
 
-/// How long members may take to say who leads, all together.
+/// The total timeout for querying all members of a group.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// So much later than the one before it a member is asked. If the members belong to two groups of one name, the first one decides.
-const HEAD_START: Duration = Duration::from_millis(50);
-/// The pause before a member is asked again.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The delay between the first requests to consecutive members. If the members belong to two groups
+/// with the same name, this selects the group of the first one.
+const STAGGER_DELAY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl CliService {
-    /// The leader. A member of `conf` names it, and it says itself that it leads. Takes 2 s at most, also if members hang.
+    /// Returns the leader of the group, as confirmed by the leader itself.
+    ///
+    /// Queries the voters in `conf` concurrently. Takes at most 2 seconds, even if some of them
+    /// hang.
     ///
     /// # Errors
-    /// EAGAIN: no member answers, or none knows the leader. The text has the reason of each. EPERM: all of `conf` answer that they are no
-    /// members, and name those that are. ENOENT: there is no such group.
+    /// - `EAGAIN`: no member is reachable or knows a leader. The message has the error of each.
+    /// - `EPERM`: none of the nodes in `conf` is a member. The message lists the known members.
+    /// - `ENOENT`: the group does not exist at these addresses.
     pub async fn get_leader(
         &self,
         group: &GroupId,
@@ -30,90 +34,91 @@ impl CliService {
         self.find_leader(group, conf, DISCOVERY_TIMEOUT, false).await
     }
 
-    /// The same, and goes on asking until there is a leader or the time is over: an election takes a moment.
+    /// Returns the leader of the group, retrying until one is elected or `timeout` expires.
     ///
     /// # Errors
-    /// See [`get_leader`](Self::get_leader).
+    /// Returns `EAGAIN` if there is still no leader at the timeout. Returns `EPERM` or `ENOENT`
+    /// without waiting, in the same cases as [`get_leader`](Self::get_leader).
     pub async fn wait_for_leader(
         &self,
         group: &GroupId,
         conf: &Configuration,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<PeerId, Status> {
-        self.find_leader(group, conf, patience, true).await
+        self.find_leader(group, conf, timeout, true).await
     }
 
     async fn find_leader(
         &self,
         group: &GroupId,
         conf: &Configuration,
-        patience: Duration,
-        again: bool,
+        timeout: Duration,
+        retry: bool,
     ) -> Result<PeerId, Status> {
         let clock = &self.env.clock;
-        let end = clock.now() + patience;
-        let ask = |peer: PeerId, after: Duration| async move {
-            if !after.is_zero() {
-                self.pause(after).await;
+        let deadline = clock.now() + timeout;
+        let request = |peer: PeerId, delay: Duration| async move {
+            if !delay.is_zero() {
+                self.sleep(delay).await;
             }
-            let answer = self.request_leader(group, &peer, end.since(clock.now())).await;
-            (peer, answer)
+            let response = self.request_leader(group, &peer, deadline.since(clock.now())).await;
+            (peer, response)
         };
-        let mut asked = FuturesUnordered::new();
-        for (peer, place) in conf.peers().iter().zip(0..) {
-            asked.push(ask(peer.clone(), HEAD_START * place));
+        let mut requests = FuturesUnordered::new();
+        for (peer, position) in conf.peers().iter().zip(0..) {
+            requests.push(request(peer.clone(), STAGGER_DELAY * position));
         }
-        let mut named = BTreeSet::new();
-        let mut words = BTreeMap::new();
-        while let Some((peer, answer)) = asked.next().await {
-            let why = match answer {
+        let mut discovered = BTreeSet::new();
+        let mut errors = BTreeMap::new();
+        while let Some((peer, response)) = requests.next().await {
+            let error = match response {
                 Ok(leader) if leader == peer => return Ok(leader),
-                // It may not have heard of the last election yet.
+                // The peer's view may be stale, so confirm it with that leader.
                 Ok(leader) => {
-                    let text =
-                        format!("{peer} says that {leader} leads, which does not confirm it");
-                    if named.insert(leader.clone()) {
-                        asked.push(ask(leader, Duration::ZERO));
+                    let message =
+                        format!("{peer} follows {leader}, which did not confirm its leadership");
+                    if discovered.insert(leader.clone()) {
+                        requests.push(request(leader, Duration::ZERO));
                     }
-                    Status::new(RaftError::EAGAIN, text)
+                    Status::new(RaftError::EAGAIN, message)
                 }
-                Err(why) => why,
+                Err(error) => error,
             };
-            if again && !is_outside(&why) && clock.now() + PAUSE < end {
-                asked.push(ask(peer.clone(), PAUSE));
+            if retry && !is_non_member(&error) && clock.now() + RETRY_INTERVAL < deadline {
+                requests.push(request(peer.clone(), RETRY_INTERVAL));
             }
-            words.insert(peer, why);
+            errors.insert(peer, error);
         }
-        Err(no_leader(group, conf, &words))
+        Err(no_leader_error(group, conf, &errors))
     }
 
-    /// Waits on the loop of the runtime: the caller's executor may have no clock.
-    async fn pause(&self, time: Duration) {
-        let (waits, over) = oneshot::channel::<()>();
+    /// Sleeps on the runtime's event loop, because the caller's executor may have no timer.
+    async fn sleep(&self, duration: Duration) {
+        let (sender, elapsed) = oneshot::channel::<()>();
         let env = self.env.clone();
-        self.env.spawn_on_loop("pause of a tool", async move {
-            env.sleep(time).await;
-            drop(waits);
+        self.env.spawn_on_loop("admin client timer", async move {
+            env.sleep(duration).await;
+            drop(sender);
         });
-        drop(over.await);
+        drop(elapsed.await);
     }
 }
 
-/// What the members said instead of naming a leader.
-fn no_leader(group: &GroupId, conf: &Configuration, words: &BTreeMap<PeerId, Status>) -> Status {
-    // One that is no member says nothing of the group, unless all are none.
-    let of_members: Vec<&str> =
-        words.values().filter(|why| !is_outside(why)).map(Status::message).collect();
-    let first = conf.peers().first().and_then(|peer| words.get(peer));
-    let (error, why) = match first {
+/// Combines the errors of all queried nodes.
+fn no_leader_error(group: &GroupId, conf: &Configuration, errors: &BTreeMap<PeerId, Status>) -> Status {
+    // Errors from non-members matter only if no node is a member.
+    let member_errors: Vec<&str> =
+        errors.values().filter(|error| !is_non_member(error)).map(Status::message).collect();
+    let first = conf.peers().first().and_then(|peer| errors.get(peer));
+    let (code, reason) = match first {
         None => (RaftError::EAGAIN, "the configuration has no members".to_owned()),
-        Some(first) if of_members.is_empty() => (first.error(), first.message().to_owned()),
-        Some(_) => (RaftError::EAGAIN, of_members.join("; ")),
+        Some(first) if member_errors.is_empty() => (first.error(), first.message().to_owned()),
+        Some(_) => (RaftError::EAGAIN, member_errors.join("; ")),
     };
-    Status::new(error, format!("Fail to get leader of group {group}: {why}"))
+    Status::new(code, format!("Fail to get leader of group {group}: {reason}"))
 }
 
-/// Whether a node has said that it does not belong to the group.
-fn is_outside(status: &Status) -> bool {
+/// Returns whether the error means that the node does not belong to the group.
+fn is_non_member(status: &Status) -> bool {
     status.is(RaftError::EPERM) || status.is(RaftError::ENOENT)
 }

@@ -1,4 +1,5 @@
-//! Spreads the leaders of many groups over their members (`CliServiceImpl#rebalance`).
+//! Spreads the leaders of several groups over their members (SOFAJRaft's
+//! `CliServiceImpl#rebalance`).
 
 use std::collections::BTreeMap;
 
@@ -9,12 +10,18 @@ use crate::closure::Rejection;
 use crate::node::AdminError;
 
 impl CliService {
-    /// Moves leaders until no member of `conf` leads more than its share of `groups`, all of which have these members.
+    /// Transfers leadership so that no voter in `conf` leads more than its share of `groups`.
     ///
-    /// `leaders` gets the leaders as they are found: after an error, as far as the work went.
+    /// All groups must have the members in `conf`. `leaders` receives the leader of each processed
+    /// group, so it holds the partial result after an error.
     ///
     /// # Errors
-    /// The first group without a leader, or whose leader does not hand over.
+    /// Stops at the first group that fails. Returns [`AdminError::Rejected`] if it has no leader or
+    /// the transfer did not take place, and [`AdminError::Unknown`] if its leadership may have
+    /// moved.
+    ///
+    /// # Cancel safety
+    /// Dropping the future leaves the groups partly rebalanced. The call is safe to retry.
     pub async fn rebalance(
         &self,
         groups: &[GroupId],
@@ -22,25 +29,25 @@ impl CliService {
         leaders: &mut BTreeMap<GroupId, PeerId>,
     ) -> Result<(), AdminError> {
         let share = groups.len().div_ceil(conf.peers().len().max(1));
-        let mut led: BTreeMap<PeerId, usize> = BTreeMap::new();
+        let mut leader_counts: BTreeMap<PeerId, usize> = BTreeMap::new();
         for group in groups {
             let mut leader = self.get_leader(group, conf).await.map_err(Rejection::remote)?;
             leaders.insert(group.clone(), leader.clone());
-            if led.get(&leader).is_some_and(|count| *count >= share) {
+            if leader_counts.get(&leader).is_some_and(|count| *count >= share) {
                 let alive = self.get_alive_peers(group, conf).await.map_err(Rejection::remote)?;
-                let has_room = |peer: &&PeerId| led.get(peer).is_none_or(|count| *count < share);
-                if let Some(to) = alive.iter().find(has_room) {
+                let has_capacity = |peer: &&PeerId| leader_counts.get(peer).is_none_or(|count| *count < share);
+                if let Some(to) = alive.iter().find(has_capacity) {
                     self.transfer_leader(group, conf, Some(to)).await.map_err(|error| {
-                        let why = error.status();
-                        let text =
-                            format!("Fail to transfer leader of group {group}: {}", why.message());
-                        AdminError::from_transfer_response(Status::from_wire(why.code(), text))
+                        let status = error.status();
+                        let message =
+                            format!("Fail to transfer leader of group {group}: {}", status.message());
+                        AdminError::from_transfer_response(Status::from_wire(status.code(), message))
                     })?;
                     leaders.insert(group.clone(), to.clone());
                     leader = to.clone();
                 }
             }
-            *led.entry(leader).or_default() += 1;
+            *leader_counts.entry(leader).or_default() += 1;
         }
         Ok(())
     }

@@ -80,7 +80,7 @@ impl CliService {
             let local_ms = self.env.wall_ms();
             let remote_ms: u64 = self.query(CLOCK, group, peer, deadline.since(start)).await?;
             let round_trip = self.env.clock.now().since(start);
-            // Assume that the member read its clock halfway. The error is at most half a round trip.
+            // Assume that the member read its clock halfway: at most half a round trip off.
             let midpoint_ms = local_ms.saturating_add(in_millis(round_trip / 2));
             best = best.min((round_trip, clock_offset(midpoint_ms, remote_ms)));
         }

@@ -1,4 +1,4 @@
-//! `RouteTable`: remembers who belongs to which group, and who leads it (`com.alipay.sofa.jraft.RouteTable`).
+//! A client-side cache of configurations and leaders. Corresponds to SOFAJRaft's `RouteTable`.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,10 @@ use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 use super::service::CliService;
 use crate::sync::Mutex;
 
-/// Members and leaders of groups, for clients. Not of the process, as in SOFAJRaft: make one and share it.
+/// Caches the configuration and leader of each group, for clients.
+///
+/// Unlike SOFAJRaft's `RouteTable`, it is not a singleton: create one and share it. The `refresh_*`
+/// methods are cancel safe.
 #[derive(Debug, Default)]
 pub struct RouteTable {
     groups: Mutex<BTreeMap<GroupId, Route>>,
@@ -20,12 +23,13 @@ struct Route {
 }
 
 impl RouteTable {
-    /// A table without any group.
+    /// Creates an empty table.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets the members of a group. A leader that is none of them is forgotten.
+    /// Adds a group or updates its configuration. Clears the cached leader unless it is a voter in
+    /// `conf`.
     pub fn update_configuration(&self, group: &GroupId, conf: Configuration) {
         let mut groups = self.groups.lock();
         let leader = groups.remove(group).and_then(|route| route.leader);
@@ -33,57 +37,60 @@ impl RouteTable {
         groups.insert(group.clone(), Route { conf, leader });
     }
 
-    /// The members of a group, if it is in the table.
+    /// Returns the cached configuration, or `None` if the group is not in the table.
     pub fn configuration(&self, group: &GroupId) -> Option<Configuration> {
         self.groups.lock().get(group).map(|route| route.conf.clone())
     }
 
-    /// The leader that was found last. It may lead no longer: then [`refresh_leader`](Self::refresh_leader).
+    /// Returns the cached leader, which may be stale. Call [`refresh_leader`](Self::refresh_leader)
+    /// to update it.
     pub fn select_leader(&self, group: &GroupId) -> Option<PeerId> {
         self.groups.lock().get(group)?.leader.clone()
     }
 
-    /// Sets the leader, or forgets it. Does nothing for a group that is not in the table.
+    /// Sets or clears the cached leader. Does nothing if the group is not in the table.
     pub fn update_leader(&self, group: &GroupId, leader: Option<PeerId>) {
         if let Some(route) = self.groups.lock().get_mut(group) {
             route.leader = leader;
         }
     }
 
-    /// Forgets a group. False if it was not in the table.
+    /// Removes a group, and returns whether it was in the table.
     pub fn remove_group(&self, group: &GroupId) -> bool {
         self.groups.lock().remove(group).is_some()
     }
 
-    /// Asks the members who leads.
+    /// Queries the members for the current leader, caches it and returns it.
     ///
     /// # Errors
-    /// ENOENT: the group is not in the table. EAGAIN: nobody knows a leader; the old one stays in the table.
+    /// Returns `ENOENT` if the group is not in the table, and `EAGAIN` if there is no leader. The
+    /// table is then unchanged.
     pub async fn refresh_leader(
         &self,
         cli: &CliService,
         group: &GroupId,
     ) -> Result<PeerId, Status> {
-        let leader = cli.get_leader(group, &self.known(group)?).await?;
+        let leader = cli.get_leader(group, &self.registered(group)?).await?;
         self.update_leader(group, Some(leader.clone()));
         Ok(leader)
     }
 
-    /// Asks the leader who belongs to the group.
+    /// Queries the leader for the current configuration, caches it and returns it.
     ///
     /// # Errors
-    /// ENOENT: the group is not in the table. Otherwise see [`CliService`]; the old members stay in the table.
+    /// Returns `ENOENT` if the group is not in the table, `EAGAIN` if there is no leader, and
+    /// `EHOSTDOWN` or `ETIMEDOUT` if the leader is unreachable. The table is then unchanged.
     pub async fn refresh_configuration(
         &self,
         cli: &CliService,
         group: &GroupId,
     ) -> Result<Configuration, Status> {
-        let conf = cli.get_members(group, &self.known(group)?).await?;
+        let conf = cli.get_members(group, &self.registered(group)?).await?;
         self.update_configuration(group, conf.clone());
         Ok(conf)
     }
 
-    fn known(&self, group: &GroupId) -> Result<Configuration, Status> {
+    fn registered(&self, group: &GroupId) -> Result<Configuration, Status> {
         let missing = || {
             Status::new(RaftError::ENOENT, format!("Group {group} is not registered in RouteTable"))
         };

@@ -1,4 +1,4 @@
-//! `CliService`: asks the nodes of any group to administer it (`CliServiceImpl`).
+//! The admin client. Corresponds to SOFAJRaft's `CliServiceImpl`.
 
 use std::time::Duration;
 
@@ -18,16 +18,19 @@ use crate::service::admin::codec::{decode, encode};
 use crate::service::admin::processors::{REPORT, Target};
 use crate::service::{Runtime, UserClient};
 
-/// How long a node may take to answer a question.
+/// Timeout for a request that a node can serve immediately.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a leader may take to change the members. A new voter may have to fetch a large snapshot first. A leader gives up
-/// by itself when a new voter is silent, and the connection notices a leader that is gone.
-const CHANGE: Duration = Duration::from_secs(24 * 3600);
+/// Long, because a new voter may have to download a large snapshot. Failures are detected much
+/// earlier: the leader aborts the change if a new voter is unresponsive, and the connection detects
+/// a dead leader.
+const DEFAULT_CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// Asks the nodes of any group to administer it, SOFAJRaft nodes, too. Nodes with `disable_cli` refuse that.
+/// A client that administers groups of jraft or SOFAJRaft nodes over the network.
 ///
-/// Each method takes some members of the group and finds the leader through them.
+/// Most methods take `conf`, some or all of the group's members, and use it to find the leader.
+/// Nodes with the option `disable_cli` reject everything except leader lookups, with `EACCES`.
 ///
+/// # Errors
 /// Methods that change the group fail with an [`AdminError`]. It is [`AdminError::Unknown`] if the
 /// request was sent and then timed out, or the node stepped down or shut down; check
 /// [`get_peers`](Self::get_peers) before retrying. A SOFAJRaft leader that steps down during a
@@ -36,7 +39,22 @@ const CHANGE: Duration = Duration::from_secs(24 * 3600);
 /// Queries fail with a [`Status`] and are always safe to retry. `EHOSTDOWN` means that there is no
 /// connection, `EAGAIN` that there is no leader, and `ETIMEDOUT` that there was no response.
 ///
-/// Dropping a future gives up the answer, not the request.
+/// # Cancel safety
+/// All queries are cancel safe. Dropping the future of a change discards the response but does not
+/// cancel a request that has been sent.
+///
+/// # Examples
+/// ```no_run
+/// use jraft_core::{Runtime, admin::CliService};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let cli = CliService::new(&Runtime::new()?);
+/// let (group, conf) = ("counter".parse()?, "a:8081,b:8081,c:8081".parse()?);
+/// println!("leader: {}", cli.get_leader(&group, &conf).await?);
+/// println!("members: {}", cli.get_members(&group, &conf).await?);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct CliService {
     pub(super) env: Env,
@@ -45,32 +63,35 @@ pub struct CliService {
 }
 
 impl CliService {
-    /// Its connections live on `runtime`.
+    /// Creates a client that uses the transport and TLS settings of `runtime`.
     pub fn new(runtime: &Runtime) -> Self {
         Self::with_client(runtime, runtime.user_client())
     }
 
-    /// Reaches the nodes of a network of this process.
+    /// Creates a client for the nodes of an in-memory network.
     pub fn in_memory(runtime: &Runtime, network: &Network) -> Self {
         Self::with_client(runtime, runtime.client_in(network))
     }
 
     fn with_client(runtime: &Runtime, client: UserClient) -> Self {
-        Self { env: runtime.env(), client, change_timeout: CHANGE }
+        Self { env: runtime.env(), client, change_timeout: DEFAULT_CHANGE_TIMEOUT }
     }
 
-    /// How long to wait for a change of members and for a snapshot; a day by default, since a new voter may have to fetch a
-    /// large snapshot first. The change goes on when the time is over.
-    #[must_use = "the service is returned"]
+    /// Sets how long to wait for a membership change or a snapshot. A timeout does not cancel the
+    /// operation.
+    ///
+    /// Default: 24 hours, because a new voter may have to download a large snapshot.
+    #[must_use = "this returns the modified service"]
     pub const fn change_timeout(mut self, timeout: Duration) -> Self {
         self.change_timeout = timeout;
         self
     }
 
-    /// The leader that one member knows.
+    /// Returns the leader known to `peer`, without confirming it.
     ///
     /// # Errors
-    /// It knows none (EAGAIN), or does not answer.
+    /// Returns `EAGAIN` if the node knows no leader, `EPERM` if it is not a member, `ENOENT` if
+    /// there is no such node, and `EHOSTDOWN` or `ETIMEDOUT` if it is unreachable.
     pub async fn leader_known_to(&self, group: &GroupId, peer: &PeerId) -> Result<PeerId, Status> {
         self.request_leader(group, peer, REQUEST_TIMEOUT).await
     }
@@ -84,26 +105,26 @@ impl CliService {
         let request = GetLeaderRequest { group: group.clone(), peer: Some(peer.clone()) };
         match self.call(peer, RaftRequest::GetLeader(request), timeout).await {
             Ok(RaftResponse::GetLeader(leader)) => Ok(leader),
-            Ok(_) => Err(strange(peer)),
-            Err(why) if why.is(RaftError::EAGAIN) => Err(no_leader_known(peer)),
-            Err(why) if why.is(RaftError::ENOENT) => {
-                let text = format!("{peer} has no node of group {group}: {}", why.message());
-                Err(Status::new(RaftError::ENOENT, text))
+            Ok(_) => Err(unexpected_response(peer)),
+            Err(error) if error.is(RaftError::EAGAIN) => Err(no_leader_known(peer)),
+            Err(error) if error.is(RaftError::ENOENT) => {
+                let message = format!("{peer} has no node of group {group}: {}", error.message());
+                Err(Status::new(RaftError::ENOENT, message))
             }
-            Err(why) => Err(why),
+            Err(error) => Err(error),
         }
     }
 
-    /// What a node says of itself: its role, the last entry of its log, and more. It need not have a leader.
+    /// Returns the status of one node. Does not need a leader.
     ///
     /// # Errors
-    /// ENOENT: there is no such node, or it is one of SOFAJRaft, which cannot tell. Otherwise see [`CliService`].
+    /// Returns `ENOENT` if there is no such node or it runs SOFAJRaft, `EACCES` if access is
+    /// denied, and `EHOSTDOWN` or `ETIMEDOUT` if it is unreachable.
     pub async fn node_status(&self, group: &GroupId, peer: &PeerId) -> Result<NodeStatus, Status> {
         let report: NodeReport = self.query(REPORT, group, peer, REQUEST_TIMEOUT).await?;
         Ok(report.status)
     }
 
-    /// Its way to the nodes.
     pub(super) fn transport(&self) -> &dyn RaftClientService {
         self.client.transport()
     }
@@ -121,10 +142,11 @@ impl CliService {
         decode(&response.map_err(rpc_status)?.body)
     }
 
-    /// The voters and learners.
+    /// Returns the voters and learners in the leader's configuration.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is
+    /// unreachable.
     pub async fn get_members(
         &self,
         group: &GroupId,
@@ -133,10 +155,11 @@ impl CliService {
         self.members(group, conf, false).await
     }
 
-    /// The voters and learners that have answered the leader lately, and the leader.
+    /// Returns the leader, and the voters and learners that responded to it recently.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is
+    /// unreachable.
     pub async fn get_alive_members(
         &self,
         group: &GroupId,
@@ -145,10 +168,11 @@ impl CliService {
         self.members(group, conf, true).await
     }
 
-    /// The voters.
+    /// Returns the voters in the leader's configuration.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is
+    /// unreachable.
     pub async fn get_peers(
         &self,
         group: &GroupId,
@@ -157,10 +181,11 @@ impl CliService {
         Ok(self.members(group, conf, false).await?.peers().to_vec())
     }
 
-    /// The voters that have answered the leader lately, and the leader.
+    /// Returns the leader, and the voters that responded to it recently.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is
+    /// unreachable.
     pub async fn get_alive_peers(
         &self,
         group: &GroupId,
@@ -169,10 +194,11 @@ impl CliService {
         Ok(self.members(group, conf, true).await?.peers().to_vec())
     }
 
-    /// The learners.
+    /// Returns the learners in the leader's configuration.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is
+    /// unreachable.
     pub async fn get_learners(
         &self,
         group: &GroupId,
@@ -181,10 +207,11 @@ impl CliService {
         Ok(self.members(group, conf, false).await?.learners().to_vec())
     }
 
-    /// The learners that have answered the leader lately.
+    /// Returns the learners that responded to the leader recently.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is
+    /// unreachable.
     pub async fn get_alive_learners(
         &self,
         group: &GroupId,
@@ -193,10 +220,27 @@ impl CliService {
         Ok(self.members(group, conf, true).await?.learners().to_vec())
     }
 
-    /// Adds a voter, which gets the log before it counts. Returns the voters.
+    /// Adds a voter and returns all voters. The new voter catches up before it counts toward the
+    /// quorum.
     ///
     /// # Errors
-    /// See [`CliService`]. ECATCHUP: the new voter does not answer.
+    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change, for
+    /// example with `ECATCHUP` if a new voter does not catch up. Returns [`AdminError::Unknown`] if
+    /// the request times out or the leader steps down; the change may still commit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has been sent.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use jraft_core::admin::CliService;
+    /// # use jraft_core::members::{Configuration, GroupId};
+    /// # async fn example(cli: CliService, group: GroupId, conf: Configuration)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let voters = cli.add_peer(&group, &conf, &"d:8081".parse()?).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn add_peer(
         &self,
         group: &GroupId,
@@ -206,10 +250,26 @@ impl CliService {
         self.change(group, conf, CliCommand::AddPeer(peer.clone())).await
     }
 
-    /// Removes a voter. Returns the voters.
+    /// Removes a voter and returns the remaining voters.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change.
+    /// Returns [`AdminError::Unknown`] if the request times out or the leader steps down; the
+    /// change may still commit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has been sent.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use jraft_core::admin::CliService;
+    /// # use jraft_core::members::{Configuration, GroupId};
+    /// # async fn example(cli: CliService, group: GroupId, conf: Configuration)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let voters = cli.remove_peer(&group, &conf, &"c:8081".parse()?).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn remove_peer(
         &self,
         group: &GroupId,
@@ -219,10 +279,28 @@ impl CliService {
         self.change(group, conf, CliCommand::RemovePeer(peer.clone())).await
     }
 
-    /// Makes these the voters, in one change. Returns them. A SOFAJRaft leader also drops all learners.
+    /// Replaces the voters with `peers` in one membership change, and returns them. A SOFAJRaft
+    /// leader also removes all learners.
     ///
     /// # Errors
-    /// See [`CliService`]. ECATCHUP: a new voter does not answer.
+    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change, for
+    /// example with `ECATCHUP` if a new voter does not catch up. Returns [`AdminError::Unknown`] if
+    /// the request times out or the leader steps down; the change may still commit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has been sent.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use jraft_core::admin::CliService;
+    /// # use jraft_core::members::{Configuration, GroupId};
+    /// # async fn example(cli: CliService, group: GroupId, conf: Configuration)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let voters: Configuration = "a:8081,b:8081,d:8081".parse()?;
+    /// cli.change_peers(&group, &conf, voters.peers()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn change_peers(
         &self,
         group: &GroupId,
@@ -232,10 +310,15 @@ impl CliService {
         self.change(group, conf, CliCommand::ChangePeers(peers.to_vec())).await
     }
 
-    /// Adds learners, which get the log and never vote. Returns all learners.
+    /// Adds learners, which replicate the log but do not vote. Returns all learners.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change.
+    /// Returns [`AdminError::Unknown`] if the request times out or the leader steps down; the
+    /// change may still commit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has been sent.
     pub async fn add_learners(
         &self,
         group: &GroupId,
@@ -245,10 +328,15 @@ impl CliService {
         self.change(group, conf, CliCommand::AddLearners(learners.to_vec())).await
     }
 
-    /// Removes learners. Returns those that stay.
+    /// Removes learners and returns the remaining ones.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change.
+    /// Returns [`AdminError::Unknown`] if the request times out or the leader steps down; the
+    /// change may still commit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has been sent.
     pub async fn remove_learners(
         &self,
         group: &GroupId,
@@ -258,10 +346,15 @@ impl CliService {
         self.change(group, conf, CliCommand::RemoveLearners(learners.to_vec())).await
     }
 
-    /// Makes these the learners. Returns them.
+    /// Replaces the learners with `learners`, and returns them.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change.
+    /// Returns [`AdminError::Unknown`] if the request times out or the leader steps down; the
+    /// change may still commit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has been sent.
     pub async fn reset_learners(
         &self,
         group: &GroupId,
@@ -271,10 +364,18 @@ impl CliService {
         self.change(group, conf, CliCommand::ResetLearners(learners.to_vec())).await
     }
 
-    /// Makes a learner a voter, in two changes: it is removed, then added. If that breaks in between, repeat it. Returns the voters.
+    /// Promotes a learner to voter and returns all voters.
+    ///
+    /// This takes two membership changes: the learner is removed, then added as a voter. If the
+    /// second one fails, even with a rejection, the node is no longer a member; retry the call.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change, for
+    /// example with `ECATCHUP` if a new voter does not catch up. Returns [`AdminError::Unknown`] if
+    /// the request times out or the leader steps down; the change may still commit.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a change that has been sent.
     pub async fn learner_to_follower(
         &self,
         group: &GroupId,
@@ -285,10 +386,25 @@ impl CliService {
         self.add_peer(group, conf, learner).await
     }
 
-    /// Moves the leadership of a group to `to`, or to the follower that has most of the log.
+    /// Transfers leadership to `to`, or to the most up-to-date follower if `to` is `None`.
     ///
     /// # Errors
-    /// See [`CliService`]. The leader says why it leads on.
+    /// Returns [`AdminError::Rejected`] if there is no leader or the transfer did not take place.
+    /// Returns [`AdminError::Unknown`] if leadership may have moved.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a transfer that has been requested.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use jraft_core::admin::CliService;
+    /// # use jraft_core::members::{Configuration, GroupId};
+    /// # async fn example(cli: CliService, group: GroupId, conf: Configuration)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// cli.transfer_leader(&group, &conf, None).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn transfer_leader(
         &self,
         group: &GroupId,
@@ -301,20 +417,41 @@ impl CliService {
         response.map(drop).map_err(AdminError::from_transfer_response)
     }
 
-    /// Makes one node save a snapshot, and waits until it is saved.
+    /// Saves a snapshot on `peer` and waits for it to finish.
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns [`AdminError::Rejected`] if the node is unreachable or cannot save a snapshot.
+    /// Returns [`AdminError::Unknown`] if the request times out or the node shuts down.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a snapshot that has been requested.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use jraft_core::admin::CliService;
+    /// # use jraft_core::members::{Configuration, GroupId};
+    /// # async fn example(cli: CliService, group: GroupId, conf: Configuration)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// cli.snapshot(&group, &"a:8081".parse()?).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn snapshot(&self, group: &GroupId, peer: &PeerId) -> Result<(), AdminError> {
         let response = self.command(group, peer, CliCommand::Snapshot, self.change_timeout).await;
         response.map(drop).map_err(AdminError::from_response)
     }
 
-    /// Makes one node believe that these are the members. **Only if most of the members are lost for ever.** See
+    /// Forces the voters on `peer` to `new_peers`, without consensus.
+    ///
+    /// **Use this only after permanent quorum loss: committed writes may be lost.** See
     /// [`Node::reset_peers`](crate::Node::reset_peers).
     ///
     /// # Errors
-    /// See [`CliService`].
+    /// Returns [`AdminError::Rejected`] if the node is unreachable or rejects the configuration.
+    /// Returns [`AdminError::Unknown`] if the request times out or the node shuts down.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel a request that has been sent.
     pub async fn reset_peer(
         &self,
         group: &GroupId,
@@ -346,11 +483,11 @@ impl CliService {
         let command = CliCommand::GetPeers { only_alive };
         match self.command(group, leader, command, timeout).await? {
             CliResponse::Members(conf) => Ok(conf),
-            _ => Err(strange(leader)),
+            _ => Err(unexpected_response(leader)),
         }
     }
 
-    /// Asks the leader for a change: the voters or the learners after it.
+    /// Sends a membership change to the leader, and returns the resulting voters or learners.
     async fn change(
         &self,
         group: &GroupId,
@@ -365,7 +502,7 @@ impl CliService {
             | CliResponse::ChangePeers(changed)
             | CliResponse::Learners(changed) => Ok(changed.new),
             CliResponse::Done | CliResponse::Members(_) => {
-                Err(AdminError::Unknown { status: strange(&leader) })
+                Err(AdminError::Unknown { status: unexpected_response(&leader) })
             }
         }
     }
@@ -381,7 +518,7 @@ impl CliService {
         let request = CliRequest { group: group.clone(), peer, command, caller: String::new() };
         match self.call(to, RaftRequest::Cli(request), timeout).await? {
             RaftResponse::Cli(response) => Ok(response),
-            _ => Err(strange(to)),
+            _ => Err(unexpected_response(to)),
         }
     }
 
@@ -391,11 +528,12 @@ impl CliService {
         request: RaftRequest,
         timeout: Duration,
     ) -> Result<RaftResponse, Status> {
-        let answer = self.client.call(to.endpoint(), request, timeout).await;
-        answer.map_err(rpc_status)
+        let response = self.client.call(to.endpoint(), request, timeout).await;
+        response.map_err(rpc_status)
     }
 }
 
+/// Maps a transport error to `EHOSTDOWN` if the request was not sent, and otherwise to `ETIMEDOUT`.
 pub(super) fn rpc_status(error: RpcError) -> Status {
     match error {
         RpcError::Remote(status) => status,
@@ -408,7 +546,7 @@ pub(super) fn no_leader_known(peer: &PeerId) -> Status {
     Status::new(RaftError::EAGAIN, format!("{peer} knows no leader"))
 }
 
-/// The answer belongs to another request: nobody knows what was done.
-fn strange(peer: &PeerId) -> Status {
-    Status::new(RaftError::ETIMEDOUT, format!("{peer} answers something else"))
+/// Uses `ETIMEDOUT`, because a response of the wrong type leaves the outcome unknown.
+fn unexpected_response(peer: &PeerId) -> Status {
+    Status::new(RaftError::ETIMEDOUT, format!("unexpected response from {peer}"))
 }

@@ -4,7 +4,7 @@
 # another one 2 s later. In the end all three vanish, and each gets the address that another one had. 32 clients add all the
 # time. Demands: another member acknowledges within 5 s, and after the end of all any member; each member catches up within
 # 15 s; those that stay need no restart; nothing acknowledged is lost, nothing is applied twice. When a leader vanishes,
-# `jraft-admin why` says `silent`.
+# `jraft-admin why` says `unresponsive`.
 
 declare -A address
 
@@ -61,7 +61,7 @@ for i in 1 2 3; do
   say "  member $i vanishes; member $lead leads"
   vanish "$i"
   acknowledged "$others"
-  [ "$lead" != "$i" ] || explained counter silent
+  [ "$lead" != "$i" ] || explained counter unresponsive
   sleep 2
   appear "$i" "10.77.0.1$i"
   catches_up "$i"

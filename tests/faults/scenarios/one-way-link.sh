@@ -3,7 +3,7 @@
 #   one-way-link [deaf | mute]      default: one after the other
 #
 # 32 clients add all the time. Demands: another member acknowledges within 5 s; the victim catches up within 15 s;
-# nothing acknowledged is lost, nothing is applied twice; `jraft-admin why` says `one_way` or `cut_off`:
+# nothing acknowledged is lost, nothing is applied twice; `jraft-admin why` says `asymmetric_partition` or `partitioned`:
 # TCP sends nothing new into a line without acknowledgements, so soon neither side may hear the other.
 
 need nft nftables
@@ -18,5 +18,5 @@ heal() { inside "$clients_in" nft delete table bridge faults; }
 for way in "$@"; do
   begin_case "$way leader"
   three_hosts
-  fail_over one_way cut_off
+  fail_over asymmetric_partition partitioned
 done

@@ -191,7 +191,7 @@ impl IterationMetrics {
             LogEvent::Role { from, to, reason: why, .. }
                 if from.0.is_leader_like() && !to.0.is_leader_like() =>
             {
-                *self.ended.lock().entry(why.cause().word()).or_default() += 1;
+                *self.ended.lock().entry(why.cause().as_str()).or_default() += 1;
             }
             LogEvent::SnapshotSaved(_) | LogEvent::SnapshotInstalled(_) => self.snapshots.add(1),
             LogEvent::SnapshotFailed(_) => self.snapshots_failed.add(1),
