@@ -75,7 +75,8 @@ impl Admin {
     }
 
     async fn check_hash(&self) -> Result<Output, Failure> {
-        let check = self.cli.check_hash(&self.group, &self.peers).await.map_err(Failure::rejected)?;
+        let check =
+            self.cli.check_hash(&self.group, &self.peers).await.map_err(Failure::rejected)?;
         let message = check.to_string();
         let json = json!({
             "index": check.index,
@@ -206,7 +207,9 @@ impl Admin {
                 return Ok(Output::message(message));
             }
             let leader = leader.peer;
-            return Err(Failure::invalid(format!("the group has a leader, {leader}: use `change`")));
+            return Err(Failure::invalid(format!(
+                "the group has a leader, {leader}: use `change`"
+            )));
         }
         // Resetting a member that lost its data would discard the whole log.
         if status.is_some_and(|status| status.last_log.index == LogIndex::ZERO) {

@@ -215,7 +215,9 @@ fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
     );
     assert!(admin.run(&["remove-learner", &nobody]).2.contains("is not a learner of unit"));
     admin.done(&["add-learner", &nobody]);
-    assert!(admin.run(&["promote", &nobody]).2.contains("must be running and following the leader"));
+    assert!(
+        admin.run(&["promote", &nobody]).2.contains("must be running and following the leader")
+    );
     admin.done(&["remove-learner", &nobody]);
     // Its state machine has no snapshots.
     assert_eq!(admin.run(&["snapshot", cluster.address(0)]).0, 1);
@@ -282,11 +284,7 @@ fn two_groups_of_one_name_are_told_apart() {
     assert_eq!(status.matches(", leader;").count(), 2, "{status}");
     assert_eq!(status.matches("another group with the same name").count(), 3, "{status}");
     let (exit, why, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
-    assert_eq!(
-        (exit, why.matches(": it belongs to another group").count()),
-        (1, 3),
-        "{why}"
-    );
+    assert_eq!((exit, why.matches(": it belongs to another group").count()), (1, 3), "{why}");
 
     // One that has the address of a member, and no leader.
     let [cluster, mut other] = twins;

@@ -105,7 +105,11 @@ impl CliService {
 }
 
 /// Combines the errors of all queried nodes.
-fn no_leader_error(group: &GroupId, conf: &Configuration, errors: &BTreeMap<PeerId, Status>) -> Status {
+fn no_leader_error(
+    group: &GroupId,
+    conf: &Configuration,
+    errors: &BTreeMap<PeerId, Status>,
+) -> Status {
     // Errors from non-members matter only if no node is a member.
     let member_errors: Vec<&str> =
         errors.values().filter(|error| !is_non_member(error)).map(Status::message).collect();

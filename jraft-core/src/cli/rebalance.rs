@@ -35,13 +35,19 @@ impl CliService {
             leaders.insert(group.clone(), leader.clone());
             if leader_counts.get(&leader).is_some_and(|count| *count >= share) {
                 let alive = self.get_alive_peers(group, conf).await.map_err(Rejection::remote)?;
-                let has_capacity = |peer: &&PeerId| leader_counts.get(peer).is_none_or(|count| *count < share);
+                let has_capacity =
+                    |peer: &&PeerId| leader_counts.get(peer).is_none_or(|count| *count < share);
                 if let Some(to) = alive.iter().find(has_capacity) {
                     self.transfer_leader(group, conf, Some(to)).await.map_err(|error| {
                         let status = error.status();
-                        let message =
-                            format!("Fail to transfer leader of group {group}: {}", status.message());
-                        AdminError::from_transfer_response(Status::from_wire(status.code(), message))
+                        let message = format!(
+                            "Fail to transfer leader of group {group}: {}",
+                            status.message()
+                        );
+                        AdminError::from_transfer_response(Status::from_wire(
+                            status.code(),
+                            message,
+                        ))
                     })?;
                     leaders.insert(group.clone(), to.clone());
                     leader = to.clone();

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::backoff::Backoff;
+use super::failure::Failure;
 use super::pending_calls::{PendingCalls, Waiter};
 use crate::bolt::MAX_PART_LEN;
 use crate::convert::EncodedRequest;
@@ -102,7 +103,7 @@ enum Phase {
     Connecting,
     Up,
     /// Retrying in the background. Calls fail with this error from the last attempt.
-    Down(String),
+    Down(Failure),
     /// The client was dropped.
     Closed,
 }
@@ -158,7 +159,7 @@ impl Connection {
                 state.phase = Phase::Idle;
             }
             drop(state);
-            return self.fail(waiter, RpcError::NotConnected { to: self.to.clone(), reason });
+            return self.fail(waiter, reason.into_rpc_error(self.to.clone(), false));
         }
         let id = self.free_id(&state.calls);
         let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX).max(1);
@@ -179,7 +180,7 @@ impl Connection {
     /// Fails a call and counts the failure.
     pub(super) fn fail(&self, waiter: Waiter, error: RpcError) {
         let count = match error {
-            RpcError::NotConnected { .. } => &self.failed.not_connected,
+            _ if error.is_not_sent() => &self.failed.not_connected,
             RpcError::TimedOut { .. } => &self.failed.timed_out,
             _ => &self.failed.lost,
         };
@@ -229,7 +230,7 @@ impl Connection {
     }
 
     /// Checks that a call can be queued.
-    fn check_send(&self, state: &State, request: &EncodedRequest) -> Result<(), String> {
+    fn check_send(&self, state: &State, request: &EncodedRequest) -> Result<(), Failure> {
         let limit = match &state.phase {
             Phase::Up => MAX_UNSENT,
             Phase::Connecting => MAX_UNSENT_CONNECTING,
@@ -237,20 +238,21 @@ impl Connection {
                 MAX_UNSENT_CONNECTING
             }
             Phase::Down(reason) => return Err(reason.clone()),
-            Phase::Idle | Phase::Closed => return Err("the client is closed".to_owned()),
+            Phase::Idle | Phase::Closed => return Err("the client is closed".into()),
         };
         if state.out.unsent() > limit {
-            return Err(format!("write queue is full: {} bytes unsent", state.out.unsent()));
+            return Err(format!("write queue is full: {} bytes unsent", state.out.unsent()).into());
         }
         if state.calls.len() >= MAX_CALLS {
-            return Err(format!("too many calls in flight (limit {MAX_CALLS})"));
+            return Err(format!("too many calls in flight (limit {MAX_CALLS})").into());
         }
         let max_content = self.shared.options.max_frame_bytes as usize;
         if request.content_len() > max_content || request.class_len() > MAX_PART_LEN {
             return Err(format!(
                 "request of {} bytes exceeds `max_frame_bytes`",
                 request.content_len()
-            ));
+            )
+            .into());
         }
         Ok(())
     }
@@ -270,7 +272,7 @@ impl Connection {
             let idle_timeout = if session.was_healthy {
                 backoff.reset();
                 // Reconnect without backoff, and queue calls in the meantime.
-                let had_calls = self.fail_all(Phase::Connecting, &session.reason);
+                let had_calls = self.fail_all(Phase::Connecting, session.reason);
                 if had_calls { RETRY_WINDOW } else { RECONNECT_WINDOW }
             } else {
                 self.fail_all(Phase::Down(session.reason), "");
@@ -311,14 +313,14 @@ impl Connection {
     /// Enters phase `next`, discards unsent data and fails all pending calls.
     ///
     /// Returns whether any call was pending.
-    fn fail_all(&self, next: Phase, reason: &str) -> bool {
+    fn fail_all(&self, next: Phase, reason: impl Into<Failure>) -> bool {
         let mut state = self.state.lock();
         if state.phase == Phase::Closed {
             return false;
         }
         let reason = match &next {
             Phase::Down(reason) => reason.clone(),
-            _ => reason.to_owned(),
+            _ => reason.into(),
         };
         // Client shutdown is not logged, because the logger may already have stopped.
         let should_log = matches!(next, Phase::Connecting | Phase::Down(_));
@@ -331,23 +333,16 @@ impl Connection {
         let log = &self.shared.env.log;
         match before {
             Phase::Up if should_log => {
-                slog::info!(log, "connection lost"; "to" => %to, "kind" => self.traffic_class, "reason" => &reason);
+                slog::info!(log, "connection lost"; "to" => %to, "kind" => self.traffic_class, "reason" => %reason);
             }
             Phase::Connecting if should_log => {
-                slog::info!(log, "cannot connect"; "to" => %to, "kind" => self.traffic_class, "reason" => &reason);
+                slog::info!(log, "cannot connect"; "to" => %to, "kind" => self.traffic_class, "reason" => %reason);
             }
             _ => {}
         }
         let had_calls = !waiters.is_empty();
         for waiter in waiters {
-            let to = to.clone();
-            let reason = reason.clone();
-            let error = if before == Phase::Up {
-                RpcError::ConnectionLost { to, reason }
-            } else {
-                RpcError::NotConnected { to, reason }
-            };
-            self.fail(waiter, error);
+            self.fail(waiter, reason.clone().into_rpc_error(to.clone(), before == Phase::Up));
         }
         had_calls
     }

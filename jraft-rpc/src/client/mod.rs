@@ -5,6 +5,7 @@
 
 mod backoff;
 mod connection;
+mod failure;
 mod peer;
 mod pending_calls;
 mod probe;

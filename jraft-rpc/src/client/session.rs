@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, split};
 use tokio_util::codec::Decoder;
 
 use super::connection::{Connection, Shared};
+use super::failure::Failure;
 use super::pending_calls::Call;
 use crate::bolt::{Accepts, BoltCodec, FixedHeader, Frame, FrameError, FrameKind};
 use crate::io::Stream;
@@ -30,7 +31,7 @@ pub(super) struct Session {
     /// Whether it received a frame or lasted long enough. If so, the next attempt skips the
     /// backoff.
     pub(super) was_healthy: bool,
-    pub(super) reason: String,
+    pub(super) reason: Failure,
 }
 
 /// Returns whether the server rejected the plaintext connection before reading any request.
@@ -72,7 +73,7 @@ impl Connection {
     }
 
     /// Connects, and also returns the addresses that were used for the endpoint.
-    async fn connect(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), String> {
+    async fn connect(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
         let Shared { net, options, observed_addrs, .. } = &*self.shared;
         let limit = Duration::from_millis(options.rpc_connect_timeout_ms);
         let (stream, addresses) = match observed_addrs.candidate(&self.to, self.now()) {
@@ -113,24 +114,24 @@ impl Connection {
         &self,
         limit: Duration,
         connected: impl Future<Output = io::Result<T>>,
-    ) -> Result<T, String> {
+    ) -> Result<T, Failure> {
         tokio::select! {
             biased;
-            connected = connected => connected.map_err(|error| error.to_string()),
-            () = self.shared.env.sleep(limit) => Err(format!("connect timed out after {limit:?}")),
+            connected = connected => connected.map_err(Failure::from),
+            () = self.shared.env.sleep(limit) => Err(format!("connect timed out after {limit:?}").into()),
         }
     }
 
-    async fn serve(&self, stream: Box<dyn Stream>, addresses: &[SocketAddr]) -> String {
+    async fn serve(&self, stream: Box<dyn Stream>, addresses: &[SocketAddr]) -> Failure {
         let (read_half, write_half) = split(stream);
         tokio::select! {
             biased;
             reason = self.read(read_half) => reason,
-            error = write_all(self, write_half) => error.to_string(),
-            reason = self.send_heartbeats() => reason,
-            reason = self.check_when_suspected() => reason,
-            reason = self.close_with_sibling() => reason,
-            reason = self.detect_address_change(addresses) => reason,
+            error = write_all(self, write_half) => error.into(),
+            reason = self.send_heartbeats() => reason.into(),
+            reason = self.check_when_suspected() => reason.into(),
+            reason = self.close_with_sibling() => reason.into(),
+            reason = self.detect_address_change(addresses) => reason.into(),
         }
     }
 
@@ -138,7 +139,7 @@ impl Connection {
         MonoTime::from_nanos(self.last_read.load(Ordering::Relaxed))
     }
 
-    async fn read(&self, mut from: impl AsyncRead + Unpin) -> String {
+    async fn read(&self, mut from: impl AsyncRead + Unpin) -> Failure {
         let limit = self.shared.options.max_frame_bytes as usize;
         let mut codec = BoltCodec::new(Accepts::Responses, limit);
         let mut buffer = BytesMut::new();
@@ -160,14 +161,14 @@ impl Connection {
                         if is_tls_required(&error) {
                             self.mark_nothing_delivered();
                         }
-                        return error.to_string();
+                        return error.into();
                     }
                 }
             }
             self.state.lock().calls.record_read(self.now());
             match read_some(&mut from, &mut buffer).await {
                 Ok(bytes) => self.received.add(bytes as u64),
-                Err(error) => return error.to_string(),
+                Err(error) => return error.into(),
             }
             self.record_read(self.now());
         }

@@ -24,6 +24,11 @@ pub use pending::{PendingConnections, PendingSlot};
 pub use pipe::PipeNet;
 pub use tcp::TcpNet;
 
+/// The payload of an [`io::Error`] that is caused by either side rejecting a TLS certificate.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct RejectedCertificate(pub(crate) String);
+
 /// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 

@@ -47,6 +47,30 @@ fn client_reports_untrusted_server() {
 }
 
 #[test]
+fn certificate_failures_have_their_own_error_variant() {
+    use jraft_spi::message::RaftRequest;
+    use jraft_spi::rpc::RpcError;
+
+    run(async {
+        let fixture = TlsFixture::new();
+        let port = fixture.port(fixture.files(&["server"])).await;
+        let untrusted = Authority::new("untrusted");
+        let both = untrusted.pem() + &fixture.authority.pem();
+        let rejects_server = untrusted.issue_files(&fixture.path("server_ca"), &["b"]);
+        let rejected = write(&fixture.path("client_ca"), &untrusted.sign(&request(&["b"])), &both);
+        for files in [rejects_server, rejected] {
+            let client = fixture.client(files);
+            // The second call fails with the stored error of the first connection attempt.
+            for _ in 0..2 {
+                let timeout = Duration::from_secs(5);
+                let result = client.call(&port.at, RaftRequest::Ping, timeout).await;
+                assert!(matches!(result, Err(RpcError::Certificate { .. })), "{result:?}");
+            }
+        }
+    });
+}
+
+#[test]
 fn both_sides_report_untrusted_client() {
     run(async {
         let fixture = TlsFixture::new();

@@ -4,6 +4,37 @@ use std::io;
 
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
+use crate::io::RejectedCertificate;
+
+/// Replaces the message of `error` with its description, and marks certificate errors.
+pub(super) fn translate_error(kind: io::ErrorKind, error: &io::Error) -> io::Error {
+    let is_certificate_error = matches!(
+        error.get_ref().and_then(|error| error.downcast_ref()),
+        Some(
+            Error::InvalidCertificate(_)
+                | Error::NoCertificatesPresented
+                | Error::AlertReceived(
+                    AlertDescription::UnknownCA
+                        | AlertDescription::DecryptError
+                        | AlertDescription::CertificateExpired
+                        | AlertDescription::CertificateRequired
+                        | AlertDescription::CertificateUnknown
+                        | AlertDescription::BadCertificate
+                        | AlertDescription::UnsupportedCertificate
+                )
+        )
+    );
+    match is_certificate_error {
+        true => io::Error::new(kind, RejectedCertificate(describe_error(error))),
+        false => io::Error::new(kind, describe_error(error)),
+    }
+}
+
+/// Returns the error for a certificate that this side rejects after the handshake.
+pub(super) fn certificate_error(reason: String) -> io::Error {
+    io::Error::other(RejectedCertificate(reason))
+}
+
 /// Describes an error from the handshake or from an established connection.
 pub(super) fn describe_error(error: &io::Error) -> String {
     let Some(tls) = error.get_ref().and_then(|error| error.downcast_ref::<Error>()) else {

@@ -9,7 +9,7 @@ use jraft_spi::env::{BoxFuture, Env, ready};
 use tokio_rustls::TlsConnector;
 
 use super::acceptor::TlsAcceptor;
-use super::describe::describe_error;
+use super::describe::{certificate_error, translate_error};
 use super::files::{TlsError, TlsFiles};
 use super::names::{CertifiedHosts, check_server, server_name};
 use super::revocable::Peer;
@@ -101,15 +101,15 @@ impl Net for TlsNet {
             })?;
             let connector = TlsConnector::from(Arc::clone(&current.keys.client));
             let stream = connector.connect(name.to_owned(), stream).await;
-            let stream = stream.map_err(|error| io::Error::other(describe_error(&error)))?;
+            let stream = stream.map_err(|error| translate_error(io::ErrorKind::Other, &error))?;
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
             let leaf = certificates.first().ok_or(io::ErrorKind::InvalidData)?;
-            check_server(leaf, &current.files).map_err(io::Error::other)?;
+            check_server(leaf, &current.files).map_err(certificate_error)?;
             // With a shared `server_name`, the handshake has not checked the host.
             if current.files.bind_names && !CertifiedHosts::new(leaf.clone()).contains(to.host()) {
                 let reason =
                     format!("`bind_names` is set, and the server has no certificate for {to}");
-                return Err(io::Error::other(reason));
+                return Err(certificate_error(reason));
             }
             let expires = current.keys.trust.expires(leaf);
             let peer = Peer::new(certificates, Side::Server, None, expires);

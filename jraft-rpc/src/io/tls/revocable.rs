@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
-use super::describe::describe_error;
+use super::describe::{certificate_error, translate_error};
 use super::trust::Side;
 use crate::io::Stream;
 
@@ -82,15 +82,13 @@ impl AsyncRead for RevocableStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if let Some(reason) = self.peer.poll_revoked(context.waker()) {
-            return Poll::Ready(Err(io::Error::other(reason)));
+            return Poll::Ready(Err(certificate_error(reason)));
         }
         match ready!(Pin::new(&mut self.stream).poll_read(context, buffer)) {
             // Many peers exit without `close_notify`. Frames are length-prefixed, so truncation is
             // still detected.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
-            read => Poll::Ready(
-                read.map_err(|error| io::Error::new(error.kind(), describe_error(&error))),
-            ),
+            read => Poll::Ready(read.map_err(|error| translate_error(error.kind(), &error))),
         }
     }
 }

@@ -1,0 +1,54 @@
+//! Why a client connection failed or ended.
+
+use std::{fmt, io};
+
+use jraft_spi::Endpoint;
+use jraft_spi::rpc::RpcError;
+
+use crate::io::RejectedCertificate;
+
+/// The reason for a failed call. Certificate errors are kept apart, so that nodes can diagnose them
+/// without parsing the message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    Certificate(String),
+    Other(String),
+}
+
+impl Failure {
+    pub(super) fn into_rpc_error(self, to: Endpoint, maybe_sent: bool) -> RpcError {
+        match self {
+            Self::Certificate(reason) => RpcError::Certificate { to, reason, maybe_sent },
+            Self::Other(reason) if maybe_sent => RpcError::ConnectionLost { to, reason },
+            Self::Other(reason) => RpcError::NotConnected { to, reason },
+        }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        match error.get_ref().is_some_and(|inner| inner.is::<RejectedCertificate>()) {
+            true => Self::Certificate(error.to_string()),
+            false => Self::Other(error.to_string()),
+        }
+    }
+}
+
+impl From<String> for Failure {
+    fn from(reason: String) -> Self {
+        Self::Other(reason)
+    }
+}
+
+impl From<&str> for Failure {
+    fn from(reason: &str) -> Self {
+        Self::Other(reason.to_owned())
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Certificate(reason) | Self::Other(reason)) = self;
+        f.write_str(reason)
+    }
+}
