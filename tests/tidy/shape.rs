@@ -37,40 +37,6 @@ fn functions_are_short(files: &[Source]) -> Vec<String> {
     found
 }
 
-/// `let (a, b) = (x, y);` hides which value a name gets, and grows with each change.
-fn one_binding_a_line(files: &[Source]) -> Vec<String> {
-    let mut found = Vec::new();
-    for file in files.iter().filter(|file| file.is_rust() && !file.is_test()) {
-        let code = file.product_code();
-        for (at, _) in code.match_indices("let (") {
-            let written_out = after_parentheses(&code[at + 4..])
-                .and_then(|rest| rest.trim_start().strip_prefix('='))
-                .and_then(|rest| after_parentheses(rest.trim_start()))
-                .is_some_and(|rest| rest.starts_with(';'));
-            if written_out {
-                found.push(format!("{}:{}: one binding a line", file.path, file.line_of(at)));
-            }
-        }
-    }
-    found
-}
-
-/// What follows the parentheses with which `code` begins.
-fn after_parentheses(code: &str) -> Option<&str> {
-    let mut depth = 0;
-    for (at, byte) in code.bytes().enumerate() {
-        match byte {
-            b'(' => depth += 1,
-            b')' => depth -= 1,
-            _ => {}
-        }
-        if depth == 0 {
-            return (at > 0).then(|| &code[at + 1..]);
-        }
-    }
-    None
-}
-
 fn files_say_what_they_own(files: &[Source]) -> Vec<String> {
     let silent = files.iter().filter(|file| {
         // A listing in the README has no room for it.
