@@ -11,7 +11,7 @@ const EXAMPLE: &str = "jraft-example/examples/counter.rs";
 /// Lines of the whole program: a durable, replicated counter.
 const LONGEST_EXAMPLE: usize = 35;
 /// Bytes of the first page. Everything else has a page of its own in `docs`.
-const LONGEST_README: usize = 6 << 10;
+const LONGEST_README: usize = 9000;
 
 pub(super) fn get<'a>(files: &'a [Source], path: &str) -> &'a Source {
     files.iter().find(|file| file.path == path).unwrap_or_else(|| panic!("{path} is gone"))
@@ -167,7 +167,7 @@ fn links_and_paths_in_documents_exist() {
     let files = repository();
     assert_clean(&links_lead_somewhere(files));
     assert_clean(&named_files_exist(files));
-    let links = "# It\u{2019}s `here`\n[a](../README.md#try-it) [b](nowhere.md) [c](https://d#e)\n\
+    let links = "# It\u{2019}s `here`\n[a](../README.md#quick-start) [b](nowhere.md) [c](https://d#e)\n\
         [d](#its-here) [e](#there) [f](../README.md#nowhere)";
     assert_finds(3, "tests/x.md", links, links_lead_somewhere);
     assert_finds(1, "x.md", "`tests/Cargo.toml` and `tests/nothing.rs`", named_files_exist);

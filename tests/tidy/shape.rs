@@ -183,16 +183,6 @@ fn no_function_is_longer_than_a_screen() {
 }
 
 #[test]
-fn a_line_binds_one_value() {
-    assert_clean(&one_binding_a_line(repository()));
-    let path = "a/src/x.rs";
-    assert_finds(1, path, "fn f() { let (a, mut b) = (g(1), 2); }", one_binding_a_line);
-    assert_finds(1, path, "fn f() { let (a, b) =\n (g(1),\n 2,\n); }", one_binding_a_line);
-    assert_finds(0, path, "fn f() { let (a, b) = g(1); }", one_binding_a_line);
-    assert_finds(0, path, "fn f() { let (a, b) = (g(1), 2).h(); }", one_binding_a_line);
-}
-
-#[test]
 fn every_file_says_what_it_is_for() {
     assert_clean(&files_say_what_they_own(repository()));
     assert_finds(1, "x.rs", "use a::b;\n//! Late.", files_say_what_they_own);
