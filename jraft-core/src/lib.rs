@@ -58,6 +58,23 @@
 //!
 //! # Feature flags
 //!
+//! # Configuration
+//!
+//! [`NodeOptions`] and [`RaftOptions`] use SOFAJRaft's option names in snake case.
+//!
+//! ```
+//! use jraft_core::{NodeOptions, RaftGroupService, RaftOptions, option::ReadOnlyOption};
+//!
+//! let mut raft = RaftOptions::default();
+//! raft.step_down_when_vote_timedout = false;
+//! raft.read_only_options = ReadOnlyOption::LeaseBased;
+//!
+//! let mut options = NodeOptions::default();
+//! options.election_timeout_ms = 500;
+//! options.raft = raft;
+//! let builder = RaftGroupService::builder("counter", "127.0.0.1:8081").options(options);
+//! ```
+//!
 //! | feature | default | enables |
 //! | ------- | ------- | ------- |
 //! | `app` | yes | the typed [`App`] interface |

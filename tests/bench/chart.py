@@ -35,8 +35,7 @@ def chart(results):
     libraries = next(iter(runs.values()))
     width = LABEL_WIDTH + PANEL_WIDTH * len(runs)
     height = TOP + ROW_HEIGHT * len(libraries) + 8
-    rounds = len(libraries["jraft"])
-    subtitle = f"One group, three processes, fsync, 16-byte commands, median of {rounds} rounds, "
+    subtitle = "One group, three processes, fsync, 16-byte commands, "
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" '
         'font-family="sans-serif" font-size="13" fill="#1f2328">',

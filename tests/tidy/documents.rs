@@ -163,6 +163,17 @@ fn the_counter_is_as_short_as_promised_and_printed_as_it_is() {
 }
 
 #[test]
+fn options_example_of_the_readme_is_a_doctest() {
+    let files = repository();
+    let examples = blocks(&get(files, "README.md").text);
+    let example = examples.iter().find(|block| block.concat().contains("RaftOptions")).unwrap();
+    let code = example.iter().map(|line| line.split(" // ").next().unwrap_or_default());
+    let doctest: String =
+        code.map(|line| format!("//! {line}").trim_end().to_owned() + "\n").collect();
+    assert!(get(files, "jraft-core/src/lib.rs").text.contains(&doctest), "missing:\n{doctest}");
+}
+
+#[test]
 fn links_and_paths_in_documents_exist() {
     let files = repository();
     assert_clean(&links_lead_somewhere(files));
