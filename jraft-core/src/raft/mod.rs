@@ -1,13 +1,17 @@
-//! What a node decides. Everything in this folder is pure: the same state, event and time give the same effects.
+//! The Raft protocol, as a pure state machine: the same state, event and time always produce the
+//! same effects.
 //!
-//! It has three storeys:
+//! - [`state`] defines [`NodeState`](state::node_state::NodeState) and its parts, and the events
+//!   and effects.
+//! - [`handler`] implements the transitions. Its module documentation describes the protocol.
 //!
-//! - **Duties** are the files beside this one, and those in `leader` for a node that leads: `election`, `vote`, `append`. Each adds
-//!   methods to the state.
-//! - **The state** of a node is [`NodeState`](state::NodeState).
-//! - **Parts** of the state are in `parts`. They know no `NodeState`.
+//! This module uses no disk, network, clock, random number generator, lock or logger; `tests/tidy`
+//! checks its imports. The node driver (`node/driver.rs`) is the only writer. It passes each event
+//! to `NodeState::on` with the current time, and executes the resulting effects in order after
+//! releasing the node lock. Handlers never wait and return no errors.
 //!
-//! Decisions push effects (`parts/effect`), and what they promise waits for the disk (`parts/gate`, `promise`).
+//! Invariants are checked after every step, in all builds. A violation stops the node, not the
+//! process, and the effects of that iteration are dropped.
 
 pub(crate) mod handler;
 pub(crate) mod state;

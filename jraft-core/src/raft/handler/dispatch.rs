@@ -1,4 +1,4 @@
-//! Which duty takes which event.
+//! Routes each event to its handler.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::RaftRequest;
@@ -9,7 +9,7 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
-    /// Decides about one event.
+    /// Handles one event, and appends the resulting effects to `step`.
     pub(crate) fn on(&mut self, event: Event, step: &mut Step) {
         match event {
             Event::Start => self.on_start(step),
@@ -18,7 +18,7 @@ impl NodeState {
             Event::Halted(halted) => self.on_halted(halted, step),
             Event::Applied(sum) => self.health.applied_hashes.add(sum),
             Event::Timer(kind) => self.on_timer(kind, step),
-            // The turn takes them itself, all at once.
+            // The node driver drains the proposal queue itself, in one batch.
             Event::Tasks => {}
             Event::Request { request, reply, arrived } => {
                 self.on_request(request, reply, arrived, step);
@@ -99,7 +99,7 @@ impl NodeState {
             RaftRequest::Ping
             | RaftRequest::GetLeader(_)
             | RaftRequest::GetFile(_)
-            | RaftRequest::Cli(_) => unreachable!("the handle of the node answers these"),
+            | RaftRequest::Cli(_) => unreachable!("these requests are handled outside the Raft core"),
         }
     }
 }

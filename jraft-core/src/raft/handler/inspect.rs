@@ -1,88 +1,90 @@
-//! A look inside a node, for the checks of a simulator (feature `sim`).
+//! Read-only access to a node's Raft state, for the simulator's invariant checks (feature `sim`).
 
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, PeerId, Term};
 
 use crate::node_status::Role;
 use crate::raft::state::node_state::NodeState;
 
-/// What a node decides with, between two steps. Nothing here is a promise: see `Node::status` for what users may know.
+/// A view of a node's internal Raft state between two steps.
+///
+/// This is not a stable API. Applications should use `Node::status`.
 pub struct Inspector<'a>(pub(crate) &'a NodeState);
 
-/// What a leader knows of a peer.
+/// A leader's replication progress for one peer.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerProgress<'a> {
-    /// The peer.
+    /// The peer's ID.
     pub peer: &'a PeerId,
-    /// What it has acknowledged.
+    /// The highest index that the peer has acknowledged as durable.
     pub matched: LogIndex,
-    /// What it is sent next.
+    /// The index of the next entry to send.
     pub next: LogIndex,
-    /// Requests whose answers are outstanding.
+    /// The number of requests in flight.
     pub inflight: usize,
 }
 
 impl Inspector<'_> {
-    /// The role.
+    /// Returns the current role.
     pub const fn role(&self) -> Role {
         self.0.role()
     }
 
-    /// The current term.
+    /// Returns the current term.
     pub const fn term(&self) -> Term {
         self.0.term()
     }
 
-    /// Whom it voted for in this term.
+    /// Returns the candidate that this node voted for in the current term.
     pub const fn voted_for(&self) -> Option<&PeerId> {
         self.0.voted_for.as_ref()
     }
 
-    /// The leader that it knows.
+    /// Returns the current leader, if known.
     pub const fn leader(&self) -> Option<&PeerId> {
         self.0.leader()
     }
 
-    /// The first index of the log.
+    /// Returns the first index that has not been compacted.
     pub const fn first_log(&self) -> LogIndex {
         self.0.log.first()
     }
 
-    /// The last entry, durable or not.
+    /// Returns the ID of the last entry, which may not be durable yet.
     pub fn last_log(&self) -> LogId {
         self.0.last_log()
     }
 
-    /// The term of an entry, durable or not.
+    /// Returns the term of the entry at `index`, or `None` if it is not in the log.
     pub fn term_of(&self, index: LogIndex) -> Option<Term> {
         self.0.log.term_of(index)
     }
 
-    /// The commit index.
+    /// Returns the commit index.
     pub const fn committed(&self) -> LogIndex {
         self.0.committed()
     }
 
-    /// The last entry of the newest snapshot.
+    /// Returns the ID of the last entry in the latest snapshot.
     pub const fn snapshot(&self) -> LogId {
         self.0.snapshot()
     }
 
-    /// The configuration in force.
+    /// Returns the active configuration.
     pub fn conf(&self) -> &ConfigurationEntry {
         self.0.conf()
     }
 
-    /// Estimated bytes of entries in memory.
+    /// Returns the estimated size of the entries in memory, in bytes.
     pub const fn bytes_in_memory(&self) -> usize {
         self.0.log.bytes_in_memory()
     }
 
-    /// Promises that wait for a disk.
+    /// Returns the number of messages that are waiting for a write to become durable.
     pub fn deferred_messages(&self) -> usize {
         self.0.persist.writes.held()
     }
 
-    /// The peers that a leader replicates to.
+    /// Returns the replication progress of each peer. Empty unless this node is the leader.
     pub fn peers(&self) -> impl Iterator<Item = PeerProgress<'_>> {
         let replicators = self.0.leadership.iter().flat_map(|leadership| leadership.replicators());
         replicators.map(|replicator| PeerProgress {

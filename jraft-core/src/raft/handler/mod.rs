@@ -1,9 +1,16 @@
-//! The duties of a leader.
+//! Event handlers: the transitions of the Raft protocol, as methods on `NodeState`.
 //!
-//! `lead` begins and ends a leadership, `apply` takes tasks, `answers` takes what peers answer, `install` sends snapshots, `resign`
-//! decides whether this node should still lead, `hand_over` gives leadership away on purpose, `successor` finds out to whom. `members`
-//! changes who belongs to the group, `replaced_members` leaves those out that lost their data. `reads` answers reads without an entry in the
-//! log, `lease` without a question to the other members.
+//! Together they correspond to SOFAJRaft's `NodeImpl`. `dispatch` routes events, and `role` handles
+//! startup, step down, failure and shutdown. Each folder documents its part of the protocol:
+//!
+//! | module | topics |
+//! | --- | --- |
+//! | `election` | pre-vote, campaign, bootstrap, priorities, step down, leadership transfer |
+//! | `replication` | AppendEntries, commit quorum, persist-before-respond, backpressure |
+//! | `membership` | joint consensus, cluster ID, data loss, log divergence, cluster version |
+//! | `read` | ReadIndex and leader leases |
+//! | `snapshot` | saving and installing snapshots, log compaction |
+//! | `health` | failure detection, full disks, halted state machines, the log hash check |
 
 pub(crate) mod dispatch;
 pub(crate) mod election;

@@ -1,4 +1,6 @@
-//! How a node starts, follows, steps down and ends (`NodeImpl#init`, `stepDown`, `onError`, `shutdown`).
+//! Role transitions: startup, following, step down, failure and shutdown.
+//!
+//! Corresponds to `NodeImpl#init`, `stepDown`, `onError` and `shutdown` in SOFAJRaft.
 
 use std::sync::Arc;
 
@@ -40,7 +42,7 @@ impl NodeState {
         }
     }
 
-    /// Starts to take part.
+    /// Starts the node as a follower.
     pub(crate) fn on_start(&mut self, step: &mut Step) {
         if self.role != Role::Uninitialized {
             return;
@@ -68,13 +70,14 @@ impl NodeState {
         if alone {
             self.elect_self(Reason::SingleVoter, step);
         } else if !self.has_log() && !self.election.priority.has_mixed_priorities() {
-            // A new group begins when its last member is up, and does not wait for a timeout. If there is a leader, the other members do not vote for this node.
-            // With priorities it waits: the preferred member might be the last to start.
+            // Bootstrap as soon as the last member is up, without waiting for an election timeout.
+            // If the group has a leader, the others reject the pre-vote. With mixed priorities the
+            // node does wait, because the preferred member may start last.
             step.push(Effect::CampaignEarly { rank: 0 });
         }
     }
 
-    /// Makes this node a follower in `term`, from any active role.
+    /// Becomes a follower in `term`, from any active role.
     pub(crate) fn step_down(&mut self, term: Term, reason: Reason, step: &mut Step) {
         if !self.role.is_active() {
             return;
@@ -100,7 +103,7 @@ impl NodeState {
         self.restart_election_timer(step);
     }
 
-    /// Forgets the leader; the state machine hears of it if this node followed one.
+    /// Clears the known leader. Notifies the state machine if this node was following it.
     pub(super) fn forget_leader(&mut self, reason: &Reason, step: &mut Step) {
         self.reject_reads(reason, step);
         if let Some(leader) = self.leader.take().filter(|_| !self.role.is_leader_like()) {
@@ -122,7 +125,7 @@ impl NodeState {
         let term = self.term;
         let reason = Reason::NewLeader(leader.clone());
         step.record(LogEvent::StartFollowing { leader: leader.clone(), term });
-        // Votes for an election that is not needed any more.
+        // There is a leader, so late pre-vote responses must not start an election.
         self.election.pre_vote = None;
         self.election.no_leader = NoLeader::default();
         self.election.priority = Priority::new(&self.setup, &self.conf, None);
@@ -130,7 +133,8 @@ impl NodeState {
         step.notify_fsm(FsmNotice::StartFollowing { leader, term, reason });
     }
 
-    /// Pushes the election out: an election timeout counts from the last word of a leader, or from a vote or a change of the role.
+    /// Restarts the election timer, counting from `last_leader_contact`. Learners have no such
+    /// timer.
     pub(in crate::raft) fn restart_election_timer(&self, step: &mut Step) {
         if !self.conf.is_learner(self.me()) {
             let elapsed = step.now.since(self.election.last_leader_contact);
@@ -138,8 +142,8 @@ impl NodeState {
         }
     }
 
-    /// Something failed for good: this node promises nothing any more. Only a restart helps. Before its start, too: then it
-    /// never takes part.
+    /// Handles a fatal error: the node stops participating until it is restarted. If the error
+    /// precedes startup, the node never starts.
     pub(crate) fn on_error(&mut self, error: &Status, step: &mut Step) {
         if !self.role.is_active() && self.role != Role::Uninitialized {
             return;
@@ -156,8 +160,8 @@ impl NodeState {
         step.notify_fsm(FsmNotice::Error(error.clone()));
     }
 
-    /// A decision broke an invariant: what this node believes cannot be trusted, so it ends here, without a word to its
-    /// peers.
+    /// Stops the node after an invariant violation. Its state cannot be trusted, so the pending
+    /// effects are abandoned and no more requests are sent to peers.
     pub(crate) fn on_invariant_violation(&mut self, broken: &str, step: &mut Step) {
         let reason = Reason::InvariantViolated(broken.to_owned());
         let from = (self.role, self.term);
@@ -188,7 +192,7 @@ impl NodeState {
         self.error = Some(status);
     }
 
-    /// Stops taking part.
+    /// Begins to shut down.
     pub(crate) fn on_shutdown(&mut self, step: &mut Step) {
         self.step_down(self.term, Reason::Shutdown, step);
         step.timer(TimerKind::Election, TimerAction::Stop);
@@ -199,7 +203,7 @@ impl NodeState {
         }
     }
 
-    /// Everything is closed.
+    /// Completes the shutdown, once all resources are closed.
     pub(crate) fn on_closed(&mut self) {
         self.role = Role::Shutdown;
     }

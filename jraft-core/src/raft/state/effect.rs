@@ -1,4 +1,4 @@
-//! What a node wants done, in order. Decisions push effects; the turn of the loop carries them out.
+//! Effects: the actions that handlers request, and that the node driver executes in order.
 
 use std::time::Duration;
 
@@ -19,10 +19,11 @@ use super::reason::Reason;
 use crate::closure::{AcceptedTask, Reader, Task};
 use crate::raft::state::log::EntrySlice;
 
-/// Where the answer to a request goes. It runs code of the transport, also when it is dropped, so decisions hand it to an effect.
+/// The reply channel of a request. Using or dropping it runs transport code, so handlers must move
+/// it into an effect.
 pub(crate) type ReplyTo = Replier<RaftResponse>;
 
-/// One decision: when it is taken, and what it wants done, in the order in which that must be carried out.
+/// The context of one state transition: its time, and the effects that it has produced.
 #[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) now: MonoTime,
@@ -55,65 +56,66 @@ impl Step {
     }
 }
 
-/// Something to do.
+/// An action for the node driver to execute.
 #[derive(Debug)]
 #[must_use]
 pub(crate) enum Effect {
-    /// Write to the disk behind all that was handed over before; then say `on_durable(ticket)`.
+    /// Persists `write` after all earlier writes. Completes with `Event::Durable`.
     Write { write: Write, write_id: WriteId },
-    /// Read entries for a peer that is far behind; then say `on_log_read`.
+    /// Reads entries from disk for a lagging peer. Completes with `Event::LogRead`.
     ReadLog { peer: PeerId, version: Version, from: LogIndex, limit: ReadLimit },
-    /// Send a request; then say how it ended.
+    /// Sends a request. Completes with `Event::Response`.
     Send { to: PeerId, request: RaftRequest, timeout: Duration, sent: SentRequest },
-    /// Ask a peer to fetch the newest snapshot; then say how that ended.
+    /// Sends InstallSnapshot for the latest snapshot. Completes with `Event::Response`.
     SendSnapshot { to: PeerId, timeout: Duration, sent: SentRequest, cluster_id: ClusterId },
-    /// Let the state machine save its state; then say `on_snapshot_event` with the same number.
+    /// Makes the state machine save a snapshot. Completes with `Event::Snapshot`.
     SaveState(JobId),
-    /// Let the state machine load the newest snapshot; then say `on_snapshot_event` with the same number.
+    /// Makes the state machine load the latest snapshot. Completes with `Event::Snapshot`.
     LoadState(JobId),
-    /// Fetch no more of a snapshot.
+    /// Cancels the download of a snapshot.
     StopFetch(JobId),
-    /// Do something about snapshots; then say `on_snapshot_event` with the same number.
+    /// Runs work on the snapshot worker, which reports progress with `Event::Snapshot`.
     Snapshot(JobId, SnapshotWork),
-    /// Tell a caller which snapshot it has asked for, or why there is none.
+    /// Completes a snapshot request.
     RespondSnapshot { to: SnapshotResponder, result: Result<LogId, Reason> },
-    /// Tell a caller that this node has done what it was asked for, or why it has not.
+    /// Completes an admin request that returns no value.
     Respond { to: Responder, result: Result<(), Reason> },
-    /// Tell a caller what the members are now, or why they have not changed.
+    /// Completes a membership change.
     RespondChange { to: ChangeResponder, result: Result<Configuration, ChangeError> },
-    /// Tell readers what they must have applied, or why nobody can tell.
+    /// Returns the read index to readers.
     RespondReads { to: Vec<ReadResponder>, result: Result<LogIndex, Reason> },
-    /// Forget the entries before this one on the disk. A snapshot holds what they did.
+    /// Compacts the log on disk: removes the entries before `first_kept`.
     Compact { first_kept: LogIndex },
-    /// Answer a request.
+    /// Responds to an RPC.
     Reply { to: ReplyTo, result: Result<RaftResponse, Reason> },
-    /// Answer a heartbeat, and add what the wall clock shows then. Decisions do not know that.
+    /// Responds to a heartbeat, adding the wall clock time, which handlers cannot read.
     ReplyHeartbeat { to: ReplyTo, response: AppendEntriesResponse },
-    /// Apply entries that are committed: first those on the disk, then those in memory.
+    /// Applies committed entries: first the range `from_disk`, then the in-memory `slices`.
     Commit { from_disk: Option<(LogIndex, LogIndex)>, slices: Vec<EntrySlice>, upto: LogIndex },
-    /// Tell the state machine.
+    /// Invokes a state machine callback.
     Fsm(FsmNotice),
-    /// Remember whom to tell of entries.
+    /// Registers appended tasks, to be completed when their entries are applied.
     Accepted(Vec<AcceptedTask>),
-    /// Tell that a task was not written.
+    /// Fails a task that was not appended.
     Rejected { task: Task, reason: Reason },
-    /// Tell everybody whose entry is not known to be committed that its outcome is unknown.
+    /// Orphans the tasks whose entries are not known to be committed, because the leadership has
+    /// ended.
     OrphanPending { reason: Reason },
-    /// Drop what will never be carried out. An effect, since that runs destructors of the application, which must not run
-    /// under the node's lock.
+    /// Drops effects without executing them. That runs application destructors, so it must happen
+    /// outside the node lock.
     Abandoned(Vec<Self>),
-    /// The process of the leader has ended: stand for election soon, after so many turns of others.
+    /// Schedules `Event::EarlyCampaign`, after `rank` rounds for members of higher priority.
     CampaignEarly { rank: u32 },
-    /// The disk is full: ask it again after a while.
+    /// Retries the blocked writes after a delay, because the disk is full.
     RetryDisk,
-    /// Start, stop or restart a timer.
+    /// Starts, stops or restarts a timer.
     Timer(TimerKind, TimerAction),
-    /// Remember what was decided at this time, and perhaps log it.
+    /// Adds an event to the flight recorder, and logs it if its level requires that.
     LogEvent(MonoTime, LogEvent),
 }
 
 impl Effect {
-    /// The points before and after it.
+    /// Returns the names of the simulator's crash points before and after this effect.
     #[cfg(feature = "sim")]
     pub(crate) const fn points(&self) -> (&'static str, &'static str) {
         match self {
@@ -144,7 +146,7 @@ impl Effect {
     }
 }
 
-/// What the state machine hears between batches.
+/// A state machine callback, invoked between batches of entries.
 #[derive(Debug)]
 pub(crate) enum FsmNotice {
     LeaderStart(Term),
@@ -155,7 +157,7 @@ pub(crate) enum FsmNotice {
 }
 
 impl FsmNotice {
-    /// The method that hears it.
+    /// Returns the name of the `StateMachine` method.
     pub(crate) const fn method(&self) -> &'static str {
         match self {
             Self::LeaderStart(_) => "on_leader_start",
@@ -167,83 +169,85 @@ impl FsmNotice {
     }
 }
 
-/// A change of what is on the disk.
+/// A change to persist.
 #[derive(Debug)]
 pub(crate) enum Write {
-    /// Term and vote.
+    /// The term, the vote and the other metadata.
     Meta(RaftMeta),
-    /// The log.
     Log(LogChange),
 }
 
-/// See [`Write::Log`].
+/// A change to the log on disk.
 #[derive(Debug)]
 pub(crate) enum LogChange {
-    /// Entries behind the last one.
+    /// Appends entries.
     Append(EntrySlice),
-    /// Forget everything after this index.
+    /// Removes all entries after this index.
     TruncateSuffix(LogIndex),
-    /// Forget all entries. The next one has this index: it follows a snapshot.
+    /// Removes all entries. The next entry has this index, and follows a snapshot.
     Reset(LogIndex),
 }
 
 impl Write {
-    /// Whether `earlier`, the write just before this one, need not be made: of two saves of term and vote in a row only the
-    /// newer one counts. So terms that rise while a disk hangs or is full take no memory.
+    /// Returns whether this write supersedes `earlier`, which directly precedes it.
+    ///
+    /// Only the last of consecutive metadata writes matters. So the queue does not grow if the term
+    /// keeps rising while the disk is stalled or full.
     pub(crate) const fn replaces(&self, earlier: &Self) -> bool {
         matches!((earlier, self), (Self::Meta(_), Self::Meta(_)))
     }
 
-    /// The first entries are in the log already.
+    /// Removes the first `entries` entries from an append, because they are already written.
     pub(crate) fn skip(&mut self, entries: usize) {
         if let Self::Log(LogChange::Append(slice)) = self
             && entries > 0
         {
             let first = LogIndex(slice.first().0 + entries as u64);
-            *slice = slice.between(first, slice.last()).expect("the last one found no room");
+            *slice = slice.between(first, slice.last()).expect("a partial append must leave at least one entry");
         }
     }
 }
 
-/// Something to do about snapshots. All of it may take long.
+/// A potentially slow operation of the snapshot worker.
 #[derive(Debug)]
 pub(crate) enum SnapshotWork {
-    /// Fetch a snapshot into a draft.
+    /// Downloads a snapshot into a draft.
     Fetch { last: ConfigurationEntry, uri: SnapshotUri },
-    /// Make the draft the newest snapshot. `installed`: the log does not reach its end yet.
+    /// Publishes the draft as the latest snapshot. With `installed`, first writes the install
+    /// marker, because the log does not reach the snapshot yet.
     Publish { installed: bool },
-    /// The draft is not wanted any more.
+    /// Deletes the draft.
     Discard,
-    /// The log on the disk goes on behind the newest snapshot.
+    /// Removes the install marker, because the durable log now continues the snapshot.
     ClearMarker,
 }
 
-/// What came of it.
+/// The progress or the outcome of a snapshot job.
 #[derive(Debug)]
 pub(crate) enum SnapshotEvent {
-    /// The state machine has no snapshots.
+    /// The state machine does not support snapshots.
     NotSupported,
-    /// All files of the draft are on the disk. The snapshot ends here.
+    /// All files of the draft, which ends at this index, are written.
     Written(LogIndex),
-    /// This is the newest snapshot now, of so many bytes.
+    /// The draft is now the latest snapshot.
     Published { last: ConfigurationEntry, bytes: u64 },
-    /// The state machine has loaded the newest snapshot.
+    /// The state machine has loaded the latest snapshot.
     Loaded,
-    /// It failed. Whatever was there before is still there.
+    /// The job failed. Existing snapshots are unaffected.
     Failed(Status),
 }
 
-/// Who asked what a read must have seen.
+/// The recipient of a read index.
 #[derive(Debug)]
 pub(crate) enum ReadResponder {
-    /// A reader of this node, who waits until that is applied here.
+    /// A local reader, which then waits for the index to be applied.
     Local(Reader),
-    /// Another member, for its own readers.
+    /// Another member that sent ReadIndex.
     Remote(ReplyTo),
 }
 
 impl ReadResponder {
-    /// How the reader wants to know that this is the newest state. Other members say so in their requests.
+    /// Returns the read mode of a local reader. A remote reader's mode is in its request.
     pub(crate) const fn option(&self) -> ReadOnlyOption {
         match self {
             Self::Local(reader) => reader.option(),
@@ -252,28 +256,29 @@ impl ReadResponder {
     }
 }
 
-/// Who asked for a snapshot.
+/// Receives the result of a snapshot request.
 #[derive(Debug)]
 pub(crate) struct SnapshotResponder(pub(crate) oneshot::Sender<Result<LogId, Status>>);
 
-/// Who asked for something that is done or refused.
+/// Receives the result of an admin request that returns no value.
 #[derive(Debug)]
 pub(crate) struct Responder(pub(crate) oneshot::Sender<Result<(), Status>>);
 
-/// Who asked for a change of members.
+/// Receives the result of a membership change.
 #[derive(Debug)]
 pub(crate) struct ChangeResponder(pub(crate) oneshot::Sender<Result<Configuration, ChangeError>>);
 
-/// Why members have not changed.
+/// The failure of a membership change.
 #[derive(Debug)]
 pub(crate) enum ChangeError {
-    /// And they will not.
+    /// The change did not and will not take effect.
     Rejected(Reason),
-    /// They may change nevertheless.
+    /// The change may still commit.
     Unknown(Reason),
 }
 
-/// What was sent, to recognise its answer.
+/// Identifies a request that was sent, so that its response can be matched and checked for
+/// staleness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SentRequest {
     pub(crate) peer: PeerId,
@@ -282,7 +287,7 @@ pub(crate) struct SentRequest {
     pub(crate) kind: RequestKind,
 }
 
-/// See [`SentRequest`].
+/// The type of a [`SentRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
     PreVote {
@@ -297,29 +302,28 @@ pub(crate) enum RequestKind {
         seq: u64,
     },
     TimeoutNow,
-    /// A question of a follower for its readers.
     ReadIndex {
         number: u64,
     },
-    /// The turn fills in the last index of the snapshot that it sends.
+    /// The node driver sets `last` to the last index of the snapshot that it actually sends.
     Snapshot {
         version: Version,
         last: LogIndex,
     },
 }
 
-/// The timers of a node: one role, one timer.
+/// The timers of a node. Each runs in only one role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TimerKind {
-    /// Followers: no leader was heard.
+    /// Follower: the election timeout.
     Election,
-    /// Candidates: no majority was found.
+    /// Candidate: the election reached no quorum.
     Vote,
-    /// Leaders: is the majority alive.
+    /// Leader: checks the quorum and the local disk.
     StepDown,
-    /// Leaders: say that they live.
+    /// Leader: sends heartbeats.
     Heartbeat,
-    /// Leaders: tell idle followers what is committed.
+    /// Leader: sends the commit index to idle followers.
     CommitBroadcast,
 }
 
@@ -333,6 +337,6 @@ impl TimerKind {
 pub(crate) enum TimerAction {
     Stop,
     Restart,
-    /// The next delay began so long ago.
+    /// Restarts the timer as if it had started this long ago.
     RestartSince(Duration),
 }

@@ -1,4 +1,4 @@
-//! What a node may hear: all that makes it decide. The next turn takes it.
+//! Events: the inputs of the Raft state machine.
 
 use std::time::Duration;
 
@@ -16,62 +16,62 @@ use super::effect::{
 use super::ids::{JobId, Version, WriteId};
 use crate::node_status::Halted;
 
-/// See the [module](self).
+/// An input that the node driver handles in its next iteration.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// The node takes part from now on.
+    /// Starts the node.
     Start,
-    /// It takes part no longer.
+    /// Begins the shutdown.
     Shutdown,
-    /// Something outside the decisions failed for good.
+    /// A fatal error occurred outside the Raft core.
     Failed(Status),
     /// The state machine has halted.
     Halted(Halted),
-    /// The state machine has applied these entries.
+    /// The state machine reports the hash of the entries that it has applied.
     Applied(AppliedHash),
     /// A timer has fired.
     Timer(TimerKind),
-    /// Tasks wait in the queue of proposals.
+    /// The proposal queue is not empty.
     Tasks,
 
-    /// Another member asks for something. The request arrived at this time, and may have waited for the turn since.
+    /// An RPC from another member. `arrived` may be earlier than the time at which it is handled.
     Request { request: RaftRequest, reply: ReplyTo, arrived: MonoTime },
-    /// How a request of this node ended.
+    /// The response to a request from this node, or its failure.
     Response(SentRequest, Result<RaftResponse, RpcError>),
-    /// The machine of the leader has refused a connection at this time: its process has ended.
+    /// A connection to the leader was refused at this time, so its process has exited.
     LeaderExited(Endpoint, MonoTime),
-    /// There was no leader at this time, and it is this node's turn to stand for election.
+    /// It is time to campaign, unless a leader request has arrived since this time.
     EarlyCampaign(MonoTime),
 
-    /// Everything up to here is on the disk.
+    /// All writes up to this one are durable.
     Durable(WriteId),
-    /// There is no room on the disk for what has this ticket. It is tried again.
+    /// This write failed because the disk is full. It will be retried.
     DiskFull(WriteId, String),
-    /// Entries for a peer that is far behind.
+    /// Entries were read from disk for a lagging peer.
     LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },
-    /// What came of work on a snapshot.
+    /// A snapshot job made progress or ended.
     Snapshot(JobId, SnapshotEvent),
-    /// The application has been in this method for so long; zero if it has returned.
+    /// This state machine method has been running for this long. Zero means that it has returned.
     LongCall(&'static str, Duration),
 
-    /// Readers of this node want to know what they must have seen.
+    /// Local readers need a read index.
     Reads(Vec<ReadResponder>),
-    /// Somebody wants a snapshot of what is applied, which is everything up to here.
+    /// A request for a snapshot, with the applied index at that time.
     SaveSnapshot(SnapshotResponder, LogIndex),
-    /// Somebody wants another leader: this one, or the best one.
+    /// A request to transfer leadership to `to`, or to the best successor.
     Transfer { to: Option<PeerId>, within: Duration, cause: Cause, responder: Responder },
-    /// Somebody wants other members.
+    /// A request for a membership change.
     ChangeMembers(ConfigurationChange, ChangeResponder),
-    /// Somebody does not want them any more.
+    /// A request to cancel the current membership change.
     CancelChange(Responder),
-    /// Somebody names the members by hand.
+    /// A request to force a configuration.
     ResetPeers(Configuration, Responder),
-    /// The members have different states at this entry.
+    /// The state hash check found a mismatch at this index.
     StateDiverged(LogIndex),
 }
 
 impl Event {
-    /// Takes the readers of `next` in, if both are reads.
+    /// Merges `next` into this event if both are reads. Otherwise returns it.
     pub(crate) fn join(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
             (Self::Reads(responders), Self::Reads(more)) => {

@@ -1,4 +1,8 @@
-//! `Leadership`: all that a leader has and others have not.
+//! The state that exists only while a node is the leader.
+//!
+//! In SOFAJRaft a replicator has its own lock, can outlive its term, and must check for that before
+//! each send. Here `Leadership` owns the replicators and the ballot box, so they are dropped in the
+//! same step in which the node steps down.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,40 +22,41 @@ use crate::raft::state::log::{BatchLimit, Log};
 use crate::raft::state::membership::incarnations::Incarnations;
 use crate::raft::state::setup::Setup;
 
-/// Made when a node becomes leader, dropped when it steps down.
+/// Created when a node becomes the leader, and dropped when it steps down.
 #[derive(Debug)]
 pub(crate) struct Leadership {
     pub(crate) sender: Sender,
     pub(crate) replicators: BTreeMap<PeerId, Replicator>,
     pub(crate) reports: PeerReports,
     pub(crate) log_hash_check: LogHashCheck,
-    /// Numbers replicators and their resets.
+    /// The last [`Version`] number issued.
     versions: u64,
     pub(crate) ballot_box: BallotBox,
-    /// The first entry of this leadership, until it is committed and the state machine is told.
+    /// The index of this leader's first entry, until it commits and the state machine is notified.
     start_at: Option<LogIndex>,
-    /// What idle followers are told when the timer for news fires; nothing if it does not run.
+    /// The commit index to broadcast when the timer fires, or `None` if the timer is stopped.
     pub(crate) commit_broadcast: Option<LogIndex>,
-    /// Reads that wait for a majority, in the order in which they came.
+    /// Reads that wait for confirmation by a quorum, in arrival order.
     pub(crate) reads: VecDeque<ReadBatch>,
     pub(crate) transfer: Option<Transfer>,
     pub(crate) change: Option<Box<Change>>,
-    /// What the peers said in this term.
+    /// The incarnations that peers reported in this term.
     pub(crate) known: Incarnations,
-    /// Voters that lost their data, until they count again.
+    /// Voters that lost their data and are not readmitted yet.
     pub(crate) restoring: Vec<PeerId>,
-    /// Callers that asked to replace a member by itself: they hear when all have their data.
+    /// Callers of a no-op change, such as replacing a member by itself. They wait until `restoring`
+    /// is empty.
     pub(crate) restore_waiters: Vec<ChangeResponder>,
-    /// When a member that lost its data may count again.
+    /// The earliest time of the next readmission.
     pub(crate) next_readmission: MonoTime,
-    /// After a transfer that failed: until then, the successor may stand nevertheless, and needs votes.
+    /// After a failed transfer, the successor may still campaign and need votes until this time.
     pub(crate) no_lease_before: MonoTime,
-    /// How often this leader has looked for its lease, and had none.
+    /// The number of periodic checks that found no valid lease.
     pub(crate) checks_without_lease: u32,
 }
 
 impl Leadership {
-    /// A leadership whose first entry will follow `last`.
+    /// Creates a leadership whose first entry will follow `last`.
     pub(crate) fn new(
         setup: Arc<Setup>,
         term: Term,
@@ -82,13 +87,13 @@ impl Leadership {
         new
     }
 
-    /// Replicates to all other members, learners included. Removed ones stay until the configuration is committed: they must
-    /// get it, too.
+    /// Adds replicators for all other members, including learners. Those of removed members remain
+    /// until the configuration commits, because they must receive it too.
     pub(crate) fn sync_conf(&mut self, conf: &ConfigurationEntry, last: LogIndex, now: MonoTime) {
         self.replicate_to([conf.list_peers(), conf.list_learners()].concat(), last, now);
     }
 
-    /// Replicates to these, too.
+    /// Adds a replicator for each of `peers` that has none.
     pub(crate) fn replicate_to(&mut self, peers: Vec<PeerId>, last: LogIndex, now: MonoTime) {
         for peer in peers {
             if peer != *self.sender.setup.me() && !self.replicators.contains_key(&peer) {
@@ -98,7 +103,7 @@ impl Leadership {
         }
     }
 
-    /// Tells the members that `conf` removes that it is committed: then they know that nobody needs them.
+    /// Sends the commit index to the members that `conf` removes, so that they stop campaigning.
     pub(crate) fn notify_removed(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let keep = |peer: &PeerId| conf.contains(peer) || conf.is_learner(peer);
         for to in self.replicators.values_mut().filter(|to| !keep(&to.peer)) {
@@ -106,7 +111,7 @@ impl Leadership {
         }
     }
 
-    /// The configuration is committed: who is no member, and will not be one by a change that is under way, is left alone.
+    /// Drops the replicators of peers that are neither in `conf` nor joining in the current change.
     pub(crate) fn drop_removed(&mut self, conf: &ConfigurationEntry) {
         let new = self.change.as_ref().map(|change| &change.new);
         self.replicators.retain(|peer, _| {
@@ -122,7 +127,7 @@ impl Leadership {
         Version { term: self.sender.term, number: self.versions }
     }
 
-    /// What fits into one request to any peer.
+    /// Returns the limit for a batch that fits into one request to any peer.
     pub(crate) fn batch_limit(&self) -> BatchLimit {
         let limits = self
             .replicators
@@ -132,22 +137,22 @@ impl Leadership {
         smallest.unwrap_or_else(|| self.sender.batch_limit(usize::MAX))
     }
 
-    /// The first entry of this leadership, if it is among those up to `committed` for the first time.
+    /// Returns the index of this leader's first entry, once, when `committed` reaches it.
     pub(crate) fn take_start_index(&mut self, committed: LogIndex) -> Option<LogIndex> {
         self.start_at.take_if(|start| *start <= committed)
     }
 
-    /// Whether the first entry of this leadership is committed.
+    /// Returns whether this leader's first entry is committed.
     pub(crate) const fn has_started(&self) -> bool {
         self.start_at.is_none()
     }
 
-    /// The first entry of this leadership, until it is committed.
+    /// Returns the index of this leader's first entry, unless it is committed.
     pub(crate) const fn first_uncommitted(&self) -> Option<LogIndex> {
         self.start_at
     }
 
-    /// How its peers are. `last` is the last entry of its log.
+    /// Summarizes the health of the peers. `last` is the leader's last index.
     pub(crate) fn peer_health(&self, last: LogIndex, now: MonoTime) -> PeerHealthSummary {
         let peers = self.replicators.values().map(|to| PeerHealth {
             peer: to.peer.clone(),
@@ -158,70 +163,70 @@ impl Leadership {
         PeerHealthSummary { limit: self.sender.setup.timing.leader_lease, peers: peers.collect() }
     }
 
-    /// Whether reads wait.
     pub(crate) fn has_reads(&self) -> bool {
         !self.reads.is_empty()
     }
 
-    /// The peers that this leader replicates to.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn replicators(&self) -> impl Iterator<Item = &Replicator> {
         self.replicators.values()
     }
 }
 
-/// A change of members that is under way (`NodeImpl.ConfigurationCtx`). When the leadership ends, the next leader finds the configuration in its log, and finishes the change.
+/// A membership change in progress (`NodeImpl.ConfigurationCtx` in SOFAJRaft).
+///
+/// If the leadership ends, the next leader completes the change from the configuration in its log.
 #[derive(Debug)]
 pub(crate) struct Change {
-    /// What the members shall be.
+    /// The target configuration.
     pub(crate) new: Configuration,
     pub(crate) stage: ChangeStage,
-    /// Whether it is made even if most of the new voters do not answer.
+    /// Whether to proceed even if no quorum of the new voters is responsive.
     pub(crate) forced: bool,
     pub(crate) responder: ChangeResponder,
 }
 
-/// How far a change is.
+/// The stage of a [`Change`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChangeStage {
-    /// The new voters lack entries. Nothing is in the log yet.
+    /// The new voters are catching up. Nothing is in the log yet.
     CatchingUp,
     /// The change is in the log.
     Logged,
 }
 
-/// A transfer of leadership that is under way.
+/// A leadership transfer in progress.
 #[derive(Debug)]
 pub(crate) struct Transfer {
     pub(crate) to: PeerId,
     pub(crate) stage: TransferStage,
-    /// The end of the log when the transfer began.
+    /// The last index when the transfer began.
     pub(crate) catch_up_index: LogIndex,
     pub(crate) started: MonoTime,
     pub(crate) deadline: MonoTime,
-    /// Why it hands over.
     pub(crate) cause: Cause,
-    /// Nobody, if this node transfers of its own accord.
+    /// `None` if this node started the transfer itself.
     pub(crate) responder: Option<Responder>,
 }
 
-/// How far a transfer is.
+/// The stage of a [`Transfer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransferStage {
-    /// The successor lacks entries that were there when the transfer began, or that have not even left. This node serves as before.
+    /// The successor has not reached `catch_up_index`, or later entries have not been sent to it.
+    /// The leader serves normally.
     CatchingUp,
-    /// This node takes no tasks. What it has taken is committed, and reaches the successor. That and the rest may take an
-    /// election timeout.
+    /// The leader rejects proposals, while pending entries commit and reach the successor. This
+    /// stage and the next may take one election timeout together.
     Draining,
-    /// The successor was asked to stand.
+    /// The successor has been sent TimeoutNow.
     TimeoutNowSent,
 }
 
-/// Reads that came at the same time, and wait for a majority.
+/// Reads that arrived at the same time, and wait for confirmation by a quorum.
 #[derive(Debug)]
 pub(crate) struct ReadBatch {
     pub(crate) at: MonoTime,
-    /// What they must see.
+    /// The read index.
     pub(crate) index: LogIndex,
     pub(crate) responders: Vec<ReadResponder>,
 }

@@ -1,5 +1,6 @@
-//! `LogEvent`: what a node remembers of a decision, as data. Most notes are lines in the log of the application, too. Their text is made outside the
-//! lock.
+//! Notable events, as data. The flight recorder keeps all of them, and most are also logged.
+//!
+//! They are formatted outside the node lock, as a message followed by `key=value` fields.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,20 +15,20 @@ use super::health::peer_health::PeerHealthSummary;
 use super::reason::{Reason, error_suffix};
 use crate::node_status::{Halted, Role};
 
-/// See the [module](self).
+/// An entry for the flight recorder and the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogEvent {
-    /// A tool changes something, and a leader would lead no longer for this reason.
-    #[error("{by} asks: {request}")]
+    /// An admin request. `ends` is the cause to report if it ends the leadership.
+    #[error("admin request: {request}; from={by}")]
     AdminRequest { by: String, request: String, ends: Option<Cause> },
-    #[error("the disk took {} ms for a write", .0.as_millis())]
+    #[error("slow disk write; duration_ms={}", .0.as_millis())]
     SlowDisk(Duration),
-    /// Leaders: a write has not ended yet.
-    #[error("a write has waited for the disk for {} ms", .0.as_millis())]
+    /// A leader's write has not completed yet.
+    #[error("disk write stalled; elapsed_ms={}", .0.as_millis())]
     DiskStalled(Duration),
-    #[error("the application was in {0} for {ms} ms", ms = .1.as_millis())]
+    #[error("slow state machine call; method={0} duration_ms={ms}", ms = .1.as_millis())]
     SlowCall(&'static str, Duration),
-    /// The role or the term changed. Leaders that step down say how their peers were.
+    /// The role or the term changed. A leader that steps down adds the health of its peers.
     #[error("{} of term {} becomes {} of term {}", .from.0, .from.1, .to.0, .to.1)]
     Role {
         from: (Role, Term),
@@ -37,97 +38,96 @@ pub(crate) enum LogEvent {
     },
     #[error("following {leader} in term {term}")]
     StartFollowing { leader: PeerId, term: Term },
-    /// A follower has no leader any more. It heard the last one so long ago.
-    #[error("follows {leader} of term {term} no longer, which it heard {} ms ago: {reason}", silent.as_millis())]
+    /// `silent` is the time since the last leader contact.
+    #[error("stopped following leader; leader={leader} term={term} last_contact_ms={} reason={reason}", silent.as_millis())]
     StopFollowing { leader: PeerId, term: Term, silent: Duration, reason: Reason },
-    #[error("votes for {candidate} in term {term}")]
+    #[error("granted vote; candidate={candidate} term={term}")]
     VoteGranted { candidate: PeerId, term: Term },
-    #[error("refuses {candidate} its vote for term {term}{}", rejection_suffix(Some(*reason)))]
+    #[error("rejected vote request from {candidate} for term {term}{}", rejection_suffix(Some(*reason)))]
     VoteRejected { candidate: PeerId, term: Term, reason: VoteRejection },
-    /// A leader hands over to this node.
-    #[error("{leader} asks this node to lead ({cause})")]
+    #[error("received leadership transfer; leader={leader} cause={cause}")]
     TimeoutNowReceived { leader: PeerId, cause: Cause },
-    /// Leaders: a peer does not answer any more.
-    #[error("{peer} has not answered for {} ms{}", silent.as_millis(), error_suffix(error))]
+    #[error("peer {peer} has not responded for {} ms{}", silent.as_millis(), error_suffix(error))]
     PeerUnresponsive { peer: PeerId, silent: Duration, error: Option<RpcError> },
-    #[error("{peer} answers again, after {} ms", silent.as_millis())]
+    #[error("peer is responding again; peer={peer} last_contact_ms={}", silent.as_millis())]
     PeerRecovered { peer: PeerId, silent: Duration },
-    /// The leader has other entries in the place of these.
+    /// The leader's log conflicts with these entries.
     #[error(
-        "cuts off the entries {} to {} of terms {} to {}: {leader} leads with others{}",
+        "truncating conflicting entries {} to {} of terms {} to {} for leader {leader}{}",
         .first.index, .last.index, .first.term, .last.term, if is_large_truncation(first, last) { STALE_COPY_ADVICE } else { "" }
     )]
     LogTruncated { first: LogId, last: LogId, leader: PeerId },
     /// A follower lacks entries that it had acknowledged.
-    #[error("{peer} does not match after {after}: probing")]
+    #[error("log mismatch, probing; peer={peer} last_index={after}")]
     Mismatch { peer: PeerId, after: LogIndex },
-    /// Entries do not reach a follower, for the `times`th time in a row.
+    /// `times` counts consecutive failures of the same kind.
     #[error(
-        "replication to {peer} fails ({times}): {}",
-        error.as_ref().map_or_else(|| "a strange answer".to_owned(), ToString::to_string)
+        "replication failed; peer={peer} failures={times} error={}",
+        error.as_ref().map_or_else(|| "unexpected response".to_owned(), ToString::to_string)
     )]
     ReplicationFailed { peer: PeerId, times: u32, error: Option<RpcError> },
-    /// A member that lost its data votes for this node, or follows it.
+    /// A member that lost its data voted for this node, or responded to it.
     #[error(
-        "{0} has lost its data, or runs with the directory of another member: it does not count until a leader has restored it. If directories \
-         were only mixed up, stop their members and put them back"
+        "voter lost its data or runs with another member's directory, and is excluded from \
+         the quorum until a leader readmits it. If directories were swapped, stop those \
+         members and swap them back; peer={0}"
     )]
     DataLoss(PeerId),
-    /// This node lacks entries that it has acknowledged.
     #[error(
-        "lacks entries that it has acknowledged: its data directory is an old copy. It counts again when the leader has restored it"
+        "acknowledged entries are missing, so the data directory is a stale copy; this node \
+         is excluded from the quorum until the leader readmits it"
     )]
     StaleDirectory,
-    /// A node of another group, or of an older history of this one, sent a request.
+    /// A node of another group, or of the history before a forced configuration, sent a request.
     #[error(
-        "refuses {0}: it belongs to another group of this name, or to this group before its members were reset. Keep both data directories until \
-         you know which data you want; see \"Two groups of one name\" in docs/operations.md"
+        "cluster ID mismatch: rejected a node that belongs to another group of this name, \
+         or to this group before reset-peers. Keep both data directories until you have \
+         chosen one, and see \"Two groups of one name\" in docs/operations.md; peer={0}"
     )]
     ClusterIdMismatch(PeerId),
-    #[error("{0} has all entries again, and counts from now on")]
+    #[error("voter caught up after data loss, readmitting it to the quorum; peer={0}")]
     VoterReadmitted(PeerId),
-    /// A majority follows this leader, and grants it no lease.
+    /// A quorum follows this leader, but grants it no lease.
     #[error(
-        "has no lease: too many members grant none, since they run SOFAJRaft or have a shorter election_timeout_ms; reads ask a majority instead"
+        "no leader lease: too many members run SOFAJRaft or have a shorter \
+         election_timeout_ms; reads fall back to ReadIndex"
     )]
     NoLease,
-    /// There has been no leader for some time. The text says why.
+    /// The diagnosis of a prolonged absence of a leader.
     #[error("{}", .0.message())]
     NoLeader(Status, Cause),
-    /// A new node without members.
-    #[error("has no members yet, and waits until the leader of a group adds it")]
+    /// A new node without an initial configuration.
+    #[error("no configuration yet; waiting to be added to a group")]
     AwaitingMembership,
-    /// The log has other members than the initial configuration, which does not count then.
-    #[error("the members are {}, as the log says; the initial configuration {} is not used", .0.conf, .1)]
+    /// The log's configuration differs from the initial one, and takes precedence.
+    #[error("ignoring the initial configuration in favor of the one in the log; conf={} initial_conf={}", .0.conf, .1)]
     InitialConfIgnored(Arc<ConfigurationEntry>, Configuration),
-    /// The data directory of this node is that of another member.
+    /// This node's data directory belongs to another member.
     #[error(
-        "its data directory belongs to {0}. If two nodes have swapped their directories, swap them back. If the members have new addresses, see \
-         \"New addresses\" in docs/operations.md"
+        "data directory belongs to {0}. If two nodes' directories were swapped, swap them \
+         back. If the members have new addresses, see \"New addresses\" in \
+         docs/operations.md"
     )]
     ForeignDirectory(PeerId),
     #[error("{}", .0.message())]
     DiskFull(Status),
-    #[error("there is room on the disk again")]
+    #[error("disk space is available again")]
     DiskSpaceAvailable,
-    /// There is a new snapshot.
-    #[error("saved a snapshot up to {0}")]
+    #[error("saved snapshot; last={0}")]
     SnapshotSaved(LogId),
-    /// A leader wants this node to continue from a snapshot.
-    #[error("fetching a snapshot up to {last} from {from}")]
+    #[error("fetching snapshot; last={last} from={from}")]
     SnapshotFetching { last: LogId, from: PeerId },
-    #[error("installed a snapshot up to {0}")]
+    #[error("installed snapshot; last={0}")]
     SnapshotInstalled(LogId),
-    /// A snapshot was not saved or not installed.
-    #[error("no new snapshot: {0}")]
+    /// A save or an install failed.
+    #[error("snapshot failed; error={0}")]
     SnapshotFailed(Status),
-    /// A peer continues from a snapshot of this leader.
-    #[error("{peer} lacked entries that are compacted, and has a snapshot up to {last} now")]
+    #[error("peer installed snapshot; peer={peer} last={last}")]
     SnapshotSent { peer: PeerId, last: LogIndex },
-    /// The application has been in this method for so long.
+    /// A state machine call is still running after this long.
     #[error(
-        "the application has been in {0} for {secs} s: nothing is applied until it returns, which it never does if it waits for a command of its \
-         own group", secs = .1.as_secs()
+        "state machine call is blocking all applies, and deadlocks if it waits for a \
+         command of its own group; method={0} elapsed_secs={secs}", secs = .1.as_secs()
     )]
     LongCall(&'static str, Duration),
     #[error(
@@ -135,19 +135,18 @@ pub(crate) enum LogEvent {
          state machines\" in docs/operations.md", .0.reason.message()
     )]
     Halted(Halted),
-    /// A member has applied other entries than this leader.
     #[error("{0} {1}. See \"Members with different states\" in docs/operations.md")]
     LogHashMismatch(PeerId, HashMismatch),
-    #[error("this node has failed, and takes no part any more: {}", .0.message())]
+    #[error("node failed and stopped participating; error={}", .0.message())]
     NodeFailed(Status),
 }
 
-/// Who sees a note.
+/// The severity of a [`LogEvent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
-    /// Whoever asks the recorder of the node.
+    /// Kept in the flight recorder only.
     Recorder,
-    /// Whoever reads the log, too.
+    /// This level and the higher ones are also logged.
     Info,
     Warning,
     Error,
@@ -184,10 +183,11 @@ impl LogEvent {
     }
 }
 
-const STALE_COPY_ADVICE: &str = ". That many are seldom left uncommitted. Perhaps other members run with old copies of their data directories, and these entries were \
-    committed. See \"Two histories\" in docs/operations.md";
+const STALE_COPY_ADVICE: &str = ". So many entries are rarely uncommitted: they may have been committed, and other members \
+ may be running on stale copies of their data directories. See \"Two histories\" in \
+ docs/operations.md";
 
-/// A leader that falls seldom leaves so many entries uncommitted.
+/// A deposed leader rarely leaves this many entries uncommitted.
 const fn is_large_truncation(first: &LogId, last: &LogId) -> bool {
     last.index.0 - first.index.0 >= 1000
 }

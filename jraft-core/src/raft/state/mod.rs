@@ -1,7 +1,11 @@
-//! The parts of a node's state, and what decisions are made of. No part knows the whole state: read and test each one alone.
+//! The state of a Raft node, and the types in which handlers take input and produce output.
 //!
-//! `effect` is the closed list of what a node may want done, `why` the list of its reasons. `log` is what is known of the log without
-//! its disk, `leader` what exists only while a node leads.
+//! `node_state` is the root. It is made of `log`, `leadership`, and one part for each topic of the
+//! handlers: `election`, `replication`, `membership`, `read`, `snapshot` and `health`. No part
+//! depends on the root, so each can be read and tested alone.
+//!
+//! `event` lists the inputs, and `effect` the outputs. `reason` and `log_event` represent errors
+//! and log lines as data.
 
 pub(crate) mod effect;
 pub(crate) mod election;

@@ -1,7 +1,7 @@
-//! `NodeState`: everything a node decides with, and what all its duties share.
+//! The complete Raft state of a node, and the operations that all handlers share.
 //!
-//! The fields of the reference's `NodeImpl`. Each duty is an `impl NodeState` block in a file of its own; all of it is
-//! pure: same state, same event, same time, same effects.
+//! Corresponds to the fields of `NodeImpl` in SOFAJRaft. Each handler is an `impl NodeState` block
+//! under `raft::handler`.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use super::setup::{Setup, Timing};
 use super::snapshot::{InterruptedInstall, OpenedSnapshot, Snapshots};
 use crate::node_status::{Halted, Role, SnapshotProgress};
 
-/// What a node learns from its disk before it starts.
+/// The durable state that a node recovers at startup.
 #[derive(Debug)]
 pub(crate) struct RecoveredState {
     pub(crate) meta: RaftMeta,
@@ -35,7 +35,7 @@ pub(crate) struct RecoveredState {
     pub(crate) snapshot: OpenedSnapshot,
 }
 
-/// One Raft participant of one group.
+/// The Raft state of one member of one group.
 #[derive(Debug)]
 pub(crate) struct NodeState {
     pub(in crate::raft) setup: Arc<Setup>,
@@ -59,7 +59,7 @@ pub(crate) struct NodeState {
 }
 
 impl NodeState {
-    /// A node before its start.
+    /// Creates a node that has not started yet.
     pub(crate) fn new(setup: Setup, opened: RecoveredState, now: MonoTime) -> Self {
         let RecoveredState { meta, mut recovered, initial_conf, snapshot } = opened;
         let directory_id = recovered.incarnation;
@@ -99,7 +99,8 @@ impl NodeState {
         reset: Option<&ForcedConfiguration>,
     ) -> ConfigurationEntry {
         let newest = log.last_conf();
-        // Whom people name is a member with the directory that it has now.
+        // A forced configuration records no incarnations, so each member counts with its current
+        // data directory.
         if let Some(reset) = reset.filter(|reset| is_forced_conf_active(reset, log)) {
             let conf = reset.members.clone();
             let old = Configuration::default();
@@ -111,7 +112,7 @@ impl NodeState {
         newest.clone()
     }
 
-    /// The configuration follows the log: taken over when appended, given back when truncated.
+    /// Activates the latest configuration in the log, after an append or a truncation.
     pub(in crate::raft) fn sync_conf(&mut self, step: &mut Step) {
         if self.log.last_conf().id != self.conf.id {
             self.reload_conf(step);
@@ -128,10 +129,10 @@ impl NodeState {
         self.conf_changed(&old, step);
     }
 
-    /// Starts and stops timers and replicators after any change of the configuration.
+    /// Updates timers, priorities and replicators after a configuration change.
     fn conf_changed(&mut self, old: &ConfigurationEntry, step: &mut Step) {
         match (old.is_learner(self.me()), self.conf.is_learner(self.me())) {
-            // A learner became a voter. Its election timer does not run yet.
+            // A learner was promoted, and has no election timer yet.
             (true, false) if self.role == Role::Follower => self.restart_election_timer(step),
             (false, true) => step.timer(TimerKind::Election, TimerAction::Stop),
             _ => {}
@@ -144,7 +145,7 @@ impl NodeState {
         }
     }
 
-    /// Puts a configuration in force that is not in the log.
+    /// Activates a configuration that is not in the log.
     pub(in crate::raft) fn force_conf(&mut self, members: Configuration, step: &mut Step) {
         self.mark_meta_changed();
         self.membership.forced_conf = Some(ForcedConfiguration { members, up_to_term: self.term });
@@ -183,12 +184,12 @@ impl NodeState {
         self.log.last()
     }
 
-    /// The first index that has not been compacted.
+    /// Returns the first index that has not been compacted.
     pub(crate) const fn first_log_index(&self) -> LogIndex {
         self.log.first()
     }
 
-    /// The entry at `index`, unless it is only on disk or not in the log.
+    /// Returns the entry at `index` if it is in memory.
     pub(crate) fn entry_in_memory(&self, index: LogIndex) -> Option<LogEntry> {
         self.log.slices(index, index).first().map(|slice| slice.entries()[0].clone())
     }
@@ -197,17 +198,17 @@ impl NodeState {
         self.log.committed()
     }
 
-    /// The snapshot that is under way.
+    /// Returns the running snapshot job.
     pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
         self.snapshots.progress()
     }
 
-    /// What a member needs at the moment to stand for election.
+    /// Returns the priority that a member currently needs to campaign.
     pub(crate) fn target_priority(&self) -> i32 {
         self.election.priority.target()
     }
 
-    /// The last entry of the newest snapshot.
+    /// Returns the last entry of the latest snapshot.
     pub(crate) const fn snapshot(&self) -> LogId {
         self.snapshots.last
     }
@@ -216,38 +217,39 @@ impl NodeState {
         self.error.as_ref()
     }
 
-    /// The entry at which the state machine has halted.
+    /// Returns where and why the state machine halted, if it did.
     pub(crate) fn halted(&self) -> Option<&Halted> {
         self.health.halt.as_ref().map(|halt| &halt.halted)
     }
 
-    /// Why this node cannot serve its callers, though it takes part.
+    /// Returns the rejection for callers of a node whose state machine has halted.
     pub(in crate::raft) fn halt_reason(&self) -> Option<Reason> {
         self.halted().map(|halted| Reason::Halted(halted.reason.clone()))
     }
 
-    /// The other voters, of both configurations.
+    /// Returns the other voters, from both halves of a joint configuration.
     pub(in crate::raft) fn other_voters(&self) -> Vec<PeerId> {
         self.conf.list_peers().into_iter().filter(|peer| peer != self.me()).collect()
     }
 
-    /// Why there has been no leader for some time.
+    /// Returns the diagnosis of a prolonged absence of a leader.
     pub(crate) const fn no_leader(&self) -> Option<&Status> {
         self.election.no_leader.diagnosis()
     }
 
-    /// Whether this node has entries or a snapshot. One without could only found a new group.
+    /// Returns whether this node has entries or a snapshot. If not, it can only campaign to
+    /// bootstrap.
     pub(in crate::raft) fn has_log(&self) -> bool {
         self.log.last() != LogId::NONE
     }
 
-    /// Whether a candidate that has a log asked for a vote not long ago.
+    /// Returns whether a candidate with a non-empty log requested a vote recently.
     pub(in crate::raft) fn has_seen_nonempty_log(&self, now: MonoTime) -> bool {
         let max_age = self.timing().election_timeout * 10;
         self.election.nonempty_log_seen_at.is_some_and(|seen_at| now.since(seen_at) < max_age)
     }
 
-    /// Whether the members in force are named by hand, and not in the log yet.
+    /// Returns whether the active configuration is a forced one that is not in the log yet.
     pub(in crate::raft) fn has_forced_conf(&self) -> bool {
         self.membership
             .forced_conf
@@ -255,11 +257,12 @@ impl NodeState {
             .is_some_and(|reset| is_forced_conf_active(reset, &self.log))
     }
 
-    /// A node without a log would found a group, and needs the votes of all. Each of them proves that the voter's log is empty, too. So
-    /// there are no data that the new group could forget.
+    /// Returns the ballot for an election, which normally needs a quorum.
     ///
-    /// The same holds for members that were named by hand: some of them may have lost their data, or have only a part of it back. Nobody knows
-    /// which: the log may name other data directories than they have. But only the most complete log gets all votes.
+    /// Bootstrap needs all votes: each proves that the voter's log is empty too, so the new group
+    /// loses no data. A forced configuration also needs all votes. Any of its members may have lost
+    /// data, which the recorded incarnations no longer reveal, and only the most complete log gets
+    /// every vote.
     pub(in crate::raft) fn ballot(&self) -> Ballot {
         let old = (!self.conf.is_stable()).then_some(&self.conf.old_conf);
         if !self.has_log() || self.has_forced_conf() {
@@ -268,31 +271,32 @@ impl NodeState {
         Ballot::new(&self.conf.conf, old)
     }
 
-    /// Ends every step: saves term and vote if they changed, checks what must always hold.
+    /// Ends a step: persists the metadata if it changed, and checks the invariants.
     pub(crate) fn finish_step(&mut self, step: &mut Step) {
         self.persist_meta(step);
         self.check_invariants();
     }
 
-    /// Cheap enough for every step of every build. A node that broke down is not asked again: it must still shut down.
+    /// Checks invariants that are cheap enough for every step, in all builds. Skips a failed node,
+    /// which must still be able to shut down.
     fn check_invariants(&self) {
         if !self.role.is_active() {
             return;
         }
         let last = self.log.last();
-        assert!(self.committed() <= last.index, "nothing is committed that is not in the log");
-        assert!(last.term <= self.term, "no entry is newer than the term");
+        assert!(self.committed() <= last.index, "commit index must not exceed the last index");
+        assert!(last.term <= self.term, "last log term must not exceed the current term");
         let leads = self.role.is_leader_like();
-        assert!(!leads || self.leader.as_ref() == Some(self.me()), "a leader knows that it leads");
-        assert!(leads == self.leadership.is_some(), "only leaders replicate");
+        assert!(!leads || self.leader.as_ref() == Some(self.me()), "a leader must record itself as the leader");
+        assert!(leads == self.leadership.is_some(), "leadership must exist exactly in the leader roles");
         let candidate = self.role == Role::Candidate;
         assert!(
             !candidate || self.voted_for.as_ref() == Some(self.me()),
-            "candidates vote for themselves"
+            "a candidate must have voted for itself"
         );
     }
 
-    /// Where the answer to a request goes; nothing if this node takes no part any more: then that is the answer.
+    /// Returns `reply`, or rejects the request and returns `None` if this node is not active.
     pub(in crate::raft) fn check_active(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
         if self.role.is_active() {
             return Some(reply);
@@ -301,7 +305,7 @@ impl NodeState {
         None
     }
 
-    /// Moves the commit index and hands what became committed to the state machine.
+    /// Advances the commit index, and passes the newly committed entries to the state machine.
     pub(in crate::raft) fn commit(&mut self, upto: LogIndex, step: &mut Step) {
         let mut from = self.committed().next();
         self.log.commit(upto);
@@ -332,7 +336,7 @@ impl NodeState {
     }
 }
 
-/// Members that were named by hand count until a later leader has written down who they are.
+/// A forced configuration applies until a leader of a later term appends a configuration.
 fn is_forced_conf_active(reset: &ForcedConfiguration, log: &Log) -> bool {
     log.last_conf().id.term <= reset.up_to_term
 }

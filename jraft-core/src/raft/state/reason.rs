@@ -1,5 +1,7 @@
-//! `Reason`: the reason for a change of role, a refusal or a failure, as data. Its text is made where it is read, outside the node's
-//! lock. The words and the numbers are the reference's where it has any.
+//! The reasons for role changes, rejections and failures, as data.
+//!
+//! They are formatted by the consumer, outside the node lock. Messages and error codes are
+//! SOFAJRaft's wherever it has an equivalent, which is why some are capitalized.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,68 +18,68 @@ use crate::node_status::Role;
 pub(super) const OTHER_GROUP: &str =
     "belongs to another group of this name, or its members were reset";
 
-/// See the [module](self).
+/// Why a role changed, or why an operation failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Reason {
-    // A node starts, stands for election, or leads.
+    // Startup, campaigns and elections.
     #[error("started")]
     Started,
-    #[error("it is the only member")]
+    #[error("it is the only voter")]
     SingleVoter,
-    #[error("a majority would vote for it")]
+    #[error("won the pre-vote")]
     PreVoteWon,
-    #[error("the leader hands over")]
+    #[error("leadership transfer")]
     TimeoutNow,
-    #[error("its last candidacy found no majority")]
+    #[error("the previous election reached no quorum")]
     ElectionRetry,
-    #[error("a majority voted for it")]
+    #[error("won the election")]
     Elected,
 
-    // It follows, or follows no longer.
+    // Starting or ceasing to follow a leader.
     #[error("Lost connection from leader {0}.")]
     LeaderLost(PeerId),
-    #[error("the process of the leader {0} has ended")]
+    #[error("the process of leader {0} has exited")]
     LeaderExited(PeerId),
     #[error("A follower's leader_id is reset to NULL as it begins to request_vote.")]
     Campaigning,
-    #[error("votes for {0}")]
+    #[error("voted for {0}")]
     VotedFor(PeerId),
     #[error("Vote timeout: fail to get quorum vote-granted.")]
     VoteTimeout,
-    #[error("{0} requests votes in a higher term")]
+    #[error("vote request from {0} has a higher term")]
     HigherTermVote(PeerId),
-    #[error("a request of {0} has a higher term")]
+    #[error("request from {0} has a higher term")]
     HigherTermRequest(PeerId),
-    #[error("{0} answered with a higher term")]
+    #[error("response from {0} has a higher term")]
     HigherTermResponse(PeerId),
-    #[error("{0} leads")]
+    #[error("{0} is the new leader")]
     NewLeader(PeerId),
-    #[error("{0} and {1} lead the same term")]
+    #[error("{0} and {1} are leaders in the same term")]
     LeaderConflict(PeerId, PeerId),
 
-    // It leads no longer.
+    // Step down.
     #[error("Leader stepped down")]
     SteppedDown,
-    /// What was proposed to this leader may or may not be committed.
+    /// Pending proposals may or may not commit.
     #[error("Leader stepped down: {0}")]
     SteppedDownBecause(Box<Self>),
     #[error("Majority of the group dies: {dead}/{of}")]
     QuorumLost { dead: usize, of: usize },
-    #[error("its disk has finished no write for {} ms, while others went on{}", stalled_for.as_millis(), error_suffix(full))]
+    #[error("disk completed no write for {} ms while followers made progress{}", stalled_for.as_millis(), error_suffix(full))]
     DiskStalled { stalled_for: Duration, full: Option<Status> },
     #[error("Raft leader is transferring leadership to {0}")]
     TransferringTo(PeerId, Cause),
 
-    // It goes on leading: a transfer failed.
-    #[error("{to} has not taken over within {} ms{}", after.as_millis(), error_suffix(error))]
+    // Failed leadership transfers.
+    #[error("leadership transfer to {to} timed out after {} ms{}", after.as_millis(), error_suffix(error))]
     TransferTimedOut {
         to: PeerId,
         after: Duration,
         error: Option<RpcError>,
-        /// It was asked to stand for election, and may still win.
+        /// If so, the successor may still win.
         timeout_now_sent: bool,
     },
-    #[error("{} will not stand for election{}", .0, error_suffix(.1))]
+    #[error("{} did not accept the leadership transfer{}", .0, error_suffix(.1))]
     TimeoutNowRejected(PeerId, Option<RpcError>),
     #[error("Candidate not found for any peer")]
     NoSuccessor,
@@ -86,33 +88,33 @@ pub(crate) enum Reason {
     #[error("Changing the configuration")]
     JointConf,
 
-    // It changes no members, or had to go itself.
+    // Membership changes.
     #[error("Doing another configuration change{}", describe_pending_change(.0))]
     ChangeInProgress(Option<Configuration>),
-    #[error("the group lives: {0} leads it. {USE_CHANGE_ADVICE}")]
+    #[error("the group has a live leader, {0}. {USE_CHANGE_ADVICE}")]
     HasLeader(PeerId),
     #[error("{0}")]
     InvalidChange(String),
     #[error("Peer {} failed to catch up{}", .0, error_suffix(.1))]
     NotCaughtUp(PeerId, Option<RpcError>),
-    #[error("only {alive} of the {of} new voters answer{}", error_suffix(errors))]
+    #[error("only {alive} of the {of} new voters are responsive{}", error_suffix(errors))]
     NoNewQuorum { alive: usize, of: usize, errors: Vec<RpcError> },
     #[error("the change was cancelled")]
     Cancelled,
     #[error("This node was removed.")]
     Removed,
-    #[error("its members were named by hand")]
+    #[error("the configuration was forced by reset-peers")]
     ResetPeers,
 
-    // It ends.
+    // Failure and shutdown.
     #[error("{0}")]
     Failed(Status),
-    #[error("a bug in the library: {0}")]
+    #[error("internal error (a bug in jraft): {0}")]
     InvariantViolated(String),
     #[error("Raft node is going to quit.")]
     Shutdown,
 
-    // It refuses a request or a task.
+    // Rejected requests and proposals.
     #[error("Node {0} is not in active state, state {1}.")]
     NotActive(NodeId, Role),
     #[error("Is not leader.")]
@@ -127,36 +129,38 @@ pub(crate) enum Reason {
     DiskFull(Status),
     #[error("expected_term={expected} doesn't match current_term={current}")]
     TermMismatch { expected: Term, current: Term },
-    #[error("too many promises wait for the disk")]
+    #[error("too many responses waiting for fsync (limit {MAX_DEFERRED})")]
     TooManyDeferred,
-    #[error("the node has failed or shuts down")]
+    #[error("the node has failed or is shutting down")]
     Stopped,
     #[error("{}", describe_divergence(.0))]
     CommittedConflict(LogDivergence),
-    #[error("{0} takes no part, since this group has two histories: see its log")]
+    #[error("{0} is inactive because its log has diverged; see its log output")]
     LogDiverged(NodeId),
-    #[error("{0} {OTHER_GROUP}")]
+    #[error("cluster ID mismatch: {0} belongs to another group of this name, or its configuration \
+     was forced")]
     ClusterIdMismatch(NodeId),
-    #[error("its data directory was an old copy: it begins anew")]
+    #[error("the data directory is a stale copy; the node is renewing its incarnation")]
     RenewingIncarnation,
 
-    /// Its state machine has.
+    /// The state machine has halted.
     #[error("{0}")]
     Halted(Status),
 
-    // It does not know what a read must have seen.
+    // Failed reads.
     #[error("No leader at term {0}.")]
     NoLeader(Term),
     #[error("Invalid state for readIndex: {0}")]
     CannotRead(Role),
     #[error("Peer {} is not in current configuration: {}", .0, .1.conf)]
     ReadFromNonMember(PeerId, Arc<ConfigurationEntry>),
-    #[error("the leader has found no majority that follows it")]
+    #[error("the leader could not confirm its leadership with a quorum")]
     NotConfirmed,
-    #[error("read-index request timeout: no majority has answered the leader")]
+    #[error("read-index request timeout: no quorum responded to the leader")]
     ReadTimedOut,
     #[error(
-        "read-index request timeout: this member has applied entry {1}, and the read needs {0}: its state machine is slow, or it catches up"
+        "read-index request timeout: applied index {1} has not reached read index {0}; the \
+         state machine is slow or the node is catching up"
     )]
     ApplyTimedOut(LogIndex, LogIndex),
     #[error("{0}")]
@@ -168,8 +172,8 @@ pub(crate) enum Reason {
     )]
     ReadLagExceeded,
 
-    // It saves or installs no snapshot.
-    #[error("This node has no snapshots: its state machine or its storage lacks them.")]
+    // Failed snapshots.
+    #[error("snapshots are not supported by this node's state machine or storage")]
     SnapshotsUnsupported,
     #[error("Node is saving snapshot.")]
     SavingSnapshot,
@@ -199,7 +203,7 @@ impl Reason {
             Self::VotedFor(_) => RaftError::EVOTEFORCANDIDATE,
             Self::VoteTimeout => RaftError::ETIMEDOUT,
             Self::HigherTermRequest(_) => RaftError::EHIGHERTERMREQUEST,
-            // The reference has the same number for vote requests.
+            // SOFAJRaft uses the response code for vote requests too.
             Self::HigherTermResponse(_) | Self::HigherTermVote(_) => RaftError::EHIGHERTERMRESPONSE,
             Self::NewLeader(_) => RaftError::ENEWLEADER,
             Self::LeaderConflict(..) => RaftError::ELEADERCONFLICT,
@@ -253,7 +257,7 @@ impl Reason {
         }
     }
 
-    /// The same in one word, if this is why a node leads no longer.
+    /// Classifies this reason as the cause of a step down.
     pub(crate) fn cause(&self) -> Cause {
         match self {
             Self::InvariantViolated(_) => Cause::InternalError,
@@ -279,12 +283,13 @@ impl Reason {
         }
     }
 
-    /// Whether a leader that steps down for this reason asks the best follower to stand: it is the first to know.
+    /// Returns whether a leader that steps down for this reason sends TimeoutNow to the best
+    /// follower, which would otherwise only notice after an election timeout.
     pub(crate) const fn sends_timeout_now(&self) -> bool {
         matches!(self, Self::Shutdown | Self::Removed | Self::Failed(_) | Self::DiskStalled { .. })
     }
 
-    /// As users and peers are told.
+    /// Converts this reason to the status that callers and peers receive.
     pub(crate) fn status(&self) -> Status {
         match self {
             Self::SnapshotFailed(status) | Self::LeaderRejected(status) | Self::Halted(status) => {
@@ -295,19 +300,22 @@ impl Reason {
     }
 }
 
-const USE_CHANGE_ADVICE: &str = "Change the members with `jraft-admin .. change`. Only a group without a leader needs `reset-peers`";
+const USE_CHANGE_ADVICE: &str = "Use `jraft-admin .. change`; `reset-peers` is only for a group without a leader";
 
 fn describe_divergence(found: &LogDivergence) -> String {
     let LogDivergence { leader, index } = found;
     format!(
-        "this group has two histories: entry {index} is committed here, and {leader} led with another one. Keep the data directories of all \
-         members: one side has data that the other one lacks. This node takes no part until you have decided. To give its data up, move its \
-         directory away: the group restores it. To keep them, see \"Two histories\" in docs/operations.md. Perhaps the members were started with \
-         different lists of members, or an old copy of a directory was put back"
+        "log divergence: entry {index} is committed on this node, but leader {leader} has a \
+         different one. Keep the data directories of all members, because each side may have \
+         data that the other lacks. This node stays inactive until you choose one. To \
+         discard its data, move its directory away, and the group will restore it. To keep \
+         its data, see \"Two histories\" in docs/operations.md. Likely causes: members were \
+         started with different initial configurations, or a stale copy of a directory was \
+         restored"
     )
 }
 
-/// Something that may have caused another failure.
+/// An error that can be appended to a message as its cause.
 pub(super) trait ErrorText {
     fn text(&self) -> String;
 }
@@ -321,14 +329,14 @@ impl ErrorText for Status {
 impl ErrorText for RpcError {
     fn text(&self) -> String {
         match self {
-            // The text around it gets a code of its own.
+            // Omit the code, because the enclosing status has its own.
             Self::Remote(status) => status.text(),
             error => error.to_string(),
         }
     }
 }
 
-/// The end of a text: what caused the failure, as far as this node knows.
+/// Returns a message suffix that lists the underlying errors, if any.
 pub(super) fn error_suffix<'a>(
     known: impl IntoIterator<Item = &'a (impl ErrorText + 'a)>,
 ) -> String {
@@ -336,10 +344,10 @@ pub(super) fn error_suffix<'a>(
     if texts.is_empty() { String::new() } else { format!(": {}", texts.join("; ")) }
 }
 
-/// The end of a text: what the change under way leads to, and when there may be another one.
+/// Returns a message suffix with the target of the pending change, and when to retry.
 fn describe_pending_change(new: &Option<Configuration>) -> String {
     let Some(new) = new else { return ".".to_owned() };
     format!(
-        ", to {new}. It ends when the new members have caught up, or do not answer: then try again"
+        ", to {new}. Retry after the new members have caught up or timed out"
     )
 }

@@ -1,22 +1,22 @@
-//! `Setup`: what a node is given when it is made, and what follows from that.
+//! The immutable settings of a node, and the values derived from them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::{NodeId, NodeOptions, PeerId};
 
-/// Bytes of a request beside its entries and the names in it; generous.
+/// Upper bound on the size of a request in bytes, excluding its entries, group name and peer IDs.
 const REQUEST_BYTES: usize = 512;
 
-/// Never changes while the node lives.
+/// The identity and options of a node.
 #[derive(Debug)]
 pub(crate) struct Setup {
     pub(crate) id: NodeId,
     pub(crate) options: Arc<NodeOptions>,
     pub(crate) timing: Timing,
-    /// Up to which version this member knows the commands of the application.
+    /// The highest application version that this member supports.
     pub(crate) app_version: u32,
-    /// What the entries of one request may take, so that it fits into a frame.
+    /// Maximum total size of the entries in one request, so that it fits into a frame.
     pub(crate) max_entry_bytes: usize,
 }
 
@@ -33,18 +33,18 @@ impl Setup {
     }
 }
 
-/// Durations that follow from the options.
+/// Durations derived from the options.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     pub(crate) election_timeout: Duration,
     pub(crate) heartbeat: Duration,
     pub(crate) leader_lease: Duration,
     pub(crate) rpc: Duration,
-    /// How long a peer may take to install a snapshot.
+    /// Timeout for InstallSnapshot.
     pub(crate) install: Duration,
-    /// How long a read waits for an answer, as in the reference.
+    /// Timeout for a read. The value is SOFAJRaft's.
     pub(crate) read: Duration,
-    /// How long after a commit idle followers are told, if nothing else has told them.
+    /// Delay before the commit index is broadcast to idle followers.
     pub(crate) commit_broadcast: Duration,
 }
 

@@ -1,4 +1,6 @@
-//! `Snapshots`: what a node knows of its snapshots, and the one that is under way.
+//! Snapshot state: the retained snapshots, the running job, and the inputs of log compaction.
+//!
+//! The protocol is described in `raft::handler::snapshot`.
 
 use std::time::Duration;
 
@@ -11,17 +13,18 @@ use super::ids::JobId;
 use super::log::Retention;
 use crate::node_status::SnapshotProgress;
 
-/// What a node learns of its snapshots before it starts.
+/// The snapshots found at startup.
 #[derive(Debug, Default)]
 pub(crate) struct OpenedSnapshot {
-    /// Whether there is a place for snapshots.
+    /// Whether the node has snapshot storage.
     pub(crate) supported: bool,
-    /// The members after the last entry of the newest one, at the id of that entry.
+    /// The configuration of the latest snapshot. Its `id` is the snapshot's last entry.
     pub(crate) last: ConfigurationEntry,
     pub(crate) bytes: u64,
-    /// The last entries of older ones that are kept.
+    /// The last indexes of the older retained snapshots.
     pub(crate) older: Vec<LogIndex>,
-    /// It came from a leader, and the process ended before the log was made to fit.
+    /// Whether the install marker exists: a crash interrupted an install before the log was
+    /// adjusted.
     pub(crate) installed: bool,
 }
 
@@ -38,27 +41,27 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
     }
 }
 
-/// What a node knows of its snapshots.
+/// The snapshot state of a node.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
-    /// The end of the newest one, on the disk.
+    /// The last entry of the latest published snapshot.
     pub(crate) last: LogId,
-    /// Its size in bytes.
+    /// The size of that snapshot.
     pub(crate) bytes: u64,
-    /// Where older ones end that are kept, the newest first.
+    /// The last indexes of the older retained snapshots, newest first.
     older: Vec<LogIndex>,
-    /// False if there is no place for snapshots, or the state machine has none.
+    /// `false` if there is no snapshot storage, or the state machine does not support snapshots.
     pub(crate) supported: bool,
     pub(crate) job: Option<Job>,
     jobs: u64,
     pub(crate) responders: Vec<SnapshotResponder>,
-    /// None is saved before this, unless a caller asks.
+    /// No automatic snapshot is saved before this time.
     pub(crate) not_before: MonoTime,
-    /// When the last one was saved or installed, or the node started.
+    /// When the last snapshot was saved or installed, or the node started.
     pub(crate) since: MonoTime,
-    /// How long it took to save the last one.
+    /// The duration of the last save.
     pub(crate) save_duration: Option<Duration>,
-    /// How long it took to fetch and load the last one of a leader.
+    /// The duration of the last install, from download to load.
     pub(crate) install_duration: Option<Duration>,
     /// Size and age of the log, which determine what compaction may remove.
     pub(crate) retention: Retention,
@@ -77,24 +80,24 @@ pub(crate) enum InterruptedInstall {
     LogNeedsReset,
 }
 
-/// What is under way.
+/// A save or an install in progress.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) number: JobId,
     pub(crate) began: MonoTime,
     pub(crate) stage: Stage,
-    /// Nothing if this node saves its own state.
+    /// `None` for a save.
     pub(crate) install: Option<Install>,
 }
 
-/// Where the snapshot is.
+/// The stage of a [`Job`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// It is being written to a draft.
+    /// The files are being written or downloaded.
     Draft,
-    /// The draft is complete, and on its way to become the newest snapshot.
+    /// The draft is complete, and is being published.
     Publishing,
-    /// The state machine loads it.
+    /// The state machine is loading the snapshot.
     Loading,
 }
 
@@ -105,7 +108,6 @@ pub(crate) struct Install {
 }
 
 impl Snapshots {
-    /// What a node knows at its start.
     pub(crate) fn new(
         opened: OpenedSnapshot,
         retention: Retention,
@@ -130,9 +132,9 @@ impl Snapshots {
         }
     }
 
-    /// There is a newer snapshot. So many are kept in all.
+    /// Adds a new latest snapshot, and retains at most `max_snapshots` in total.
     pub(crate) fn push(&mut self, last: LogId, bytes: u64, max_snapshots: usize) {
-        assert!(last.index > self.last.index, "a snapshot is newer than the one before");
+        assert!(last.index > self.last.index, "a snapshot must be newer than the previous one");
         if self.last.index > LogIndex::ZERO {
             self.older.insert(0, self.last.index);
         }
@@ -140,17 +142,16 @@ impl Snapshots {
         (self.last, self.bytes) = (last, bytes);
     }
 
-    /// The log behind this entry stays: it continues the oldest snapshot that is kept.
+    /// Returns the last index of the oldest retained snapshot. Compaction must not pass it.
     pub(crate) fn oldest(&self) -> LogIndex {
         self.older.last().copied().unwrap_or(self.last.index)
     }
 
-    /// Whether nothing is under way.
     pub(crate) const fn is_idle(&self) -> bool {
         self.job.is_none()
     }
 
-    /// What is under way, for the status of the node.
+    /// Returns the running job, for the node status.
     pub(crate) fn progress(&self) -> Option<SnapshotProgress> {
         self.job.as_ref().map(|job| SnapshotProgress::new(job.install.is_some()))
     }
@@ -162,7 +163,7 @@ impl Snapshots {
         number
     }
 
-    /// What was under way has succeeded. Gives back what was installed.
+    /// Completes the running job and records its duration. Returns the install, if it was one.
     pub(crate) fn finish(&mut self, now: MonoTime) -> Option<Install> {
         let job = self.job.take()?;
         let took = if job.install.is_some() {

@@ -1,4 +1,6 @@
-//! Becoming leader, leading, and the end of that (`NodeImpl#becomeLeader`).
+//! The start and end of a leadership, and the work that ends each event loop iteration.
+//!
+//! Corresponds to `NodeImpl#becomeLeader` in SOFAJRaft.
 
 use std::sync::Arc;
 
@@ -15,12 +17,14 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
-    /// A majority voted for this node. Its first act is an entry of its own term, the configuration: only that commits what earlier
-    /// leaders left (Raft thesis 3.6.2).
+    /// Becomes the leader after winning an election.
+    ///
+    /// Appends the configuration as the first entry of the term. Entries of earlier terms can only
+    /// be committed through an entry of the current term (Raft thesis 3.6.2).
     pub(in crate::raft) fn become_leader(&mut self, step: &mut Step) {
-        assert_eq!(self.role, Role::Candidate, "only candidates become leaders");
+        assert_eq!(self.role, Role::Candidate, "only a candidate can become leader");
         step.timer(TimerKind::Vote, TimerAction::Stop);
-        let candidacy = self.election.candidacy.take().expect("candidates have a candidacy");
+        let candidacy = self.election.candidacy.take().expect("a candidate must have a candidacy");
         self.leader = Some(self.me().clone());
         self.election.no_leader = NoLeader::default();
         self.change_role(Role::Leader, self.term, Reason::Elected, step);
@@ -39,7 +43,8 @@ impl NodeState {
         step.timer(TimerKind::Heartbeat, TimerAction::Restart);
     }
 
-    /// Adds entries of this leader to its log and starts to count who has them. An entry with a configuration comes alone.
+    /// Appends new entries to the leader's log and registers them with the ballot box. A
+    /// configuration entry must be appended alone.
     pub(in crate::raft::handler) fn append_as_leader(
         &mut self,
         entries: Vec<LogEntry>,
@@ -50,7 +55,7 @@ impl NodeState {
         self.log.append(slice);
         self.sync_conf(step);
         let leadership =
-            self.leadership.as_mut().expect("only leaders append entries of their own");
+            self.leadership.as_mut().expect("only a leader can append new entries");
         leadership.ballot_box.append_pending(last, &self.conf);
     }
 
@@ -86,13 +91,14 @@ impl NodeState {
         step.push(Effect::OrphanPending {
             reason: Reason::SteppedDownBecause(Box::new(reason.clone())),
         });
-        // A leader that transfers has told it already.
+        // During a transfer, the state machine has already been notified.
         if self.role == Role::Leader {
             step.notify_fsm(FsmNotice::LeaderStop(reason.clone()));
         }
     }
 
-    /// Ends every turn of the loop: what was appended goes to the disk, then to every peer that can take it.
+    /// Ends an event loop iteration: persists new entries, replicates them to every peer with
+    /// window capacity, and advances reads, transfers and compaction.
     pub(crate) fn on_iteration_end(&mut self, applied: LogIndex, step: &mut Step) {
         self.advance_change(step);
         self.persist_new_entries(step);
@@ -113,10 +119,12 @@ impl NodeState {
         self.release_memory(applied);
     }
 
-    /// Memory keeps what is not yet applied or not on the disk, and, up to a quarter of the budget and not without end,
-    /// what peers lack: one of them may be down for long.
+    /// Evicts entries from memory once they are applied and durable.
+    ///
+    /// Entries that a peer still lacks are retained, but only up to a quarter of the memory budget
+    /// and [`MAX_BYTES_FOR_LAGGING_PEERS`], because the peer may be down for a long time.
     fn release_memory(&mut self, applied: LogIndex) {
-        // A halted state machine wants no entries.
+        // A halted state machine will not apply any more entries.
         let applied = if self.health.halt.is_some() { self.committed() } else { applied };
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
         let budget = usize::try_from(budget).unwrap_or(usize::MAX);
@@ -126,9 +134,10 @@ impl NodeState {
         let lagging = peers.and_then(|peers| peers.map(Replicator::matched).min());
         let needed = lagging.filter(|_| has_spare_memory).unwrap_or(applied);
         self.log.release(needed.min(applied));
-        // A follower full of entries that wait for their commit must take the next ones, or a new leader's first entry
-        // never reaches it and nothing is ever committed again. What lies on the disk is read from there later. A
-        // leader keeps them: that is what holds its applications back.
+        // A follower whose memory is full of uncommitted entries must still accept more. Otherwise
+        // a new leader's first entry never reaches it, and nothing commits again. Durable entries
+        // can be read back from disk. A leader retains them, which applies backpressure to
+        // proposals.
         let waits_for_commit = applied >= self.committed() && self.leadership.is_none();
         if waits_for_commit && self.is_log_full() {
             self.log.release(self.log.durable());
@@ -136,5 +145,5 @@ impl NodeState {
     }
 }
 
-/// Bytes of entries that are kept in memory for peers that lag, whatever the budget is.
+/// Maximum bytes of entries retained in memory for lagging peers, regardless of the budget.
 const MAX_BYTES_FOR_LAGGING_PEERS: usize = 32 << 20;

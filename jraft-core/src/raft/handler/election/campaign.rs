@@ -1,4 +1,6 @@
-//! Standing for election: timeouts, pre-vote, candidacy, the answers (Raft thesis 3.4 and 9.6).
+//! The candidate's side of an election: timeouts, pre-vote, campaign and vote responses.
+//!
+//! See Raft thesis 3.4 and 9.6. Corresponds to `NodeImpl#preVote` and `electSelf` in SOFAJRaft.
 
 use std::sync::Arc;
 
@@ -18,7 +20,7 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
-    /// Followers: nothing was heard of a leader for an election timeout.
+    /// Starts a pre-vote if this follower has had no leader contact for an election timeout.
     pub(crate) fn on_election_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Follower {
             return;
@@ -59,23 +61,25 @@ impl NodeState {
         }
     }
 
-    /// Whether a leader was heard of within an election timeout.
+    /// Returns whether the last leader contact was less than an election timeout ago.
     pub(in crate::raft) fn is_leader_alive(&self, now: MonoTime) -> bool {
         now.since(self.election.last_leader_contact) < self.timing().election_timeout
     }
 
-    /// Whether this node may stand at all.
     pub(in crate::raft) fn can_campaign(&self, now: MonoTime) -> bool {
         self.campaign_blocker(now).is_none()
     }
 
-    /// Only voters stand. One whose disk hangs could not even vote for itself, one whose disk is full could take no entries, one
-    /// whose state machine has halted could tell no outcome, and one that has granted a lease keeps it.
+    /// Returns the first condition that prevents this node from campaigning.
+    ///
+    /// Only voters campaign. A node with a stalled disk cannot persist its own vote, one with a
+    /// full disk cannot append entries, and one with a halted state machine cannot return results.
+    /// A node that granted a lease must honor it.
     pub(in crate::raft) fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
         let obstacles = [
             (!self.promotable(), CampaignBlocker::NotVoter),
             (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
-            // Others would not count what this node says.
+            // The other members would not count this node's votes or acknowledgements.
             (
                 !self.conf.matches_incarnation(self.me(), self.membership.incarnation),
                 CampaignBlocker::DataLoss,
@@ -94,14 +98,16 @@ impl NodeState {
             .find_map(|(applies, campaign_blocker)| applies.then_some(campaign_blocker))
     }
 
-    /// Whether this node votes, or did before changes that may not be committed. Then the group may need it: perhaps only removed
-    /// members have the entry that removes them (Raft thesis 4.2.2).
+    /// Returns whether this node is a voter in the last committed configuration or any later one.
+    ///
+    /// A voter whose removal is not committed must still campaign: the removed members may be the
+    /// only ones that have the entry that removes them (Raft thesis 4.2.2).
     fn promotable(&self) -> bool {
         let votes = |conf: &ConfigurationEntry| conf.contains(self.me());
         votes(&self.conf) || self.log.confs_since(self.committed()).any(votes)
     }
 
-    /// Asks whether an election could be won, which changes nothing anywhere.
+    /// Starts a pre-vote, which tests whether an election could be won without changing any term.
     pub(super) fn start_pre_vote(&mut self, step: &mut Step) {
         if !self.can_campaign(step.now) {
             return;
@@ -141,7 +147,6 @@ impl NodeState {
         }
     }
 
-    /// An answer to a pre-vote of ours.
     pub(in crate::raft) fn on_pre_vote_response(
         &mut self,
         sent: &SentRequest,
@@ -174,14 +179,14 @@ impl NodeState {
             return;
         };
         if !response.granted {
-            // Perhaps another candidate can win.
+            // Allow another candidate to try.
             self.election.pre_vote_grant.withdraw();
         } else if admitted && pre_vote.ballot.grant(&sent.peer) {
             self.elect_self(Reason::PreVoteWon, step);
         }
     }
 
-    /// Becomes candidate of the next term. RequestVotes leave when the term and the own vote are durable.
+    /// Campaigns in the next term. RequestVote is sent once the term and the vote are persisted.
     pub(crate) fn elect_self(&mut self, reason: Reason, step: &mut Step) {
         if !self.can_campaign(step.now) {
             return;
@@ -205,7 +210,7 @@ impl NodeState {
         self.defer_until_persisted(own_vote, request_votes, step);
     }
 
-    /// The own vote counts once it is durable.
+    /// Counts the candidate's own vote if it is durable.
     pub(in crate::raft) fn count_own_vote(&mut self, step: &mut Step) {
         if self.is_own_vote_pending() {
             return;
@@ -217,7 +222,9 @@ impl NodeState {
         }
     }
 
-    /// No RequestVote has left yet. With a disk that is slower than the vote timeout, standing again would raise the term for ever.
+    /// Returns whether the candidate's own vote is still being persisted, so that no RequestVote
+    /// has been sent. If the disk is slower than the vote timeout, retrying would raise the term
+    /// forever.
     fn is_own_vote_pending(&self) -> bool {
         self.election
             .candidacy
@@ -225,14 +232,13 @@ impl NodeState {
             .is_some_and(|mine| !self.persist.writes.is_durable(mine.own_vote))
     }
 
-    /// The RequestVotes of a candidacy may leave, if it still is one.
+    /// Sends the deferred RequestVote messages, if this node is still a candidate in `term`.
     pub(in crate::raft) fn request_votes(&self, term: Term, last_log: LogId, step: &mut Step) {
         if self.role == Role::Candidate && self.term == term {
             self.send_vote_requests(term, last_log, RequestKind::Vote, step);
         }
     }
 
-    /// An answer to a RequestVote of ours.
     pub(in crate::raft) fn on_vote_response(
         &mut self,
         sent: &SentRequest,
@@ -263,7 +269,8 @@ impl NodeState {
         }
     }
 
-    /// Candidates: the candidacy found no majority in time. One of priority 0 waits until it is its turn again.
+    /// Retries an election that reached no quorum in time. A node with priority 0 instead steps
+    /// down and waits for its next round.
     pub(crate) fn on_vote_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;

@@ -1,4 +1,11 @@
-//! A leader whose process has ended is replaced at once, without an election timeout.
+//! Fast failover: campaigns without waiting for the election timeout when the leader has exited.
+//!
+//! When a process exits, its host closes its connections and refuses new ones. The RPC server
+//! reports the closed connection, and `node/leader_probe.rs` tries to reconnect. Only a refused
+//! connection counts, and only if no leader request has arrived since. A false positive is
+//! harmless: the other members still have leader contact and reject the pre-vote, and leases are
+//! honored. A failure that refuses no connection, such as a power loss, costs a full election
+//! timeout.
 
 use jraft_spi::Endpoint;
 use jraft_spi::env::MonoTime;
@@ -9,8 +16,11 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 impl NodeState {
-    /// The machine of the leader has refused a connection at `tried`: its process has ended. Says how many turns others have to stand before
-    /// this node. Nothing if there is, or may be, a leader: then the refusal was false, or came from a network that only this node sees.
+    /// Handles a connection to the leader that was refused at time `tried`.
+    ///
+    /// Returns this node's rank, the number of rounds that it must leave to members of higher
+    /// priority. Returns `None` if the leader may be alive, for example because a request arrived
+    /// after `tried`.
     pub(crate) fn on_leader_exited(
         &mut self,
         at: &Endpoint,
@@ -26,8 +36,11 @@ impl NodeState {
         Some(self.election.priority.campaign_rank())
     }
 
-    /// Some milliseconds after [`Self::on_leader_exited`], or after the start of a new group, and again: stands unless another member does, or there was
-    /// a leader since that time.
+    /// Starts a pre-vote, unless another member is campaigning or a leader request arrived after
+    /// `since`.
+    ///
+    /// Called repeatedly, starting a few milliseconds after [`Self::on_leader_exited`] or after
+    /// startup with an empty log.
     pub(in crate::raft) fn on_early_campaign(&mut self, since: MonoTime, step: &mut Step) {
         let is_free = self
             .election

@@ -1,4 +1,7 @@
-//! Whether this leader should still lead: its majority may be gone, its disk hang, or its state machine have halted (Raft thesis 6.2).
+//! Decides when a leader must give up: on quorum loss (Raft thesis 6.2), a stalled disk, or a
+//! halted or stuck state machine.
+//!
+//! Corresponds to `NodeImpl#handleStepDownTimeout` in SOFAJRaft, which only checks the quorum.
 
 use std::time::Duration;
 
@@ -13,12 +16,14 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
-/// For so many election timeouts the group may stand still before a leader whose disk hangs resigns.
+/// Election timeouts without any commit after which a leader with a stalled disk steps down.
 const MAX_STALLED_TIMEOUTS: u32 = 5;
 
 impl NodeState {
-    /// Leaders, every half election timeout: resigns without a majority that answered within the lease, or if its disk hangs
-    /// while the majority goes on.
+    /// Runs the leader's periodic checks, every half election timeout.
+    ///
+    /// Steps down if no quorum responded within the leader lease, or if the local disk is stalled
+    /// while the quorum makes progress.
     pub(crate) fn on_step_down_tick(&mut self, step: &mut Step) {
         if self.leadership.is_none() {
             return;
@@ -51,7 +56,7 @@ impl NodeState {
         }
     }
 
-    /// Nothing if a majority has answered this leader within the lease.
+    /// Returns the reason to step down if no quorum responded within the leader lease.
     pub(in crate::raft::handler) fn check_quorum(&self, now: MonoTime) -> Option<Reason> {
         [&self.conf.conf, &self.conf.old_conf].into_iter().find_map(|part| {
             let alive = part.peers().iter().filter(|peer| self.is_alive(peer, now)).count();
@@ -61,10 +66,12 @@ impl NodeState {
         })
     }
 
-    /// A call of the application has lasted so long; zero if it has returned. Whether that is worth a line in the log.
+    /// Handles a state machine call that has run for `elapsed`; zero means that it has returned.
+    /// Returns whether to log a warning.
     ///
-    /// A leader hands over with the second line. If others are stuck in the same entry, they have noticed by then, and refuse. Then this
-    /// leader goes on, and tries again with the next line.
+    /// A leader starts a transfer at the second warning. Peers that are stuck in the same entry
+    /// have noticed by then, and reject it. The leader then continues, and retries at the next
+    /// warning.
     pub(crate) fn on_long_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
         let warnings = self.health.fsm.observe(elapsed);
         if warnings > 1
@@ -76,14 +83,15 @@ impl NodeState {
         warnings > 0
     }
 
-    /// The state machine has halted. It stays halted until the node restarts.
+    /// Records that the state machine has halted. Only a restart clears this.
     pub(crate) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
         step.record(LogEvent::Halted(halted.clone()));
         self.health.halt = Some(Halt::new(halted, step.now));
         self.transfer_if_halted(step);
     }
 
-    /// A leader without its state machine cannot tell how commands end. It leads on only if no other member can lead.
+    /// Starts a transfer if the state machine has halted and a retry is due. Such a leader cannot
+    /// return results, so it remains leader only if no other member can lead.
     fn transfer_if_halted(&mut self, step: &mut Step) {
         if self.health.halt.as_mut().is_some_and(|halt| halt.is_due(step.now)) {
             self.transfer_after_halt(step);
@@ -98,7 +106,8 @@ impl NodeState {
         self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
     }
 
-    /// A member that was asked to lead refuses. Most likely its state machine has halted, too: the next one is asked.
+    /// Tries the next successor after `peer` rejected a transfer from this halted leader. Its state
+    /// machine has most likely halted too.
     pub(super) fn on_successor_rejected(&mut self, peer: PeerId, step: &mut Step) {
         if let Some(halt) = &mut self.health.halt {
             halt.record_rejection(peer);
@@ -115,11 +124,15 @@ impl NodeState {
         peer == self.me() || replicator.is_some_and(is_alive)
     }
 
-    /// Whether the disk of this leader has finished no write for an election timeout, in which the majority went on or did all
-    /// there is to do while the log in memory is full.
+    /// Returns whether the leader must step down because its disk is stalled.
     ///
-    /// Or for several timeouts, in which nothing was committed though a follower has everything: the others may need
-    /// entries that only the hung disk holds, and get them from that follower once it leads.
+    /// The disk must have completed no write for an election timeout, and one of these must hold:
+    ///
+    /// - The quorum kept committing for an election timeout.
+    /// - Everything is committed, and the log is full.
+    /// - The stall has lasted [`MAX_STALLED_TIMEOUTS`], and a follower has the whole log. Other
+    ///   followers may need entries that are only on the stalled disk, and can get them from that
+    ///   follower once it leads.
     fn is_disk_stalled(&self, now: MonoTime) -> bool {
         let timeout = self.timing().election_timeout;
         let stalled_for = self.health.disk.lag_duration(now);
@@ -136,7 +149,7 @@ impl NodeState {
             || stalled_for >= timeout * MAX_STALLED_TIMEOUTS && successor_has_all
     }
 
-    /// The disk hangs: followers can do better. The candidacy of this node would have to wait for the disk.
+    /// Steps down, and blocks campaigns until the disk completes a write.
     fn step_down_for_disk(&mut self, step: &mut Step) {
         let stalled_for = self.health.disk.lag_duration(step.now);
         let full = self.disk_full_status().cloned();

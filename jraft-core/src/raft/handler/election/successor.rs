@@ -1,4 +1,6 @@
-//! Who should lead next, and how it is asked to stand (`ReplicatorGroupImpl#findTheNextCandidate`).
+//! Selects the target of a leadership transfer, and sends it TimeoutNow.
+//!
+//! Corresponds to `ReplicatorGroupImpl#findTheNextCandidate` in SOFAJRaft.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, TimeoutNowRequest};
@@ -10,8 +12,10 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
-    /// The voter that has most of the log; of several the one of the highest priority. One that is silent or halted is none, nor is one of
-    /// priority 0, unless all are. One that may not stand yet comes last.
+    /// Returns the voter with the highest match index, breaking ties by priority.
+    ///
+    /// Skips voters that are unresponsive or halted, and those with priority 0 unless all have it.
+    /// A voter that cannot campaign yet because of a lease ranks last.
     pub(in crate::raft::handler) fn best_successor(&self, now: MonoTime) -> Option<&Replicator> {
         let leadership = self.leadership.as_ref()?;
         let voters = self.conf.list_peers();
@@ -32,15 +36,16 @@ impl NodeState {
             .map(|(successor, _)| successor)
     }
 
-    /// Whether the state machine of a peer has halted: then it should not lead. It says so in its answers to heartbeats, or refuses.
+    /// Returns whether the peer's state machine has halted, according to its heartbeat responses or
+    /// because it rejected a transfer.
     fn is_halted(&self, peer: &Replicator) -> bool {
         let reports = self.leadership.as_ref().map(|mine| &mine.reports);
         let reported_halt = reports.is_some_and(|reports| reports.halted_at(&peer.peer).is_some());
         reported_halt || self.health.halt.as_ref().is_some_and(|halt| halt.has_rejected(&peer.peer))
     }
 
-    /// Hands over to the member of the highest priority once it has everything, if the option asks for that, or if this node leads only
-    /// because no other did.
+    /// Transfers leadership to the caught-up voter with the highest priority, if that exceeds this
+    /// node's. Applies if `prefer_higher_priority` is set or this node has priority 0.
     pub(super) fn prefer_higher_priority(&mut self, step: &mut Step) {
         let prefers = self.setup.options.raft.prefer_higher_priority
             || self.election.priority.is_last_resort();
@@ -65,7 +70,7 @@ impl NodeState {
         }
     }
 
-    /// Asks a peer to stand for election at once.
+    /// Makes `peer` campaign immediately.
     pub(super) fn send_timeout_now(&self, peer: PeerId, cause: Cause, step: &mut Step) {
         let request = RaftRequest::TimeoutNow(TimeoutNowRequest {
             group: self.id().group.clone(),

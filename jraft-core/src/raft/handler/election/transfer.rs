@@ -1,7 +1,15 @@
-//! Handing leadership over on purpose (Raft thesis 3.10; `NodeImpl#transferLeadershipTo`).
+//! Leadership transfer (Raft thesis 3.10; `NodeImpl#transferLeadershipTo` in SOFAJRaft).
 //!
-//! The successor must have the whole log before it is asked to stand. As long as it lacks much, this node serves as before. Only for
-//! the last entries it refuses new tasks.
+//! A transfer is part of the `Leadership`, so it cannot outlive it. It has three stages:
+//!
+//! 1. `CatchingUp`: the successor catches up, while the leader serves normally.
+//! 2. `Draining`: the role is `Transferring`. The leader releases its lease and rejects proposals
+//!    until all entries are committed and durable on the successor.
+//! 3. `TimeoutNowSent`: the successor campaigns. Its vote request ends this leadership.
+//!
+//! The last two stages together may take one election timeout, after which the leader resumes. A
+//! TimeoutNow that arrives later costs an election, but is safe. A node that shuts down transfers
+//! its leadership first (`node/api/transfer.rs`).
 
 use std::time::Duration;
 
@@ -18,7 +26,8 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
-    /// Transfers leadership to `to`, or to the best follower, until `within` has passed. Then this node serves as before.
+    /// Transfers leadership to `to`, or to the best successor. Resumes serving if the transfer does
+    /// not complete `within` the given time.
     pub(crate) fn on_transfer(
         &mut self,
         to: Option<PeerId>,
@@ -36,7 +45,7 @@ impl NodeState {
         }
     }
 
-    /// Who leads next, if this node may transfer now.
+    /// Checks that a transfer can start now, and returns its target.
     pub(super) fn successor(&self, to: Option<PeerId>, now: MonoTime) -> Result<PeerId, Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
@@ -64,7 +73,7 @@ impl NodeState {
         responder: Option<Responder>,
         step: &mut Step,
     ) {
-        let leadership = self.leadership.as_mut().expect("only leaders transfer");
+        let leadership = self.leadership.as_mut().expect("only a leader can transfer leadership");
         let started = step.now;
         let deadline = step.now + within;
         let stage = TransferStage::CatchingUp;
@@ -73,7 +82,7 @@ impl NodeState {
             Some(Transfer { to, stage, catch_up_index, started, deadline, cause, responder });
     }
 
-    /// Ends every turn of a leader: looks whether the successor is ready for the next stage.
+    /// Moves the transfer to its next stage if possible, or aborts it at its deadline.
     pub(super) fn advance_transfer(&mut self, step: &mut Step) {
         let Some((transfer, is_lagging, is_draining)) = self.transfer_progress(step.now) else {
             return;
@@ -112,8 +121,10 @@ impl NodeState {
         }
     }
 
-    /// The transfer; whether its successor lacks so much that this node serves on; whether anything waits for its commit, for the
-    /// successor, or for voters that still keep the lease of this node.
+    /// Returns `(transfer, is_lagging, is_draining)`.
+    ///
+    /// `is_lagging`: the successor is too far behind for the leader to stop serving. `is_draining`:
+    /// entries are uncommitted or not on the successor, or voters still honor the lease.
     fn transfer_progress(&self, now: MonoTime) -> Option<(&Transfer, bool, bool)> {
         let leadership = self.leadership.as_ref()?;
         let transfer = leadership.transfer.as_ref()?;
@@ -129,10 +140,10 @@ impl NodeState {
 
     fn transfer_mut(&mut self) -> &mut Transfer {
         let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.as_mut());
-        transfer.expect("a transfer is under way")
+        transfer.expect("a transfer must be in progress")
     }
 
-    /// Serves as before.
+    /// Ends the transfer and resumes serving. A leader that was removed steps down instead.
     fn abort_transfer(&mut self, reason: Reason, step: &mut Step) {
         let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.take());
         if !self.conf.contains(self.me()) {
@@ -150,13 +161,14 @@ impl NodeState {
         }
     }
 
-    /// Whether a successor was asked to stand. Another one that stands at the same time would take votes from it, and both might fail.
+    /// Returns whether TimeoutNow was already sent. A second campaign could split the vote.
     pub(super) fn is_successor_campaigning(&self) -> bool {
         let transfer = self.leadership.as_ref().and_then(|mine| mine.transfer.as_ref());
         transfer.is_some_and(|transfer| transfer.stage == TransferStage::TimeoutNowSent)
     }
 
-    /// The leadership has ended, and the transfer with it. The node that made this one step down may be its successor.
+    /// Completes the transfer because the leadership has ended. Reports success, although the new
+    /// leader may be a node other than the target.
     pub(super) fn end_transfer(&mut self, step: &mut Step) {
         let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.take());
         if let Some(to) = transfer.and_then(|transfer| transfer.responder) {
@@ -164,8 +176,8 @@ impl NodeState {
         }
     }
 
-    /// The successor stands, or will not. Its request for a vote ends this leadership, not this answer: the successor may die
-    /// before.
+    /// Handles the response to TimeoutNow. The successor may still crash, so it is its vote request
+    /// that ends this leadership, not this response.
     pub(in crate::raft::handler) fn on_timeout_now_response(
         &mut self,
         sent: &SentRequest,
@@ -181,7 +193,7 @@ impl NodeState {
         }
         let to = sent.peer.clone();
         match result {
-            // The successor does not ask a node for its vote that was removed.
+            // The successor sends no vote request to a removed member.
             Ok(RaftResponse::TimeoutNow(result)) if result.success => {
                 if !self.conf.contains(self.me()) {
                     self.step_down(self.term, Reason::Removed, step);
@@ -190,7 +202,7 @@ impl NodeState {
             Ok(RaftResponse::TimeoutNow(result)) if result.term > self.term => {
                 self.step_down(result.term, Reason::HigherTermResponse(to), step);
             }
-            // Perhaps only the answer was lost, and it stands.
+            // Only the response may have been lost, so the successor may be campaigning.
             Err(
                 RpcError::TimedOut { .. }
                 | RpcError::ConnectionLost { .. }

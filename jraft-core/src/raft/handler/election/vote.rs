@@ -1,4 +1,7 @@
-//! Answering vote requests, pre-votes and TimeoutNow (Raft thesis 3.4, 3.6.1, 3.10 and 9.6).
+//! The voter's side of an election: handles pre-votes, RequestVote and TimeoutNow.
+//!
+//! See Raft thesis 3.4, 3.6.1, 3.10 and 9.6. Corresponds to `NodeImpl#handlePreVoteRequest`,
+//! `handleRequestVoteRequest` and `handleTimeoutNowRequest` in SOFAJRaft.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{
@@ -15,7 +18,7 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
-    /// A vote request, or a pre-vote.
+    /// Handles a RequestVote, which may be a pre-vote.
     pub(crate) fn on_request_vote(
         &mut self,
         request: &RequestVoteRequest,
@@ -58,15 +61,17 @@ impl NodeState {
         let term = self.term;
         let incarnation = self.membership.incarnation;
         let granted = refusal.is_none();
-        // The wall clock follows when the answer leaves.
+        // The node driver adds the wall clock when it sends the response.
         let report = self.report();
         let response =
             RequestVoteResponse { term, granted, incarnation, rejection: refusal, report };
         step.reply(reply, RaftResponse::RequestVote(response));
     }
 
-    /// Changes nothing. A candidate that this node does not know as a member is heard if its log is longer: then the
-    /// configuration of this node may be the stale one.
+    /// Returns the reason to reject a pre-vote, or `None` to grant it.
+    ///
+    /// A candidate outside the local configuration is considered if its log is more up to date,
+    /// because the local configuration may then be stale.
     fn check_pre_vote(&self, request: &RequestVoteRequest, now: MonoTime) -> Option<VoteRejection> {
         if !self.conf.contains(&request.server) && request.last_log <= self.log.last() {
             return Some(VoteRejection::NotMember);
@@ -85,14 +90,15 @@ impl NodeState {
         })
     }
 
-    /// Leaves the election to another candidate for a moment.
+    /// Grants a pre-vote, and abandons this node's own.
     fn grant_pre_vote(&mut self, candidate: &PeerId, now: MonoTime) {
         self.election.pre_vote_grant.grant(candidate, now);
         self.election.pre_vote = None;
     }
 
-    /// Whether this node helps another candidate than the one that asks, or is one. Of two that ask each other, the one with the smaller
-    /// address goes on.
+    /// Returns whether this node recently granted a pre-vote to another candidate, or is
+    /// campaigning itself and takes precedence. Between two pre-votes with equal logs, the smaller
+    /// address wins.
     fn prefers_other_candidate(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
         let candidate = &request.server;
         self.election.pre_vote_grant.candidate(now).is_some_and(|granted_to| {
@@ -102,10 +108,10 @@ impl NodeState {
         })
     }
 
-    /// Nothing if a candidate's log holds whatever ours may have committed.
+    /// Returns `None` if the candidate's log is at least as up to date as the local one.
     ///
-    /// A vote for an empty log says that ours is empty, too. It helps to found a group, and so it is given only to a candidate that asks
-    /// all: then nobody has data that the new group would forget.
+    /// A vote for an empty log bootstraps a group. It is only granted to a candidate that requires
+    /// all votes, which proves that no voter has data that the new group would lose.
     fn check_candidate_log(
         &self,
         request: &RequestVoteRequest,
@@ -119,7 +125,7 @@ impl NodeState {
             .then_some(VoteRejection::BootstrapDenied)
     }
 
-    /// Decides on the log in memory, with no wait midway; the grant leaves when it is durable.
+    /// Decides a vote in one step, using the in-memory log. A grant is sent once it is persisted.
     fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
         if request.term < self.term {
             return self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
@@ -131,7 +137,8 @@ impl NodeState {
             let reason = Reason::HigherTermVote(request.server.clone());
             self.step_down(request.term, reason, step);
         }
-        // Compared again on a repeat, too: 1.3.14 can ask twice in a term with a shorter log.
+        // Check the log for retries too: SOFAJRaft 1.3.14 can request a vote twice in one term, the
+        // second time with a shorter log.
         if let Some(refusal) = self.check_candidate_log(request, step.now) {
             return self.reject_vote(request, refusal, reply, step);
         }
@@ -149,7 +156,7 @@ impl NodeState {
         self.defer_until_persisted(self.persist.writes.meta_write_id(), grant, step);
     }
 
-    /// A grant may leave, if it is still one.
+    /// Sends a persisted vote, or a rejection if the term or role has changed since.
     pub(in crate::raft) fn release_vote(
         &self,
         term: Term,
@@ -163,7 +170,7 @@ impl NodeState {
         self.respond_to_vote(reply, (!granted).then_some(VoteRejection::AlreadyVoted), step);
     }
 
-    /// The leader hands over to this node: it stands at once, without a pre-vote.
+    /// Handles a leadership transfer to this node: campaigns immediately, without a pre-vote.
     pub(crate) fn on_timeout_now(
         &mut self,
         request: &TimeoutNowRequest,
@@ -177,7 +184,8 @@ impl NodeState {
             self.step_down(request.term, reason, step);
             return respond_to_timeout_now(reply, self.term, false, step);
         }
-        // Without data it would found a group. Members that run SOFAJRaft repeat a vote without a look at their logs.
+        // A node with an empty log would bootstrap a new group, and SOFAJRaft members repeat a vote
+        // without checking the log again.
         let is_eligible = self.role == Role::Follower
             && self.has_log()
             && !self.health.fsm.is_stuck()

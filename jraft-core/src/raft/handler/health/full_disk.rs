@@ -1,9 +1,12 @@
-//! A full disk: new entries are refused until there is room. All else goes on.
+//! Handles a full disk: new entries are rejected until there is space, and the node keeps running.
 //!
-//! `LogStorage::append` returns `StorageError::Full` and says how many entries it has taken. The log lane keeps the write that found no room, and
-//! all writes after it, and tries again every second. Heartbeats, pre-votes and other answers that need no write continue. A new term or a vote
-//! needs one: it waits for room, too. A call is repeated only if it left the storage unchanged: creating a file, or renaming it. A write or a sync
-//! that fails in a segment in use ends the node, whatever the reason.
+//! `LogStorage::append` returns `StorageError::Full` with the number of entries that it accepted.
+//! The log worker retains that write and all later ones, and retries every second. Heartbeats,
+//! pre-votes and other responses that need no write continue. A new term or a vote must be
+//! persisted, so it waits too.
+//!
+//! An operation is retried only if it left the storage unchanged, such as creating or renaming a
+//! file. A failed write or fsync in an active segment is fatal, whatever its cause.
 
 use jraft_spi::{RaftError, Status};
 
@@ -15,7 +18,7 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 impl NodeState {
-    /// There was no room on the disk for what has this ticket. It is tried again, with all behind it.
+    /// Records that `blocked_write` failed for lack of space. It is retried, with all later writes.
     pub(crate) fn on_full_disk(&mut self, blocked_write: WriteId, reason: &str, step: &mut Step) {
         if !self.role.is_active() || self.persist.writes.is_durable(blocked_write) {
             return;
@@ -24,13 +27,13 @@ impl NodeState {
             full.blocked_write = full.blocked_write.max(blocked_write);
             return;
         }
-        let text = format!("{reason}; until then this node takes no new entries");
+        let text = format!("{reason}; this node rejects new entries until there is space");
         let reason = Status::new(RaftError::EBUSY, text);
         step.record(LogEvent::DiskFull(reason.clone()));
         self.health.disk.full = Some(FullDisk { blocked_write, reason });
     }
 
-    /// Something became durable: perhaps what waited for room.
+    /// Clears the disk-full condition if the blocked write has become durable.
     pub(in crate::raft) fn check_disk_space(&mut self, step: &mut Step) {
         if self
             .health
@@ -44,12 +47,12 @@ impl NodeState {
         }
     }
 
-    /// Why the disk takes nothing at the moment.
+    /// Returns the error if the disk is currently full.
     pub(crate) fn disk_full_status(&self) -> Option<&Status> {
         self.health.disk.full.as_ref().map(|full| &full.reason)
     }
 
-    /// What is refused while the log is full, on the disk or in memory, hears this.
+    /// Returns the rejection for a full log, which is either the disk or the memory budget.
     pub(in crate::raft) fn log_full_reason(&self) -> Reason {
         let full = self.disk_full_status().cloned().map(Reason::DiskFull);
         full.unwrap_or_else(|| Reason::LogFull(self.id().clone()))

@@ -1,4 +1,4 @@
-//! What the state of a node adds to the report of the node.
+//! Fills in the parts of a `NodeReport` that come from the Raft state.
 
 use std::time::Duration;
 
@@ -45,7 +45,8 @@ impl NodeState {
         report.oldest_entry_age_ms = millis(now, self.snapshots.retention.oldest().unwrap_or(now));
     }
 
-    /// So many of the voters that answer and count may fail before no majority is left. While members change, both groups of voters need one.
+    /// Returns how many more live voters can fail without losing the quorum. In a joint
+    /// configuration this is the minimum over both halves.
     fn spare_voters(&self, leadership: &Leadership, now: MonoTime) -> u64 {
         let answers = |peer: &&PeerId| {
             let limit = self.timing().leader_lease;
@@ -63,25 +64,26 @@ impl NodeState {
         if self.conf.is_stable() { new } else { new.min(spare(&self.conf.old_conf)) }
     }
 
-    /// Whether clients, and the next step of a rolling restart, can count on this node. Nothing here depends on how other members are, but that
-    /// there is a leader.
+    /// Returns the readiness checks, which show whether clients and a rolling restart can rely on
+    /// this node. They depend on other members only in that a leader must exist.
     fn checks(&self, now: MonoTime, applied: LogIndex) -> Vec<Check> {
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
         let takes_part = match () {
-            () if !self.role.is_active() => Some(format!("it is {}", self.role)),
-            () if !is_member => Some("it waits until a group adds it".to_owned()),
-            // Others would not count it: were one of them restarted now, the group might stop.
+            () if !self.role.is_active() => Some(format!("node is in state {}", self.role)),
+            () if !is_member => Some("node is waiting to be added to a group".to_owned()),
+            // This node does not count toward the quorum, so restarting another member could stop
+            // the group.
             () if !self.conf.matches_incarnation(self.me(), self.membership.incarnation) => Some(
-                "it lost its data, and does not count until the leader has restored it".to_owned(),
+                "node lost its data and is excluded from the quorum until the leader readmits it".to_owned(),
             ),
             () => self.halted().map(|halted| halted.reason.message().to_owned()),
         };
         let has_leader = match &self.leader {
-            None => Some("it knows no leader".to_owned()),
+            None => Some("no known leader".to_owned()),
             Some(leader) if self.leadership.is_none() => {
                 let silent = now.since(self.election.last_leader_contact);
                 (silent > self.timing().election_timeout)
-                    .then(|| format!("{leader} has been silent for {} ms", silent.as_millis()))
+                    .then(|| format!("no contact with leader {leader} for {} ms", silent.as_millis()))
             }
             Some(_) => None,
         };
@@ -90,7 +92,7 @@ impl NodeState {
         let is_behind = (behind > 0).then(|| format!("{behind} entries behind"));
         let is_bound =
             self.read.lease.is_active_from_restart(now) && !self.conf.is_learner(self.me());
-        let may_vote = is_bound.then(|| "it has just started, and may not vote yet".to_owned());
+        let may_vote = is_bound.then(|| "node has just started and cannot vote yet".to_owned());
         vec![
             Check::new("member", takes_part),
             Check::new("leader", has_leader),

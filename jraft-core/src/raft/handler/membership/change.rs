@@ -1,11 +1,15 @@
-//! Changes of the members (Raft thesis 4.3; `NodeImpl.ConfigurationCtx`).
+//! Membership changes by joint consensus (Raft thesis 4.3; `NodeImpl.ConfigurationCtx` in
+//! SOFAJRaft).
 //!
-//! New voters get the log before they count. Then two entries follow: a joint one, for which the old and the new voters both need a
-//! majority, and a stable one. If only learners change, the stable one is enough.
+//! New voters catch up before they count toward the quorum. The leader then appends a joint
+//! configuration, which needs a majority of both the old and the new voters, and then a stable one.
+//! If the leader fails in between, the next one finds the joint entry in its log and completes the
+//! change. If only learners change, the stable entry is enough.
 //!
-//! A node uses the newest configuration in its log, committed or not. If that entry is truncated, it goes back to the one before. A voter that
-//! reads there that it was removed still stands for election until it knows that this is committed. Otherwise the group can be stuck: perhaps only
-//! the removed voters have the newest log.
+//! A node uses the latest configuration in its log, committed or not, and reverts to the previous
+//! one if that entry is truncated. A removed voter still campaigns until it knows that its removal
+//! is committed. Otherwise the group could deadlock, because the removed voters may be the only
+//! ones with the latest log.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{
@@ -19,13 +23,13 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
-/// A new voter may be silent for so many election timeouts.
+/// Election timeouts without a response after which a new voter has failed to catch up.
 const CATCH_UP_TIMEOUTS: u32 = 5;
-/// So many callers may wait until all members have their data again.
+/// Maximum number of callers that may wait for all voters to be readmitted.
 const MAX_RESTORE_WAITERS: usize = 64;
 
 impl Leadership {
-    /// One change of members at a time, and no transfer meanwhile.
+    /// Fails if a membership change is in progress. That excludes both other changes and transfers.
     pub(in crate::raft::handler) fn check_no_change(&self) -> Result<(), Reason> {
         let in_progress = self.change.as_ref().map(|change| change.new.clone());
         in_progress.map_or(Ok(()), |new| Err(Reason::ChangeInProgress(Some(new))))
@@ -33,7 +37,8 @@ impl Leadership {
 }
 
 impl NodeState {
-    /// Leaders: the members, or only those that have answered within the lease.
+    /// Returns the members, or with `only_alive` those that responded within the leader lease.
+    /// Fails unless this node is the leader.
     pub(crate) fn list_members(
         &self,
         only_alive: bool,
@@ -50,7 +55,7 @@ impl NodeState {
         Ok(Configuration::new(listed(conf.peers()), listed(conf.learners())))
     }
 
-    /// Changes the members. The caller hears how it ended.
+    /// Starts a membership change. `responder` receives the outcome.
     pub(crate) fn on_change_members(
         &mut self,
         change: &ConfigurationChange,
@@ -65,8 +70,8 @@ impl NodeState {
         };
         let last = self.log.last().index;
         let forced = change.is_forced();
-        let leadership = self.leadership.as_mut().expect("only leaders plan changes");
-        // Members are equal whatever their priorities are. Their texts are not.
+        let leadership = self.leadership.as_mut().expect("only a leader can plan a change");
+        // Equality ignores priorities, so compare the string forms too.
         if new == self.conf.conf && new.to_string() == self.conf.conf.to_string() {
             return match leadership.restoring.is_empty() {
                 true => respond_to_change(responder, Ok(new), step),
@@ -85,9 +90,11 @@ impl NodeState {
         leadership.change = Some(Box::new(Change { new, stage, forced, responder }));
     }
 
-    /// The configuration after the change, if it can be made now. That in force must be committed before. It stands in the first entry
-    /// of this leader or behind it: otherwise an older change might still come to light (Raft, "bug in single-server membership
-    /// changes").
+    /// Returns the configuration that results from `change`, if the change can start now.
+    ///
+    /// The active configuration must be committed by an entry of the current term. Otherwise an
+    /// uncommitted change from an earlier term could still take effect (see "bug in single-server
+    /// membership changes" on the raft-dev list).
     fn plan_change(&self, change: &ConfigurationChange) -> Result<Configuration, Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
@@ -102,24 +109,25 @@ impl NodeState {
             .map_err(|error| Reason::InvalidChange(error.to_string()))?;
         match self.conf.conf.peers().iter().find(|peer| new.is_learner(peer)) {
             Some(peer) => {
-                Err(Reason::InvalidChange(format!("{peer} votes: remove it, then add it")))
+                Err(Reason::InvalidChange(format!("{peer} is a voter; remove it before adding it as a learner")))
             }
             None => Ok(new),
         }
     }
 
-    /// Whether nothing but the first entry of this leader, or the last change, keeps it from changing the members. That takes a moment.
+    /// Returns whether a change is blocked only by the pending commit of this leader's first entry
+    /// or of the previous change. That is brief, so callers can retry.
     pub(crate) fn is_conf_settling(&self) -> bool {
         let is_busy = |mine: &Leadership| mine.change.is_some() || mine.transfer.is_some();
         let may_change = self.is_conf_settled();
         self.leadership.as_deref().is_some_and(|mine| !may_change && !is_busy(mine))
     }
 
-    /// Ends every turn of a leader: looks whether the new voters have caught up.
+    /// Appends the new configuration once the new voters have caught up, or aborts the change.
     pub(in crate::raft::handler) fn advance_change(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let Some(change) = leadership.change.as_ref() else { return };
-        // An entry that only says who the members are may still be on its way.
+        // An entry that only records incarnations may still be uncommitted.
         if change.stage != ChangeStage::CatchingUp || self.committed() < self.conf.id.index {
             return;
         }
@@ -152,11 +160,11 @@ impl NodeState {
         let is_joint = !(added.is_empty() && removed.is_empty());
         let old = if is_joint { self.conf.conf.clone() } else { Configuration::default() };
         let change = self.leadership.as_mut().and_then(|mine| mine.change.as_mut());
-        change.expect("it is under way").stage = ChangeStage::Logged;
+        change.expect("a change must be in progress").stage = ChangeStage::Logged;
         self.append_conf(new, old, step);
     }
 
-    /// Nothing is in the log: the members stay as they are.
+    /// Aborts a change that is not in the log yet.
     fn abort_change(&mut self, reason: Reason, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let change = leadership.change.take();
@@ -166,7 +174,7 @@ impl NodeState {
         }
     }
 
-    /// Leaders: the change that waits for new voters is not wanted any more. One that is in the log takes its course.
+    /// Cancels a change that is waiting for new voters. A change in the log cannot be cancelled.
     pub(crate) fn on_cancel_change(&mut self, step: &mut Step) -> Result<(), Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         match leadership.change.as_ref().map(|change| change.stage) {
@@ -179,7 +187,7 @@ impl NodeState {
         }
     }
 
-    /// Adds an entry that holds a configuration. It is in force at once.
+    /// Appends a configuration entry, which takes effect immediately.
     pub(in crate::raft::handler) fn append_conf(
         &mut self,
         conf: Configuration,
@@ -189,7 +197,7 @@ impl NodeState {
         self.log_conf(ConfigurationEntry::new(LogId::NONE, conf, old), step);
     }
 
-    /// The same. The entry may name members already.
+    /// Appends `entry`, keeping any incarnations that it already records.
     pub(super) fn log_conf(&mut self, mut entry: ConfigurationEntry, step: &mut Step) {
         let id = LogId::new(self.log.last().index.next(), self.term);
         self.record_incarnations(&mut entry);
@@ -197,7 +205,8 @@ impl NodeState {
         self.append_as_leader(vec![self.with_checksum(entry)], step);
     }
 
-    /// Leaders: the configuration in force is committed. Goes on with the change, also if another leader began it.
+    /// Continues a membership change after the active configuration has committed, even if an
+    /// earlier leader began it. Does nothing on a follower.
     pub(in crate::raft) fn conf_committed(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         leadership.notify_removed(&self.conf, &self.log, step);
@@ -218,7 +227,8 @@ impl NodeState {
         }
     }
 
-    /// This leader was removed. It hands over, so that nobody has to wonder what became of the last entries.
+    /// Transfers leadership after this leader was removed. Unlike a plain step down, this lets
+    /// pending entries commit, so their outcome is known.
     fn leave_group(&mut self, step: &mut Step) {
         match self.best_successor(step.now).map(|successor| successor.peer.clone()) {
             Some(successor) => {
@@ -229,7 +239,7 @@ impl NodeState {
         }
     }
 
-    /// The leadership has ended, and nobody here will hear how the change ends.
+    /// Fails the callers of a change because the leadership has ended.
     pub(in crate::raft::handler) fn abandon_change(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         for responder in leadership.restore_waiters.drain(..) {
@@ -244,7 +254,7 @@ impl NodeState {
         respond_to_change(change.responder, Err(error), step);
     }
 
-    /// The leader of this group, unless it is silent, or has lost its majority.
+    /// Returns the leader, unless it is unresponsive or has lost its quorum.
     fn live_leader(&self, now: MonoTime) -> Option<PeerId> {
         let is_alive = match self.leadership {
             Some(_) => self.check_quorum(now).is_none(),
@@ -253,8 +263,8 @@ impl NodeState {
         self.leader.clone().filter(|_| is_alive)
     }
 
-    /// Makes `conf` the members without asking anybody, after most of the old ones were lost for ever. It is in the log when this node
-    /// has been elected by them.
+    /// Forces `conf` as the configuration without consensus, after permanent quorum loss. It enters
+    /// the log once its members have elected a leader.
     pub(crate) fn on_reset_peers(
         &mut self,
         conf: Configuration,
@@ -266,11 +276,11 @@ impl NodeState {
         self.leadership.as_ref().map_or(Ok(()), |mine| mine.check_no_change())?;
         if !conf.is_valid() {
             return Err(Reason::InvalidChange(format!(
-                "{conf:?} has no voters, or a learner among them"
+                "{conf:?} has no voters, or lists a voter as a learner"
             )));
         }
         if !conf.contains(self.me()) {
-            let text = format!("{} is not among {conf}: tell those that are", self.me());
+            let text = format!("{} is not a voter in {conf}; send the request to one that is", self.me());
             return Err(Reason::InvalidChange(text));
         }
         let is_same = self.conf.is_stable() && self.conf.conf.to_string() == conf.to_string();
@@ -280,7 +290,8 @@ impl NodeState {
             None if is_same && self.has_forced_conf() && self.membership.divergence.is_none() => {
                 return Ok(());
             }
-            // Also if these are the members: some may have other data directories than the log says.
+            // Force it even if the members are unchanged: their incarnations may differ from those
+            // in the log.
             None => {}
         }
         self.membership.divergence = None;

@@ -1,13 +1,19 @@
-//! Which group a node belongs to: whom it hears, and how a new history begins.
+//! The cluster ID, which keeps groups with the same name apart.
 //!
-//! The first leader draws a number and writes it into its log (`ClusterId`, in each configuration entry). A node remembers it in `raft_meta` when
-//! the entry is committed, and its requests carry it. So two groups with the same name do not mix. SOFAJRaft's members send no number, and are
-//! heard by all. As leaders they leave it out of the entries that they send. So a leader whose log has entries, but no number, draws none: others
-//! may know one. A group that SOFAJRaft founded has none.
+//! Group names are not unique, so the first leader generates a random cluster ID at bootstrap and
+//! records it in every configuration entry. A node persists it in `raft_meta` once the entry is
+//! committed, and sends it with its requests. A request with another cluster ID is rejected with
+//! `ESTALE` before terms are compared.
 //!
-//! A survivor whose members were reset by hand begins a new history of the group. It lacks what only the lost members had. The next leader draws
-//! a new number, and writes the old one beside it. So other survivors follow, and members that come back with the old number are refused. The
-//! terms of the new history begin far above the old ones: entries of both can have the same index, and must differ in their terms.
+//! SOFAJRaft members send no ID, and are accepted by everyone. As leaders, they strip the ID from
+//! the entries that they replicate. So a leader whose log has entries but no ID does not generate
+//! one, because other members may know it. A group bootstrapped by SOFAJRaft has no ID.
+//!
+//! A forced configuration forks the group's history, because the survivors lack entries that only
+//! the lost members had. The next leader generates a new ID and records the old one as its parent.
+//! Other survivors follow it, and members that return with the old ID are rejected. The terms of
+//! the fork start far above the old ones, because entries of the two histories can share an index
+//! and must then differ in their term.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ClusterId, LogId, PeerId, Term};
@@ -18,8 +24,11 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 impl NodeState {
-    /// Where the answer to a request goes; nothing if the sender belongs to another group, or this node takes no part any more: then that is
-    /// the answer. Comes before a look at the term: that of another group means nothing here.
+    /// Returns `reply` if the request may be processed. Otherwise rejects it and returns `None`:
+    /// this node is inactive, has diverged, or is renewing its incarnation, or the cluster IDs
+    /// differ.
+    ///
+    /// Must precede the term check, because another cluster's terms are meaningless here.
     pub(in crate::raft) fn check_cluster_id(
         &mut self,
         (sender, theirs): (&PeerId, ClusterId),
@@ -43,8 +52,10 @@ impl NodeState {
         None
     }
 
-    /// Which group this node says it belongs to. One that has an entry of a new history has left the old one, though another leader may
-    /// still give the new one another number.
+    /// Returns the cluster ID that this node sends and checks against.
+    ///
+    /// A node with an uncommitted entry of a fork has left the old history, although another leader
+    /// may still give the fork a different ID.
     pub(in crate::raft) fn cluster_id(&self) -> ClusterId {
         let in_log = self.conf.cluster_id;
         if in_log.parent != 0 && in_log.parent == self.membership.cluster_id.current {
@@ -53,13 +64,13 @@ impl NodeState {
         self.membership.cluster_id
     }
 
-    /// What a new leader writes into its log: the number that it knows, or one that it draws. No other directory and no other term give the
-    /// same.
+    /// Returns the cluster ID that a new leader records in its log: the known one, or a newly
+    /// generated one.
     pub(in crate::raft) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
         let known = [self.conf.cluster_id, self.membership.cluster_id];
-        // In any other log a leader that runs SOFAJRaft may have left out the number that other members know.
+        // With any other log, a SOFAJRaft leader may have stripped an ID that other members know.
         let is_first = self.log.last() == LogId::NONE || self.is_forking();
-        // Without a data directory the group ends with its processes.
+        // Without a data directory the group does not outlive its processes, and needs no ID.
         let generated =
             if is_first && self.membership.incarnation != 0 { self.generate_id(now) } else { 0 };
         let is_ours =
@@ -68,7 +79,8 @@ impl NodeState {
         known.into_iter().find(is_ours).unwrap_or(new)
     }
 
-    /// A configuration was committed: it says which group this is, and who the members are.
+    /// Adopts the cluster ID of the committed configuration, and drops a forced configuration that
+    /// it supersedes.
     pub(in crate::raft) fn adopt_committed_cluster_id(&mut self) {
         let committed = self.log.conf_at(self.committed());
         let named = committed.cluster_id;
@@ -76,10 +88,11 @@ impl NodeState {
         if self.membership.forced_conf.take_if(|reset| reset.up_to_term < term).is_some() {
             self.persist.membership_changed = true;
         }
-        // A member that catches up reads of histories that have ended. With the number of such a one it would refuse its leader.
+        // A member that catches up replays the IDs of histories that have ended. Adopting one would
+        // make it reject its leader.
         let has_ended =
             self.leadership.is_none() && !named.accepts(self.membership.leader_cluster_id);
-        // Never back to the history before.
+        // Never revert to the parent history.
         let is_new = named.current != 0
             && named != self.membership.cluster_id
             && self.membership.cluster_id.accepts(named);
@@ -89,9 +102,10 @@ impl NodeState {
         }
     }
 
-    /// This node goes on without members that may have newer entries. It leaves their history, and refuses them from now on.
+    /// Forks the history: this node continues without members that may have newer entries, and
+    /// rejects them from now on.
     pub(super) fn fork_cluster_id(&mut self, step: &mut Step) {
-        // What the log says may not be known to be committed yet.
+        // Prefer the ID in the log, which may be committed without this node knowing.
         let in_log = self.log.last_conf().cluster_id;
         let known = if in_log.current == 0 { self.membership.cluster_id } else { in_log };
         self.mark_meta_changed();
@@ -99,25 +113,25 @@ impl NodeState {
         self.step_down(self.next_term(step.now), Reason::ResetPeers, step);
     }
 
-    /// The term of the next election. Old and new entries can have the same index, and must then differ in their terms. So a new history
-    /// begins at a place that the old one never reaches.
+    /// Returns the term of the next election. A fork jumps to a term that the old history will not
+    /// reach, so that entries with the same index differ in their term.
     pub(in crate::raft) fn next_term(&self, now: MonoTime) -> Term {
         let jump = if self.is_forking() { self.generate_id(now) >> 32 } else { 0 };
         Term(self.term.0 + 1 + jump)
     }
 
-    /// Whether no leader has given the new history its number yet.
+    /// Returns whether the history has forked, and no leader has assigned the new ID yet.
     const fn is_forking(&self) -> bool {
         self.membership.cluster_id.current == 0 && self.membership.cluster_id.parent != 0
     }
 
-    /// A number that no other data directory draws, nor this one at another time.
+    /// Generates a non-zero pseudorandom ID from the incarnation, the term and the time.
     pub(in crate::raft) fn generate_id(&self, now: MonoTime) -> u64 {
         mix(self.membership.incarnation ^ mix(self.term.0 ^ mix(now.as_nanos()))).max(1)
     }
 }
 
-/// Spreads the bits of a number (the finalizer of SplitMix64).
+/// The SplitMix64 finalizer.
 const fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,12 +1,18 @@
-//! Members that lost their data: a leader does not count them, restores them, and writes down who the others are.
+//! Excludes voters that lost their data from the quorum, and readmits them once they catch up.
 //!
-//! Each data directory has a random number, its incarnation. A node sends it with every answer, and configuration entries record it for each voter
-//! (`ConfigurationEntry::incarnations`). From then on a vote or an acknowledgement with another number does not count. The first entry of a leader
-//! records those that voted for it. When the others have answered, it adds an entry that records all.
+//! Each data directory has a random ID, its incarnation. A node sends it with every response, and
+//! configuration entries record it for each voter (`ConfigurationEntry::incarnations`). From then
+//! on, a vote or an acknowledgement with another incarnation does not count. A leader's first entry
+//! records the voters that elected it. When the others have responded, it appends an entry that
+//! records them all.
 //!
-//! A leader restores a voter that answers from another directory. It forgets what it knew of it, and sends it a current snapshot, or the log if it cannot. When the voter
-//! has caught up, a joint configuration makes it count again: the old half lacks it, and the new half names its new directory. A majority of *n*
-//! voters and one of the *n - 1* others always share a voter. So it does not matter what the lost directory has promised, or whether it comes back.
+//! When a voter responds with a new incarnation, the leader resets its progress and sends it a
+//! recent snapshot, or the log if it cannot save one. The snapshot prevents the voter from
+//! replaying an entry that halted it or made it diverge (`Sender::withheld`). Once it has caught
+//! up, a joint configuration readmits it: the old half omits the voter, and the new half records
+//! its new incarnation. A majority of *n* voters always intersects a majority of the other *n - 1*.
+//! So it does not matter what the lost directory acknowledged or voted for, or whether it
+//! reappears.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, PeerId};
@@ -19,8 +25,11 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
-    /// Whether an answer counts: not if it comes from a voter that lost its data. That one gets the log like a learner. Nothing if the
-    /// answer is one of an earlier life of the peer.
+    /// Returns whether a response counts toward the quorum. It does not if the voter lost its data,
+    /// which is then replicated to like a learner.
+    ///
+    /// Returns `None` if the response must be ignored, because the request predates the peer's
+    /// current incarnation.
     pub(in crate::raft::handler) fn check_incarnation(
         &mut self,
         sent: &SentRequest,
@@ -50,7 +59,7 @@ impl NodeState {
                     }
                     let last = self.log.last().index;
                     let new_version = leadership.next_version();
-                    let to = leadership.replicators.get_mut(peer).expect("it was there");
+                    let to = leadership.replicators.get_mut(peer).expect("replicator was looked up above");
                     to.reset_after_data_loss(incarnation, new_version, last, step.now);
                     return None;
                 }
@@ -61,13 +70,12 @@ impl NodeState {
         Some(true)
     }
 
-    /// Leaders, now and then: a voter that lost its data, and has got all of it back, counts again from a joint change on. The old half
-    /// lacks it, the new half has its new data directory. A majority of all voters and one of all but a single voter always share
-    /// a voter, so it does not matter what the lost directory has promised, or whether it comes back.
+    /// Readmits one voter that has caught up after data loss, by appending a joint configuration.
+    /// The module documentation explains why this is safe.
     pub(in crate::raft::handler) fn readmit_voter(&mut self, step: &mut Step) {
         let Some(peer) = self.voter_to_readmit(step.now) else { return };
         let Some(leadership) = &mut self.leadership else { return };
-        let to = leadership.replicators.get_mut(&peer).expect("it was found there");
+        let to = leadership.replicators.get_mut(&peer).expect("the voter to readmit must have a replicator");
         let incarnation = to.pending_incarnation();
         to.readmit();
         leadership.next_readmission = step.now + self.setup.timing.election_timeout;
@@ -84,7 +92,8 @@ impl NodeState {
         self.log_conf(entry, step);
     }
 
-    /// A voter that lost its data, has nearly all of it again, and may count now. One at a time, with a pause between them.
+    /// Returns a voter that has caught up after data loss and can be readmitted now. Readmissions
+    /// happen one at a time, at least an election timeout apart.
     fn voter_to_readmit(&self, now: MonoTime) -> Option<PeerId> {
         let leadership = self.leadership.as_ref()?;
         let is_requested = !leadership.restore_waiters.is_empty();
@@ -107,12 +116,13 @@ impl NodeState {
         leadership.replicators.values().find(is_ready).map(|to| to.peer.clone())
     }
 
-    /// Voters that lost their data, and that this leader restores. The next disk may be lost when there is none.
+    /// Returns the voters that lost their data and are not readmitted yet. Until this is empty, the
+    /// group tolerates fewer failures.
     pub(crate) fn restoring(&self) -> &[PeerId] {
         self.leadership.as_ref().map_or(&[], |leadership| &leadership.restoring)
     }
 
-    /// The members in force are committed: those that were restored count now.
+    /// Completes the readmissions in the configuration that has just committed.
     pub(super) fn finish_readmissions(&mut self, step: &mut Step) {
         self.membership.data_losses.retain(|peer| self.conf.contains(peer));
         let Some(leadership) = &mut self.leadership else { return };
@@ -127,7 +137,7 @@ impl NodeState {
         }
     }
 
-    /// Writes down which group this is and who the voters are, as far as this leader knows.
+    /// Records the cluster ID and all known incarnations in `entry`.
     pub(super) fn record_incarnations(&self, entry: &mut ConfigurationEntry) {
         entry.inherit_incarnations(&self.conf);
         entry.record_incarnation(self.me(), self.membership.incarnation);
@@ -138,8 +148,8 @@ impl NodeState {
         }
     }
 
-    /// Leaders: adds an entry with the same members if this leader has learnt who they are. The entry of its election names only those
-    /// that voted for it.
+    /// Appends the unchanged configuration again if the leader has learned more incarnations. Its
+    /// first entry records only the voters that elected it.
     pub(in crate::raft::handler) fn log_known_incarnations(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
@@ -153,7 +163,8 @@ impl NodeState {
         }
     }
 
-    /// Leaders: whether the members in force are committed by an entry of this leader. An entry behind it may say who they are.
+    /// Returns whether the active configuration is stable and committed in the current term. A
+    /// later, uncommitted entry may add incarnations.
     pub(super) fn is_conf_settled(&self) -> bool {
         let settled = self.log.conf_at(self.committed());
         settled.id.term == self.term && settled.is_stable() && settled.conf == self.conf.conf

@@ -1,7 +1,8 @@
-//! Two histories of one group: a leader has another entry where this node has a committed one.
+//! Log divergence: a leader's log conflicts with an entry that is committed on this node.
 //!
-//! One of the two sides has data that the other one lacks, and a person must decide which. Until then the node takes no part. It remembers
-//! that on its disk: after a restart it does not know what was committed, and would take the entries of the leader for its own.
+//! Each side may have data that the other lacks, so the operator must choose one. Until then the
+//! node does not participate. The divergence is persisted: a restarted node does not know its
+//! commit index, and would let the leader overwrite its entries.
 
 use jraft_spi::storage::LogDivergence;
 use jraft_spi::{Cause, LogIndex, PeerId};
@@ -13,7 +14,8 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
-    /// Refuses what contradicts the committed entry at `index`. The node fails when that is on its disk.
+    /// Rejects a request that conflicts with the committed entry at `index`. The node fails once
+    /// the divergence is persisted.
     pub(in crate::raft) fn on_log_divergence(
         &mut self,
         leader: &PeerId,
@@ -32,7 +34,7 @@ impl NodeState {
         step.reject(reply, Reason::CommittedConflict(found));
     }
 
-    /// Where the answer to a request goes; nothing if this node waits for a decision about its data.
+    /// Returns `reply`, or rejects the request and returns `None` if the log has diverged.
     pub(super) fn check_not_diverged(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
         if self.membership.divergence.is_none() {
             return Some(reply);
@@ -41,7 +43,7 @@ impl NodeState {
         None
     }
 
-    /// Says at the start that this node takes no part. False if it does.
+    /// Reports a persisted divergence at startup. Returns whether there is one.
     pub(in crate::raft) fn report_divergence(&mut self, step: &mut Step) -> bool {
         let Some(found) = &self.membership.divergence else { return false };
         let reason = Reason::CommittedConflict(found.clone()).status();

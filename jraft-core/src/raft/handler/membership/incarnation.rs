@@ -1,4 +1,7 @@
-//! The data directory of a node: whose it is, and whether it is an old copy. Then the node has forgotten what it promised since the copy was made.
+//! Detects a data directory that belongs to another member, or that is a stale copy.
+//!
+//! A node that runs on a stale copy has lost the votes and acknowledgements that it sent since the
+//! copy was made, so it must be treated like one that lost its data.
 
 use jraft_spi::PeerId;
 use jraft_spi::message::{AppendEntriesRequest, AppendKind};
@@ -8,7 +11,8 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
-    /// The member whose data directory a node has, if it is another one: two directories were swapped, or the node has a new address.
+    /// Returns the other member for which `incarnation` is recorded, if any. That happens when two
+    /// directories were swapped, or a node's address changed.
     pub(in crate::raft) fn directory_owner(&self, of: &PeerId, incarnation: u64) -> Option<PeerId> {
         let named = |(peer, number): (&PeerId, &u64)| {
             (*number == incarnation && peer != of).then(|| peer.clone())
@@ -16,8 +20,11 @@ impl NodeState {
         self.conf.incarnations.iter().find_map(named)
     }
 
-    /// Whether this node lacks an entry that it has acknowledged. A heartbeat names the last one that its leader knows of. A leader that
-    /// runs SOFAJRaft may name any other. A node that lost all its data has a new number already. Without `sync` a power failure takes acknowledged entries, and the group must bear it.
+    /// Returns whether a heartbeat shows that this node lacks an entry that it acknowledged.
+    ///
+    /// Our heartbeats carry the match index as `prev`. SOFAJRaft's, which have no cluster ID, may
+    /// carry any entry. A node that lost all its data already has a new incarnation. With `sync`
+    /// disabled, a power failure is expected to lose acknowledged entries.
     pub(in crate::raft) fn lacks_acknowledged(&self, request: &AppendEntriesRequest) -> bool {
         request.kind == AppendKind::Heartbeat
             && request.cluster_id.current != 0
@@ -26,8 +33,8 @@ impl NodeState {
             && !self.log.holds(request.prev)
     }
 
-    /// The group must not count this node as the member that it was. It takes a new number, with which its leader restores it, and says
-    /// nothing before that number is on the disk.
+    /// Generates a new incarnation, so that the leader excludes this node and later readmits it.
+    /// Requests are rejected until the incarnation is persisted.
     pub(in crate::raft) fn renew_incarnation(&mut self, step: &mut Step) {
         self.mark_meta_changed();
         self.membership.incarnation = self.generate_id(step.now);

@@ -1,4 +1,13 @@
-//! TODO
+//! Membership: who is in the group, and how members and groups are identified.
+//!
+//! | module | topic |
+//! | --- | --- |
+//! | `change` | membership changes by joint consensus, and forced configurations |
+//! | `cluster_id` | keeping groups with the same name apart |
+//! | `data_loss` | excluding and readmitting voters that lost their data |
+//! | `incarnation` | detecting a stale or swapped data directory |
+//! | `divergence` | a leader whose log conflicts with a committed entry |
+//! | `version` | the cluster version and the group time |
 
 pub(crate) mod change;
 pub(crate) mod cluster_id;

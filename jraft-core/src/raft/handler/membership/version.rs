@@ -1,11 +1,17 @@
-//! What all members can read, and what time it is for the group. Heartbeats tell both, so nothing is written for it.
+//! The cluster version and the group time. Both travel in heartbeats, and need no log entries.
 //!
-//! A member says in its votes and its answers to heartbeats which formats of this library it reads, which version of the application it runs, and what its clock
-//! shows. The leader takes the lowest level and version of all members, learners included, and says them in its heartbeats. So each member knows
-//! them, and a new leader takes them over for members that have not answered it yet.
+//! During a rolling upgrade, the leader may only write what every member can read. So each member
+//! reports its protocol version, its application version and its wall clock in vote and heartbeat
+//! responses. The leader takes the minimum versions over all members, including learners, and
+//! announces them in its heartbeats. A new leader assumes the last announcement for members that
+//! have not responded yet. A member that reports nothing, such as SOFAJRaft, counts as version 1.
 //!
-//! A member counts however long it is silent, because raising the level or the version cannot be
-//! undone. What the group has reached is recorded in the log (`forwarding/versions.rs`).
+//! An unresponsive member counts indefinitely, because raising a version cannot be undone; the
+//! operator must remove a dead one. Forwarding groups record each version that they reach in the
+//! log (`forwarding/versions.rs`), so it stays in effect across restarts.
+//!
+//! The group time is the median of the voters' wall clocks, and only the leader knows it
+//! (`state::membership::group_clock`). A new leader learns it from the votes that elected it.
 
 use std::sync::Arc;
 
@@ -23,7 +29,7 @@ use crate::raft::state::membership::peer_reports::PeerReports;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
-    /// Answers AppendEntries. An answer to a heartbeat also says what this node is.
+    /// Responds to AppendEntries. A heartbeat response also carries this member's report.
     pub(in crate::raft) fn respond_to_append(
         &self,
         to: ReplyTo,
@@ -39,7 +45,7 @@ impl NodeState {
         step.push(Effect::ReplyHeartbeat { to, response });
     }
 
-    /// What this node says of itself. The wall clock is added when the answer leaves.
+    /// Returns this member's report. The node driver adds the wall clock when it is sent.
     pub(in crate::raft) fn report(&self) -> MemberReport {
         MemberReport {
             versions: self.supported_versions(),
@@ -56,7 +62,7 @@ impl NodeState {
         }
     }
 
-    /// A heartbeat of the leader says what all members can read.
+    /// Records the cluster version announced in a heartbeat.
     pub(in crate::raft) fn on_announced_version(
         &mut self,
         heartbeat: &AppendEntriesRequest,
@@ -67,14 +73,14 @@ impl NodeState {
         self.update_group_info(now);
     }
 
-    /// What a new leader knows of the members before they answer.
+    /// Returns what a new leader assumes about the members until they respond.
     pub(in crate::raft) fn initial_peer_reports(&self) -> PeerReports {
         let counted = self.log.conf_at(self.membership.announced_version.committed);
         let members = [counted.list_peers(), counted.list_learners()].concat();
         PeerReports::inherited(members, self.membership.announced_version.readable)
     }
 
-    /// Leaders: a member has answered a heartbeat.
+    /// Records the report in a heartbeat response, and runs the log hash check on it.
     pub(in crate::raft) fn on_peer_report(
         &mut self,
         sent: &SentRequest,
@@ -93,7 +99,7 @@ impl NodeState {
         self.update_group_info(step.now);
     }
 
-    /// This node leads no longer. Until the next leader says more, what it has heard itself is the newest that it knows.
+    /// Retains the cluster version on step down, until the next leader announces one.
     pub(in crate::raft) fn retain_cluster_version(&mut self, now: MonoTime) {
         self.membership.announced_version = AnnouncedVersion {
             readable: self.membership.group_info.common.readable(),
@@ -102,7 +108,7 @@ impl NodeState {
         self.update_group_info(now);
     }
 
-    /// After each change of what is known of the members, or of who they are.
+    /// Recomputes the cluster version and the group clock, after a report or a membership change.
     pub(in crate::raft) fn update_group_info(&mut self, now: MonoTime) {
         let own = self.supported_versions();
         let mut info = GroupInfo {
@@ -123,7 +129,7 @@ impl NodeState {
         }
     }
 
-    /// What this node knows of its group from heartbeats.
+    /// Returns the cluster version and the group clock.
     pub(crate) const fn group_info(&self) -> &Arc<GroupInfo> {
         &self.membership.group_info
     }

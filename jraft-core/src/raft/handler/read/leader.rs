@@ -1,8 +1,7 @@
-//! Reads without an entry in the log (Raft thesis 6.4; `NodeImpl#readLeader`).
+//! The leader's side of ReadIndex: confirms leadership with a quorum.
 //!
-//! A read takes the commit index when it comes. It is answered when a majority has shown that no newer leader can have
-//! committed anything before: each of them has answered, in exactly this term, a request that left after the read had come.
-//! While a group is busy, its entries are such requests. Otherwise a heartbeat leaves at once.
+//! Under load, the responses to ordinary AppendEntries requests provide the confirmation. Otherwise
+//! a heartbeat is sent immediately. Corresponds to `NodeImpl#readLeader` in SOFAJRaft.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, ConfigurationEntry, LogIndex};
@@ -16,8 +15,8 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl Leadership {
-    /// Takes reads in. They wait for the first entry of this leadership: until it is committed, an earlier leader may have
-    /// committed more than this node knows.
+    /// Queues reads for confirmation. They also wait for this leader's first entry to commit,
+    /// because until then its commit index may be stale.
     pub(in crate::raft) fn add_reads(
         &mut self,
         responders: Vec<ReadResponder>,
@@ -33,12 +32,12 @@ impl Leadership {
         }
     }
 
-    /// Everybody who waits, since this leadership ends.
+    /// Removes and returns all queued reads.
     pub(in crate::raft) fn take_readers(&mut self) -> Vec<ReadResponder> {
         std::mem::take(&mut self.reads).into_iter().flat_map(|round| round.responders).collect()
     }
 
-    /// Answers the reads whose majority has answered, and those that have waited too long.
+    /// Completes the reads that a quorum has confirmed, and fails those that have timed out.
     fn release_reads(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let followed = self.quorum_time(conf, step.now, |to: &Replicator| to.contact.followed());
         let ready =
@@ -54,7 +53,7 @@ impl Leadership {
         }
     }
 
-    /// Tells readers what they must have seen.
+    /// Returns the read index to the readers.
     pub(in crate::raft) fn respond_to_reads(
         &mut self,
         to: Vec<ReadResponder>,
@@ -65,12 +64,13 @@ impl Leadership {
         let has_remote = to.iter().any(|responder| matches!(responder, ReadResponder::Remote(_)));
         step.push(Effect::RespondReads { to, result: Ok(index) });
         if has_remote {
-            // They wait until they have applied it, and cannot before they know that it is committed.
+            // A follower cannot apply the read index until it learns that it is committed.
             self.broadcast_commit(log.committed(), log, step);
         }
     }
 
-    /// The latest time at which, or after which, `when` is true of a majority: of both majorities while members change.
+    /// Returns the latest time that a quorum has reached, where `time_of` gives each peer's time
+    /// and the leader's is `now`. A joint configuration needs a majority of both halves.
     pub(super) fn quorum_time(
         &self,
         conf: &ConfigurationEntry,
@@ -102,7 +102,7 @@ impl Leadership {
         times.get(times.len().checked_sub(part.quorum())?).copied().flatten()
     }
 
-    /// Asks those voters whose answers would not confirm the newest read.
+    /// Sends a heartbeat to each voter that has been sent no request since the latest read arrived.
     fn confirm_leadership(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let Some(newest) = self.reads.back().map(|round| round.at) else { return };
         let voters = self.replicators.values_mut().filter(|to| conf.contains(&to.peer));
@@ -113,7 +113,8 @@ impl Leadership {
 }
 
 impl NodeState {
-    /// Ends every turn of a leader, behind the entries that leave in it.
+    /// Completes and confirms queued reads. Runs after this iteration's entries are sent, because
+    /// they make heartbeats unnecessary.
     pub(in crate::raft::handler) fn advance_reads(&mut self, step: &mut Step) {
         let Some(leadership) = self.leadership.as_mut().filter(|mine| mine.has_reads()) else {
             return;

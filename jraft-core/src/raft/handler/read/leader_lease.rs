@@ -1,13 +1,15 @@
-//! The lease of a leader: while a majority of voters has promised to elect no other leader, this one answers reads without asking
-//! the other members (Raft thesis 6.4.1).
+//! The leader's side of leases (Raft thesis 6.4.1): while a quorum has agreed to elect no other
+//! leader, reads need no confirmation.
 //!
-//! Each AppendEntries asks for the lease (`LeaseRequest`). The leader counts it from the time at which it sent the request, and relies on
-//! it for `leader_lease_time_ratio` percent of its length. The rest makes up for clocks that run at different speeds. Members that run
-//! SOFAJRaft grant no leases. If a majority needs them, the leader asks the majority for each read. `raft/handler/read/lease_grant.rs` is the voter's side.
+//! Every AppendEntries requests the lease (`LeaseRequest`). The leader measures it from the time
+//! the request was sent, and relies on only `leader_lease_time_ratio` percent of its duration to
+//! allow for clock drift. The monotonic clock keeps running while the host is suspended
+//! (`service/runtime/os_env.rs`). SOFAJRaft members grant no leases; if the quorum depends on them,
+//! reads fall back to ReadIndex.
 //!
-//! Before a transfer the leader gives the lease back, and waits until its successor and a majority have confirmed that. Each change has a
-//! higher number than the one before. A voter ignores requests with an older number, which arrive late. The clock of a node goes on while its
-//! machine is suspended (`service/runtime/os_env.rs`).
+//! Before a transfer, the leader releases the lease and waits until the successor and a quorum have
+//! confirmed that. Each release or renewed request increments the lease number, so that voters can
+//! ignore delayed requests.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId};
@@ -20,11 +22,12 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
-/// A leader that has looked so often, and had no lease, says so. It looks every half election timeout.
+/// Checks without a lease after which the leader logs a warning. One runs every half election
+/// timeout.
 const NO_LEASE_WARNING_CHECKS: u32 = 3;
 
 impl Leadership {
-    /// Gives the lease back, or asks for it again. What voters have said before does not count any more.
+    /// Starts requesting the lease, or releases it. Invalidates all earlier grants.
     fn want_lease(&mut self, wanted: bool) {
         let Some(lease) = &mut self.sender.lease else { return };
         lease.number += 1;
@@ -32,20 +35,20 @@ impl Leadership {
         self.replicators.values_mut().for_each(|to| to.contact.forget_lease());
     }
 
-    /// Gives the lease back, so that a successor need not wait until it is over.
+    /// Releases the lease, so that a successor need not wait for it to expire.
     pub(in crate::raft::handler) fn release_lease(&mut self, log: &Log, step: &mut Step) {
         if self.sender.lease.is_none() {
             return;
         }
         self.want_lease(false);
         for to in self.replicators.values_mut() {
-            // Also if a heartbeat is on its way: that one still asks for the lease.
+            // Send even if a heartbeat is in flight, because that one still requests the lease.
             to.end_heartbeat();
             self.sender.send_heartbeat(to, log, step);
         }
     }
 
-    /// Whether the successor may stand, and a majority may vote for it.
+    /// Returns whether the successor and a quorum have confirmed the release of the lease.
     pub(in crate::raft::handler) fn is_lease_released(
         &self,
         successor: &PeerId,
@@ -67,7 +70,7 @@ impl Leadership {
         self.sender.lease.is_some_and(|lease| lease.ms > 0)
     }
 
-    /// Whether no other node can be elected now.
+    /// Returns whether a quorum currently honors the lease, so that no other leader can be elected.
     fn has_lease(&self, conf: &ConfigurationEntry, now: MonoTime) -> bool {
         let since = || self.quorum_time(conf, now, |to: &Replicator| to.contact.leased());
         self.wants_lease()
@@ -76,15 +79,15 @@ impl Leadership {
 }
 
 impl NodeState {
-    /// What a read must have seen, if this leader can tell without asking the other members.
+    /// Returns the read index if this leader holds a valid lease.
     pub(crate) fn leased_index(&self, now: MonoTime) -> Option<LogIndex> {
         let leadership = self.leadership.as_ref().filter(|_| self.role == Role::Leader)?;
         let knows = leadership.has_started() && leadership.has_lease(&self.conf, now);
         knows.then(|| self.committed())
     }
 
-    /// Every half election timeout: asks for the lease again after a transfer that failed. Says once in each leadership that a majority
-    /// follows this leader, and grants it no lease.
+    /// Requests the lease again after a failed transfer. Warns once per term if the quorum follows
+    /// this leader but grants no lease.
     pub(in crate::raft::handler) fn check_lease(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let wanted = leadership.wants_lease();

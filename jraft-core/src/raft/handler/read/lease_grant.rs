@@ -1,12 +1,12 @@
-//! Granting leases: for a while this node neither votes nor stands for election, so that its leader can answer reads without asking
-//! the other members (Raft thesis 6.4.1).
+//! The voter's side of leases (Raft thesis 6.4.1): it neither votes nor campaigns until the lease
+//! expires.
 //!
-//! In SOFAJRaft the leader assumes a lease, and its followers know nothing of it. They may vote for another candidate before it ends. Here
-//! the leader asks for the lease, and each voter that grants it keeps it. `leader/lease.rs` is the leader's side.
+//! In SOFAJRaft the leader only assumes a lease, and its followers may vote for another candidate
+//! before it expires. Here the leader requests the lease, and each voter that grants it honors it.
 //!
-//! A voter that restarts does not know what it has granted. It neither votes nor stands for the length of the longest lease that it may have
-//! granted. `raft_meta` holds that length, which is durable before the voter answers. So a group that restarts as a whole elects its leader up
-//! to an election timeout later.
+//! A restarted voter does not know what it granted, so it waits out the longest lease that it may
+//! have granted. That duration is persisted in `raft_meta` before the voter responds. After a
+//! restart of the whole group, the election is therefore delayed by up to an election timeout.
 
 use std::time::Duration;
 
@@ -16,9 +16,11 @@ use jraft_spi::message::AppendEntriesRequest;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
-    /// The leader wants a lease, or gives it back. The number that this node answers with; 0 if it does not obey.
+    /// Grants or releases the lease as requested. Returns the lease number for the response, or 0
+    /// if the request is not honored.
     ///
-    /// Nothing is granted for longer than this node waits for a leader that is silent. So a lease delays an election only after a restart.
+    /// A lease longer than this node's election timeout is not granted, so a lease can delay an
+    /// election only after a restart.
     pub(in crate::raft) fn grant_lease(
         &mut self,
         request: &AppendEntriesRequest,
@@ -34,7 +36,7 @@ impl NodeState {
         self.read.lease.until = now + length;
         self.read.lease.longest_ms = self.read.lease.longest_ms.max(lease.ms);
         self.persist_lease_duration(lease.ms);
-        // This node stays bound by what it granted before its start, even if the leader gives the lease back. The answer 0 says so.
+        // A lease granted before the restart still applies, even if the leader releases its own.
         if self.read.lease.is_active_from_restart(now) { 0 } else { lease.number }
     }
 }

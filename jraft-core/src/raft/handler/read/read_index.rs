@@ -1,4 +1,6 @@
-//! What a read must have seen: a leader finds out by itself, others ask it (`ReadOnlyServiceImpl`, `NodeImpl#handleReadIndexRequest`).
+//! Entry points for reads: a leader determines the read index itself, and a follower requests it.
+//!
+//! Corresponds to `ReadOnlyServiceImpl` and `NodeImpl#handleReadIndexRequest` in SOFAJRaft.
 
 use std::sync::Arc;
 
@@ -11,11 +13,11 @@ use crate::raft::state::effect::{Effect, ReadResponder, ReplyTo, RequestKind, Se
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
-/// So many questions may be on their way to the leader. Reads that come then share the next one.
+/// Maximum number of ReadIndex requests in flight. Further reads are batched into the next one.
 const MAX_READ_INDEX_IN_FLIGHT: usize = 4;
 
 impl NodeState {
-    /// Readers of this node want to know what they must have seen.
+    /// Determines the read index for local readers.
     pub(crate) fn on_read_index(&mut self, mut to: Vec<ReadResponder>, step: &mut Step) {
         if let Some(reason) = self.halt_reason() {
             return step.push(Effect::RespondReads { to, result: Err(reason) });
@@ -34,7 +36,7 @@ impl NodeState {
         self.send_read_index(step);
     }
 
-    /// Why there is nobody to ask.
+    /// Returns why this node can neither serve a read nor forward it.
     fn read_rejection(&self) -> Reason {
         match self.role {
             Role::Shutting | Role::Shutdown => Reason::ShuttingDown(self.id().clone()),
@@ -51,7 +53,7 @@ impl NodeState {
         }
         pending.last += 1;
         let waiting = std::mem::take(&mut pending.waiting);
-        // The lease of a leader that has asked nobody for one is only assumed.
+        // A leader that requests no lease, such as SOFAJRaft, only assumes one. Do not rely on it.
         let by_lease = self.read.lease.is_wanted_in(self.term)
             && waiting.iter().all(|responder| responder.option() == ReadOnlyOption::LeaseBased);
         pending.in_flight.insert(pending.last, waiting);
@@ -67,7 +69,7 @@ impl NodeState {
         step.push(Effect::Send { to: leader, request, timeout, sent });
     }
 
-    /// The leader has answered a question, or will not.
+    /// Completes the reads of one ReadIndex request, and sends the next batch.
     pub(in crate::raft) fn on_read_index_response(
         &mut self,
         number: u64,
@@ -85,7 +87,7 @@ impl NodeState {
         self.send_read_index(step);
     }
 
-    /// A member asks for its readers.
+    /// Handles a ReadIndex request from another member.
     pub(crate) fn on_read_index_request(
         &mut self,
         request: &ReadIndexRequest,
@@ -104,7 +106,8 @@ impl NodeState {
         self.read_as_leader(vec![ReadResponder::Remote(reply)], request.option, step);
     }
 
-    /// Answers readers at once if the lease of this leader is enough for them. Otherwise they wait for a majority.
+    /// Responds immediately if the reads allow a lease and this leader holds one. Otherwise queues
+    /// them for confirmation by a quorum.
     fn read_as_leader(&mut self, to: Vec<ReadResponder>, option: ReadOnlyOption, step: &mut Step) {
         let by_lease = option == ReadOnlyOption::LeaseBased;
         let leased = if by_lease { self.leased_index(step.now) } else { None };
@@ -115,11 +118,11 @@ impl NodeState {
                 leadership.respond_to_reads(to, index, &self.log, step)
             }
             (Some(leadership), None) => leadership.add_reads(to, committed, step.now),
-            (None, _) => unreachable!("only a leader is asked"),
+            (None, _) => unreachable!("caller checked that this node is the leader"),
         }
     }
 
-    /// The answer of the old leader does not count any more. A read may be repeated at any time.
+    /// Fails all pending reads, because the leader has changed. Reads are always safe to retry.
     pub(in crate::raft) fn reject_reads(&mut self, reason: &Reason, step: &mut Step) {
         let mut to = self.read.pending.take_readers();
         if let Some(leadership) = &mut self.leadership {
@@ -136,7 +139,8 @@ impl NodeState {
         step.push(Effect::RespondReads { to, result: Err(reason) });
     }
 
-    /// Whether this node lags too far behind the leader to answer a read that must have seen `index`.
+    /// Returns whether `applied` trails `index` by more than `max_lag`. A negative limit disables
+    /// the check.
     pub(crate) fn exceeds_read_lag(max_lag: i64, index: LogIndex, applied: LogIndex) -> bool {
         u64::try_from(max_lag).is_ok_and(|max_lag| index.0.saturating_sub(applied.0) > max_lag)
     }

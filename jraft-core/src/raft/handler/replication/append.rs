@@ -1,4 +1,6 @@
-//! AppendEntries on the receiving node (Raft thesis 3.5).
+//! The follower's side of AppendEntries (Raft thesis 3.5).
+//!
+//! Corresponds to `NodeImpl#handleAppendEntriesRequest` in SOFAJRaft.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{AppendEntriesRequest, AppendEntriesResponse, AppendKind, MemberReport};
@@ -12,7 +14,8 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::{Accept, Deferred};
 
-/// What can be said of a request without the node: done before the door, since checksums cost.
+/// Validates indexes, terms and checksums. Runs before the request is queued, so checksums are not
+/// computed under the node lock.
 pub(crate) fn check_request(request: &AppendEntriesRequest, checksums: bool) -> Result<(), Status> {
     let invalid = |text: String| Err(Status::new(RaftError::EINVAL, text));
     let mut index = request.prev.index;
@@ -21,12 +24,12 @@ pub(crate) fn check_request(request: &AppendEntriesRequest, checksums: bool) -> 
         index = index.next();
         let LogEntry { id, .. } = entry;
         if id.index != index {
-            return invalid(format!("entry {} stands where {index} belongs", id.index));
+            return invalid(format!("non-contiguous entries: expected index {index}, got {}", id.index));
         }
         if id.term < term || id.term > request.term {
             let after = term;
             let of = request.term;
-            return invalid(format!("entry {index} of term {} behind {after} in {of}", id.term));
+            return invalid(format!("invalid term in entry {index}: expected {after} to {of}, got {}", id.term));
         }
         term = id.term;
         if checksums {
@@ -37,7 +40,7 @@ pub(crate) fn check_request(request: &AppendEntriesRequest, checksums: bool) -> 
 }
 
 impl NodeState {
-    /// Heartbeat, probe or entries, already checked by [`check_request`].
+    /// Handles a heartbeat, a probe or entries. The request has passed [`check_request`].
     pub(crate) fn on_append_entries(
         &mut self,
         request: &AppendEntriesRequest,
@@ -89,7 +92,8 @@ impl NodeState {
         self.respond_to_append(reply, response, request.kind == AppendKind::Heartbeat, step);
     }
 
-    /// Becomes follower of the sender. False if there are two leaders in one term: then both resign to the next.
+    /// Becomes a follower of `server`. Returns `false` if there are two leaders in one term; this
+    /// node then moves to the next term, which makes both step down.
     pub(in crate::raft) fn check_step_down(
         &mut self,
         term: Term,
@@ -111,7 +115,7 @@ impl NodeState {
         true
     }
 
-    /// Matches, but promises no entries: an answer to an empty request never counts as one.
+    /// Accepts a heartbeat or a probe. The response confirms a match, but acknowledges no entries.
     fn accept_empty(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
         let accept = Accept {
             term: request.term,
@@ -144,7 +148,7 @@ impl NodeState {
             lease: self.grant_lease(request, step.now),
             reply,
         };
-        // Also for entries that were there already: the original may still be on its way to the disk.
+        // Wait even for duplicate entries, because the first copy may not be durable yet.
         self.defer_until_persisted(
             self.persist.writes.last_write_id(),
             Deferred::Accept(accept),
@@ -152,8 +156,8 @@ impl NodeState {
         );
     }
 
-    /// Drops what is there, truncates what contradicts it, appends the rest. An entry that contradicts what is committed is an
-    /// error.
+    /// Skips duplicate entries, truncates conflicting ones, and appends the rest. Fails with the
+    /// index of the first conflict if that entry is committed.
     fn merge_entries(
         &mut self,
         entries: &EntrySlice,
@@ -163,7 +167,7 @@ impl NodeState {
         let last = self.log.last().index;
         let committed = self.committed();
         let differs = |entry: &&LogEntry| {
-            // What was compacted was committed, and is therefore the same.
+            // Compacted entries were committed, so they match.
             entry.id.index >= self.log.first()
                 && self.log.term_of(entry.id.index) != Some(entry.id.term)
         };
@@ -190,14 +194,15 @@ impl NodeState {
         Ok(())
     }
 
-    /// Whether the log holds more in memory than it may, or its disk is full: neither tasks nor entries are taken then.
+    /// Returns whether the in-memory log exceeds its budget or the disk is full. Proposals and
+    /// entries are then rejected, which is the source of backpressure.
     pub(in crate::raft) fn is_log_full(&self) -> bool {
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
         usize::try_from(budget).is_ok_and(|budget| self.log.bytes_in_memory() > budget)
             || self.disk_full_status().is_some()
     }
 
-    /// The leader says what is committed, and this request proves that this node has it.
+    /// Advances the commit index to `index`, up to which the log is known to match the leader's.
     pub(in crate::raft) fn commit_as_follower(&mut self, index: LogIndex, step: &mut Step) {
         let index = index.min(self.log.last().index);
         if index > self.committed() {

@@ -1,8 +1,9 @@
-//! Telling idle followers what is committed.
+//! Heartbeats, and the broadcast of the commit index to idle followers.
 //!
-//! The next entries say so, and where there are none, the next heartbeat: up to 100 ms later, in which a read on a follower
-//! would wait. So a leader tells its followers when all is committed and nothing new has come for a moment. Under load it says
-//! nothing: a message for each commit would cost a group with one write at a time a third of its speed.
+//! Followers normally learn the commit index from the next entries or heartbeat. That can take 100
+//! ms by default, and delays follower reads. So the leader broadcasts it once everything is
+//! committed and no new entries have arrived for a short time. It does not do so under load: one
+//! message per commit would cost a third of the throughput of sequential writes.
 
 use jraft_spi::LogIndex;
 
@@ -12,8 +13,8 @@ use crate::raft::state::log::Log;
 use crate::raft::state::node_state::NodeState;
 
 impl Leadership {
-    /// What followers should be told that have everything but the news that it is committed. Nothing while entries are
-    /// under way: the next ones tell them.
+    /// Returns the commit index if a caught-up follower has not been sent it. Returns `None` while
+    /// entries are uncommitted, because later requests will carry it.
     fn commit_to_broadcast(&self, log: &Log) -> Option<LogIndex> {
         let committed = log.committed();
         let is_idle = committed == log.last().index;
@@ -22,7 +23,7 @@ impl Leadership {
         (is_idle && any_lacks_commit()).then_some(committed)
     }
 
-    /// Ends a turn: starts the timer if there may be something to tell.
+    /// Starts the broadcast timer if a follower lacks the commit index.
     pub(in crate::raft::handler) fn schedule_commit_broadcast(
         &mut self,
         log: &Log,
@@ -47,7 +48,7 @@ impl Leadership {
         }
     }
 
-    /// Whether the timer for news runs.
+    /// Returns whether the broadcast timer is running.
     #[cfg(test)]
     pub(in crate::raft) const fn has_commit_broadcast(&self) -> bool {
         self.commit_broadcast.is_some()
@@ -55,7 +56,7 @@ impl Leadership {
 }
 
 impl NodeState {
-    /// Leaders, every heartbeat period: says that this leader lives.
+    /// Sends a heartbeat to every peer.
     pub(crate) fn on_heartbeat_tick(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         for to in leadership.replicators.values_mut() {
@@ -63,7 +64,7 @@ impl NodeState {
         }
     }
 
-    /// Leaders, a moment after a commit: tells those whom no entries have told since.
+    /// Sends the commit index to the followers that have not received it since the timer started.
     pub(crate) fn on_commit_broadcast_tick(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let Some(committed) = leadership.commit_broadcast else { return };

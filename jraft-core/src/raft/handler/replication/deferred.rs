@@ -1,4 +1,6 @@
-//! Promises and the disk: what leaves when something has become durable (ARCHITECTURE.md, the gate for promises).
+//! Defers messages until the write that they depend on is persisted, and then releases them.
+//!
+//! The rules are in the [parent module](super).
 
 use jraft_spi::message::{AppendEntriesResponse, MemberReport};
 
@@ -9,11 +11,11 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::{Accept, Deferred};
 
-/// A write that takes longer than this part of an election timeout is worth a note.
+/// A write is recorded as slow if it takes longer than the election timeout divided by this.
 const SLOW_WRITE_DIVISOR: u32 = 10;
 
 impl NodeState {
-    /// Lets a promise leave now or when its ticket is durable. When nothing is pending this is one comparison.
+    /// Releases `deferred` once the write `after` is durable, which may be immediately.
     pub(in crate::raft) fn defer_until_persisted(
         &mut self,
         after: WriteId,
@@ -28,7 +30,7 @@ impl NodeState {
         }
     }
 
-    /// Everything up to `ticket` is on the disk.
+    /// Handles the completion of all writes up to `write_id`.
     pub(crate) fn on_durable(&mut self, write_id: WriteId, step: &mut Step) {
         if !self.role.is_active() || !self.persist.writes.mark_durable(write_id) {
             return;
@@ -49,8 +51,8 @@ impl NodeState {
         self.check_disk_space(step);
     }
 
-    /// A promise leaves, if it still fits: grants and candidacies of another term are void, a stale acceptance is a
-    /// refusal.
+    /// Executes a deferred message. If the term has changed, a vote or an acceptance becomes a
+    /// rejection, and a campaign is dropped.
     fn release_deferred(&mut self, deferred: Deferred, step: &mut Step) {
         match deferred {
             Deferred::Vote { term, candidate, reply } => {
@@ -87,7 +89,7 @@ impl NodeState {
         self.respond_to_append(accept.reply, response, accept.is_heartbeat, step);
     }
 
-    /// The node failed or goes down: nothing held may leave any more.
+    /// Cancels all deferred messages, because the node has failed or is shutting down.
     pub(in crate::raft) fn drop_deferred(&mut self, step: &mut Step) {
         for deferred in self.persist.writes.drain() {
             cancel_deferred(deferred, Reason::Stopped, step);
@@ -103,7 +105,7 @@ fn cancel_deferred(deferred: Deferred, reason: Reason, step: &mut Step) {
         Deferred::Publish { number, .. } => {
             step.push(Effect::Snapshot(number, SnapshotWork::Discard));
         }
-        // The mark stays until the next start, which finds that the log fits.
+        // The install marker remains until the next startup, which finds that the log matches.
         Deferred::ClearMarker(_) | Deferred::RequestVotes { .. } | Deferred::Fail(_) => {}
     }
 }

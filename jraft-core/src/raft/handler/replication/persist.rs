@@ -1,4 +1,4 @@
-//! What a node writes to its disk: term and vote, and changes of the log, in the order of its decisions.
+//! Issues the writes that persist the term, the vote and the log, in decision order.
 
 use jraft_spi::storage::RaftMeta;
 use jraft_spi::{LogIndex, PeerId, Term};
@@ -10,17 +10,19 @@ use crate::raft::state::replication::after_persist::Deferred;
 use crate::raft::state::snapshot::InterruptedInstall;
 
 impl NodeState {
-    /// Term and vote change here and nowhere else. The change is saved before anything that is decided later.
+    /// Sets the term and the vote; nothing else may change them. They are persisted before any
+    /// later write.
     pub(in crate::raft) fn set_term_and_vote(&mut self, term: Term, voted_for: Option<PeerId>) {
-        assert!(term >= self.term, "a term never falls: {term} after {}", self.term);
+        assert!(term >= self.term, "term must not decrease: {term} after {}", self.term);
         let keeps_vote = self.voted_for.is_none() || self.voted_for == voted_for;
-        assert!(term > self.term || keeps_vote, "a vote is given once in a term");
+        assert!(term > self.term || keeps_vote, "a node must not vote twice in one term");
         self.mark_meta_changed();
         self.term = term;
         self.voted_for = voted_for;
     }
 
-    /// What this node promises next waits until the length of the lease is durable.
+    /// Persists `ms` as the maximum lease duration if it is larger. The next response waits for
+    /// that.
     pub(in crate::raft) fn persist_lease_duration(&mut self, ms: u64) {
         if ms > self.read.persisted_lease_ms {
             self.mark_meta_changed();
@@ -28,6 +30,7 @@ impl NodeState {
         }
     }
 
+    /// Marks `RaftMeta` as changed, and issues its write ID so that messages can wait for it.
     pub(in crate::raft) fn mark_meta_changed(&mut self) {
         if !self.persist.meta_changed {
             self.persist.meta_changed = true;
@@ -35,6 +38,7 @@ impl NodeState {
         }
     }
 
+    /// Persists `RaftMeta` if it has changed.
     pub(in crate::raft) fn persist_meta(&mut self, step: &mut Step) {
         let membership_changed = std::mem::take(&mut self.persist.membership_changed);
         let write_id = match std::mem::take(&mut self.persist.meta_changed) {
@@ -57,7 +61,8 @@ impl NodeState {
         step.push(Effect::Write { write: Write::Meta(meta), write_id });
     }
 
-    /// Hands a change of the log to the disk, after which the log ends at `last`.
+    /// Issues a log write, after which the log ends at `last`. A pending `RaftMeta` change goes
+    /// first.
     pub(in crate::raft) fn persist_log_change(
         &mut self,
         write: Write,
@@ -71,7 +76,7 @@ impl NodeState {
         step.push(Effect::Write { write, write_id });
     }
 
-    /// Hands what was appended in this turn to the disk.
+    /// Issues the writes for the entries appended in this iteration.
     pub(in crate::raft) fn persist_new_entries(&mut self, step: &mut Step) {
         for slice in self.log.take_unwritten() {
             let last = slice.last();
@@ -79,7 +84,7 @@ impl NodeState {
         }
     }
 
-    /// Finishes an install that the end of the process has interrupted.
+    /// Completes a snapshot install that a crash interrupted.
     pub(in crate::raft) fn finish_interrupted_install(&mut self, step: &mut Step) {
         let Some(install) = self.snapshots.interrupted_install.take() else { return };
         if install == InterruptedInstall::LogNeedsReset {
@@ -90,7 +95,7 @@ impl NodeState {
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }
 
-    /// What was decided and not handed to the disk yet never gets there.
+    /// Discards the changes for which no write has been issued yet.
     pub(in crate::raft) fn discard_unwritten(&mut self) {
         (self.persist.meta_changed, self.persist.membership_changed) = (false, false);
         self.log.discard_unwritten();

@@ -1,4 +1,4 @@
-//! Taking tasks into the log of a leader (`NodeImpl#executeApplyingTasks`).
+//! Appends proposals to the leader's log (`NodeImpl#executeApplyingTasks` in SOFAJRaft).
 
 use jraft_spi::{LogEntry, LogId};
 
@@ -10,14 +10,14 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 impl NodeState {
-    /// One batch of tasks, in the order in which they were given. They are on their way to the disk and to the peers
-    /// at the end of the turn.
+    /// Appends a batch of tasks in order. They are persisted and replicated at the end of the
+    /// iteration.
     pub(crate) fn on_apply(&mut self, tasks: &mut Vec<Task>, step: &mut Step) {
         if let Some(reason) = self.check_proposal() {
             return step.effects.extend(tasks.drain(..).map(|task| rejected(task, reason.clone())));
         }
-        // What fits into one request stays one batch, on the disk and on the way to every peer.
-        let limit = self.leadership.as_ref().expect("a leader has one").batch_limit();
+        // Split at the request size limit, so that the disk and all peers can share each batch.
+        let limit = self.leadership.as_ref().expect("a leader must have a leadership").batch_limit();
         let mut sizer = BatchSizer::new(limit);
         let mut id = LogId::new(self.log.last().index, self.term);
         let mut entries = Vec::new();
@@ -50,7 +50,8 @@ impl NodeState {
         }
     }
 
-    /// Why no task can be taken at the moment.
+    /// Returns the reason to reject all proposals at present, if any. A full log applies
+    /// backpressure.
     fn check_proposal(&self) -> Option<Reason> {
         match self.role {
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),
@@ -63,7 +64,8 @@ impl NodeState {
     }
 }
 
-/// The whole task: destructors of the application must not run inside a decision.
+/// Moves the whole task into the effect, so that application destructors do not run under the node
+/// lock.
 fn rejected(task: Task, reason: Reason) -> Effect {
     Effect::Rejected { task, reason }
 }

@@ -1,4 +1,7 @@
-//! What peers answer to a leader, and what that commits (Raft thesis 3.5 and 3.6.2).
+//! Handles RPC responses, and advances the leader's commit index (Raft thesis 3.5 and 3.6.2).
+//!
+//! Corresponds to `Replicator#onRpcReturned` in SOFAJRaft. Each request records its term and its
+//! replicator version, so stale responses are recognized and dropped.
 
 use std::sync::Arc;
 
@@ -17,14 +20,14 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 use crate::raft::state::setup::Timing;
 
-/// How often the pause of a peer that refuses entries doubles.
+/// Maximum number of times that the retry delay doubles for a peer that rejects entries.
 const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 
-/// An answer to AppendEntries, or why there is none.
+/// The result of AppendEntries. `Err(None)` means a response of an unexpected type.
 pub(in crate::raft::handler) type AppendResult = Result<AppendEntriesResponse, Option<RpcError>>;
 
 impl Leadership {
-    /// What the peer has acknowledged by this answer.
+    /// Updates the peer's progress. Returns its new match index, if that has increased.
     fn on_response(
         &mut self,
         sent: &SentRequest,
@@ -65,7 +68,9 @@ impl Leadership {
                     Ok(result) if follows => {
                         let peer_last = result.last_log_index.unwrap_or_default();
                         if to.must_notify_of_loss(seq, peer_last, step.now) {
-                            // A heartbeat tells it, before it catches up. One that is out may be lost with the process before.
+                            // The peer must learn of its data loss from a heartbeat before it
+                            // catches up. A heartbeat in flight may have gone to its previous
+                            // process.
                             to.wait(new_version, step.now + self.sender.setup.timing.heartbeat);
                             to.end_heartbeat();
                             self.sender.send_heartbeat(to, log, step);
@@ -75,7 +80,8 @@ impl Leadership {
                         to.mismatch(seq, peer_last, log.first().prev(), new_version);
                         None
                     }
-                    // An answer of a lower term: not from a peer that follows this leader. It is asked again.
+                    // A response with a lower term is not from a follower of this leader. Probe
+                    // again.
                     Ok(_) => {
                         to.reset(new_version);
                         None
@@ -90,7 +96,8 @@ impl Leadership {
         }
     }
 
-    /// Entries for a peer that is far behind came from the disk. False if the disk does not hold what the log does.
+    /// Sends entries that were read from disk for a lagging peer. Returns `false` if they do not
+    /// match the log.
     fn on_log_read(
         &mut self,
         peer: &PeerId,
@@ -135,6 +142,7 @@ fn on_heartbeat_response(
     }
 }
 
+/// Blocks a peer after a failed request, and logs the failure with decreasing frequency.
 pub(in crate::raft::handler) fn on_failure(
     to: &mut Replicator,
     new_version: Version,
@@ -142,7 +150,7 @@ pub(in crate::raft::handler) fn on_failure(
     timing: &Timing,
     step: &mut Step,
 ) {
-    // A peer that answers, and refuses, has no room. It gets the more time, the more often it says so.
+    // An error response is backpressure from a peer whose log is full: back off exponentially.
     let rejected = matches!(error, Some(RpcError::Remote(_)));
     let doublings = if rejected { to.errors().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
     let max_backoff = timing.election_timeout.max(timing.heartbeat);
@@ -155,7 +163,7 @@ pub(in crate::raft::handler) fn on_failure(
 }
 
 impl NodeState {
-    /// An answer to something this node sent, or the news that none will come.
+    /// Handles the response to a request from this node, or its failure.
     pub(crate) fn on_response(
         &mut self,
         sent: &SentRequest,
@@ -179,18 +187,18 @@ impl NodeState {
                 self.on_read_index_response(number, result, step);
             }
             (RequestKind::TimeoutNow, result) => self.on_timeout_now_response(sent, result, step),
-            // No answer counts as no vote.
+            // A failed request counts as a vote that was not granted.
             (RequestKind::PreVote { .. } | RequestKind::Vote, other) => {
                 let result = match other {
                     Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
                         let reason = status.message();
                         VoteResult::Error(format!(
-                            "there is no such member of this group: {reason}"
+                            "not a member of this group: {reason}"
                         ))
                     }
                     Err(RpcError::Remote(status)) => VoteResult::Error(status.message().to_owned()),
                     Err(error) => VoteResult::Unreachable(error.to_string()),
-                    Ok(_) => VoteResult::Error("a strange answer".to_owned()),
+                    Ok(_) => VoteResult::Error("unexpected response type".to_owned()),
                 };
                 self.election.no_leader.record(&sent.peer, result);
             }
@@ -205,7 +213,7 @@ impl NodeState {
         if self.leadership.is_none() || sent.term != self.term {
             return;
         }
-        // A higher term counts in an answer of any age.
+        // A higher term forces a step down, however old the request is.
         if let Some(higher) = result.as_ref().ok().filter(|result| result.term > self.term) {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(higher.term, reason, step);
@@ -221,7 +229,7 @@ impl NodeState {
         }
     }
 
-    /// Entries for a peer that is far behind came from the disk.
+    /// Handles entries that were read from disk for a lagging peer.
     pub(crate) fn on_log_read(
         &mut self,
         peer: &PeerId,
@@ -231,12 +239,12 @@ impl NodeState {
     ) {
         let Some(leadership) = &mut self.leadership else { return };
         if !leadership.on_log_read(peer, version, entries, &self.log, step) {
-            let text = format!("the disk does not hold the entries that {peer} lacks");
+            let text = format!("the entries read from disk for {peer} do not match the log");
             self.on_error(&Status::new(RaftError::EIO, text), step);
         }
     }
 
-    /// This node has more of its log on its disk; only leaders count that.
+    /// Counts the leader's own durable entries toward the quorum.
     pub(in crate::raft) fn acknowledge_own(&mut self, step: &mut Step) {
         if self.leadership.is_some() {
             let setup = Arc::clone(&self.setup);
@@ -244,7 +252,8 @@ impl NodeState {
         }
     }
 
-    /// `peer` has everything up to `last` on its disk.
+    /// Records that `peer` has persisted the log up to `last`, and commits what has reached a
+    /// quorum.
     fn acknowledge(&mut self, last: LogIndex, peer: &PeerId, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         if last > self.log.durable() && self.conf.contains(peer) {

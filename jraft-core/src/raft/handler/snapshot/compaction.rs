@@ -1,4 +1,4 @@
-//! When a snapshot is due, and which entries go then.
+//! Log compaction: decides when to save a snapshot, and which entries to remove afterwards.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use crate::raft::state::log::RetentionLimit;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
-    /// Looks from time to time whether a snapshot is due, and whether the log is longer than it has to be.
+    /// Saves a snapshot if one is due, and compacts the log. Runs at most once per
+    /// [`COMPACTION_CHECK_INTERVAL`].
     pub(in crate::raft) fn check_compaction(&mut self, applied: LogIndex, step: &mut Step) {
         if !self.snapshots.supported
             || !self.role.is_active()
@@ -38,7 +39,8 @@ impl NodeState {
         }
     }
 
-    /// Whether members without data can get neither the log nor a snapshot.
+    /// Returns whether a peer needs a snapshot newer than the latest one, because entries are
+    /// withheld from it.
     fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let waiting = leadership.replicators.values().filter(|to| to.wants_snapshot(step.now));
@@ -46,8 +48,8 @@ impl NodeState {
         withheld.any(|upto| self.snapshots.last.index < upto && upto <= applied)
     }
 
-    /// Where members were found to have different states; zero if they were not, or if this node
-    /// cannot save a snapshot that includes that index.
+    /// Returns the index at which member states diverged. Returns zero if they did not, or if this
+    /// node cannot save a snapshot that includes that index.
     pub(in crate::raft) fn repairable_divergence(&self) -> LogIndex {
         let has_state = self.snapshots.supported && self.health.halt.is_none();
         if has_state && self.health.state_diverged_at <= self.committed() {
@@ -57,7 +59,7 @@ impl NodeState {
         }
     }
 
-    /// False without snapshot support, after a halt, and for a while after a snapshot has failed.
+    /// Returns `false` without snapshot support, after a halt, and for a while after a failure.
     pub(in crate::raft) fn can_save(&self, now: MonoTime) -> bool {
         self.snapshots.supported && self.health.halt.is_none() && now >= self.snapshots.not_before
     }
@@ -82,8 +84,10 @@ impl NodeState {
         by_time || (bytes > 0 && grown >= limit)
     }
 
-    /// How long this node waits, as a share of what the options say (percent). It differs from member to member, so that they do not
-    /// save at the same moment. The leader waits longest: it has most to do.
+    /// Returns the percentage by which to scale the snapshot interval and size threshold.
+    ///
+    /// It differs between members, so that they do not all save at once. The leader has the most
+    /// load, and waits longest.
     fn threshold_percent(&self) -> u32 {
         if self.role.is_leader_like() {
             return 200;
@@ -93,8 +97,10 @@ impl NodeState {
         100 + (place * 100 / members.len().max(1)) as u32
     }
 
-    /// Forgets entries that a snapshot holds. It keeps a tail for followers that are slightly behind, and what a follower needs that
-    /// catches up. Entries that the state machine has still to read stay, too: an installed snapshot may hold some of them.
+    /// Removes entries that the oldest retained snapshot covers.
+    ///
+    /// Retains the configured amount of log, the entries needed by a peer that is catching up, and
+    /// unapplied entries, which an installed snapshot may cover.
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
@@ -117,5 +123,5 @@ impl NodeState {
     }
 }
 
-/// The time between two looks.
+/// Minimum time between two checks for a due snapshot or compaction.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);

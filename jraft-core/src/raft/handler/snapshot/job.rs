@@ -1,7 +1,7 @@
-//! Snapshots, one thing at a time: to save one, or to install one of a leader (`SnapshotExecutorImpl`, Raft paper 7).
+//! Runs snapshot jobs: saves a snapshot, or installs one from the leader.
 //!
-//! A snapshot counts when three things are on the disk: its files, its name, and the log up to its end. Entries are applied before
-//! they are on the disk of this node. If a snapshot were ahead of the log, a crash would leave a hole between them.
+//! The stages are described in the [parent module](super). Corresponds to `SnapshotExecutorImpl` in
+//! SOFAJRaft.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
 use crate::raft::state::snapshot::{Install, Job, Stage};
 
-/// A leader has no entry of a later term than its own. A node that took one would refuse to start again: its log would be newer than its
-/// term.
+/// Rejects a snapshot whose last term exceeds the leader's term. After installing it, the node
+/// would refuse to restart, because its log would be newer than its term.
 pub(crate) fn check_install(request: &InstallSnapshotRequest) -> Result<(), Status> {
     let last = request.last.id;
     let term = request.term;
@@ -28,12 +28,12 @@ pub(crate) fn check_install(request: &InstallSnapshotRequest) -> Result<(), Stat
         return Ok(());
     }
     let of = last.term;
-    let text = format!("the snapshot ends in term {of}, after the term of its leader, {term}");
+    let text = format!("the snapshot's last term {of} exceeds the leader's term {term}");
     Err(Status::new(RaftError::EINVAL, text))
 }
 
 impl NodeState {
-    /// A caller wants a snapshot of what is applied now.
+    /// Handles a request to snapshot the applied state.
     pub(crate) fn on_snapshot_request(
         &mut self,
         responder: SnapshotResponder,
@@ -66,7 +66,7 @@ impl NodeState {
         step.push(Effect::SaveState(number));
     }
 
-    /// Something came of the work on snapshots.
+    /// Advances the current job. Events of earlier jobs are ignored.
     pub(crate) fn on_snapshot_event(
         &mut self,
         number: JobId,
@@ -82,11 +82,12 @@ impl NodeState {
                 job.stage = Stage::Publishing;
                 let installed = job.install.is_some();
                 if installed && !self.is_beyond_commit(end) {
-                    // The log brought all of it meanwhile.
+                    // Replication has caught up in the meantime.
                     step.push(Effect::Snapshot(number, SnapshotWork::Discard));
                     return self.installed(step);
                 }
-                // Not for later writes: on a full disk they may wait for the room that this snapshot makes.
+                // Do not wait for later writes: on a full disk, they may need the space that this
+                // snapshot frees.
                 let after = if installed {
                     self.persist.writes.meta_write_id()
                 } else {
@@ -132,12 +133,13 @@ impl NodeState {
         }
     }
 
-    /// Whether a snapshot that ends at `last` includes entries that are not committed here.
+    /// Returns whether a snapshot that ends at `last` includes entries not yet committed locally.
     fn is_beyond_commit(&self, last: LogIndex) -> bool {
         last > self.committed()
     }
 
-    /// The log goes on behind an installed snapshot. What it holds after the end of the snapshot stays, if it holds that end.
+    /// Makes the log continue an installed snapshot. Later entries are retained only if the log
+    /// contains the snapshot's last entry.
     fn align_log_with_snapshot(&mut self, last: ConfigurationEntry, step: &mut Step) {
         let id = last.id;
         if !self.log.install(id, last) {
@@ -162,7 +164,7 @@ impl NodeState {
         }
     }
 
-    /// InstallSnapshot on the receiving node. The conditions and their order are the reference's.
+    /// Handles InstallSnapshot. The checks and their order follow SOFAJRaft.
     pub(crate) fn on_install_snapshot(
         &mut self,
         request: InstallSnapshotRequest,
@@ -199,7 +201,8 @@ impl NodeState {
         }
     }
 
-    /// Answers a request that meets another one, or gives its place for the answer back if there is none.
+    /// Returns `reply` if no job is running. Otherwise rejects the request, or attaches it to the
+    /// running install of the same snapshot.
     fn join_install(&mut self, last: LogId, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
         let Some(job) = &mut self.snapshots.job else { return Some(reply) };
         let number = job.number;
@@ -209,7 +212,7 @@ impl NodeState {
             return None;
         };
         if install.last == last {
-            // The leader asks again: the newest request gets the answer.
+            // The leader has retried. Only the latest request gets the result.
             let old = std::mem::replace(&mut install.reply, reply);
             step.reject(old, Reason::InstallRetried);
         } else if install.last.index > last.index {
@@ -223,7 +226,8 @@ impl NodeState {
         None
     }
 
-    /// The term rises: the leader that has the files leads no longer. The next one sends its own snapshot, if that is needed.
+    /// Stops fetching from the previous leader after a term change. The next leader sends its own
+    /// snapshot if necessary.
     pub(in crate::raft) fn cancel_snapshot_fetch(&self, step: &mut Step) {
         let fetches = |job: &&Job| job.install.is_some() && job.stage == Stage::Draft;
         if let Some(number) = self.snapshots.job.as_ref().filter(fetches).map(|job| job.number) {
@@ -231,7 +235,7 @@ impl NodeState {
         }
     }
 
-    /// This node has everything up to the end of the snapshot. The leader hears it when that is on the disk.
+    /// Completes the install. The response is sent once the log changes are durable.
     fn installed(&mut self, step: &mut Step) {
         let Some(Install { last, reply }) = self.snapshots.finish(step.now) else { return };
         step.record(LogEvent::SnapshotInstalled(last));
@@ -248,7 +252,7 @@ impl NodeState {
         step.reply(reply, RaftResponse::InstallSnapshot(response));
     }
 
-    /// The node fails or ends: nothing comes of the snapshot that is under way.
+    /// Abandons the current job, because the node has failed or is shutting down.
     pub(in crate::raft) fn drop_snapshots(&mut self, step: &mut Step) {
         if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
             step.reject(install.reply, Reason::Stopped);
@@ -257,5 +261,5 @@ impl NodeState {
     }
 }
 
-/// After a failure the next snapshot is tried this much later, unless a caller asks for one.
+/// Delay before the next automatic snapshot after a failure. Explicit requests are not delayed.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -1,4 +1,27 @@
-//! TODO
+//! Snapshots and log compaction (Raft paper, section 7).
+//!
+//! A node runs one snapshot job at a time (`job`): it saves its own state, or installs a snapshot
+//! from the leader (`send` is the leader's side).
+//!
+//! | stage | save | install |
+//! | --- | --- | --- |
+//! | draft | the state is captured between batches | the leader's files are fetched |
+//! | publish | fsync, and rename `temp/` to `snapshot_N` | the same, after writing a marker |
+//! | load | | reset the log if needed, load the state |
+//!
+//! **A saved snapshot is published only once the log is durable up to its last index.** Entries can
+//! be applied before they are durable locally, and a snapshot ahead of the log would leave a gap
+//! after a crash. So publishing is deferred like a response.
+//!
+//! An installed snapshot is ahead of the log by design. Its marker is removed once the durable log
+//! continues the snapshot. At startup (`node/recovery.rs`), a log that does not continue the latest
+//! snapshot is reset if the marker exists. Otherwise the log was lost, and the node refuses to
+//! start.
+//!
+//! Compaction (`compaction`) retains some entries before the snapshot for slightly lagging
+//! followers, and the entries needed by a peer that is catching up or installing a snapshot. One
+//! install is therefore not followed by another. On a full disk, compaction overtakes the blocked
+//! writes, because it frees space.
 
 pub(crate) mod compaction;
 pub(crate) mod job;

@@ -1,4 +1,5 @@
-//! Sending a snapshot to a peer that lacks entries which are gone (`Replicator#installSnapshot`).
+//! Sends a snapshot to a peer that needs compacted entries (`Replicator#installSnapshot` in
+//! SOFAJRaft).
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{InstallSnapshotResponse, RaftResponse};
@@ -15,7 +16,7 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl Leadership {
-    /// Sends the newest snapshot, which ends at `last`, to each living peer that needs it.
+    /// Sends the latest snapshot, which ends at `last`, to each responsive peer that needs it.
     pub(in crate::raft::handler) fn send_snapshots(&mut self, last: LogIndex, step: &mut Step) {
         let alive = self.responsive(step.now);
         let wanting = self.replicators.values().filter(|to| {
@@ -25,7 +26,8 @@ impl Leadership {
             let version = self.next_version();
             let Some(to) = self.replicators.get_mut(&peer) else { continue };
             if last == LogIndex::ZERO {
-                // The snapshot that it waited for could not be saved. The log is still complete.
+                // The snapshot that the peer waited for could not be saved, so the log is still
+                // complete.
                 to.reset(version);
             } else {
                 to.start_install(last, version);
@@ -42,27 +44,28 @@ impl Leadership {
         step.push(Effect::SendSnapshot { to: peer, timeout, sent, cluster_id });
     }
 
-    /// The last entry before those that a living peer still needs, if it catches up or installs a snapshot.
+    /// Returns the highest index that can be compacted without removing entries that a responsive
+    /// peer needs.
     pub(in crate::raft) fn retention_floor(&self, now: MonoTime) -> Option<LogIndex> {
         let alive = self.responsive(now);
         let needed = self.replicators.values().filter(|to| alive(to));
         needed.filter_map(Replicator::needs_after).min()
     }
 
-    /// Which peers have answered not long ago.
+    /// Returns a predicate for peers that responded within two election timeouts.
     fn responsive(&self, now: MonoTime) -> impl Fn(&Replicator) -> bool + use<> {
         let timeout = self.sender.setup.timing.election_timeout * 2;
         move |to| now.since(to.contact.last_response()) < timeout
     }
 
-    /// The log begins behind `base` now. A silent peer may have been sent a snapshot that ends before that. It would need another one
-    /// at once, so it is sent a newer one when it answers again.
+    /// Aborts installs on unresponsive peers that end before `base`, up to which the log was just
+    /// compacted. Such a peer would need a second snapshot at once, so it gets a newer one instead.
     pub(in crate::raft) fn abort_stale_installs(&mut self, base: LogIndex, now: MonoTime) {
         let alive = self.responsive(now);
         let new_version = self.next_version();
         for to in self.replicators.values_mut() {
             if to.installs_before(base) && !alive(to) {
-                // Also forgets the old request, which would be repeated otherwise.
+                // This also invalidates the old request, which would otherwise be retried.
                 to.reset(new_version);
                 to.needs_snapshot();
             }
@@ -93,7 +96,7 @@ impl Leadership {
 }
 
 impl NodeState {
-    /// Whether this leader still waits for the answer to a snapshot that it has sent.
+    /// Returns whether this leader is still waiting for the response to this InstallSnapshot.
     pub(crate) fn is_install_in_flight(&self, sent: &SentRequest) -> bool {
         let leadership = self.leadership.as_ref().filter(|_| sent.term == self.term);
         let to = leadership.and_then(|leader| leader.replicators.get(&sent.peer));
@@ -101,7 +104,6 @@ impl NodeState {
         to.is_some_and(|to| to.version() == version)
     }
 
-    /// A peer has installed a snapshot, or not.
     pub(in crate::raft::handler) fn on_snapshot_response(
         &mut self,
         sent: &SentRequest,
@@ -116,7 +118,7 @@ impl NodeState {
             Ok(RaftResponse::InstallSnapshot(result)) => Ok(result),
             other => Err(other.err()),
         };
-        // SOFAJRaft ignores a higher term here, and goes on as a leader that is none.
+        // SOFAJRaft ignores a higher term here, and continues as a stale leader.
         if let Some(higher) = result.as_ref().ok().filter(|result| result.term > self.term) {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(higher.term, reason, step);

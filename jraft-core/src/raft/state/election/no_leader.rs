@@ -1,4 +1,4 @@
-//! `NoLeader`: why there is no leader. What hinders this node, and what each voter said when it was asked for its vote.
+//! Diagnoses why a group has no leader, from local blockers and the voters' last responses.
 
 use std::collections::BTreeMap;
 
@@ -7,32 +7,32 @@ use jraft_spi::{Cause, PeerId, RaftError, Status};
 
 use crate::raft::state::reason::OTHER_GROUP;
 
-/// What is known of the time without a leader.
+/// The state of the current period without a leader.
 #[derive(Debug, Default)]
 pub(crate) struct NoLeader {
-    /// Election timeouts in it.
+    /// The number of election timeouts so far.
     timeouts: u32,
-    /// The last word of each voter.
+    /// The result of the last vote request to each voter.
     result: BTreeMap<PeerId, VoteResult>,
     diagnosis: Option<Status>,
 }
 
-/// What a voter said.
+/// The result of a vote or pre-vote request.
 #[derive(Debug)]
 pub(crate) enum VoteResult {
     Granted,
     Rejected(Option<VoteRejection>),
-    /// It agrees, but it lost its data.
+    /// Granted, but it does not count because the voter lost its data.
     GrantedAfterDataLoss,
-    /// It agrees, but has the data directory of another member.
+    /// Granted, but it does not count because the voter has this other member's data directory.
     GrantedWithDirectoryOf(PeerId),
-    /// It answers, but not for the member that was asked: there is another one at its address, for example.
+    /// The peer responded with an error, for example because another node runs at that address.
     Error(String),
-    /// There was no answer. The text says why.
+    /// There was no response, because of this error.
     Unreachable(String),
 }
 
-/// Why a node does not stand for election.
+/// A condition that prevents a node from campaigning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CampaignBlocker {
     NotVoter,
@@ -41,73 +41,72 @@ pub(crate) enum CampaignBlocker {
     DiskStalled,
     DiskFull,
     GroupExists,
-    /// For the first timeouts without a leader.
+    /// Applies only during the first election timeouts without a leader.
     Halted,
     LeaseActive,
-    /// For this election timeout only.
+    /// Applies only to the current round.
     LowPriority,
 }
 
-/// The node that looks for a leader.
+/// The facts about the local node that the diagnosis needs.
 pub(crate) struct ElectionContext {
     pub(crate) me: PeerId,
     pub(crate) others: Vec<PeerId>,
     pub(crate) blocker: Option<CampaignBlocker>,
     pub(crate) has_log: bool,
-    /// The newest configuration in its log is one without it.
+    /// The latest configuration in its log excludes it.
     pub(crate) is_excluded: bool,
-    /// Its members were named by hand, and have not elected a leader yet.
+    /// It has a forced configuration that has not elected a leader yet.
     pub(crate) has_forced_conf: bool,
-    /// The member whose data directory this node has, if it is another one.
+    /// The other member whose data directory this node has, if any.
     pub(crate) directory_owner: Option<PeerId>,
 }
 
 impl NoLeader {
-    /// A voter has answered, or has not.
     pub(crate) fn record(&mut self, peer: &PeerId, result: VoteResult) {
         self.result.insert(peer.clone(), result);
     }
 
-    /// Whether any voter has said anything to this node.
+    /// Returns whether any vote request has completed or failed.
     pub(crate) fn has_results(&self) -> bool {
         !self.result.is_empty()
     }
 
-    /// An election timeout has passed.
     pub(crate) const fn on_election_timeout(&mut self) {
         self.timeouts += 1;
     }
 
-    /// Whether it is time to say why there is no leader.
+    /// Returns whether the group has been without a leader long enough to report a diagnosis.
     pub(crate) const fn is_prolonged(&self) -> bool {
         self.timeouts >= 3
     }
 
-    /// Whether a node may stand that should rather not lead: so long nobody else could.
+    /// Returns whether no other member has won for so long that even a halted node should campaign.
     pub(crate) const fn allows_halted_candidate(&self) -> bool {
         self.timeouts >= 10
     }
 
-    /// Whether to log it: first after three timeouts, then ever more rarely.
+    /// Returns whether to log the diagnosis: after 3 timeouts, and then at doubling intervals.
     pub(crate) const fn should_log(&self) -> bool {
         self.timeouts.is_multiple_of(3) && (self.timeouts / 3).is_power_of_two()
     }
 
-    /// What was said last.
+    /// Returns the latest diagnosis.
     pub(crate) const fn diagnosis(&self) -> Option<&Status> {
         self.diagnosis.as_ref()
     }
 
-    /// There is a reason that no voter can know.
+    /// Sets a diagnosis that does not depend on the voters.
     pub(crate) fn set_diagnosis(&mut self, reason: Status) {
         self.diagnosis = Some(reason);
     }
 
-    /// Says why there is no leader.
+    /// Updates and returns the diagnosis.
     pub(crate) fn diagnose(&mut self, context: &ElectionContext) -> Status {
         let text = match self.was_removed(context) {
             true => format!(
-                "{} was removed from the group: stop it. If it shall be a member again, add it with `jraft-admin .. add`",
+                "{} was removed from the group; stop it, or add it again with `jraft-admin \
+                 .. add`",
                 context.me
             ),
             false => self.explain(context),
@@ -117,7 +116,7 @@ impl NoLeader {
         reason
     }
 
-    /// The same in one word, as far as this node can know it.
+    /// Returns the most likely cause, as far as it can be determined locally.
     pub(crate) fn cause(&self, context: &ElectionContext) -> Cause {
         if let Some(blocker) = context.blocker {
             return blocker.cause();
@@ -135,7 +134,7 @@ impl NoLeader {
             )
         });
         let voters = context.others.len() + 1;
-        // All have to vote for the first leader of a group.
+        // Bootstrap and forced configurations need all votes.
         let needs_all_votes = !context.has_log || context.has_forced_conf;
         let needed = if needs_all_votes { voters } else { voters / 2 + 1 };
         if voters - silent - lost < needed {
@@ -158,13 +157,14 @@ impl NoLeader {
         }
     }
 
-    /// A removal that is not committed may still be undone. Then the others know this node.
+    /// An uncommitted removal can still be reverted. In that case the other voters still accept
+    /// this node as a member.
     fn was_removed(&self, context: &ElectionContext) -> bool {
         context.is_excluded
             && (context.blocker == Some(CampaignBlocker::NotVoter) || self.is_unknown_to_others())
     }
 
-    /// Whether a voter belongs to a group without this node.
+    /// Returns whether a voter rejected this node as a non-member.
     fn is_unknown_to_others(&self) -> bool {
         let is_unknown = |result: &VoteResult| {
             matches!(result, VoteResult::Rejected(Some(VoteRejection::NotMember)))
@@ -172,7 +172,7 @@ impl NoLeader {
         self.result.values().any(is_unknown)
     }
 
-    /// Whether a voter has data that this node lacks, or knows of a member that has.
+    /// Returns whether a voter has entries that this node lacks, or knows of a member that has.
     fn is_rejected_for_stale_log(&self) -> bool {
         let has_data = |result: &VoteResult| {
             matches!(
@@ -190,7 +190,7 @@ impl NoLeader {
         match context.blocker {
             Some(blocker) => {
                 parts.push(format!(
-                    "{} does not stand for election: {}",
+                    "{} cannot campaign: {}",
                     context.me,
                     blocker.text()
                 ));
@@ -221,38 +221,42 @@ impl NoLeader {
         parts.join("; ") + advice
     }
 
-    /// What a voter says, unless it agrees.
+    /// Describes a voter's last result. Returns `None` if it granted a valid vote.
     fn describe_result(&self, peer: &PeerId) -> Option<String> {
         Some(match self.result.get(peer) {
             Some(VoteResult::Granted) => return None,
             Some(VoteResult::Rejected(reason)) => {
-                format!("{peer} refuses{}", rejection_suffix(*reason))
+                format!("{peer} rejected the vote request{}", rejection_suffix(*reason))
             }
             Some(VoteResult::GrantedAfterDataLoss) => {
-                format!("{peer} does not count, since it lost its data")
+                format!("{peer} is excluded from the quorum because it lost its data")
             }
             Some(VoteResult::GrantedWithDirectoryOf(owner)) => {
-                format!("{peer} does not count, since it has the data directory of {owner}")
+                format!("{peer} is excluded from the quorum because it has the data directory of {owner}")
             }
-            Some(VoteResult::Error(reason)) => format!("{peer} answers with an error ({reason})"),
-            Some(VoteResult::Unreachable(reason)) => format!("{peer} does not answer ({reason})"),
-            None => format!("{peer} has not answered"),
+            Some(VoteResult::Error(reason)) => format!("{peer} responded with an error ({reason})"),
+            Some(VoteResult::Unreachable(reason)) => format!("{peer} is unreachable ({reason})"),
+            None => format!("{peer} has not responded"),
         })
     }
 
-    /// What to do about a node without data. A missing member may have the only copy: first of all it must come back.
+    /// Returns advice for a node without data. A missing member may have the only copy, so the
+    /// first step is always to bring it back.
     fn bootstrap_advice(&self, context: &ElectionContext) -> &'static str {
         if self.is_unknown_to_others() {
-            return ". This node has no data, and a node in its list belongs to a group without it. If this node shall join that group, add it with \
-                    `jraft-admin .. add`. If not, correct the list";
+            return ". This node has no data, and one of its peers belongs to a group that excludes \
+             it. To join that group, add this node with `jraft-admin .. add`. Otherwise \
+             correct the peer list";
         }
         if context.blocker == Some(CampaignBlocker::GroupExists) || self.is_rejected_for_stale_log()
         {
-            return ". This node has no data, and another one has. Start all members that have data. If most of them are lost for ever, run \
-                    `jraft-admin .. reset-peers` on one that has data";
+            return ". This node has no data, but another member does. Start all members that have \
+             data. If a majority is permanently lost, run `jraft-admin .. reset-peers` on a \
+             member that has data";
         }
-        ". This node has no data. A new group begins when all of its members are up. If a missing one has data, start it. Only if this \
-         group never had data, name fewer members"
+        ". This node has no data. A new group bootstraps when all of its members are up. If \
+         a missing member has data, start it. Configure fewer members only if this group \
+         never had data"
     }
 }
 
@@ -270,43 +274,44 @@ impl CampaignBlocker {
 
     const fn text(self) -> &'static str {
         match self {
-            Self::NotVoter => "it is no voter of its group under this name",
-            Self::LogDiverged => "a leader contradicts what is committed here",
+            Self::NotVoter => "its peer ID is not a voter in the configuration",
+            Self::LogDiverged => "a leader's log conflicts with its committed entries",
             Self::DataLoss => "it lost its data since it became a member",
-            Self::DiskStalled => "its disk hangs",
+            Self::DiskStalled => "its disk is stalled",
             Self::DiskFull => "its disk is full",
-            Self::GroupExists => "it has no data, and has heard of a member that has",
-            Self::Halted => "its state machine has halted, so others should lead",
+            Self::GroupExists => "it has no data, but another member does",
+            Self::Halted => "its state machine has halted, so it defers to other members",
             Self::LeaseActive => "it has just started, or has granted a lease to a leader",
-            Self::LowPriority => "it waits for members of higher priority",
+            Self::LowPriority => "it is waiting for members with a higher priority",
         }
     }
 }
 
-/// The end of a sentence about a voter that refuses.
+/// Returns a message suffix that explains a vote rejection.
 pub(crate) const fn rejection_suffix(reason: Option<VoteRejection>) -> &'static str {
     match reason {
-        Some(VoteRejection::HasLeader) => ": it hears a leader",
+        Some(VoteRejection::HasLeader) => ": it has a live leader",
         Some(VoteRejection::NewerLog) => ": it has entries that this node lacks",
-        Some(VoteRejection::NotMember) => ": it does not know this node as a member",
+        Some(VoteRejection::NotMember) => ": this node is not in its configuration",
         Some(VoteRejection::LeaseActive) => {
             ": it has just started, or has granted a lease to a leader"
         }
-        Some(VoteRejection::AlreadyVoted) => ": it votes for another one, or is in a later term",
-        Some(VoteRejection::BootstrapDenied) => ": it has heard of a member that has data",
+        Some(VoteRejection::AlreadyVoted) => ": it voted for another candidate, or has a higher term",
+        Some(VoteRejection::BootstrapDenied) => ": it knows of a member that has data",
         None => "",
     }
 }
 
 const SWAP_ADVICE: &str = ". Stop the nodes and give each one its own data directory. If the members have new addresses, see \"New addresses\" in \
     docs/operations.md";
-const REMOVED_ADVICE: &str = ". It was probably removed from the group. If it shall be a member again, move its data directory away, start it without members, \
-    and add it with `jraft-admin .. add`";
-const FORCED_CONF_ADVICE: &str = ". Members that were named by hand elect their first leader when all of them run. If one is lost for ever, run \
-    `jraft-admin .. reset-peers` without it";
-const STALE_LOG_ADVICE: &str = ". Members that were named by hand follow the one with the newest data. If that does not lead soon, run \
-    `jraft-admin .. reset-peers` on it, and name all members that run";
-const CLUSTER_ID_ADVICE: &str = ". If this member has newer data than the others, run `jraft-admin .. reset-peers` on it, and name all members that run. \
-    Otherwise see \"Two groups of one name\" in docs/operations.md";
-const DATA_LOSS_ADVICE: &str = ". Start all members that have their data. If too few are left for ever, run `jraft-admin .. reset-peers` on the one \
-    that has the most complete log, and name all members that run";
+const REMOVED_ADVICE: &str = ". This node was probably removed from the group. To add it again, move its data directory \
+ away, start it without initial members, and run `jraft-admin .. add`";
+const FORCED_CONF_ADVICE: &str = ". A forced configuration elects its first leader only when all of its members are up. If \
+ one is permanently lost, run `jraft-admin .. reset-peers` without it";
+const STALE_LOG_ADVICE: &str = ". A forced configuration elects the member with the most recent log. If that member does \
+ not become leader soon, run `jraft-admin .. reset-peers` on it, listing all running members";
+const CLUSTER_ID_ADVICE: &str = ". If this member has newer data than the others, run `jraft-admin .. reset-peers` on it, \
+ listing all running members. Otherwise see \"Two groups of one name\" in docs/operations.md";
+const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data. If the quorum is permanently lost, run \
+ `jraft-admin .. reset-peers` on the member with the most complete log, listing all running \
+ members";

@@ -1,26 +1,25 @@
-//! `PreVoteGrant`: the candidate that this node helps. Two candidates at a time would take votes from each other.
+//! Tracks the candidate that this node last granted a pre-vote to, to avoid split votes.
 
 use std::time::Duration;
 
 use jraft_spi::PeerId;
 use jraft_spi::env::MonoTime;
 
-/// See the [module](self).
+/// While a grant is active, the pre-votes of other candidates are rejected.
 #[derive(Debug)]
 pub(crate) struct PreVoteGrant {
-    /// That may be this node itself.
+    /// The candidate, which may be this node, and the time of the grant.
     candidate: Option<(PeerId, MonoTime)>,
     duration: Duration,
 }
 
 impl PreVoteGrant {
-    /// A node helps a candidate from its pre-vote until its request for votes is there: that takes one write to a disk, which may be slow, and some
-    /// messages. If the candidate fails, others lose only this time.
+    /// A grant lasts from the pre-vote until the candidate's RequestVote should have arrived, which
+    /// takes one fsync and a few messages. If the candidate fails, the others lose only this time.
     pub(crate) fn new(election_timeout: Duration) -> Self {
         Self { candidate: None, duration: election_timeout / 10 }
     }
 
-    /// Helps this candidate from now on.
     pub(crate) fn grant(&mut self, candidate: &PeerId, now: MonoTime) {
         self.candidate = Some((candidate.clone(), now));
     }
@@ -29,7 +28,7 @@ impl PreVoteGrant {
         self.candidate = None;
     }
 
-    /// The candidate that this node helps now.
+    /// Returns the candidate whose grant is still active.
     pub(crate) fn candidate(&self, now: MonoTime) -> Option<&PeerId> {
         let (candidate, since) = self.candidate.as_ref()?;
         (now.since(*since) < self.duration).then_some(candidate)

@@ -1,29 +1,30 @@
-//! Which members stand for election first (`NodeImpl#allowLaunchElection`).
+//! Election priorities (`NodeImpl#allowLaunchElection` in SOFAJRaft).
 //!
-//! While there is no leader, each election timeout has a *target*: members of this priority or a higher one stand. The first target is the
-//! highest priority, the next one the next lower priority that a member has. Priority 0 comes last, and only after a long wait. Then all
-//! begins again.
+//! While there is no leader, each election timeout is a round with a *target*: only members with at
+//! least that priority campaign. The first target is the highest priority, and each round moves to
+//! the next lower one in the configuration. Priority 0 comes last, after a long delay. Then the
+//! sequence repeats.
 
 use jraft_spi::{ConfigurationEntry, PeerId};
 
 use crate::raft::state::setup::Setup;
 
-/// After all others had their turn, members of priority 0 wait for so many election timeouts more.
+/// Additional election timeouts that members with priority 0 wait after all other rounds.
 const PRIORITY_ZERO_DELAY: usize = 5;
 
-/// See the [module](self).
+/// Decides in which rounds this node may campaign.
 #[derive(Debug)]
 pub(crate) struct Priority {
     own: i32,
-    /// One for each election timeout.
+    /// The target of each round.
     targets: Vec<i32>,
     round: usize,
     never_defers: bool,
 }
 
 impl Priority {
-    /// The priorities in `conf`. `election_priority` replaces what it says of this node. The leader that was `lost` has no turn: most
-    /// likely it is down.
+    /// Builds the rounds from the priorities in `conf`. The `election_priority` option overrides
+    /// this node's entry. The leader that was `lost` gets no round, because it is probably down.
     pub(crate) fn new(setup: &Setup, conf: &ConfigurationEntry, lost: Option<&PeerId>) -> Self {
         let peers = conf.conf.peers();
         let option = setup.options.election_priority;
@@ -33,22 +34,22 @@ impl Priority {
         Self { own, targets: targets(own, peers, lost), round: 0, never_defers: false }
     }
 
-    /// The priority of this node.
+    /// Returns this node's priority.
     pub(crate) const fn own(&self) -> i32 {
         self.own
     }
 
-    /// What a member needs at the moment to stand.
+    /// Returns the priority that a member needs to campaign in the current round.
     pub(crate) fn target(&self) -> i32 {
         self.targets.get(self.round).copied().unwrap_or(PeerId::PRIORITY_DISABLED)
     }
 
-    /// Whether this node leads only if no other member does.
+    /// Returns whether this node has priority 0, and so leads only if no other member can.
     pub(crate) const fn is_last_resort(&self) -> bool {
         self.own == PeerId::PRIORITY_NEVER
     }
 
-    /// Whether it is the turn of others.
+    /// Returns whether the current round is reserved for higher priorities.
     pub(crate) fn defers(&self) -> bool {
         !self.never_defers && self.defers_to(self.target())
     }
@@ -60,23 +61,23 @@ impl Priority {
         }
     }
 
-    /// Whether some members should lead rather than others.
+    /// Returns whether any round has a target other than this node's priority.
     pub(crate) fn has_mixed_priorities(&self) -> bool {
         self.targets.iter().any(|target| *target != self.own)
     }
 
-    /// How many turns others have before this node.
+    /// Returns the number of rounds before the first in which this node may campaign.
     pub(crate) fn campaign_rank(&self) -> u32 {
         let rank = self.targets.iter().take_while(|target| self.defers_to(**target)).count();
         u32::try_from(rank).unwrap_or(u32::MAX)
     }
 
-    /// Another member cannot lead, since it lacks entries that this node has. So this node waits for nobody any more.
+    /// Stops waiting for higher priorities, because a candidate lacks entries that this node has.
     pub(crate) const fn stop_deferring(&mut self) {
         self.never_defers = true;
     }
 
-    /// Whether this node stands, now that an election timeout has passed without a leader. The next one has the next target.
+    /// Returns whether this node may campaign at this election timeout, and starts the next round.
     pub(crate) fn allows_election(&mut self) -> bool {
         let defers = self.defers();
         self.round = (self.round + 1) % self.targets.len().max(1);
@@ -84,7 +85,7 @@ impl Priority {
     }
 }
 
-/// The targets of a member of priority `own`.
+/// Returns the target of each round, for a member with priority `own`.
 fn targets(own: i32, peers: &[PeerId], lost: Option<&PeerId>) -> Vec<i32> {
     let may_lead = |peer: &&PeerId| peer.priority() != PeerId::PRIORITY_NEVER;
     let others = peers.iter().filter(may_lead).filter(|peer| Some(*peer) != lost);
@@ -101,7 +102,7 @@ fn targets(own: i32, peers: &[PeerId], lost: Option<&PeerId>) -> Vec<i32> {
     targets
 }
 
-/// Orders priorities by who should lead: 0 is the least of them.
+/// Returns a sort key for priorities in which 0 is the lowest.
 pub(crate) const fn rank(peer: i32) -> (bool, i32) {
     (peer != PeerId::PRIORITY_NEVER, peer)
 }
@@ -110,7 +111,8 @@ pub(crate) const fn rank(peer: i32) -> (bool, i32) {
 mod tests {
     use super::*;
 
-    /// In which election timeout a member of priority `own` stands for the first time, after the leader `lost` has gone.
+    /// Returns the election timeout at which a member with priority `own` first campaigns, after
+    /// the leader at position `lost` has failed.
     fn timeouts_until_campaign(own: i32, all: &[i32], lost: Option<usize>) -> usize {
         let peer = |(i, priority): (usize, &i32)| format!("a:{}:0:{priority}", i + 1).parse();
         let peers: Vec<PeerId> = all.iter().enumerate().map(|one| peer(one).unwrap()).collect();
@@ -134,7 +136,7 @@ mod tests {
             2,
             "another one is as high"
         );
-        assert_eq!(timeouts_until_campaign(10, &[100, 50, 10], Some(1)), 2, "the first may live");
+        assert_eq!(timeouts_until_campaign(10, &[100, 50, 10], Some(1)), 2, "another member has the same priority");
     }
 
     #[test]
@@ -147,9 +149,9 @@ mod tests {
     fn priority_0_comes_long_after_all_others() {
         assert_eq!(timeouts_until_campaign(0, &[100, 50, 0], None), 8);
         assert_eq!(timeouts_until_campaign(0, &[100, 50, 0], Some(0)), 7);
-        assert_eq!(timeouts_until_campaign(0, &[100, 0, 0], Some(0)), 6, "the first may come back");
+        assert_eq!(timeouts_until_campaign(0, &[100, 0, 0], Some(0)), 6, "the lost leader may return");
         assert_eq!(timeouts_until_campaign(0, &[-1, -1, 0], None), 7);
-        assert_eq!(timeouts_until_campaign(0, &[-1, -1, -1], None), 7, "by its option");
-        assert_eq!(timeouts_until_campaign(0, &[0, 0, 0], None), 1, "there is no other");
+        assert_eq!(timeouts_until_campaign(0, &[-1, -1, -1], None), 7, "priority set by the option");
+        assert_eq!(timeouts_until_campaign(0, &[0, 0, 0], None), 1, "all members have priority 0");
     }
 }

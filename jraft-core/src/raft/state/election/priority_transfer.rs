@@ -1,23 +1,23 @@
-//! `PriorityTransfer`: when a leader hands over to a member that should lead rather than itself.
+//! Backoff for leadership transfers to a member with a higher priority.
 //!
-//! The member may be unable to lead: perhaps it reaches only this node. Then each try costs the group an election. So this is remembered
-//! beyond the leadership, and the pause between two tries grows.
+//! That member may be unable to lead, for example because it can only reach this node. Each attempt
+//! then costs an election. So the backoff grows exponentially, and outlives the leadership.
 
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 
-/// The first pause, in election timeouts.
+/// The initial backoff, in election timeouts.
 const MIN_BACKOFF: u32 = 10;
-/// The longest one.
+/// The maximum backoff, in election timeouts.
 const MAX_BACKOFF: u32 = 3600;
 
-/// See the [module](self).
+/// Schedules the next priority transfer.
 #[derive(Debug)]
 pub(crate) struct PriorityTransfer {
-    /// The last try, or when this node was chosen to lead.
+    /// The time of the last attempt, or of the last transfer to this node.
     last: MonoTime,
-    /// For so many election timeouts after that, this node does not try.
+    /// Election timeouts to wait after `last`.
     backoff: u32,
 }
 
@@ -30,14 +30,15 @@ impl PriorityTransfer {
         now.since(self.last) >= timeout * self.backoff
     }
 
-    /// This node hands over. If it did so not long ago, that did not last.
+    /// Records an attempt. The backoff doubles if the previous one was recent, and so did not last.
     pub(crate) fn record_attempt(&mut self, now: MonoTime, timeout: Duration) {
         let lasted = now.since(self.last) > timeout * self.backoff * 2;
         self.backoff = if lasted { MIN_BACKOFF } else { (self.backoff * 2).min(MAX_BACKOFF) };
         self.last = now;
     }
 
-    /// A leader has asked this node to take over. Perhaps a person wants that, and needs some time for what comes next.
+    /// Delays the next attempt after a transfer to this node, which the operator may have requested
+    /// in order to work on the preferred member.
     pub(crate) fn on_timeout_now(&mut self, now: MonoTime) {
         self.last = now;
         self.backoff = self.backoff.max(MIN_BACKOFF);
@@ -54,7 +55,7 @@ mod tests {
         MonoTime::from_nanos(secs * 1_000_000_000)
     }
 
-    /// The next second from `now` on in which it is time.
+    /// Returns the first second, starting at `now`, at which a transfer is due.
     fn next(transfer: &PriorityTransfer, now: u64) -> u64 {
         (now..).find(|secs| transfer.is_due(at(*secs), TIMEOUT)).unwrap()
     }
@@ -70,7 +71,7 @@ mod tests {
             now = again;
         }
         assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600]);
-        // The member led for long.
+        // The preferred member led for a long time, so the backoff resets.
         transfer.record_attempt(at(now + 10_000), TIMEOUT);
         assert_eq!(next(&transfer, now + 10_000), now + 10_010);
     }

@@ -1,20 +1,20 @@
-//! `AppliedHashes`: what this node has applied, in a few numbers that other members can compare with theirs.
+//! Computes and retains the hashes of applied entries, for the log hash check.
 
 use std::collections::VecDeque;
 
 use jraft_spi::message::AppliedHash;
 use jraft_spi::{LogEntry, LogIndex};
 
-/// The state machine tells the sum after each entry whose index is a multiple of this.
+/// A hash is reported at every index that is a multiple of this.
 const REPORT_INTERVAL: u64 = 4096;
-/// In simulated groups, which apply some hundred entries.
+/// The interval in simulations, which apply only a few hundred entries.
 #[cfg(feature = "sim")]
 const SIM_REPORT_INTERVAL: u64 = 32;
 
-/// A member that is further behind is not compared.
+/// The number of hashes retained. A member that lags further is not checked.
 const MAX_HASHES: usize = 64;
 
-/// The last sums of this node.
+/// The most recent hashes of this node.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedHashes(VecDeque<AppliedHash>);
 
@@ -33,27 +33,27 @@ impl AppliedHashes {
         self.0.back().copied()
     }
 
-    /// The one that ends there.
+    /// Returns the hash that ends at `index`.
     pub(crate) fn upto(&self, index: LogIndex) -> Option<&AppliedHash> {
         self.0.iter().rev().find(|sum| sum.last == index)
     }
 }
 
-/// Adds entries up, as they are applied.
+/// Computes the wrapping sum of the checksums of applied entries.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedHasher(AppliedHash);
 
 impl AppliedHasher {
-    /// The state machine goes on behind a snapshot.
+    /// Restarts the sum after a snapshot that ends at `after`.
     pub(crate) const fn begin(&mut self, after: LogIndex) {
         self.0 = AppliedHash { after, last: after, hash: 0 };
     }
 
-    /// These entries are applied. Tells the sums that others can compare.
+    /// Adds applied entries, and calls `report` at each reporting interval.
     pub(crate) fn add(&mut self, entries: &[LogEntry], mut report: impl FnMut(AppliedHash)) {
         let interval = interval();
         for entry in entries {
-            // Without a checksum, entries of two histories still have other terms.
+            // Without checksums, use the term, which still differs between two histories.
             let sum = entry.checksum.unwrap_or(entry.id.term.0);
             self.0.hash = self.0.hash.wrapping_add(sum);
             self.0.last = entry.id.index;

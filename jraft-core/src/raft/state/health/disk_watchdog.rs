@@ -1,7 +1,7 @@
-//! `DiskWatchdog`: whether the disk of a node keeps up, hangs, or is full. Pure.
+//! Detects a slow, stalled or full disk.
 //!
-//! Followers commit without the disk of their leader, and heartbeats need none. So a leader whose disk hangs would lead for
-//! ever, until its memory is full and it refuses every write.
+//! Followers commit without the leader's disk, and heartbeats need no disk. Without this check, a
+//! leader with a stalled disk would stay leader after its memory fills up, and reject every write.
 
 use std::time::Duration;
 
@@ -10,67 +10,67 @@ use jraft_spi::env::MonoTime;
 
 use crate::raft::state::ids::WriteId;
 
-/// See the [module](self).
+/// Tracks the progress of the local disk.
 #[derive(Debug, Default)]
 pub(crate) struct DiskWatchdog {
     lag: Option<DiskLag>,
-    /// This node resigned for the sake of its disk, which has not answered since.
+    /// This node stepped down because of its disk, which has completed no write since.
     is_stalled: bool,
-    /// The log, or term and vote, waits for room.
+    /// Set while a write is blocked for lack of space.
     pub(crate) full: Option<FullDisk>,
-    /// One write at a time is timed.
+    /// Only one write is timed at a time.
     timed: Option<TimedWrite>,
 }
 
-/// A write under way.
+/// A write in progress.
 #[derive(Debug)]
 struct TimedWrite {
     write_id: WriteId,
     since: MonoTime,
-    /// It has waited for so long that this was noticed.
+    /// Whether it was already reported as stalled.
     is_reported: bool,
 }
 
-/// A follower has entries on its disk that the own disk lacks, and the own disk has finished no write since.
+/// A period in which a follower's disk is ahead of the local one, which has completed no write.
 #[derive(Clone, Copy, Debug)]
 struct DiskLag {
     since: MonoTime,
-    /// When something was committed last.
+    /// The time of the last commit in that period.
     last_commit: MonoTime,
 }
 
-/// There is no room on the disk.
+/// The disk-full condition.
 #[derive(Clone, Debug)]
 pub(crate) struct FullDisk {
-    /// What waits for it.
+    /// The condition ends when this write is durable.
     pub(crate) blocked_write: WriteId,
-    /// What is refused hears this.
+    /// The error for rejected proposals and entries.
     pub(crate) reason: Status,
 }
 
 impl DiskWatchdog {
-    /// A follower has entries that the own disk lacks.
+    /// Records that a follower has persisted entries that are not durable locally.
     pub(crate) fn peer_ahead_of_own_disk(&mut self, now: MonoTime) {
         self.lag.get_or_insert(DiskLag { since: now, last_commit: now });
     }
 
-    /// Entries that the own disk lacks were committed.
+    /// Records the commit of entries that are not durable locally.
     pub(crate) fn committed_without_own_disk(&mut self, now: MonoTime) {
         self.peer_ahead_of_own_disk(now);
         self.lag = self.lag.map(|lag| DiskLag { last_commit: now, ..lag });
     }
 
-    /// A write is handed to the disk.
+    /// Starts timing a write, unless one is already being timed.
     pub(crate) fn writes(&mut self, write_id: WriteId, now: MonoTime) {
         self.timed.get_or_insert(TimedWrite { write_id, since: now, is_reported: false });
     }
 
-    /// Everything up to this one is written. How long that took, if it was timed.
+    /// Returns the duration of the timed write, if it is among those completed up to `write_id`.
     pub(crate) fn finish_timing(&mut self, write_id: WriteId, now: MonoTime) -> Option<Duration> {
         self.timed.take_if(|timed| timed.write_id <= write_id).map(|timed| now.since(timed.since))
     }
 
-    /// How long a write has waited, if that is longer than `limit`, and was not noticed before.
+    /// Returns the age of the timed write, once, when it exceeds `limit`.
     pub(crate) fn detect_stall(&mut self, limit: Duration, now: MonoTime) -> Option<Duration> {
         let timed = self.timed.as_mut().filter(|timed| !timed.is_reported)?;
         let elapsed = now.since(timed.since);
@@ -78,27 +78,26 @@ impl DiskWatchdog {
         timed.is_reported.then_some(elapsed)
     }
 
-    /// The disk has finished a write.
     pub(crate) const fn on_write_completed(&mut self) {
         (self.lag, self.is_stalled) = (None, false);
     }
 
-    /// How long others have been ahead while no write was finished.
+    /// Returns how long a follower has been ahead while no local write completed.
     pub(crate) fn lag_duration(&self, now: MonoTime) -> Duration {
         self.lag.map_or(Duration::ZERO, |lag| now.since(lag.since))
     }
 
-    /// How long the majority went on in that time. If all disks hang together, that is not long.
+    /// Returns for how much of that time the quorum kept committing. This is short if all disks
+    /// stall.
     pub(crate) fn quorum_progress_duration(&self) -> Duration {
         self.lag.map_or(Duration::ZERO, |lag| lag.last_commit.since(lag.since))
     }
 
-    /// The node resigns because of its disk. It does not stand again before the disk has answered.
+    /// Blocks campaigns until the disk completes a write.
     pub(crate) const fn mark_stalled(&mut self) {
         self.is_stalled = true;
     }
 
-    /// Whether it waits for that.
     pub(crate) const fn is_stalled(&self) -> bool {
         self.is_stalled
     }

@@ -1,16 +1,16 @@
-//! `FsmWatchdog`: whether the state machine of a node is stuck in a call. Pure.
+//! Detects a state machine that is stuck in a call.
 //!
-//! A leader commits without its state machine, so it would lead for ever, and answer no command.
+//! A leader commits without its state machine. Without this check it would stay leader, and never
+//! return a result.
 
 use std::time::Duration;
 
-/// A call that has lasted so long is worth a line. The next line comes when it has lasted twice as long.
+/// The duration of a call at the first warning. Each further warning comes at twice the duration.
 pub(crate) const LONG_CALL: Duration = Duration::from_secs(5);
 
-/// See the [module](self).
+/// Counts the warnings about the current state machine call.
 #[derive(Debug, Default)]
 pub(crate) struct FsmWatchdog {
-    /// How many lines there were about the present call.
     warnings: u32,
 }
 
@@ -19,7 +19,8 @@ impl FsmWatchdog {
         self.warnings > 0
     }
 
-    /// The present call has lasted so long. If that is worth a line, how many there are with it; otherwise 0.
+    /// Records that the current call has run for `elapsed`. Returns the number of the warning that
+    /// is now due, or 0 if none is.
     pub(crate) fn observe(&mut self, elapsed: Duration) -> u32 {
         if elapsed < LONG_CALL {
             self.warnings = 0;

@@ -1,6 +1,7 @@
-//! `Halt`: the state machine of this node has met an entry that it cannot apply. Pure.
+//! The state of a node whose state machine has halted at an entry that it cannot apply.
 //!
-//! A leader can tell nobody then what became of a command, so another member should lead. That may have halted, too.
+//! A halted leader cannot return results, so it tries to transfer its leadership. The other members
+//! may have halted too.
 
 use std::time::Duration;
 
@@ -9,16 +10,16 @@ use jraft_spi::env::MonoTime;
 
 use crate::node_status::Halted;
 
-/// If no other member leads, the leader tries again after so many election timeouts.
+/// Election timeouts between transfer attempts.
 const TRANSFER_RETRY_TIMEOUTS: u32 = 10;
 
-/// See the [module](self).
+/// A halt, and the transfer attempts that followed it.
 #[derive(Debug)]
 pub(crate) struct Halt {
     pub(crate) halted: Halted,
-    /// When to hand over next.
+    /// The time of the next transfer attempt.
     due: MonoTime,
-    /// They were asked to lead, and refused.
+    /// The peers that rejected the current attempt.
     rejected: Vec<PeerId>,
 }
 
@@ -27,7 +28,7 @@ impl Halt {
         Self { halted, due: now, rejected: Vec::new() }
     }
 
-    /// Whether it is time to look for another leader. Then all members are asked again.
+    /// Returns whether a transfer attempt is due. If so, makes all peers eligible again.
     pub(crate) fn is_due(&mut self, now: MonoTime) -> bool {
         let is_due = now >= self.due;
         if is_due {
@@ -36,7 +37,6 @@ impl Halt {
         is_due
     }
 
-    /// A member is asked to lead.
     pub(crate) fn record_attempt(&mut self, now: MonoTime, timeout: Duration) {
         self.due = now + timeout * TRANSFER_RETRY_TIMEOUTS;
     }

@@ -1,7 +1,7 @@
-//! `LogHashCheck`: whether the other members have applied the same entries as the leader.
+//! The log hash check: verifies that every member applied the same entries as the leader.
 //!
-//! Raft promises it. What breaks the promise is outside of Raft: old copies of data directories, a disk or memory that changes bytes, or a
-//! mistake in this library.
+//! Raft guarantees this, but stale copies of data directories, corruption on disk or in memory, and
+//! bugs in this library can violate it. `raft::handler::health` describes the method.
 
 use std::collections::BTreeMap;
 
@@ -10,38 +10,38 @@ use jraft_spi::{LogIndex, PeerId};
 
 use crate::raft::state::health::applied_hashes::AppliedHashes;
 
-/// See the [module](self).
+/// The leader's comparison state for each member.
 #[derive(Debug, Default)]
 pub(crate) struct LogHashCheck(BTreeMap<PeerId, Comparison>);
 
 #[derive(Debug)]
 struct Comparison {
-    /// Where the sums of the leader and of the member begin.
+    /// The indexes after which the leader's and the member's sums start.
     begin: (LogIndex, LogIndex),
-    /// The sum of the member without that of the leader. It stays the same as long as both apply the same.
+    /// The member's sum minus the leader's. It is constant while both apply the same entries.
     offset: u64,
-    /// Up to here both have applied the same.
+    /// The highest index up to which the entries are known to match.
     equal_upto: LogIndex,
     differs: Option<HashMismatch>,
 }
 
-/// Somewhere behind `after`, and not behind `upto`, the member has applied something else.
+/// The member applied a different entry at some index in `(after, upto]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("has applied other entries than the leader, between {after} and {upto}")]
+#[error("applied different entries than the leader between indexes {after} and {upto}")]
 pub(crate) struct HashMismatch {
     pub(crate) after: LogIndex,
     pub(crate) upto: LogIndex,
 }
 
 impl LogHashCheck {
-    /// A member says what it has applied. Returns a difference that is new.
+    /// Compares a member's hash with the leader's. Returns a mismatch only when it is first found.
     pub(crate) fn record(
         &mut self,
         peer: &PeerId,
         peer_hash: AppliedHash,
         own: &AppliedHashes,
     ) -> Option<HashMismatch> {
-        // This node, or the member, may be too far behind: the next sum covers these entries, too.
+        // Either side may lag too far to compare. The next hash covers these entries too.
         let own = own.upto(peer_hash.last)?;
         let begin = (own.after, peer_hash.after);
         let offset = peer_hash.hash.wrapping_sub(own.hash);
@@ -49,7 +49,7 @@ impl LogHashCheck {
         let before = known.filter(|known| known.begin == begin);
         let (expected, after) = match before {
             Some(known) if known.equal_upto < peer_hash.last => (known.offset, known.equal_upto),
-            // It has started again, and applied these entries a second time.
+            // The member restarted, and applied these entries again.
             Some(known) => (known.offset, peer_hash.after),
             None if own.after == peer_hash.after => (0, peer_hash.after),
             None => (offset, peer_hash.last),
@@ -64,7 +64,7 @@ impl LogHashCheck {
         differs.filter(|_| old.is_none())
     }
 
-    /// The members that differ, in words.
+    /// Describes all mismatches, or returns `None` if there are none.
     pub(crate) fn differences(&self) -> Option<String> {
         let differ =
             |(peer, compared): (_, &Comparison)| Some(format!("{peer} {}", compared.differs?));
@@ -72,12 +72,11 @@ impl LogHashCheck {
         (!all.is_empty()).then(|| all.join("; "))
     }
 
-    /// The member has the state of the leader now, or is another one.
+    /// Clears the state of a member that installed a snapshot or was replaced.
     pub(crate) fn forget(&mut self, peer: &PeerId) {
         self.0.remove(peer);
     }
 
-    /// Forgets the others.
     pub(crate) fn retain(&mut self, keep: impl Fn(&PeerId) -> bool) {
         self.0.retain(|peer, _| keep(peer));
     }
@@ -90,7 +89,8 @@ mod tests {
     use super::*;
     use crate::raft::state::health::applied_hashes::AppliedHasher;
 
-    /// What a member that went on behind `after` says at entry 4096, 8192 and so on. `odd` is another entry than elsewhere.
+    /// Returns the hashes that a member reports at 4096, 8192 and so on if it starts after `after`.
+    /// The entry at index `odd` has a different payload.
     fn sums(after: u64, last: u64, odd: Option<u64>) -> Vec<AppliedHash> {
         let entry = |index: u64| {
             let data = if odd == Some(index) { "odd" } else { "even" };
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(record_all(&sums(0, 5 * 4096, None), &own), [None; 5]);
         let odd = sums(0, 5 * 4096, Some(9000));
         assert_eq!(record_all(&odd, &own), [None, None, between(8192, 12288), None, None]);
-        // Heartbeats tell only the newest sum.
+        // A heartbeat response carries only the latest hash.
         assert_eq!(record_all(&odd[3..], &own), [between(0, 16384), None]);
     }
 
@@ -146,7 +146,7 @@ mod tests {
             log_hash_check.record(&peer, sum, &own);
         }
         let reported = log_hash_check.differences();
-        let text = "b:1 has applied other entries than the leader, between 4096 and 8192";
+        let text = "b:1 applied different entries than the leader between indexes 4096 and 8192";
         assert_eq!(reported.as_deref(), Some(text));
         log_hash_check.forget(&peer);
         assert_eq!(log_hash_check.differences(), None);

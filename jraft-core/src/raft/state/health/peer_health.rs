@@ -1,32 +1,32 @@
-//! `PeerHealthSummary`: how its peers were when a leader stepped down. The replicators, which knew it, are gone then.
+//! The health of the peers at the moment a leader stepped down, which outlives the replicators.
 
 use std::time::Duration;
 
 use jraft_spi::PeerId;
 use jraft_spi::rpc::RpcError;
 
-/// See the [module](self).
+/// The health of all peers, for the flight recorder.
 #[derive(Debug)]
 pub(crate) struct PeerHealthSummary {
-    /// A peer counts as gone after so long without an answer.
+    /// A peer is unresponsive after this long without a response.
     pub(crate) limit: Duration,
     pub(crate) peers: Vec<PeerHealth>,
 }
 
-/// See [`PeerHealthSummary`].
+/// The health of one peer.
 #[derive(Debug)]
 pub(crate) struct PeerHealth {
     pub(crate) peer: PeerId,
-    /// How long ago its last answer came.
+    /// The time since its last response.
     pub(crate) silent: Duration,
-    /// How many entries it lacked. None: it had not told this leader what it has.
+    /// The number of entries that it lacked, or `None` if it had acknowledged none to this leader.
     pub(crate) lag: Option<u64>,
-    /// Why the last request failed, if none was answered since.
+    /// The error of the last request, unless a response has arrived since.
     pub(crate) error: Option<RpcError>,
 }
 
 impl PeerHealthSummary {
-    /// Those that had been silent for too long.
+    /// Returns the unresponsive peers.
     pub(crate) fn silent(&self) -> impl Iterator<Item = &PeerHealth> {
         self.peers.iter().filter(|peer| peer.silent > self.limit)
     }

@@ -1,14 +1,14 @@
-//! `LogBuffer`: entries that are still needed in memory, in the batches in which they came.
+//! The entries that are still needed in memory, stored in the batches in which they arrived.
 //!
-//! The in-memory half of the reference's `LogManagerImpl`. Batches are shared with the disk, the peers and the state
-//! machine by pointer, so an entry is stored once however many use it.
+//! Batches are reference counted and shared with the disk, the peers and the state machine, so each
+//! entry is stored once. Corresponds to `LogManagerImpl#logsInMemory` in SOFAJRaft.
 
 use std::collections::VecDeque;
 
 use jraft_spi::message::{EntryBatch, SharedEncoding};
 use jraft_spi::{LogEntry, LogIndex};
 
-/// A run of entries inside a shared batch.
+/// A non-empty range of entries in a shared batch.
 #[derive(Clone, Debug)]
 pub(crate) struct EntrySlice {
     batch: EntryBatch,
@@ -17,9 +17,9 @@ pub(crate) struct EntrySlice {
 }
 
 impl EntrySlice {
-    /// The whole of a batch, which must not be empty.
+    /// Creates a slice that covers `batch`, which must not be empty.
     pub(crate) fn new(batch: EntryBatch) -> Self {
-        assert!(!batch.is_empty(), "a slice holds at least one entry");
+        assert!(!batch.is_empty(), "a slice must not be empty");
         let to = batch.len();
         Self { batch, from: 0, to }
     }
@@ -36,7 +36,7 @@ impl EntrySlice {
         self.entries()[self.to - self.from - 1].id.index
     }
 
-    /// The part with indexes in `first..=last`, if there is one.
+    /// Returns the intersection with `first..=last`, or `None` if it is empty.
     pub(crate) fn between(&self, first: LogIndex, last: LogIndex) -> Option<Self> {
         let start = self.first().max(first);
         let end = self.last().min(last);
@@ -48,7 +48,7 @@ impl EntrySlice {
         Some(Self { batch: self.batch.clone(), from, to })
     }
 
-    /// The batch itself, if the slice is all of it.
+    /// Returns the underlying batch if the slice covers all of it.
     fn as_batch(&self) -> Option<&EntryBatch> {
         (self.from == 0 && self.to == self.batch.len()).then_some(&self.batch)
     }
@@ -58,18 +58,18 @@ impl EntrySlice {
     }
 }
 
-/// How much one batch may hold; at least one entry is taken.
+/// The size limits of a batch. The first entry is always accepted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchLimit {
     pub(crate) entries: usize,
-    /// Payload bytes, soft: no entry is added once this much is collected.
+    /// Soft limit on payload bytes: no entry is added once it is reached.
     pub(crate) bytes: usize,
-    /// Bytes of everything, as estimated, hard: no entry is added that would make it more. A request that does not fit
-    /// into a frame is never sent, however often it is tried.
+    /// Hard limit on the estimated total size. A request that exceeds the frame size can never be
+    /// sent.
     pub(crate) frame: usize,
 }
 
-/// A batch in the making.
+/// Tracks the size of a batch that is being built.
 pub(crate) struct BatchSizer {
     limit: BatchLimit,
     count: usize,
@@ -82,7 +82,7 @@ impl BatchSizer {
         Self { limit, count: 0, bytes: 0, frame: 0 }
     }
 
-    /// Whether the next entry goes into the batch; if so, it counts.
+    /// Counts `entry` and returns `true` if it fits into the batch.
     pub(crate) fn try_add(&mut self, entry: &LogEntry) -> bool {
         let limit = self.limit;
         let frame = self.frame + entry.estimated_bytes();
@@ -97,47 +97,46 @@ impl BatchSizer {
     }
 }
 
-/// A slice in the buffer.
 #[derive(Debug)]
 struct BufferedSlice {
     slice: EntrySlice,
     bytes: usize,
-    /// Of the requests that carry the slice. The slice itself must not keep it: it has a copy of the payloads, which
-    /// `bytes` does not count.
+    /// The encoding shared by the requests that carry this slice. The slice must not own it,
+    /// because it copies the payloads, which `bytes` does not count.
     encoding: SharedEncoding,
 }
 
-/// The newest part of the log, contiguous up to the last entry.
+/// A contiguous suffix of the log.
 #[derive(Debug, Default)]
 pub(crate) struct LogBuffer {
     slices: VecDeque<BufferedSlice>,
     bytes: usize,
-    /// The batch that was cut last, so that the next peer gets the same one.
+    /// The last batch that was built by copying, cached for the next peer.
     last_built: Option<EntryBatch>,
 }
 
 impl LogBuffer {
-    /// The first index in memory.
+    /// Returns the first index in memory.
     pub(crate) fn first(&self) -> Option<LogIndex> {
         self.slices.front().map(|stored| stored.slice.first())
     }
 
-    /// The estimated memory held.
+    /// Returns the estimated memory usage.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Adds entries behind the last.
+    /// Appends entries.
     pub(crate) fn push(&mut self, slice: EntrySlice) {
         if let Some(last) = self.slices.back() {
-            assert_eq!(last.slice.last().next(), slice.first(), "the buffer has no holes");
+            assert_eq!(last.slice.last().next(), slice.first(), "buffered entries must be contiguous");
         }
         let bytes = slice.estimated_bytes();
         self.bytes += bytes;
         self.slices.push_back(BufferedSlice { slice, bytes, encoding: SharedEncoding::default() });
     }
 
-    /// Forgets everything after `last_kept`.
+    /// Removes the entries after `last_kept`.
     pub(crate) fn truncate_suffix(&mut self, last_kept: LogIndex) {
         self.last_built = None;
         while self.slices.back().is_some_and(|stored| stored.slice.last() > last_kept) {
@@ -149,7 +148,7 @@ impl LogBuffer {
         }
     }
 
-    /// Forgets whole batches up to `upto`.
+    /// Evicts the batches that end at or before `upto`.
     pub(crate) fn release(&mut self, upto: LogIndex) {
         while self.slices.front().is_some_and(|stored| stored.slice.last() <= upto) {
             if let Some(stored) = self.slices.pop_front() {
@@ -161,7 +160,7 @@ impl LogBuffer {
         }
     }
 
-    /// The slices of `first..=last`, all of which must be in memory.
+    /// Returns the slices that cover `first..=last`, all of which must be in memory.
     pub(crate) fn slices(&self, first: LogIndex, last: LogIndex) -> Vec<EntrySlice> {
         let at = self.position(first);
         let from_here = self.slices.range(at..).map(|stored| &stored.slice);
@@ -171,7 +170,8 @@ impl LogBuffer {
             .collect()
     }
 
-    /// A batch from `from` on, which must be in memory: the stored one where that is what fits, else a new one.
+    /// Returns a batch that starts at `from`, which must be in memory. Reuses the stored batch if
+    /// it is exactly what fits, and builds a new one otherwise.
     pub(crate) fn batch(&mut self, from: LogIndex, limit: BatchLimit) -> EntryBatch {
         let at = self.position(from);
         let count = self.count(at, from, limit);
@@ -193,13 +193,13 @@ impl LogBuffer {
         batch
     }
 
-    /// The entries from `from` on, which lies in slice `at`.
+    /// Iterates from index `from`, which is in the slice at position `at`.
     fn entries_from(&self, at: usize, from: LogIndex) -> impl Iterator<Item = &LogEntry> {
         let skipped = (from.0 - self.slices[at].slice.first().0) as usize;
         self.slices.range(at..).flat_map(|stored| stored.slice.entries()).skip(skipped)
     }
 
-    /// How many of them fit into one batch.
+    /// Returns how many entries, starting at `from`, fit into one batch.
     fn count(&self, at: usize, from: LogIndex, limit: BatchLimit) -> usize {
         let mut sizer = BatchSizer::new(limit);
         self.entries_from(at, from).take_while(|entry| sizer.try_add(entry)).count()
@@ -207,7 +207,7 @@ impl LogBuffer {
 
     fn position(&self, index: LogIndex) -> usize {
         let after = self.slices.partition_point(|stored| stored.slice.first() <= index);
-        assert!(after > 0, "index {index} is in memory");
+        assert!(after > 0, "index {index} must be in memory");
         after - 1
     }
 }
@@ -253,7 +253,7 @@ mod tests {
         let frame = BatchLimit { frame: frame.frame - 1, ..WIDE };
         assert_eq!(indexes(&buffer.batch(LogIndex(2), frame)), [2, 3]);
         let tiny = BatchLimit { entries: 1, bytes: 0, frame: 0 };
-        assert_eq!(indexes(&buffer.batch(LogIndex(6), tiny)), [6], "one at least");
+        assert_eq!(indexes(&buffer.batch(LogIndex(6), tiny)), [6], "the first entry always fits");
     }
 
     #[test]
@@ -293,7 +293,7 @@ mod tests {
             let stored_batch = buffer.batch(LogIndex(first), limit);
             assert!(std::ptr::eq(stored_batch.entries(), stored(&buffer, first)), "{first}");
         }
-        // What was cut off at either side is not handed out again.
+        // A partial slice must not reuse the stored batch.
         buffer.truncate_suffix(LogIndex(4));
         let part = buffer.batch(LogIndex(3), WIDE);
         assert_eq!(indexes(&part), [3, 4]);
@@ -318,7 +318,7 @@ mod tests {
             drop(one);
             other.encoded(|_| panic!("encoded twice"));
             drop(other);
-            assert!(data.is_unique(), "a copy of the payloads stays in memory, uncounted");
+            assert!(data.is_unique(), "an uncounted copy of the payloads remains in memory");
         }
     }
 

@@ -1,6 +1,7 @@
-//! What a node knows of its log without asking the disk.
+//! The in-memory view of the log: terms, recent entries, configurations and durability.
 //!
-//! The in-memory part of the reference's `LogManagerImpl`: terms (`TermIndex`), entries (`LogBuffer`), configurations.
+//! Handlers never read the disk. Corresponds to the in-memory part of `LogManagerImpl` in
+//! SOFAJRaft.
 
 mod buffer;
 mod configurations;
@@ -20,34 +21,35 @@ use configurations::ConfigurationManager;
 pub(crate) use retention::{Retention, RetentionLimit};
 use terms::TermIndex;
 
-/// See the [module](self). Changes of the log on the disk are effects.
+/// The in-memory log. Handlers persist its changes through effects.
 #[derive(Debug)]
 pub(crate) struct Log {
     terms: TermIndex,
     buffer: LogBuffer,
     confs: ConfigurationManager,
-    /// Entries up to here are committed.
+    /// The commit index.
     committed: LogIndex,
-    /// Entries up to here have been handed to the disk.
+    /// The last index for which a write has been issued.
     submitted: LogIndex,
-    /// What was handed to the disk and is not known to be there: the newest ticket, the last entry.
+    /// The writes in flight, each with the last index of the log after it.
     writes: VecDeque<(WriteId, LogIndex)>,
-    /// Entries up to here are on the disk.
+    /// The last durable index.
     durable: LogIndex,
-    /// The size of all entries that were ever appended here, in bytes.
+    /// The estimated bytes appended since startup.
     appended: u64,
 }
 
 impl Log {
-    /// The log that a storage has recovered, all of it durable, and the end of the newest snapshot. The log has no gap behind that.
+    /// Creates the log from its recovered, durable state. It must continue `snapshot` without a
+    /// gap.
     pub(crate) fn new(recovered: &Recovered, snapshot: &ConfigurationEntry) -> Self {
         let end = snapshot.id;
-        assert!(recovered.first <= end.index.next(), "the log goes on behind the snapshot");
-        assert!(recovered.last >= end.index, "the log reaches the end of the snapshot");
+        assert!(recovered.first <= end.index.next(), "log must not start after the snapshot");
+        assert!(recovered.last >= end.index, "log must reach the last index of the snapshot");
         let mut confs = ConfigurationManager::default();
         confs.set_snapshot(snapshot.clone());
         for conf in recovered.configurations.iter().filter(|conf| conf.id.index > end.index) {
-            assert!(confs.add(conf.clone()), "configurations are recovered in order");
+            assert!(confs.add(conf.clone()), "recovered configurations must be in index order");
         }
         Self {
             terms: Self::recovered_terms(recovered, end),
@@ -61,8 +63,8 @@ impl Log {
         }
     }
 
-    /// The entry before the first one is gone, and its term with it, unless it is the end of the snapshot. Then the first entry
-    /// becomes the base.
+    /// The term of the entry before the first is unknown, unless the snapshot ends there. If it is
+    /// unknown, the first entry becomes the base.
     fn recovered_terms(recovered: &Recovered, end: LogId) -> TermIndex {
         let before = recovered.first.prev();
         if before == end.index {
@@ -76,7 +78,7 @@ impl Log {
         terms
     }
 
-    /// The first index; one past the last if there is no entry.
+    /// Returns the first index, or the last index plus one if the log is empty.
     pub(crate) const fn first(&self) -> LogIndex {
         self.terms.base().index.next()
     }
@@ -93,48 +95,49 @@ impl Log {
         self.durable
     }
 
-    /// The term of an entry, or of the last one that was compacted.
+    /// Returns the term at `index`, which may also be the last compacted entry.
     pub(crate) fn term_of(&self, index: LogIndex) -> Option<Term> {
         self.terms.term_of(index)
     }
 
-    /// Whether the log has this entry, or had it before it was compacted: then it was committed, and is therefore the same.
+    /// Returns whether the log matches `id`. A compacted entry was committed, so it always matches.
     pub(crate) fn holds(&self, id: LogId) -> bool {
         id.index < self.terms.base().index || self.term_of(id.index) == Some(id.term)
     }
 
-    /// The newest configuration in the log, or that of the snapshot; without an id there is none.
+    /// Returns the latest configuration in the log or the snapshot. Its ID is `NONE` if there is
+    /// none.
     pub(crate) fn last_conf(&self) -> &ConfigurationEntry {
         self.confs.last()
     }
 
-    /// The configuration that judges this entry.
+    /// Returns the configuration in effect at `index`.
     pub(crate) fn conf_at(&self, index: LogIndex) -> &ConfigurationEntry {
         self.confs.get(index)
     }
 
-    /// The configuration that judges this entry, and those behind it.
+    /// Returns the configuration in effect at `index`, followed by all later ones.
     pub(crate) fn confs_since(&self, index: LogIndex) -> impl Iterator<Item = &ConfigurationEntry> {
         self.confs.since(index)
     }
 
-    /// Estimated bytes in memory.
+    /// Returns the estimated size of the entries in memory.
     pub(crate) const fn bytes_in_memory(&self) -> usize {
         self.buffer.bytes()
     }
 
-    /// The first index that is in memory; one past the last if none is.
+    /// Returns the first index in memory, or the last index plus one if there is none.
     pub(crate) fn first_in_memory(&self) -> LogIndex {
         self.buffer.first().unwrap_or_else(|| self.last().index.next())
     }
 
-    /// Adds entries behind the last one. They are on the disk only when `on_durable` has said so.
+    /// Appends entries. They are not durable until `on_durable` reports their write.
     pub(crate) fn append(&mut self, slice: EntrySlice) {
-        assert_eq!(slice.first(), self.last().index.next(), "the log has no holes");
+        assert_eq!(slice.first(), self.last().index.next(), "appended entries must be contiguous");
         for entry in slice.entries() {
             self.terms.push(entry.id.term, 1);
             if let Some(conf) = ConfigurationEntry::from_entry(entry) {
-                assert!(self.confs.add(conf), "configurations are appended in order");
+                assert!(self.confs.add(conf), "configurations must be appended in index order");
             }
         }
         let before = self.buffer.bytes();
@@ -142,19 +145,19 @@ impl Log {
         self.appended += (self.buffer.bytes() - before) as u64;
     }
 
-    /// The estimated size of all entries that were appended since the start of the node, in bytes.
+    /// Returns the estimated size of all entries appended since startup.
     pub(crate) const fn appended_bytes(&self) -> u64 {
         self.appended
     }
 
-    /// Entries up to `index` are committed: they stay as they are for ever.
+    /// Advances the commit index.
     pub(crate) fn commit(&mut self, index: LogIndex) {
-        assert!(index > self.committed, "the commit index only rises");
-        assert!(index <= self.last().index, "nothing is committed that is not in the log");
+        assert!(index > self.committed, "commit index must increase");
+        assert!(index <= self.last().index, "commit index must not exceed the last index");
         self.committed = index;
     }
 
-    /// What was appended since this was asked last: to be handed to the disk now.
+    /// Returns the entries appended since the last call, which the caller must persist.
     pub(crate) fn take_unwritten(&mut self) -> Vec<EntrySlice> {
         let last = self.last().index;
         if self.submitted >= last {
@@ -165,36 +168,36 @@ impl Log {
         slices
     }
 
-    /// What was appended and not handed to the disk yet never gets there: this node has failed.
+    /// Ensures that entries without an issued write are never persisted, after a failure.
     pub(crate) fn discard_unwritten(&mut self) {
         self.submitted = self.last().index;
     }
 
-    /// Remembers that the log up to `last` is on its way to the disk under `ticket`.
+    /// Records that the log will be durable up to `last` when `write_id` completes.
     pub(crate) fn record_write(&mut self, write_id: WriteId, last: LogIndex) {
         self.writes.push_back((write_id, last));
     }
 
-    /// When this is durable, the log is durable up to `index`.
+    /// Returns the write that makes the log durable up to `index`.
     pub(crate) fn write_id_for(&self, index: LogIndex) -> WriteId {
         let write = self.writes.iter().find(|(_, last)| *last >= index);
         write.filter(|_| index > self.durable).map(|&(write_id, _)| write_id).unwrap_or_default()
     }
 
-    /// Everything handed to the disk under `ticket` and before is there.
+    /// Records that all writes up to `write_id` are durable.
     pub(crate) fn on_durable(&mut self, write_id: WriteId) {
         while let Some((_, last)) = self.writes.pop_front_if(|(write, _)| *write <= write_id) {
             self.durable = self.durable.max(last);
         }
-        assert!(self.durable <= self.last().index, "nothing is on the disk that is not in the log");
+        assert!(self.durable <= self.last().index, "durable index must not exceed the last index");
     }
 
-    /// Forgets everything after `last_kept`.
+    /// Removes the entries after `last_kept`.
     ///
-    /// Writes under way are cut, too: what they will have made durable by then are the replaced entries, not those
-    /// that take their indexes.
+    /// Writes in flight are clamped too: they persist the removed entries, not the ones that will
+    /// replace them at the same indexes.
     pub(crate) fn truncate_suffix(&mut self, last_kept: LogIndex) {
-        assert!(last_kept >= self.committed, "what is committed stays");
+        assert!(last_kept >= self.committed, "committed entries must not be truncated");
         self.terms.truncate_suffix(last_kept);
         self.buffer.truncate_suffix(last_kept);
         self.confs.truncate_suffix(last_kept);
@@ -205,14 +208,14 @@ impl Log {
         }
     }
 
-    /// A snapshot holds what the entries up to `upto` did: they go. The term of the last one stays known. Called when they are
-    /// on the disk, since entries may be applied before that.
+    /// Compacts the entries up to `upto`, retaining the term of the last one. They must be
+    /// committed and durable; being applied does not imply the latter.
     pub(crate) fn compact(&mut self, upto: LogIndex) {
         if upto <= self.terms.base().index {
             return;
         }
         let kept = upto.min(self.committed).min(self.durable);
-        assert_eq!(upto, kept, "a snapshot holds what is committed and on the disk");
+        assert_eq!(upto, kept, "compacted entries must be committed and durable");
         self.set_snapshot_conf(upto);
         self.terms.compact(upto);
         self.buffer.release(upto);
@@ -224,8 +227,10 @@ impl Log {
         self.confs.truncate_prefix(at.next());
     }
 
-    /// A snapshot came from the leader and ends at `base`. A log that holds that entry keeps what follows it; any other begins anew
-    /// behind it, and then this is false. A snapshot that brings nothing new changes nothing.
+    /// Adjusts the log to an installed snapshot that ends at `base`.
+    ///
+    /// If the log contains that entry, later entries are retained. Otherwise the log is reset, and
+    /// this returns `false`. A snapshot at or below the commit index changes nothing.
     pub(crate) fn install(&mut self, base: LogId, conf: ConfigurationEntry) -> bool {
         if base.index <= self.committed {
             return true;
@@ -249,18 +254,18 @@ impl Log {
         holds
     }
 
-    /// Lets go of what is on the disk and not needed up to `upto`.
+    /// Evicts durable entries up to `upto` from memory.
     pub(crate) fn release(&mut self, upto: LogIndex) {
         self.buffer.release(upto.min(self.durable));
     }
 
-    /// A batch from `from` on, if it is in memory.
+    /// Returns a batch that starts at `from`, if that entry is in memory.
     pub(crate) fn batch(&mut self, from: LogIndex, limit: BatchLimit) -> Option<EntryBatch> {
         let there = from >= self.first_in_memory() && from <= self.last().index;
         there.then(|| self.buffer.batch(from, limit))
     }
 
-    /// The entries of `first..=last` that are in memory; those before must be read from the disk.
+    /// Returns the in-memory part of `first..=last`. Earlier entries must be read from disk.
     pub(crate) fn slices(&self, first: LogIndex, last: LogIndex) -> Vec<EntrySlice> {
         let first = first.max(self.first_in_memory());
         if first > last { Vec::new() } else { self.buffer.slices(first, last) }

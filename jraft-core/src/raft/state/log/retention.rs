@@ -1,4 +1,4 @@
-//! `Retention`: how large and how old the parts of the log are, and so which entries may go.
+//! Tracks the size and age of the log, to determine which entries compaction may remove.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,17 +7,18 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::storage::Recovered;
 
-/// Marks along the log. What lies between two marks has the age and the size of the later one. Pure.
+/// Checkpoints along the log. The entries between two checkpoints take the age and the cumulative
+/// size of the later one.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
     checkpoints: VecDeque<Checkpoint>,
-    /// The bytes of all entries that were ever in the log, as far as this node knows.
+    /// The bytes recovered at startup plus those appended since.
     total: u64,
-    /// The part of them that was there at the start of the node.
+    /// The bytes recovered at startup.
     before: u64,
 }
 
-/// The log ended here at this time.
+/// The last index and the cumulative size of the log at one time.
 #[derive(Clone, Copy, Debug)]
 struct Checkpoint {
     last: LogIndex,
@@ -25,7 +26,8 @@ struct Checkpoint {
     at: MonoTime,
 }
 
-/// How much of the log stays behind a snapshot, for followers that are slightly behind.
+/// How much log to retain before the snapshot index, so that a lagging follower can catch up
+/// without a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RetentionLimit {
     pub(crate) bytes: u64,
@@ -33,7 +35,8 @@ pub(crate) struct RetentionLimit {
 }
 
 impl Retention {
-    /// A log that was recovered, and ends at `last`. Its entries are taken to be of equal size, and as old as this node.
+    /// Creates checkpoints for a recovered log, assuming that its entries are of equal size and
+    /// were written `now`.
     pub(crate) fn new(recovered: &Recovered, now: MonoTime) -> Self {
         let base = recovered.first.prev();
         let last = recovered.last;
@@ -51,7 +54,7 @@ impl Retention {
         }
     }
 
-    /// The log ends at `last` now, and so many bytes were appended since the start of the node.
+    /// Records that the log ends at `last`, and that `appended` bytes were appended since startup.
     pub(crate) fn update(
         &mut self,
         last: LogIndex,
@@ -75,7 +78,7 @@ impl Retention {
         }
     }
 
-    /// The last entry that is behind the tail: older, or followed by more bytes.
+    /// Returns the last index outside `limit`: it is too old, or too many bytes follow it.
     pub(crate) fn compactable_index(&self, limit: RetentionLimit, now: MonoTime) -> LogIndex {
         let is_expired = |checkpoint: &&Checkpoint| {
             self.total - checkpoint.total >= limit.bytes || now.since(checkpoint.at) >= limit.age
@@ -88,19 +91,19 @@ impl Retention {
             .unwrap_or_default()
     }
 
-    /// About how many bytes follow this entry.
+    /// Returns the approximate number of bytes after `index`.
     pub(crate) fn bytes_after(&self, index: LogIndex) -> u64 {
         let before = self.checkpoints.partition_point(|checkpoint| checkpoint.last <= index);
         let checkpoint = before.checked_sub(1).map(|newest| self.checkpoints[newest].total);
         self.total - checkpoint.unwrap_or_default()
     }
 
-    /// When the oldest entries were written, as far as this node knows.
+    /// Returns the approximate time at which the oldest entries were written.
     pub(crate) fn oldest(&self) -> Option<MonoTime> {
         self.checkpoints.get(1).or_else(|| self.checkpoints.front()).map(|checkpoint| checkpoint.at)
     }
 
-    /// The log begins behind `base` now.
+    /// Drops the checkpoints of the entries compacted up to `base`.
     pub(crate) fn compact(&mut self, base: LogIndex) {
         while self.checkpoints.get(1).is_some_and(|checkpoint| checkpoint.last <= base) {
             self.checkpoints.pop_front();
@@ -108,11 +111,11 @@ impl Retention {
     }
 }
 
-/// The most parts into which a recovered log is divided.
+/// Maximum number of intervals into which a recovered log is divided.
 const MAX_RECOVERED_CHECKPOINTS: u64 = 1024;
-/// A tail has about as many marks.
+/// Approximate number of checkpoints within the retention limit.
 const CHECKPOINTS_PER_LIMIT: u64 = 16;
-/// The most bytes between two marks.
+/// Maximum target distance between two checkpoints, in bytes.
 const MAX_CHECKPOINT_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
@@ -125,7 +128,7 @@ mod tests {
         MonoTime::ZERO + Duration::from_secs(secs)
     }
 
-    /// Entries 1 to `last`, of 10 bytes each, one in a second.
+    /// Returns a log with entries 1 to `last`, of 10 bytes each, appended one per second.
     fn log(last: u64) -> Retention {
         let mut log = Retention::new(&Recovered::empty(), at(0));
         (1..=last).for_each(|i| log.update(LogIndex(i), i * 10, LIMIT, at(i)));
@@ -141,7 +144,7 @@ mod tests {
         };
         assert_eq!(compactable(160, 99, 20), 4);
         assert_eq!(compactable(999, 16, 20), 4);
-        assert_eq!(compactable(999, 16, 99), 20, "an old log is not kept for ever");
+        assert_eq!(compactable(999, 16, 99), 20, "old entries expire");
         assert_eq!(compactable(999, 99, 20), 0);
         assert_eq!(compactable(0, 99, 20), 20);
     }
@@ -153,7 +156,7 @@ mod tests {
         log.compact(LogIndex(7));
         assert_eq!([7, 8].map(|i| log.bytes_after(LogIndex(i))), [130, 120]);
         log.update(LogIndex(10), 210, LIMIT, at(21));
-        assert_eq!(log.bytes_after(LogIndex(10)), 110, "a truncated log, and what came after");
+        assert_eq!(log.bytes_after(LogIndex(10)), 110, "after a truncation and a new append");
     }
 
     #[test]

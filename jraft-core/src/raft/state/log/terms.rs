@@ -1,19 +1,19 @@
-//! `TermIndex`: the term of any index without the disk. Keeps the first index of each term, a short list.
+//! Looks up the term of any entry without disk access, by storing the first index of each term.
 //!
-//! The reference's `LogManager.getTerm`, which may read its storage under the node's lock.
+//! Corresponds to `LogManager#getTerm` in SOFAJRaft, which may read storage under the node lock.
 
 use std::collections::VecDeque;
 
 use jraft_spi::{LogId, LogIndex, Term};
 
-/// Which term each entry of the log has. Pure.
+/// Maps log indexes to terms.
 #[derive(Clone, Debug)]
 pub(crate) struct TermIndex {
-    /// What lies right before the first entry: the last one that was compacted, or nothing.
+    /// The last compacted entry, or `LogId::NONE`.
     base: LogId,
-    /// The last index that is there; that of the base if none is.
+    /// The last index, which equals that of `base` if the log is empty.
     last: LogIndex,
-    /// The first index of each term, both rising.
+    /// The first index of each term, in ascending order.
     starts: VecDeque<(LogIndex, Term)>,
 }
 
@@ -26,7 +26,7 @@ impl TermIndex {
         self.base
     }
 
-    /// The last log id: the base if there is no entry.
+    /// Returns the last log ID, which is the base if the log is empty.
     pub(crate) fn last(&self) -> LogId {
         match self.starts.back() {
             Some(&(_, term)) => LogId::new(self.last, term),
@@ -34,7 +34,8 @@ impl TermIndex {
         }
     }
 
-    /// The term at `index`, the base included; `Term::ZERO` at 0, nothing for an index that is not there.
+    /// Returns the term at `index`, including the base. Returns `Term::ZERO` for index 0, and
+    /// `None` for other indexes outside the log.
     pub(crate) fn term_of(&self, index: LogIndex) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -49,28 +50,28 @@ impl TermIndex {
         Some(self.starts[after - 1].1)
     }
 
-    /// Adds `count` entries of one term behind the last.
+    /// Appends `count` entries of one term.
     pub(crate) fn push(&mut self, term: Term, count: u64) {
         let newest = self.last().term;
-        assert!(term >= newest, "terms in a log never fall: {term} behind {newest}");
+        assert!(term >= newest, "log terms must not decrease: {term} after {newest}");
         if self.starts.back().is_none_or(|&(_, newest)| newest != term) {
             self.starts.push_back((self.last.next(), term));
         }
         self.last = LogIndex(self.last.0 + count);
     }
 
-    /// Forgets everything after `last_kept`.
+    /// Removes the entries after `last_kept`.
     pub(crate) fn truncate_suffix(&mut self, last_kept: LogIndex) {
-        assert!(last_kept >= self.base.index, "a suffix ends inside the log");
+        assert!(last_kept >= self.base.index, "truncation must not reach compacted entries");
         self.last = last_kept.min(self.last);
         while self.starts.back().is_some_and(|&(start, _)| start > last_kept) {
             self.starts.pop_back();
         }
     }
 
-    /// Forgets everything up to `base`, which is in the log.
+    /// Removes the entries up to `base`, which must be in the log.
     pub(crate) fn compact(&mut self, base: LogIndex) {
-        let term = self.term_of(base).expect("what is compacted is in the log");
+        let term = self.term_of(base).expect("compaction index must be in the log");
         self.base = LogId::new(base, term);
         while self.starts.get(1).is_some_and(|&(start, _)| start <= base.next()) {
             self.starts.pop_front();
@@ -82,7 +83,7 @@ impl TermIndex {
         }
     }
 
-    /// Forgets everything: the log begins behind `base`.
+    /// Removes all entries. The log then starts after `base`.
     pub(crate) fn reset(&mut self, base: LogId) {
         *self = Self::new(base, base.index, &[]);
     }
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "terms in a log never fall")]
+    #[should_panic(expected = "log terms must not decrease")]
     fn a_falling_term_is_a_broken_invariant() {
         index(&[(4, 1), (3, 1)]);
     }

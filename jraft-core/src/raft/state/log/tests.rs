@@ -1,4 +1,4 @@
-//! A log in memory whose beginning is gone, or comes from a snapshot.
+//! Tests of the in-memory log: appends, compaction and snapshot installs.
 
 use jraft_spi::LogEntry;
 
@@ -13,7 +13,8 @@ fn conf(at: (u64, u64), peers: &str) -> ConfigurationEntry {
     ConfigurationEntry::new(id, peers.parse().unwrap(), Default::default())
 }
 
-/// Entries 1 to 6 of terms 1, 1, 2, 2, 3, 3, the third a configuration; all durable, four committed.
+/// Returns a durable log with terms 1, 1, 2, 2, 3, 3 and commit index 4. Entry 3 is a
+/// configuration.
 fn log() -> Log {
     let mut log = Log::new(&Recovered::empty(), &ConfigurationEntry::default());
     let mut entries: Vec<_> =
@@ -43,7 +44,7 @@ fn a_compacted_log_knows_its_base_and_its_configuration() {
 }
 
 #[test]
-#[should_panic(expected = "a snapshot holds what is committed")]
+#[should_panic(expected = "compacted entries must be committed")]
 fn what_is_not_committed_is_not_compacted() {
     log().compact(LogIndex(5));
 }
@@ -78,7 +79,7 @@ fn append(log: &mut Log, indexes: std::ops::RangeInclusive<u64>, term: u64) {
     log.append(EntrySlice::new(EntryBatch::new(entries)));
 }
 
-/// The indexes of the entries that can be read without the disk.
+/// Returns the indexes of the entries in memory.
 fn in_memory(log: &Log) -> Vec<u64> {
     let slices = log.slices(LogIndex(1), log.last().index);
     slices.iter().flat_map(EntrySlice::entries).map(|entry| entry.id.index.0).collect()

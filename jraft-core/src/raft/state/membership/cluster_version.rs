@@ -1,21 +1,25 @@
-//! `ClusterVersion`: what every member of the group can read. The leader may write nothing else.
+//! The cluster version: the highest versions that every member supports. The leader must not write
+//! anything newer.
 
 use jraft_spi::message::SupportedVersions;
 use jraft_spi::{LogIndex, PeerId};
 
 use super::group_clock::GroupClock;
 
-/// Which formats this library reads: in payloads, snapshots and requests between members. Each new one that older versions cannot read raises it.
+/// The version of this library's formats for payloads, snapshots and RPCs. Increment it for each
+/// format that older releases cannot read.
 pub(crate) const PROTOCOL_VERSION: u32 = 2;
 
-/// What every member of the group can read, as this node knows: the leader from heartbeat answers, others from the leader.
+/// The minimum versions over all members. The leader computes them from heartbeat responses, and
+/// followers learn them from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterVersion {
     pub(crate) level: u32,
     pub(crate) app_version: u32,
-    /// Who holds the group back, if the leader knows: nobody before that member has answered.
+    /// The member known to hold the version back. Set only on the leader, once that member has
+    /// responded.
     pub(crate) last: Option<PeerId>,
-    /// A member that may hold the group back, because it has not responded to this leader yet.
+    /// A member that may hold the version back, because it has not responded to this leader yet.
     pub(crate) silent: Option<PeerId>,
 }
 
@@ -34,11 +38,11 @@ impl ClusterVersion {
     }
 }
 
-/// What a node knows of its group from heartbeats, for other threads.
+/// The cluster version and the group clock, published to other threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupInfo {
     pub(crate) common: ClusterVersion,
-    /// Leaders that have heard the clocks of a majority.
+    /// Set only on a leader that knows the clocks of a majority.
     pub(crate) clock: Option<GroupClock>,
 }
 
@@ -48,10 +52,11 @@ impl Default for GroupInfo {
     }
 }
 
-/// What the last leader said of all members.
+/// The cluster version that the last leader announced.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AnnouncedVersion {
     pub(crate) readable: SupportedVersions,
-    /// What was committed then. It counted the members of that configuration, and perhaps not those that came later.
+    /// The commit index at that time. The announcement covers the members of that configuration,
+    /// but not necessarily later ones.
     pub(crate) committed: LogIndex,
 }

@@ -1,7 +1,7 @@
-//! `DataLossHistory`: which members lost their data, and when this node let them count again.
+//! Exponential backoff for readmitting a member that loses its data repeatedly.
 //!
-//! A disk that forgets everything after each restart would otherwise bring its member back at once, again and again. The next real loss
-//! could then meet a group without a majority that has its data.
+//! A disk that is wiped at every restart would otherwise be readmitted immediately each time. The
+//! next real loss could then leave the group without a quorum that has the data.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,35 +9,34 @@ use std::time::Duration;
 use jraft_spi::PeerId;
 use jraft_spi::env::MonoTime;
 
-/// The longest pause is so many doublings of the first one.
+/// Maximum number of times that the backoff doubles.
 const MAX_BACKOFF_DOUBLINGS: u32 = 10;
 
-/// Kept by the node, beyond its leaderships.
+/// The readmissions of each member. Outlives a leadership, but is not persisted.
 #[derive(Debug, Default)]
 pub(crate) struct DataLossHistory(BTreeMap<PeerId, Loss>);
 
 #[derive(Debug)]
 struct Loss {
     times: u32,
-    /// When the member counted again the last time.
+    /// The time of the last readmission.
     readmitted_at: MonoTime,
 }
 
 impl DataLossHistory {
-    /// The member counts again.
     pub(crate) fn record_readmission(&mut self, peer: &PeerId, now: MonoTime) {
         let loss = self.0.entry(peer.clone()).or_insert(Loss { times: 0, readmitted_at: now });
         *loss = Loss { times: (loss.times + 1).min(MAX_BACKOFF_DOUBLINGS), readmitted_at: now };
     }
 
-    /// Whether the member may count again: each time after a pause twice as long, from when it counted last.
+    /// Returns whether the backoff since the member's last readmission has elapsed. It doubles with
+    /// each readmission.
     pub(crate) fn allow(&self, peer: &PeerId, now: MonoTime, backoff: Duration) -> bool {
         self.0
             .get(peer)
             .is_none_or(|loss| now.since(loss.readmitted_at) >= backoff * (1 << loss.times))
     }
 
-    /// Forgets those who are no members any more.
     pub(crate) fn retain(&mut self, is_member: impl Fn(&PeerId) -> bool) {
         self.0.retain(|peer, _| is_member(peer));
     }

@@ -1,10 +1,13 @@
-//! `GroupClock`: the median of the voters' wall clocks, as their leader knows them. A clock that is wrong by years moves it by what the others differ.
+//! The group time: the median of the voters' wall clocks, as known to the leader.
+//!
+//! One clock that is wrong by years shifts the median only by the spread of the others.
 
 use jraft_spi::env::MonoTime;
 
-/// The leader keeps how far each wall clock is ahead of its own monotonic clock, in milliseconds. So nothing moves when its own wall clock is set.
+/// The two middle offsets of the other voters' wall clocks from the leader's monotonic clock, in
+/// milliseconds. They are unaffected if the leader's wall clock is set.
 ///
-/// The median of all voters is the own wall clock if that is between the two clocks in the middle of the others, and else the nearer one of them.
+/// The median of all voters is the leader's own offset, clamped to this range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupClock {
     low: i64,
@@ -12,7 +15,8 @@ pub(crate) struct GroupClock {
 }
 
 impl GroupClock {
-    /// From what the other voters' clocks are ahead. With an even number of voters, the lower one of the two clocks in the middle counts.
+    /// Creates the clock from the other voters' offsets. With an even number of voters, the lower
+    /// of the two middle clocks is the median.
     pub(crate) fn new(mut others: Vec<i64>) -> Self {
         others.sort_unstable();
         let middle = others.len() / 2;
@@ -22,14 +26,14 @@ impl GroupClock {
         }
     }
 
-    /// Milliseconds since 1970, when the own clocks show this.
+    /// Returns the group time in milliseconds since the Unix epoch, given the local clock readings.
     pub(crate) fn at(self, now: MonoTime, wall_ms: u64) -> u64 {
         let offset = offset(wall_ms, now).clamp(self.low, self.high);
         offset.saturating_add(millis(now)).max(0).cast_unsigned()
     }
 }
 
-/// How far a wall clock is ahead of the monotonic one.
+/// Returns the offset of a wall clock from the monotonic clock, in milliseconds.
 pub(crate) fn offset(wall_ms: u64, now: MonoTime) -> i64 {
     i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub(millis(now))
 }

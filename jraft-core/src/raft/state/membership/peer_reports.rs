@@ -1,4 +1,4 @@
-//! `PeerReports`: what each member has said of itself in its last answer to a heartbeat.
+//! The versions, clock and halt status that each member last reported to the leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,32 +10,35 @@ use jraft_spi::{LogIndex, PeerId};
 use crate::raft::state::membership::cluster_version::ClusterVersion;
 use crate::raft::state::membership::group_clock::{GroupClock, offset};
 
-/// See the [module](self). Who is missing here counts as one that can read the least.
+/// The latest report of each member. A member without one is assumed to support only the minimum
+/// versions.
 #[derive(Debug, Default)]
 pub(crate) struct PeerReports(BTreeMap<PeerId, Reported>);
 
 #[derive(Clone, Copy, Debug)]
 struct Reported {
     report: MemberReport,
-    /// Nothing if it has not answered this leader yet: then the leader before has said it.
+    /// `None` if the report is inherited from the previous leader's announcement.
     receipt: Option<Receipt>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Receipt {
     at: MonoTime,
-    /// How far its wall clock is ahead of this node's monotonic one, if it tells.
+    /// The offset of the member's wall clock from the local monotonic clock, if it reported one.
     offset: Option<i64>,
 }
 
 impl PeerReports {
-    /// Nobody has answered yet. The leader before has said of these members that all can read this.
+    /// Creates reports from the previous leader's announcement that `members` support these
+    /// versions.
     pub(crate) fn inherited(members: Vec<PeerId>, readable: SupportedVersions) -> Self {
         let report = MemberReport { versions: readable, ..MemberReport::default() };
         Self(members.into_iter().map(|peer| (peer, Reported { report, receipt: None })).collect())
     }
 
-    /// A member answers a heartbeat that left at `sent`. It read its clock at some time since then: the middle is wrong by half a round trip at most.
+    /// Records the response to a request sent at `sent`. Assumes that the member read its clock
+    /// halfway through the round trip, so the error is at most half of it.
     pub(crate) fn record(
         &mut self,
         peer: PeerId,
@@ -48,22 +51,21 @@ impl PeerReports {
         self.0.insert(peer, Reported { report, receipt: Some(Receipt { at: now, offset }) });
     }
 
-    /// Newer ones, of voters for example.
+    /// Merges newer reports, such as those in vote responses.
     pub(crate) fn add(&mut self, newer: Self) {
         self.0.extend(newer.0);
     }
 
-    /// The entry at which the state machine of a member has halted, as far as it has told.
+    /// Returns the index at which the member reported that its state machine halted.
     pub(crate) fn halted_at(&self, peer: &PeerId) -> Option<LogIndex> {
         self.0.get(peer)?.report.halted_at
     }
 
-    /// Forgets the others.
     pub(crate) fn retain(&mut self, keep: impl Fn(&PeerId) -> bool) {
         self.0.retain(|peer, _| keep(peer));
     }
 
-    /// What these members and this node can read.
+    /// Returns the minimum versions over `members` and this node.
     pub(crate) fn cluster_version(
         &self,
         members: &[PeerId],
@@ -81,7 +83,7 @@ impl PeerReports {
         let lowest = all.iter().min_by_key(|(readable, has_responded, _)| {
             (readable.app_version, readable.protocol_version, !has_responded)
         });
-        // One that has not answered yet may read more than that.
+        // A member that has not responded yet may support more than is assumed.
         let last = lowest.filter(|(readable, has_responded, _)| {
             let holds_back = all.iter().any(|(other, ..)| other.min(*readable) != *other);
             *has_responded && holds_back
@@ -94,8 +96,8 @@ impl PeerReports {
         }
     }
 
-    /// The clock of these voters. Nothing until a majority of them, with this node, has told what its clocks show, not longer ago than
-    /// `patience`: a new leader must not take its own clock for that of the group.
+    /// Returns the group clock, or `None` unless a majority of `voters`, including this node, has
+    /// reported its clock within `max_age`. A new leader must not use its own clock alone.
     pub(crate) fn clock(
         &self,
         voters: &[PeerId],

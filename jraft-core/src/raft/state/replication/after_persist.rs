@@ -1,8 +1,9 @@
-//! The gate for promises: nothing that a node promises leaves before what it promises is on the disk.
+//! The queue of messages that must not be sent until a write is persisted.
 //!
-//! A promise is a granted vote, a `success = true` to AppendEntries (heartbeats too), and our own RequestVotes. Whatever goes to
-//! the disk gets a ticket, and reaches the disk in the order of the tickets. A promise waits for the newest ticket of what it
-//! stands on. There is no exception for repeats: a second append of a new term waits like the first.
+//! Each write gets a `WriteId`, and writes become durable in that order. A deferred message waits
+//! for the latest write that it depends on. Retries are no exception: the second AppendEntries of a
+//! new term waits like the first. `raft::handler::replication` has the rules. Comparable to
+//! `msgsAfterAppend` in etcd.
 
 use std::collections::VecDeque;
 
@@ -12,82 +13,82 @@ use jraft_spi::{LogId, LogIndex, PeerId, Term};
 use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::ids::{JobId, WriteId};
 
-/// How many promises may wait. A full gate drops its oldest one: the peer asks again.
+/// Maximum number of deferred messages. Beyond it the oldest is rejected, and the peer retries.
 pub(crate) const MAX_DEFERRED: usize = 8192;
 
-/// What leaves once its ticket is durable, if it still fits then.
+/// An action that runs once its write is durable, if it is still valid then.
 #[derive(Debug)]
 pub(crate) enum Deferred {
-    /// A granted vote.
+    /// Grants a vote.
     Vote { term: Term, candidate: PeerId, reply: ReplyTo },
-    /// Entries accepted, or an empty request that matched.
+    /// Accepts entries, a heartbeat or a probe.
     Accept(Accept),
-    /// Our RequestVotes of a term.
+    /// Sends this node's RequestVote messages.
     RequestVotes { term: Term, last_log: LogId },
-    /// A complete draft becomes the newest snapshot.
+    /// Publishes a complete snapshot draft.
     Publish { number: JobId, installed: bool },
-    /// An installed snapshot and the log behind it fit together.
+    /// Removes the install marker, because the log now continues the snapshot.
     ClearMarker(JobId),
-    /// A leader is told that this node has everything up to the end of its snapshot.
+    /// Acknowledges InstallSnapshot.
     Installed { term: Term, reply: ReplyTo },
-    /// The node ends, and will know why.
+    /// Stops the node, now that the divergence is persisted.
     Fail(LogDivergence),
 }
 
-/// See [`Deferred::Accept`].
+/// A successful AppendEntries response.
 #[derive(Debug)]
 pub(crate) struct Accept {
     pub(crate) term: Term,
-    /// What may be committed once this is durable.
+    /// The index that may be committed once the write is durable.
     pub(crate) commit: LogIndex,
-    /// Named in the answer to a request without entries.
+    /// Set in responses to heartbeats and probes.
     pub(crate) last_log_index: Option<LogIndex>,
-    /// Whether it answers a heartbeat: then the node says more of itself.
+    /// A heartbeat response also carries the member's report.
     pub(crate) is_heartbeat: bool,
-    /// The number of the lease that is granted with it.
+    /// The number of the granted lease, or 0.
     pub(crate) lease: u64,
     pub(crate) reply: ReplyTo,
 }
 
-/// Tickets, and the promises that wait for them.
+/// Issues write IDs, and holds the messages that wait for them.
 #[derive(Debug, Default)]
 pub(crate) struct AfterPersist {
     issued: WriteId,
     durable: WriteId,
-    /// Of the last change of term or vote.
+    /// The ID of the latest metadata write.
     meta: WriteId,
-    /// In the order of their tickets.
+    /// Sorted by write ID.
     held: VecDeque<(WriteId, Deferred)>,
 }
 
 impl AfterPersist {
-    /// The ticket of the next write.
+    /// Issues the ID of the next write.
     pub(crate) const fn issue(&mut self) -> WriteId {
         self.issued.0 += 1;
         self.issued
     }
 
-    /// The same for a change of term or vote.
+    /// Issues the ID of a metadata write.
     pub(crate) const fn issue_meta(&mut self) -> WriteId {
         self.meta = self.issue();
         self.meta
     }
 
-    /// What stands on term and vote alone waits for this, and not for entries that came later.
+    /// Returns the write to wait for if a message depends only on the term and the vote.
     pub(crate) const fn meta_write_id(&self) -> WriteId {
         self.meta
     }
 
-    /// What stands on the log waits for this.
+    /// Returns the write to wait for if a message depends on the log.
     pub(crate) const fn last_write_id(&self) -> WriteId {
         self.issued
     }
 
-    /// Everything up to `ticket` is on the disk. False if that was known.
+    /// Marks all writes up to `write_id` as durable. Returns `false` if they already were.
     pub(crate) fn mark_durable(&mut self, write_id: WriteId) -> bool {
         assert!(
             write_id <= self.issued,
-            "{write_id:?} was never handed out, the last is {:?}",
+            "{write_id:?} was never issued; the last is {:?}",
             self.issued
         );
         let advanced = write_id > self.durable;
@@ -95,12 +96,11 @@ impl AfterPersist {
         advanced
     }
 
-    /// Whether everything up to `ticket` is on the disk.
     pub(crate) fn is_durable(&self, write_id: WriteId) -> bool {
         write_id <= self.durable
     }
 
-    /// Holds a promise. What is given back did not fit and must be refused.
+    /// Queues a message. If the queue overflows, returns the oldest one, which must be rejected.
     #[must_use]
     pub(crate) fn hold(&mut self, after: WriteId, deferred: Deferred) -> Option<Deferred> {
         let place = self.held.partition_point(|&(write_id, _)| write_id <= after);
@@ -112,18 +112,18 @@ impl AfterPersist {
         }
     }
 
-    /// A promise that may leave now.
+    /// Removes and returns the next message whose write is durable.
     pub(crate) fn release(&mut self) -> Option<Deferred> {
         let durable = self.durable;
         self.held.pop_front_if(|(after, _)| *after <= durable).map(|(_, deferred)| deferred)
     }
 
-    /// Drops everything held: the node failed, or is going down.
+    /// Removes and returns all messages.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Deferred> {
         std::mem::take(&mut self.held).into_iter().map(|(_, deferred)| deferred)
     }
 
-    /// How many promises wait.
+    /// Returns the number of deferred messages.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn held(&self) -> usize {
         self.held.len()
@@ -151,7 +151,7 @@ mod tests {
         let (meta, log) = (writes.issue_meta(), writes.issue());
         assert_eq!((writes.meta_write_id(), writes.last_write_id()), (meta, log));
         assert!(writes.hold(log, request_votes(1)).is_none());
-        // It promises no entries, and does not wait behind one that does.
+        // These depend only on the metadata, so they overtake the one that depends on the log.
         assert!(writes.hold(meta, request_votes(2)).is_none());
         assert!(writes.hold(meta, request_votes(3)).is_none());
         assert!(writes.release().is_none());
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "was never handed out")]
+    #[should_panic(expected = "was never issued")]
     fn a_ticket_from_nowhere_is_a_broken_invariant() {
         AfterPersist::default().mark_durable(WriteId(1));
     }

@@ -1,37 +1,37 @@
-//! `BallotBox`: who has which entries on disk, and what is therefore committed.
+//! Computes the commit index: the highest index that a quorum has persisted.
 //!
-//! The reference keeps a ballot per entry; here one per range of one configuration, and per peer the last
-//! acknowledged index, which says the same, since acknowledgements of one peer have no holes.
+//! SOFAJRaft's `BallotBox` keeps one ballot per entry. This keeps one range per configuration and
+//! the match index of each peer, which is equivalent because acknowledgements are cumulative.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use jraft_spi::{Configuration, ConfigurationEntry, LogIndex, PeerId};
 
-/// Entries of one configuration that wait for their quorum.
+/// Uncommitted entries that share a configuration.
 #[derive(Debug)]
 struct Range {
     last: LogIndex,
     conf: Arc<ConfigurationEntry>,
 }
 
-/// Of one leadership.
+/// Counts the acknowledgements of one leadership.
 #[derive(Debug)]
 pub(crate) struct BallotBox {
-    /// The first entry that is not committed. Entries of earlier terms lie before it: they are committed with it, never by
-    /// counting (Raft thesis 3.6.2).
+    /// The first uncommitted index of this term. Entries of earlier terms commit with it, never by
+    /// counting replicas (Raft thesis 3.6.2).
     pending: LogIndex,
     ranges: VecDeque<Range>,
     acknowledged: BTreeMap<PeerId, LogIndex>,
 }
 
 impl BallotBox {
-    /// Counts entries from `pending` on.
+    /// Creates a ballot box for the entries starting at `pending`.
     pub(crate) const fn new(pending: LogIndex) -> Self {
         Self { pending, ranges: VecDeque::new(), acknowledged: BTreeMap::new() }
     }
 
-    /// Adds entries up to `last`, to be judged by `conf`.
+    /// Adds the entries up to `last`, which need a quorum of `conf`.
     pub(crate) fn append_pending(&mut self, last: LogIndex, conf: &Arc<ConfigurationEntry>) {
         match self.ranges.back_mut() {
             Some(range) if Arc::ptr_eq(&range.conf, conf) => range.last = last,
@@ -39,7 +39,8 @@ impl BallotBox {
         }
     }
 
-    /// `peer` has everything up to `last` on its disk. The new commit index, if it rose.
+    /// Records that `peer` has persisted the log up to `last`. Returns the commit index if it
+    /// advanced.
     pub(crate) fn commit_at(&mut self, last: LogIndex, peer: &PeerId) -> Option<LogIndex> {
         match self.acknowledged.get_mut(peer) {
             Some(known) if *known >= last => return None,
@@ -49,7 +50,7 @@ impl BallotBox {
         if last < self.pending { None } else { self.advance() }
     }
 
-    /// The highest index that has its quorum commits everything up to it.
+    /// Commits everything up to the highest index that has a quorum in its own configuration.
     fn advance(&mut self) -> Option<LogIndex> {
         let mut first = self.pending;
         let mut granted = None;
@@ -60,7 +61,7 @@ impl BallotBox {
             }
             first = range.last.next();
         }
-        // Above the commit index, as whatever is pending.
+        // A pending index is always above the commit index.
         let committed = granted?;
         self.pending = committed.next();
         while self.ranges.front().is_some_and(|range| range.last <= committed) {
@@ -69,7 +70,8 @@ impl BallotBox {
         Some(committed)
     }
 
-    /// The highest index that a majority of each part of the configuration has.
+    /// Returns the highest index persisted by a quorum, which in a joint configuration is a
+    /// majority of each half.
     fn quorum_index(&self, conf: &ConfigurationEntry) -> LogIndex {
         let new = self.majority_index(&conf.conf);
         if conf.is_stable() { new } else { new.min(self.majority_index(&conf.old_conf)) }

@@ -1,4 +1,4 @@
-//! `Contact`: whether a peer answers its leader, follows it, and grants it a lease.
+//! A leader's record of its contact with one peer: liveness, leadership confirmation and leases.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,34 +6,38 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::RpcError;
 
-/// So many reasons of failures are told apart.
+/// Maximum number of distinct errors that are counted separately.
 const MAX_FAILURE_KINDS: usize = 16;
 
-/// See the [module](self).
+/// The times and results of the latest requests to one peer.
 #[derive(Debug)]
 pub(crate) struct Contact {
-    /// When the peer's last answer of this term arrived, however old the question was: it was alive then.
+    /// When the last response of this term arrived. The peer was alive then, however old the
+    /// request.
     last_response: MonoTime,
-    /// The leader has noticed that it does not answer.
+    /// Whether the peer was already reported as unresponsive.
     reported_unresponsive: bool,
-    /// When the newest request left that the peer has answered in this term: it followed this leader then, or later.
+    /// The send time of the latest request that the peer responded to in this term. It followed
+    /// this leader at that time or later.
     followed: Option<MonoTime>,
-    /// When the newest request left with which the peer has granted the lease of now, or has taken it back.
+    /// The send time of the latest request for which the peer confirmed the current lease number,
+    /// which is either a grant or a release.
     leased: Option<MonoTime>,
-    /// Whether it is known to keep leases. Members that run SOFAJRaft keep none, and have no incarnation.
+    /// Whether the peer is known to honor leases. SOFAJRaft members do not, and have no
+    /// incarnation.
     supports_leases: bool,
-    /// When the newest request left.
+    /// The send time of the latest request.
     last_sent: Option<MonoTime>,
-    /// Whether no request has failed since.
+    /// Whether no request has failed since the last response.
     reachable: bool,
-    /// Why the last request failed, if none was answered since.
+    /// The error of the last request, unless a response has arrived since.
     last_error: Option<RpcError>,
-    /// How often requests have failed since the peer last took entries, for each reason.
+    /// The number of failures of each kind since the peer last accepted entries.
     pub(crate) reasons: BTreeMap<String, u32>,
 }
 
 impl Contact {
-    /// Nothing is known yet: the peer counts as alive for one lease.
+    /// Creates the record. The peer initially counts as alive for one leader lease.
     pub(crate) const fn new(now: MonoTime) -> Self {
         Self {
             last_response: now,
@@ -52,12 +56,12 @@ impl Contact {
         self.last_response
     }
 
-    /// Whether it has answered not longer ago than this.
     pub(crate) fn has_responded_within(&self, limit: Duration, now: MonoTime) -> bool {
         now.since(self.last_response) <= limit
     }
 
-    /// An answer of this term arrived. How long the peer was silent, if the leader had noticed that.
+    /// Records a response of this term. If the peer was reported as unresponsive, returns for how
+    /// long.
     pub(crate) fn on_response(&mut self, now: MonoTime) -> Option<Duration> {
         let silent = now.since(self.last_response);
         self.last_response = now;
@@ -66,7 +70,7 @@ impl Contact {
         std::mem::take(&mut self.reported_unresponsive).then_some(silent)
     }
 
-    /// How long the peer has been silent, if that is longer than `limit`, and was not noticed before.
+    /// Returns the time since the last response, once, when it exceeds `limit`.
     pub(crate) fn detect_unresponsive(
         &mut self,
         limit: Duration,
@@ -77,12 +81,11 @@ impl Contact {
         is_new.then(|| now.since(self.last_response))
     }
 
-    /// What keeps this leader from reaching the peer.
     pub(crate) fn last_error(&self) -> Option<RpcError> {
         self.last_error.clone()
     }
 
-    /// A request that left at `sent` was answered in this term, by a member with this incarnation.
+    /// Records a response in this term to a request sent at `sent`.
     pub(crate) fn followed_at(&mut self, sent: MonoTime, incarnation: u64) {
         self.followed = self.followed.max(Some(sent));
         self.supports_leases |= incarnation != 0;
@@ -92,13 +95,13 @@ impl Contact {
         self.followed
     }
 
-    /// A request that left at `sent` was answered with the number of the lease of now.
+    /// Records that the response to a request sent at `sent` confirmed the current lease number.
     pub(crate) fn leased_at(&mut self, sent: MonoTime) {
         self.leased = self.leased.max(Some(sent));
         self.supports_leases = true;
     }
 
-    /// Since when the peer has kept no lease, after the leader has given it back.
+    /// Returns since when the peer has honored no lease. Meaningful after the leader released it.
     pub(crate) const fn lease_released(&self) -> Option<MonoTime> {
         if self.supports_leases { self.leased } else { self.followed }
     }
@@ -107,28 +110,26 @@ impl Contact {
         self.leased
     }
 
-    /// Whether it may stand for election when it has given its lease back. A member that has just started may be bound by one that it has
-    /// forgotten: then its newest answer grants none.
+    /// Returns whether the peer could campaign once the lease is released. A recently restarted
+    /// peer may still be waiting out an earlier lease; its latest response then confirms none.
     pub(crate) fn can_campaign(&self) -> bool {
         self.lease_released() >= self.followed
     }
 
-    /// The leader wants something else.
+    /// Clears the confirmation, because the lease number has changed.
     pub(crate) const fn forget_lease(&mut self) {
         self.leased = None;
     }
 
-    /// A request leaves.
     pub(crate) const fn on_request_sent(&mut self, now: MonoTime) {
         self.last_sent = Some(now);
     }
 
-    /// Whether a request has left at `time` or later.
+    /// Returns whether a request was sent at or after `time`.
     pub(crate) fn was_sent_since(&self, time: MonoTime) -> bool {
         self.last_sent >= Some(time)
     }
 
-    /// A request has failed.
     pub(crate) fn on_failure(&mut self, error: Option<&RpcError>) {
         self.reachable = false;
         self.last_error = error.cloned();
@@ -138,7 +139,9 @@ impl Contact {
         self.reachable
     }
 
-    /// How often requests have failed like this since the peer last took entries. Other numbers in the text make no other reason.
+    /// Counts a failure, and returns how many like it occurred since the peer last accepted
+    /// entries. Messages that differ only in their digits count as the same. This only limits the
+    /// log rate.
     pub(crate) fn count_failure(&mut self, message: &str) -> u32 {
         let mut reason = message.replace(|c: char| c.is_ascii_digit(), "");
         if self.reasons.len() >= MAX_FAILURE_KINDS && !self.reasons.contains_key(&reason) {

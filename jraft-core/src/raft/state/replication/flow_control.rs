@@ -1,38 +1,38 @@
-//! `FlowControl`: what the link to a peer carries, and so how much may be on its way there. Pure.
+//! Per-peer flow control: applies backpressure by limiting the bytes in flight.
 //!
-//! The reference counts requests only. On a slow link that is many seconds of entries: their answers come after the
-//! requests have expired, and everything else that the link carries waits behind them. Here the window holds what the
-//! link and the peer's disk get done in one round trip and a little more.
+//! SOFAJRaft limits only the number of requests. On a slow link those hold many seconds of entries,
+//! so they time out and delay all other traffic. Here the window is the measured throughput of the
+//! link and the peer's disk, multiplied by the round-trip time plus 200 ms.
 
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 
-/// The window before anything is measured, and the least at any time.
+/// The minimum and initial window, in bytes.
 const MIN_WINDOW: usize = 256 << 10;
-/// The most, however fast the link is.
+/// The maximum window, in bytes.
 const MAX_WINDOW: usize = 16 << 20;
-/// The least that one request should carry.
+/// The minimum target size of a request, in bytes.
 const MIN_REQUEST_BYTES: usize = 64 << 10;
-/// What may wait at the peer beside what is on the link: so it has work while an answer travels.
+/// How much work may queue at the peer, so that it stays busy while a response is in flight.
 const QUEUE_TIME: Duration = Duration::from_millis(200);
-/// A rate is measured over at least this time.
+/// The minimum duration of a throughput sample.
 const RATE_INTERVAL: Duration = Duration::from_millis(200);
-/// A measurement counts for at least this long, and at most twice as long.
+/// A sample expires after one to two of these periods.
 const FILTER_PERIOD: Duration = Duration::from_secs(5);
-/// Bytes a second below which a link is as good as dead.
+/// The throughput below which a link is treated as dead.
 const MIN_BYTES_PER_SEC: usize = 1 << 20;
 
-/// What is known of the way to one peer.
+/// Estimates the throughput and round-trip time of one peer.
 #[derive(Debug)]
 pub(crate) struct FlowControl {
-    /// The shortest recent round trip of a heartbeat, in nanoseconds.
+    /// The minimum recent round-trip time of a heartbeat, in nanoseconds.
     round_trip: WindowedFilter,
-    /// The highest recent rate of acknowledged bytes, a second.
+    /// The maximum recent throughput, in acknowledged bytes per second.
     rate: WindowedFilter,
-    /// When the measurement under way began.
+    /// The start of the current throughput sample.
     since: MonoTime,
-    /// What was acknowledged since.
+    /// The bytes acknowledged in the current sample.
     bytes: u64,
 }
 
@@ -46,13 +46,13 @@ impl FlowControl {
         }
     }
 
-    /// A heartbeat was answered after `round_trip`.
+    /// Records the round-trip time of a heartbeat.
     pub(crate) fn record_round_trip(&mut self, round_trip: Duration, now: MonoTime) {
         self.round_trip.record(u64::try_from(round_trip.as_nanos()).unwrap_or(u64::MAX), now);
         self.rate.expire(now);
     }
 
-    /// So many bytes of entries reached the peer's disk.
+    /// Records that the peer has persisted `bytes` of entries.
     pub(crate) fn acknowledged(&mut self, bytes: usize, now: MonoTime) {
         self.bytes += bytes as u64;
         let taken = now.since(self.since);
@@ -63,12 +63,12 @@ impl FlowControl {
         }
     }
 
-    /// The shortest recent round trip of a heartbeat, in nanoseconds.
+    /// Returns the minimum recent round-trip time of a heartbeat, in nanoseconds.
     pub(crate) fn round_trip(&self) -> Option<u64> {
         self.round_trip.best()
     }
 
-    /// How many bytes of entries may be unanswered.
+    /// Returns the maximum bytes of entries in flight.
     pub(crate) fn window(&self) -> usize {
         let Some(rate) = self.rate.best() else { return MIN_WINDOW };
         let time = QUEUE_TIME + Duration::from_nanos(self.round_trip.best().unwrap_or(0));
@@ -77,20 +77,20 @@ impl FlowControl {
         usize::try_from(bytes).unwrap_or(MAX_WINDOW).clamp(MIN_WINDOW, MAX_WINDOW)
     }
 
-    /// How many bytes one request should carry: what the link moves in about 2 ms. Then the peer writes the first entries to
-    /// its disk while the next ones are on their way. A power of two, so that peers get the same batches.
+    /// Returns the target size of a request: about 2 ms of throughput, so that the peer's writes
+    /// overlap with the transfer. It is a power of two, so that peers tend to share batches.
     pub(crate) fn request(&self) -> usize {
         let bytes = usize::try_from(self.rate.best().unwrap_or(0) / 512).unwrap_or(MAX_WINDOW);
         bytes.min(MAX_WINDOW).next_power_of_two().max(MIN_REQUEST_BYTES)
     }
 }
 
-/// How long so many bytes may take on the slowest link that is still of use.
+/// Returns how long `bytes` take to transmit on the slowest usable link.
 pub(crate) const fn transmission_timeout(bytes: usize) -> Duration {
     Duration::from_millis((bytes as u64).saturating_mul(1000) / MIN_BYTES_PER_SEC as u64)
 }
 
-/// The best of what was seen lately.
+/// The minimum or maximum of recent samples.
 #[derive(Debug)]
 struct WindowedFilter {
     better: fn(u64, u64) -> u64,
@@ -109,7 +109,7 @@ impl WindowedFilter {
         self.now = Some(self.now.map_or(value, |best| (self.better)(best, value)));
     }
 
-    /// Forgets what is too old.
+    /// Discards expired samples.
     fn expire(&mut self, now: MonoTime) {
         let old = now.since(self.began);
         if old >= FILTER_PERIOD {
@@ -136,7 +136,7 @@ mod tests {
         START + Duration::from_millis(millis)
     }
 
-    /// Acknowledges `rate` bytes a second for `millis`, once every 10 ms.
+    /// Acknowledges `rate` bytes per second for `millis`, once every 10 ms.
     fn carry(flow_control: &mut FlowControl, from: u64, millis: u64, rate: usize) {
         for at in (from..from + millis).step_by(10) {
             flow_control.acknowledged(rate / 100, after(at + 10));
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn the_window_is_what_the_link_carries_in_a_round_trip_and_a_little_more() {
         let mut flow_control = FlowControl::new(START);
-        assert_eq!(flow_control.window(), MIN_WINDOW, "nothing is known");
+        assert_eq!(flow_control.window(), MIN_WINDOW, "initial window");
         carry(&mut flow_control, 0, 1000, 5_000_000);
         assert_eq!(flow_control.window(), 1_000_000);
         flow_control.record_round_trip(Duration::from_millis(300), after(1000));
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(
             flow_control.window(),
             1_500_000,
-            "a heartbeat that had to wait says nothing of the link"
+            "a delayed heartbeat must not raise the round-trip estimate"
         );
         assert_eq!(flow_control.request(), MIN_REQUEST_BYTES);
     }
@@ -177,10 +177,10 @@ mod tests {
         let mut flow_control = FlowControl::new(START);
         carry(&mut flow_control, 0, 1000, 50_000_000);
         carry(&mut flow_control, 1000, 4000, 5_000_000);
-        assert_eq!(flow_control.window(), 10_000_000, "it was faster a moment ago");
+        assert_eq!(flow_control.window(), 10_000_000, "the faster sample has not expired");
         carry(&mut flow_control, 5000, 10_000, 5_000_000);
         assert_eq!(flow_control.window(), 1_000_000);
-        // Nothing to send: heartbeats let it age.
+        // Heartbeats expire the samples of an idle link.
         flow_control.record_round_trip(Duration::ZERO, after(40_000));
         assert_eq!(flow_control.window(), MIN_WINDOW);
     }

@@ -1,7 +1,8 @@
-//! `Replicator`: what a leader knows of one peer. `Sender` asks it what may leave, `answers` tells it what came back.
+//! The leader's replication progress for one peer.
 //!
-//! The reference's `Replicator`, without its lock: a replicator lives inside the state of the node that leads, and dies
-//! in the same step in which that node stops leading, so a stale one cannot send.
+//! `Sender` consults it to decide what to send, and the response handlers update it. Corresponds to
+//! `Replicator` in SOFAJRaft, but needs no lock: it is part of the `Leadership` and is dropped with
+//! it, so a stale replicator cannot send.
 
 use std::collections::VecDeque;
 
@@ -15,27 +16,27 @@ use crate::raft::state::ids::Version;
 use crate::raft::state::log_event::LogEvent;
 use crate::report::ReplicationState;
 
-/// Where replication to a peer stands.
+/// The replication mode of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplicatorState {
-    /// The next index is uncertain: one empty request at a time.
+    /// The next index is unconfirmed. One empty request is sent at a time.
     Probe,
-    /// The logs match up to `matched`: requests are pipelined.
+    /// The logs match, and requests are pipelined.
     Replicate,
-    /// The entries that the peer lacks are compacted.
+    /// The entries that the peer needs are compacted or withheld.
     NeedsSnapshot,
-    /// The peer installs a snapshot that ends here. Meanwhile it hears heartbeats only.
+    /// The peer is installing a snapshot that ends at this index, and is only sent heartbeats.
     Installing(LogIndex),
 }
 
-/// A request whose answer is outstanding.
+/// A request in flight.
 #[derive(Clone, Copy, Debug)]
 struct Inflight {
     seq: u64,
     first: LogIndex,
     count: u64,
     bytes: usize,
-    /// What the peer had acknowledged when it left.
+    /// The match index when it was sent.
     known: LogIndex,
 }
 
@@ -43,13 +44,13 @@ struct Inflight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loss {
     None,
-    /// It was found at this time. No later heartbeat was answered yet.
+    /// Detected at this time. No heartbeat sent since then has had a response.
     Detected(MonoTime),
-    /// A heartbeat has told the peer.
+    /// A heartbeat has revealed the loss to the peer.
     Notified,
 }
 
-/// One per peer and leadership.
+/// The progress of one peer in one leadership.
 #[derive(Debug)]
 pub(crate) struct Replicator {
     pub(crate) peer: PeerId,
@@ -61,30 +62,33 @@ pub(crate) struct Replicator {
     inflights: VecDeque<Inflight>,
     inflight_bytes: usize,
     blocked_until: Option<MonoTime>,
-    /// A read of entries from the disk is under way.
+    /// Entries are being read from disk.
     reading: bool,
     heartbeat_in_flight: bool,
     loss: Loss,
     pub(crate) contact: Contact,
-    /// What the peer was told of the commit index, and could believe.
+    /// The highest commit index that was sent to the peer and that it could adopt.
     commit_sent: LogIndex,
     flow_control: FlowControl,
-    /// Failures since the peer last took entries.
+    /// Failures since the peer last accepted entries.
     errors: u32,
-    /// Requests that may be unanswered after a failure: one at first, twice as many each time that the peer takes entries.
+    /// The request limit after a failure. Starts at one, and doubles whenever the peer accepts
+    /// entries.
     max_in_flight: usize,
-    /// How far the next step back goes.
+    /// How far to decrease the next index at the next mismatch.
     stride: u64,
-    /// The number of the data directory of a voter that lost its data, or 0. It gets the log, and does not count.
+    /// The new incarnation of a voter that lost its data, or 0. Such a voter receives the log, but
+    /// does not count toward the quorum.
     pending_incarnation: u64,
-    /// Answers to older requests are those of an earlier life of the peer.
+    /// Requests with an older version were sent to a previous incarnation of the peer.
     first_version: Version,
     /// If the peer lost its data, an upper bound on what it had tried to apply; otherwise zero.
     lost_at: LogIndex,
 }
 
 impl Replicator {
-    /// A peer of which nothing is known yet; it counts as alive for one lease.
+    /// Creates a replicator in the probe state. The peer initially counts as alive for one leader
+    /// lease.
     pub(crate) fn new(peer: PeerId, version: Version, last_log: LogIndex, now: MonoTime) -> Self {
         Self {
             peer,
@@ -111,14 +115,14 @@ impl Replicator {
         }
     }
 
-    /// An answer of this term arrived.
+    /// Records a response of the current term.
     pub(crate) fn on_response(&mut self, step: &mut Step) {
         if let Some(silent) = self.contact.on_response(step.now) {
             step.record(LogEvent::PeerRecovered { peer: self.peer.clone(), silent });
         }
     }
 
-    /// The peer lost its data: nothing that is known of it is true any more.
+    /// Discards all progress, because the peer lost its data.
     pub(crate) fn reset_after_data_loss(
         &mut self,
         pending_incarnation: u64,
@@ -130,33 +134,34 @@ impl Replicator {
         *self = Self { pending_incarnation, lost_at: last_log, ..new };
     }
 
-    /// Notices a loss that no incarnation reveals, such as a learner's: the peer has acknowledged
-    /// entries, and now reports an empty log.
+    /// Detects data loss that no incarnation reveals, such as a learner's: the peer has
+    /// acknowledged entries, and now reports an empty log.
     ///
-    /// The peer may still count for the quorum, so it must not wait for an uncommitted entry.
+    /// The peer may still count toward the quorum, so it must not wait for an uncommitted entry.
     pub(crate) fn detect_emptied_log(&mut self, peer_last: LogIndex, committed: LogIndex) {
         if peer_last == LogIndex::ZERO && self.matched > LogIndex::ZERO {
             self.lost_at = committed;
         }
     }
 
-    /// The index that the peer's first snapshot should include, if it lost its data and its log is
-    /// still empty. Otherwise zero.
+    /// Returns the index that the peer's first snapshot should include, if it lost its data and its
+    /// log is still empty. Otherwise returns zero.
     pub(crate) fn emptied_at(&self) -> LogIndex {
         if self.next_index == LogIndex(1) { self.lost_at } else { LogIndex::ZERO }
     }
 
-    /// The data directory of a voter that does not count, since it lost its data.
+    /// Returns the new incarnation of a voter that is not readmitted yet, or 0.
     pub(crate) const fn pending_incarnation(&self) -> u64 {
         self.pending_incarnation
     }
 
-    /// The members in force name its new data directory.
+    /// Counts the peer toward the quorum again, because the configuration records its new
+    /// incarnation.
     pub(crate) const fn readmit(&mut self) {
         self.pending_incarnation = 0;
     }
 
-    /// Whether a request of this version left for an earlier life of the peer.
+    /// Returns whether a request of this version was sent to a previous incarnation of the peer.
     pub(crate) const fn predates_incarnation(&self, version: Version) -> bool {
         version.number < self.first_version.number
     }
@@ -169,7 +174,7 @@ impl Replicator {
         self.next_index
     }
 
-    /// Requests whose answers are outstanding.
+    /// Returns the number of requests in flight.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn inflight(&self) -> usize {
         self.inflights.len()
@@ -183,7 +188,6 @@ impl Replicator {
         &self.flow_control
     }
 
-    /// Bytes of entries whose answers are outstanding.
     pub(crate) const fn inflight_bytes(&self) -> usize {
         self.inflight_bytes
     }
@@ -202,29 +206,31 @@ impl Replicator {
         }
     }
 
-    /// The entry that it needs next, or the one before, is compacted.
+    /// Records that the peer can only catch up from a snapshot.
     pub(crate) fn needs_snapshot(&mut self) {
         self.state = ReplicatorState::NeedsSnapshot;
     }
 
-    /// Whether a snapshot should leave now.
+    /// Returns whether to send a snapshot now.
     pub(crate) fn wants_snapshot(&self, now: MonoTime) -> bool {
         self.state == ReplicatorState::NeedsSnapshot && !self.is_blocked(now)
     }
 
-    /// Whether it installs a snapshot that ends before `index`.
+    /// Returns whether the peer is installing a snapshot that ends before `index`.
     pub(crate) fn installs_before(&self, index: LogIndex) -> bool {
         matches!(self.state, ReplicatorState::Installing(last) if last < index)
     }
 
-    /// A snapshot that ends at `last` leaves. If the answer is lost, a probe behind it finds out whether the peer has it.
+    /// Records that a snapshot ending at `last` was sent. If the response is lost, a probe at that
+    /// index shows whether the peer has it.
     pub(crate) fn start_install(&mut self, last: LogIndex, version: Version) {
         self.reset(version);
         self.next_index = last.next().max(self.matched.next());
         self.state = ReplicatorState::Installing(last);
     }
 
-    /// The peer has a snapshot that ends at `last`, on its disk. A probe finds out whether it has more.
+    /// Records that the peer has persisted a snapshot ending at `last`. A probe then finds out
+    /// whether it has more.
     pub(crate) fn installed(&mut self, last: LogIndex, version: Version) {
         self.reset(version);
         self.matched = self.matched.max(last);
@@ -234,7 +240,8 @@ impl Replicator {
         self.stride = 1;
     }
 
-    /// The last entry that the peer has for certain, or will have: it needs those behind it. Nothing if a snapshot must bring them.
+    /// Returns the index after which the peer still needs the log, or `None` if it needs a
+    /// snapshot.
     pub(crate) fn needs_after(&self) -> Option<LogIndex> {
         match self.state {
             ReplicatorState::NeedsSnapshot => None,
@@ -246,13 +253,15 @@ impl Replicator {
         }
     }
 
-    /// Whether a probe should leave now.
+    /// Returns whether to send a probe now.
     pub(crate) fn wants_probe(&self, now: MonoTime) -> bool {
         self.state == ReplicatorState::Probe && self.inflights.is_empty() && !self.is_blocked(now)
     }
 
-    /// Whether entries may leave now, if there are any. At most `requests` are unanswered at a time, and fewer after a failure: a peer
-    /// whose log is full would refuse them all again.
+    /// Returns whether the window allows more entries; this is the per-peer backpressure.
+    ///
+    /// At most `requests` may be in flight, and fewer after a failure, because a peer with a full
+    /// log would reject them all again.
     pub(crate) fn wants_entries(&self, now: MonoTime, requests: usize) -> bool {
         self.state == ReplicatorState::Replicate
             && !self.reading
@@ -261,18 +270,18 @@ impl Replicator {
             && (self.inflight_bytes < self.flow_control.window() || self.inflights.is_empty())
     }
 
-    /// Whether the peer has everything up to `goal`, and takes entries.
+    /// Returns whether the peer is replicating, and has matched or been sent the log up to `goal`.
     pub(crate) fn has_reached(&self, goal: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate && self.next_index.prev() >= goal
     }
 
-    /// Whether everything up to `last` has left for the peer, which takes entries.
+    /// Returns whether the peer is replicating, and has been sent everything up to `last`.
     pub(crate) fn is_sent(&self, last: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate && self.next_index > last
     }
 
-    /// Whether the peer has everything but the news that `committed` is committed, and no request is on its way that
-    /// would tell it.
+    /// Returns whether the peer could advance its commit index toward `committed`, and no request
+    /// is in flight.
     pub(crate) fn lacks_commit(&self, committed: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate
             && self.inflights.is_empty()
@@ -280,7 +289,7 @@ impl Replicator {
             && self.commit_sent < committed.min(self.matched)
     }
 
-    /// A request leaves that says that everything up to `committed` is, and proves it up to there.
+    /// Records that a request lets the peer commit up to `committed`.
     pub(crate) fn record_commit_sent(&mut self, committed: LogIndex) {
         self.commit_sent = self.commit_sent.max(committed);
     }
@@ -289,7 +298,8 @@ impl Replicator {
         self.blocked_until.is_some_and(|until| now < until)
     }
 
-    /// A probe or entries leave; the number that their answer carries. The next request follows the last entry.
+    /// Records a probe or entries as in flight, and advances the next index. Returns the request's
+    /// sequence number.
     pub(crate) fn sent(&mut self, count: u64, bytes: usize) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
@@ -301,19 +311,20 @@ impl Replicator {
         seq
     }
 
-    /// Whether a heartbeat may leave: one at a time. If so, it does.
+    /// Marks a heartbeat as in flight. Returns `false` if one already is.
     pub(crate) const fn start_heartbeat(&mut self) -> bool {
         let free = !self.heartbeat_in_flight;
         self.heartbeat_in_flight = true;
         free
     }
 
-    /// A heartbeat was answered, or given up.
+    /// Records that the heartbeat completed or was abandoned.
     pub(crate) const fn end_heartbeat(&mut self) {
         self.heartbeat_in_flight = false;
     }
 
-    /// A heartbeat that left at `sent` was answered in this term. The caller has already called `answered`.
+    /// Records the response, in this term, to a heartbeat sent at `sent`. The caller has already
+    /// called `on_response`.
     pub(crate) fn on_heartbeat_response(&mut self, sent: MonoTime, now: MonoTime) {
         self.flow_control.record_round_trip(now.since(sent), now);
         if matches!(self.loss, Loss::Detected(at) if at <= sent) {
@@ -330,8 +341,11 @@ impl Replicator {
         self.reading = false;
     }
 
-    /// The peer has on its disk what request `seq` carried. The last such index, if it rose; nothing for an answer
-    /// that nobody waits for. A probe proves a match, but no durability: it never raises `matched`.
+    /// Records that the peer has persisted the entries of request `seq`. Returns the match index if
+    /// it increased.
+    ///
+    /// A probe proves that the logs match but not that they are durable, so it never raises the
+    /// match index.
     pub(crate) fn accepted(&mut self, seq: u64, now: MonoTime) -> Option<LogIndex> {
         let place = self.inflights.iter().position(|inflight| inflight.seq == seq)?;
         let done = self.inflights.remove(place)?;
@@ -353,19 +367,23 @@ impl Replicator {
         rose.then_some(last)
     }
 
-    /// Whether an answer to request `seq` is still awaited.
+    /// Returns whether request `seq` is in flight.
     pub(crate) fn awaits(&self, seq: u64) -> bool {
         self.inflights.iter().any(|inflight| inflight.seq == seq)
     }
 
-    /// The peer's log does not match before the entries of a request: steps back, or jumps to its end if that is lower. Each
-    /// step is twice as long as the one before: a peer that led may have very many entries that nobody else has. It drops
-    /// those that it is sent again.
+    /// Handles a log mismatch for request `seq`: decreases the next index, or jumps to the end of
+    /// the peer's log if that is lower.
     ///
-    /// Below what it has acknowledged only if the request left after that: else the answer may be old news, now the peer
-    /// has lost its log.
+    /// The step doubles each time, because a former leader may have many entries that no other node
+    /// has. Overshooting is harmless, since the peer skips duplicates.
     ///
-    /// A step may lead beyond `base`, behind which the log of this leader begins. Then the base is tried before a snapshot is sent.
+    /// The next index falls below the match index only if the request was sent after that
+    /// acknowledgement, which means that the peer lost its log. Otherwise the response may be
+    /// stale.
+    ///
+    /// If a step passes `base`, the leader's last compacted index, the base is probed before a
+    /// snapshot is sent.
     pub(crate) fn mismatch(
         &mut self,
         seq: u64,
@@ -392,10 +410,10 @@ impl Replicator {
         }
     }
 
-    /// Forgets what is outstanding and starts to probe from behind what the peer certainly has, or where it stood.
+    /// Drops the requests in flight, and returns to probing at the first unacknowledged entry.
     pub(crate) fn reset(&mut self, version: Version) {
         if let Some(oldest) = self.inflights.front() {
-            // Answers may overtake each other: then the peer has more than that.
+            // Responses can be reordered, so the match index may be higher.
             self.next_index = oldest.first.max(self.matched.next());
         }
         self.state = ReplicatorState::Probe;
@@ -405,14 +423,15 @@ impl Replicator {
         self.reading = false;
     }
 
-    /// Something went wrong: starts anew at `until`.
+    /// Records a failure, and pauses until `until`.
     pub(crate) fn block(&mut self, version: Version, until: MonoTime) {
         self.wait(version, until);
         self.errors = self.errors.saturating_add(1);
         self.max_in_flight = 1;
     }
 
-    /// The peer refuses request `seq`. True if it lacks what it has acknowledged, and has not heard that yet.
+    /// Handles the rejection of request `seq`. Returns `true` if the peer lacks acknowledged
+    /// entries, and no heartbeat has revealed that to it yet.
     pub(crate) fn must_notify_of_loss(
         &mut self,
         seq: u64,
@@ -429,14 +448,14 @@ impl Replicator {
         self.loss != Loss::Notified
     }
 
-    /// Asks the same again at `until`.
+    /// Pauses until `until`, and then probes again.
     pub(crate) fn wait(&mut self, version: Version, until: MonoTime) {
         self.reset(version);
         self.blocked_until = Some(until);
     }
 
-    /// The peer says that it lacks an entry that it has acknowledged: it lost its log. True if a probe must find out where it
-    /// stands now.
+    /// Handles a rejected heartbeat, which means that the peer lost acknowledged entries. Returns
+    /// `true` if this starts a new probe.
     pub(crate) fn heartbeat_mismatch(&mut self, version: Version, peer_last: LogIndex) -> bool {
         self.loss = Loss::Notified;
         if self.state == ReplicatorState::Probe {

@@ -1,4 +1,5 @@
-//! `Sender`: makes the requests of one leadership: heartbeats, probes, entries (Raft thesis 10.2.2 for the pipeline).
+//! Builds a leader's AppendEntries requests: heartbeats, probes and pipelined entries (Raft thesis
+//! 10.2.2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +16,16 @@ use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step};
 use crate::raft::state::log::{BatchLimit, Log};
 use crate::raft::state::setup::Setup;
 
-/// See the [module](self).
+/// The request fields that are common to all peers of one leadership.
 #[derive(Debug)]
 pub(crate) struct Sender {
     pub(crate) setup: Arc<Setup>,
     pub(crate) term: Term,
-    /// What each request asks for; nothing if reads always ask.
+    /// The lease request sent with each message, or `None` if reads do not use leases.
     pub(crate) lease: Option<LeaseRequest>,
-    /// Which group this is, as the log of this leader says.
+    /// The cluster ID in this leader's log.
     pub(crate) cluster_id: ClusterId,
-    /// What all members can read. Heartbeats say it.
+    /// The cluster version, which heartbeats announce.
     pub(crate) readable: SupportedVersions,
     /// Where the states of members were found to differ; zero if the leader cannot repair that.
     pub(crate) state_diverged_at: LogIndex,
@@ -48,11 +49,11 @@ impl Sender {
         }
     }
 
-    /// The peer gets entries up to this index only as part of a snapshot; zero if there are none.
+    /// Returns the index up to which the peer gets entries only as part of a snapshot, or zero.
     ///
-    /// Replaying them could repeat what made a member diverge, or the halt for which an operator
-    /// emptied its directory. A leader that cannot save a snapshot sends an emptied member whatever
-    /// it has, since most directories are lost for other reasons.
+    /// Replaying those entries could repeat what made a member diverge, or the halt for which the
+    /// operator emptied its directory. A leader that cannot save a snapshot sends an emptied member
+    /// whatever it has, since most directories are lost for other reasons.
     pub(crate) fn withheld(&self, to: &Replicator) -> LogIndex {
         if self.can_save {
             self.state_diverged_at.max(to.emptied_at())
@@ -61,7 +62,7 @@ impl Sender {
         }
     }
 
-    /// Sends what the window of the peer allows.
+    /// Sends as much as the peer's window allows.
     pub(crate) fn fill_window(&self, to: &mut Replicator, log: &mut Log, step: &mut Step) {
         if to.wants_probe(step.now) {
             return self.send_probe(to, log, step);
@@ -82,7 +83,7 @@ impl Sender {
         }
     }
 
-    /// What one request may hold to a peer whose link should carry so many bytes at a time.
+    /// Returns the limits of one request, for a peer whose target request size is `bytes`.
     pub(crate) fn batch_limit(&self, bytes: usize) -> BatchLimit {
         let raft = &self.setup.options.raft;
         BatchLimit {
@@ -97,11 +98,11 @@ impl Sender {
         let Some(term) = log.term_of(prev) else { return to.needs_snapshot() };
         let request_kind = RequestKind::Append { version: to.version(), seq: to.sent(0, 0) };
         let request = (AppendKind::Probe, LogId::new(prev, term), EntryBatch::default());
-        // Nothing else leaves before a probe is answered: a lost one must not stall the peer for long.
+        // A probe blocks all entries, so use a short timeout in case it is lost.
         self.send(to, request, request_kind, self.setup.timing.election_timeout, log, step);
     }
 
-    /// Sends entries that follow what the peer was sent before.
+    /// Sends entries, which must start at the peer's next index.
     pub(crate) fn send_entries(
         &self,
         to: &mut Replicator,
@@ -114,20 +115,21 @@ impl Sender {
         let bytes = entries.entries().iter().map(|entry| entry.data.len()).sum();
         let seq = to.sent(entries.len() as u64, bytes);
         let request_kind = RequestKind::Append { version: to.version(), seq };
-        // Its answer comes after those of all that is on its way already.
+        // The response queues behind those of all requests in flight.
         let timeout = self.setup.timing.rpc + transmission_timeout(to.inflight_bytes());
         let request = (AppendKind::Entries, LogId::new(prev, term), entries);
         self.send(to, request, request_kind, timeout, log, step);
     }
 
-    /// Says that this leader lives, and what is committed. It never waits behind entries, here or on the wire. One at a time.
+    /// Sends a heartbeat with the commit index, unless one is in flight. It never queues behind
+    /// entries, either here or in the transport.
     pub(crate) fn send_heartbeat(&self, to: &mut Replicator, log: &Log, step: &mut Step) {
         if !to.start_heartbeat() {
             return;
         }
         let request_kind = RequestKind::Heartbeat { version: to.version() };
-        // It may overtake entries, so it names only what the peer is known to have. If that is compacted, the peer just
-        // hears that the leader lives.
+        // A heartbeat can overtake entries, so `prev` is the match index. If that is compacted, the
+        // heartbeat only signals liveness.
         let matched = to.matched();
         let prev = log.term_of(matched).map_or(LogId::NONE, |term| LogId::new(matched, term));
         let request = (AppendKind::Heartbeat, prev, EntryBatch::default());

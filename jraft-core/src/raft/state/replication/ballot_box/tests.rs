@@ -1,4 +1,4 @@
-//! When a majority has an entry, and which majority.
+//! Tests of the commit quorum.
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn peer(text: &str) -> PeerId {
     text.parse().unwrap()
 }
 
-/// The box of a leader with `last` pending entries of one configuration.
+/// Returns a ballot box with `last` pending entries in one configuration.
 fn leading(text: &str, last: u64) -> BallotBox {
     let mut ballots = BallotBox::new(LogIndex(1));
     ballots.append_pending(LogIndex(last), &conf(text));
@@ -63,7 +63,7 @@ fn entries_of_one_configuration_share_a_range() {
     for last in 2..=9 {
         ballots.append_pending(LogIndex(last), &conf);
     }
-    assert_eq!(ballots.ranges.len(), 2, "or a busy leader walks over each of its batches");
+    assert_eq!(ballots.ranges.len(), 2, "a range per batch would slow down a busy leader");
 }
 
 #[test]

@@ -1,12 +1,12 @@
-//! What a leader remembers of a peer: the window, steps back, blocks, and what the peer was told.
+//! Tests of a peer's progress: the window, backtracking, backoff and the commit index.
 
 use jraft_spi::Term;
 
 use super::*;
 
-/// Requests that may be unanswered.
+/// The maximum number of requests in flight.
 const WINDOW: usize = 2;
-/// Bytes that may be, while nothing is known of the link.
+/// The initial window, in bytes.
 const BYTES: usize = 256 << 10;
 const NOW: MonoTime = MonoTime::from_nanos(1_000);
 
@@ -29,7 +29,7 @@ fn starts_with_one_probe_behind_the_last_entry() {
     assert!(replicator.wants_probe(NOW) && !replicator.wants_entries(NOW, WINDOW));
     let probe = replicator.sent(0, 0);
     assert!(!replicator.wants_probe(NOW), "one at a time");
-    assert_eq!(replicator.accepted(probe, NOW), None, "a probe is no acknowledgement");
+    assert_eq!(replicator.accepted(probe, NOW), None, "a probe acknowledges no entries");
     assert!(replicator.wants_entries(NOW, WINDOW));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(11), LogIndex(0)));
 }
@@ -82,10 +82,10 @@ fn steps_back_grow_until_the_peer_matches() {
             }
             replicator.mismatch(probe, LogIndex(2_000_000), LogIndex::ZERO, version(2));
         }
-        unreachable!("it comes to an end");
+        unreachable!("the loop returns");
     };
     assert_eq!(steps(900_000), (17, 1_000_001 - (1 << 17) + 1));
-    assert_eq!(steps(868_929), (1, 868_929), "from one on again");
+    assert_eq!(steps(868_929), (1, 868_929), "the stride restarts at one");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_window_that_is_exactly_full_is_full_and_opens_with_an_answer() {
     assert!(!replicator.wants_entries(NOW, WINDOW));
     replicator.accepted(full, NOW);
     replicator.sent(1, BYTES - 1);
-    assert!(replicator.wants_entries(NOW, WINDOW), "what is answered counts no more");
+    assert!(replicator.wants_entries(NOW, WINDOW), "acknowledged bytes leave the window");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_peer_that_refused_entries_gets_one_request_at_a_time_until_it_takes_some() 
         assert_eq!(replicator.errors(), failures);
         let probe = replicator.sent(0, 0);
         replicator.accepted(probe, NOW);
-        assert_eq!(replicator.errors(), failures, "a probe says nothing of room for entries");
+        assert_eq!(replicator.errors(), failures, "a probe does not show that the peer has capacity");
     }
     let entries = replicator.sent(1, 1);
     assert!(!replicator.wants_entries(NOW, WINDOW));
@@ -178,7 +178,7 @@ fn a_heartbeat_that_does_not_match_leads_to_a_probe_unless_one_is_on_its_way() {
         }
         assert!(replicator.heartbeat_mismatch(version(2), LogIndex(4)), "it lost entry 5");
         assert!(replicator.wants_probe(NOW));
-        assert!(!replicator.heartbeat_mismatch(version(3), LogIndex(4)), "it probes already");
+        assert!(!replicator.heartbeat_mismatch(version(3), LogIndex(4)), "already probing");
     }
 }
 
@@ -186,17 +186,17 @@ fn a_heartbeat_that_does_not_match_leads_to_a_probe_unless_one_is_on_its_way() {
 fn an_idle_peer_lacks_a_commit_index_until_a_request_tells_it() {
     let mut replicator = replicating(0);
     let entries = replicator.sent(5, 1);
-    assert!(!replicator.lacks_commit(LogIndex(3)), "nothing is known to be there");
+    assert!(!replicator.lacks_commit(LogIndex(3)), "no entries are acknowledged yet");
     replicator.accepted(entries, NOW);
     assert!(replicator.lacks_commit(LogIndex(3)));
     replicator.record_commit_sent(LogIndex(3));
     assert!(!replicator.lacks_commit(LogIndex(3)) && replicator.lacks_commit(LogIndex(9)));
     replicator.record_commit_sent(LogIndex(5));
-    assert!(!replicator.lacks_commit(LogIndex(9)), "it has no more than that");
+    assert!(!replicator.lacks_commit(LogIndex(9)), "the peer has no later entries");
     let next = replicator.sent(1, 1);
     replicator.accepted(next, NOW);
     replicator.sent(1, 1);
-    assert!(!replicator.lacks_commit(LogIndex(9)), "entries are on their way");
+    assert!(!replicator.lacks_commit(LogIndex(9)), "entries are in flight");
 }
 
 #[test]
