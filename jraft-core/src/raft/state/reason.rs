@@ -14,9 +14,11 @@ use jraft_spi::{
 
 use crate::node_status::Role;
 
-/// What a node says to one that it does not hear. That one looks for it.
-pub(super) const OTHER_GROUP: &str =
-    "belongs to another group of this name, or its members were reset";
+use super::replication::after_persist::MAX_DEFERRED;
+
+/// The error code for a request with another cluster ID. No other rejection of a vote request uses
+/// it, so a candidate can recognize the mismatch.
+pub(in crate::raft) const CLUSTER_ID_MISMATCH: RaftError = RaftError::ESTALE;
 
 /// Why a role changed, or why an operation failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -236,13 +238,13 @@ impl Reason {
             Self::NotActive(..)
             | Self::CommittedConflict(_)
             | Self::LogDiverged(_)
-            | Self::ClusterIdMismatch(_)
             | Self::SnapshotsUnsupported
             | Self::NotMember(_)
             | Self::HasLeader(_)
             | Self::InvalidChange(_)
             | Self::InstallingNewer => RaftError::EINVAL,
-            Self::InstallRetried => RaftError::EINTR,
+            Self::ClusterIdMismatch(_) => CLUSTER_ID_MISMATCH,
+Self::InstallRetried => RaftError::EINTR,
             Self::TransferInProgress
             | Self::TimeoutNowRejected(..)
             | Self::JointConf

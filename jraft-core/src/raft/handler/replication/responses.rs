@@ -16,7 +16,7 @@ use crate::raft::state::leadership::Leadership;
 use crate::raft::state::log::{BatchSizer, Log};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Reason;
+use crate::raft::state::reason::{CLUSTER_ID_MISMATCH, Reason};
 use crate::raft::state::replication::replicator::Replicator;
 use crate::raft::state::setup::Timing;
 
@@ -196,7 +196,10 @@ impl NodeState {
                             "not a member of this group: {reason}"
                         ))
                     }
-                    Err(RpcError::Remote(status)) => VoteResult::Error(status.message().to_owned()),
+                    Err(RpcError::Remote(status)) if status.is(CLUSTER_ID_MISMATCH) => {
+VoteResult::ClusterIdMismatch(status.message().to_owned())
+}
+Err(RpcError::Remote(status)) => VoteResult::Error(status.message().to_owned()),
                     Err(error) => VoteResult::Unreachable(error.to_string()),
                     Ok(_) => VoteResult::Error("unexpected response type".to_owned()),
                 };

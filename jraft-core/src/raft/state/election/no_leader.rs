@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use jraft_spi::message::VoteRejection;
 use jraft_spi::{Cause, PeerId, RaftError, Status};
 
-use crate::raft::state::reason::OTHER_GROUP;
-
 /// The state of the current period without a leader.
 #[derive(Debug, Default)]
 pub(crate) struct NoLeader {
@@ -28,6 +26,8 @@ pub(crate) enum VoteResult {
     GrantedWithDirectoryOf(PeerId),
     /// The peer responded with an error, for example because another node runs at that address.
     Error(String),
+    /// The peer belongs to another cluster, and rejected the request with this message.
+    ClusterIdMismatch(String),
     /// There was no response, because of this error.
     Unreachable(String),
 }
@@ -125,7 +125,7 @@ impl NoLeader {
             context.others.iter().filter(|peer| predicate(self.result.get(*peer))).count()
         };
         let silent = count(|result| {
-            matches!(result, None | Some(VoteResult::Unreachable(_) | VoteResult::Error(_)))
+            matches!(result, None | Some(VoteResult::Unreachable(_) | VoteResult::Error(_) | VoteResult::ClusterIdMismatch(_)))
         });
         let lost = count(|result| {
             matches!(
@@ -204,7 +204,7 @@ impl NoLeader {
         }
         let lost = |result: &VoteResult| matches!(result, VoteResult::GrantedAfterDataLoss);
         let swapped = |result: &VoteResult| matches!(result, VoteResult::GrantedWithDirectoryOf(_));
-        let is_apart = |result: &VoteResult| matches!(result, VoteResult::Error(reason) if reason.contains(OTHER_GROUP));
+        let is_other_cluster = |result: &VoteResult| matches!(result, VoteResult::ClusterIdMismatch(_));
         let advice = match () {
             () if !context.has_log => self.bootstrap_advice(context),
             () if context.has_forced_conf && self.is_rejected_for_stale_log() => STALE_LOG_ADVICE,
@@ -215,7 +215,7 @@ impl NoLeader {
             () if self.result.values().any(lost) => DATA_LOSS_ADVICE,
             () if context.blocker == Some(CampaignBlocker::DataLoss) => DATA_LOSS_ADVICE,
             () if self.is_unknown_to_others() => REMOVED_ADVICE,
-            () if self.result.values().any(is_apart) => CLUSTER_ID_ADVICE,
+            () if self.result.values().any(is_other_cluster) => CLUSTER_ID_ADVICE,
             () => "",
         };
         parts.join("; ") + advice
@@ -234,7 +234,7 @@ impl NoLeader {
             Some(VoteResult::GrantedWithDirectoryOf(owner)) => {
                 format!("{peer} is excluded from the quorum because it has the data directory of {owner}")
             }
-            Some(VoteResult::Error(reason)) => format!("{peer} responded with an error ({reason})"),
+            Some(VoteResult::Error(reason) | VoteResult::ClusterIdMismatch(reason)) => format!("{peer} responded with an error ({reason})"),
             Some(VoteResult::Unreachable(reason)) => format!("{peer} is unreachable ({reason})"),
             None => format!("{peer} has not responded"),
         })

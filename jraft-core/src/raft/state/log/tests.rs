@@ -40,7 +40,7 @@ fn a_compacted_log_knows_its_base_and_its_configuration() {
     assert_eq!(log.first_in_memory(), LogIndex(4));
     log.truncate_suffix(LogIndex(4));
     log.append(EntrySlice::new(EntryBatch::new(vec![entry(5, 4)])));
-    assert_eq!(log.last_conf(), &conf((3, 2), "a:1,b:1"), "not taken back with a suffix");
+    assert_eq!(log.last_conf(), &conf((3, 2), "a:1,b:1"), "truncation keeps a compacted configuration");
 }
 
 #[test]

@@ -160,7 +160,7 @@ mod tests {
         assert!(writes.release().is_none() && writes.held() == 1);
         assert!(
             writes.mark_durable(log) && !writes.mark_durable(meta) && !writes.mark_durable(log),
-            "nothing new"
+            "already durable"
         );
         assert_eq!(term_of(writes.release()), Some(1));
         assert_eq!(writes.held(), 0);
