@@ -99,7 +99,9 @@ impl NodeState {
             RaftRequest::Ping
             | RaftRequest::GetLeader(_)
             | RaftRequest::GetFile(_)
-            | RaftRequest::Cli(_) => unreachable!("these requests are handled outside the Raft core"),
+            | RaftRequest::Cli(_) => {
+                unreachable!("these requests are handled outside the Raft core")
+            }
         }
     }
 }

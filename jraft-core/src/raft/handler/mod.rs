@@ -12,13 +12,13 @@
 //! | `snapshot` | saving and installing snapshots, log compaction |
 //! | `health` | failure detection, full disks, halted state machines, the log hash check |
 
-pub(crate) mod dispatch;
-pub(crate) mod election;
-pub(crate) mod health;
+mod dispatch;
+mod election;
+mod health;
 #[cfg(feature = "sim")]
 pub(crate) mod inspect;
-pub(crate) mod membership;
-pub(crate) mod read;
+mod membership;
+mod read;
 pub(crate) mod replication;
-pub(crate) mod role;
+mod role;
 pub(crate) mod snapshot;

@@ -43,7 +43,7 @@ impl NodeState {
     }
 
     /// Starts the node as a follower.
-    pub(crate) fn on_start(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn on_start(&mut self, step: &mut Step) {
         if self.role != Role::Uninitialized {
             return;
         }
@@ -78,7 +78,7 @@ impl NodeState {
     }
 
     /// Becomes a follower in `term`, from any active role.
-    pub(crate) fn step_down(&mut self, term: Term, reason: Reason, step: &mut Step) {
+    pub(in crate::raft) fn step_down(&mut self, term: Term, reason: Reason, step: &mut Step) {
         if !self.role.is_active() {
             return;
         }
@@ -86,8 +86,10 @@ impl NodeState {
             step.timer(TimerKind::Vote, TimerAction::Stop);
         }
         let last = self.log.last().index;
-        let peer_health =
-            self.leadership.as_ref().map(|mine| Box::new(mine.peer_health(last, step.now)));
+        let peer_health = self
+            .leadership
+            .as_ref()
+            .map(|leadership| Box::new(leadership.peer_health(last, step.now)));
         if self.role.is_leader_like() {
             self.end_leadership(&reason, step);
         }

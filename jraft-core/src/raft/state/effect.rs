@@ -203,7 +203,9 @@ impl Write {
             && entries > 0
         {
             let first = LogIndex(slice.first().0 + entries as u64);
-            *slice = slice.between(first, slice.last()).expect("a partial append must leave at least one entry");
+            *slice = slice
+                .between(first, slice.last())
+                .expect("a partial append must leave at least one entry");
         }
     }
 }

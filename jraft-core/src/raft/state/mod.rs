@@ -8,17 +8,17 @@
 //! and log lines as data.
 
 pub(crate) mod effect;
-pub(crate) mod election;
+pub(super) mod election;
 pub(crate) mod event;
 pub(crate) mod health;
 pub(crate) mod ids;
-pub(crate) mod leadership;
+pub(super) mod leadership;
 pub(crate) mod log;
 pub(crate) mod log_event;
 pub(crate) mod membership;
 pub(crate) mod node_state;
-pub(crate) mod read;
+pub(super) mod read;
 pub(crate) mod reason;
-pub(crate) mod replication;
+pub(super) mod replication;
 pub(crate) mod setup;
 pub(crate) mod snapshot;

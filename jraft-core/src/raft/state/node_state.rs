@@ -287,8 +287,14 @@ impl NodeState {
         assert!(self.committed() <= last.index, "commit index must not exceed the last index");
         assert!(last.term <= self.term, "last log term must not exceed the current term");
         let leads = self.role.is_leader_like();
-        assert!(!leads || self.leader.as_ref() == Some(self.me()), "a leader must record itself as the leader");
-        assert!(leads == self.leadership.is_some(), "leadership must exist exactly in the leader roles");
+        assert!(
+            !leads || self.leader.as_ref() == Some(self.me()),
+            "a leader must record itself as the leader"
+        );
+        assert!(
+            leads == self.leadership.is_some(),
+            "leadership must exist exactly in the leader roles"
+        );
         let candidate = self.role == Role::Candidate;
         assert!(
             !candidate || self.voted_for.as_ref() == Some(self.me()),

@@ -139,8 +139,10 @@ pub(crate) enum Reason {
     CommittedConflict(LogDivergence),
     #[error("{0} is inactive because its log has diverged; see its log output")]
     LogDiverged(NodeId),
-    #[error("cluster ID mismatch: {0} belongs to another group of this name, or its configuration \
-     was forced")]
+    #[error(
+        "cluster ID mismatch: {0} belongs to another group of this name, or its configuration \
+     was forced"
+    )]
     ClusterIdMismatch(NodeId),
     #[error("the data directory is a stale copy; the node is renewing its incarnation")]
     RenewingIncarnation,
@@ -244,7 +246,7 @@ impl Reason {
             | Self::InvalidChange(_)
             | Self::InstallingNewer => RaftError::EINVAL,
             Self::ClusterIdMismatch(_) => CLUSTER_ID_MISMATCH,
-Self::InstallRetried => RaftError::EINTR,
+            Self::InstallRetried => RaftError::EINTR,
             Self::TransferInProgress
             | Self::TimeoutNowRejected(..)
             | Self::JointConf
@@ -302,7 +304,8 @@ Self::InstallRetried => RaftError::EINTR,
     }
 }
 
-const USE_CHANGE_ADVICE: &str = "Use `jraft-admin .. change`; `reset-peers` is only for a group without a leader";
+const USE_CHANGE_ADVICE: &str =
+    "Use `jraft-admin .. change`; `reset-peers` is only for a group without a leader";
 
 fn describe_divergence(found: &LogDivergence) -> String {
     let LogDivergence { leader, index } = found;
@@ -349,7 +352,5 @@ pub(super) fn error_suffix<'a>(
 /// Returns a message suffix with the target of the pending change, and when to retry.
 fn describe_pending_change(new: &Option<Configuration>) -> String {
     let Some(new) = new else { return ".".to_owned() };
-    format!(
-        ", to {new}. Retry after the new members have caught up or timed out"
-    )
+    format!(", to {new}. Retry after the new members have caught up or timed out")
 }

@@ -21,7 +21,7 @@ impl NodeState {
     ///
     /// Appends the configuration as the first entry of the term. Entries of earlier terms can only
     /// be committed through an entry of the current term (Raft thesis 3.6.2).
-    pub(in crate::raft) fn become_leader(&mut self, step: &mut Step) {
+    pub(super) fn become_leader(&mut self, step: &mut Step) {
         assert_eq!(self.role, Role::Candidate, "only a candidate can become leader");
         step.timer(TimerKind::Vote, TimerAction::Stop);
         let candidacy = self.election.candidacy.take().expect("a candidate must have a candidacy");
@@ -54,8 +54,7 @@ impl NodeState {
         let last = slice.last();
         self.log.append(slice);
         self.sync_conf(step);
-        let leadership =
-            self.leadership.as_mut().expect("only a leader can append new entries");
+        let leadership = self.leadership.as_mut().expect("only a leader can append new entries");
         leadership.ballot_box.append_pending(last, &self.conf);
     }
 
@@ -67,7 +66,7 @@ impl NodeState {
         }
     }
 
-    pub(in crate::raft) fn end_leadership(&mut self, reason: &Reason, step: &mut Step) {
+    pub(in crate::raft::handler) fn end_leadership(&mut self, reason: &Reason, step: &mut Step) {
         for timer in [TimerKind::StepDown, TimerKind::Heartbeat, TimerKind::CommitBroadcast] {
             step.timer(timer, TimerAction::Stop);
         }

@@ -21,7 +21,7 @@ use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
     /// Starts a pre-vote if this follower has had no leader contact for an election timeout.
-    pub(crate) fn on_election_timeout(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn on_election_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Follower {
             return;
         }
@@ -62,7 +62,7 @@ impl NodeState {
     }
 
     /// Returns whether the last leader contact was less than an election timeout ago.
-    pub(in crate::raft) fn is_leader_alive(&self, now: MonoTime) -> bool {
+    pub(in crate::raft::handler) fn is_leader_alive(&self, now: MonoTime) -> bool {
         now.since(self.election.last_leader_contact) < self.timing().election_timeout
     }
 
@@ -75,7 +75,7 @@ impl NodeState {
     /// Only voters campaign. A node with a stalled disk cannot persist its own vote, one with a
     /// full disk cannot append entries, and one with a halted state machine cannot return results.
     /// A node that granted a lease must honor it.
-    pub(in crate::raft) fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
+    fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
         let obstacles = [
             (!self.promotable(), CampaignBlocker::NotVoter),
             (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
@@ -147,7 +147,7 @@ impl NodeState {
         }
     }
 
-    pub(in crate::raft) fn on_pre_vote_response(
+    pub(in crate::raft::handler) fn on_pre_vote_response(
         &mut self,
         sent: &SentRequest,
         round: u64,
@@ -187,7 +187,7 @@ impl NodeState {
     }
 
     /// Campaigns in the next term. RequestVote is sent once the term and the vote are persisted.
-    pub(crate) fn elect_self(&mut self, reason: Reason, step: &mut Step) {
+    pub(in crate::raft) fn elect_self(&mut self, reason: Reason, step: &mut Step) {
         if !self.can_campaign(step.now) {
             return;
         }
@@ -211,7 +211,7 @@ impl NodeState {
     }
 
     /// Counts the candidate's own vote if it is durable.
-    pub(in crate::raft) fn count_own_vote(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn count_own_vote(&mut self, step: &mut Step) {
         if self.is_own_vote_pending() {
             return;
         }
@@ -229,17 +229,22 @@ impl NodeState {
         self.election
             .candidacy
             .as_ref()
-            .is_some_and(|mine| !self.persist.writes.is_durable(mine.own_vote))
+            .is_some_and(|candidacy| !self.persist.writes.is_durable(candidacy.own_vote))
     }
 
     /// Sends the deferred RequestVote messages, if this node is still a candidate in `term`.
-    pub(in crate::raft) fn request_votes(&self, term: Term, last_log: LogId, step: &mut Step) {
+    pub(in crate::raft::handler) fn request_votes(
+        &self,
+        term: Term,
+        last_log: LogId,
+        step: &mut Step,
+    ) {
         if self.role == Role::Candidate && self.term == term {
             self.send_vote_requests(term, last_log, RequestKind::Vote, step);
         }
     }
 
-    pub(in crate::raft) fn on_vote_response(
+    pub(in crate::raft::handler) fn on_vote_response(
         &mut self,
         sent: &SentRequest,
         response: RequestVoteResponse,
@@ -271,7 +276,7 @@ impl NodeState {
 
     /// Retries an election that reached no quorum in time. A node with priority 0 instead steps
     /// down and waits for its next round.
-    pub(crate) fn on_vote_timeout(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn on_vote_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;
         }

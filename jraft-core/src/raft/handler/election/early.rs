@@ -21,7 +21,7 @@ impl NodeState {
     /// Returns this node's rank, the number of rounds that it must leave to members of higher
     /// priority. Returns `None` if the leader may be alive, for example because a request arrived
     /// after `tried`.
-    pub(crate) fn on_leader_exited(
+    pub(in crate::raft) fn on_leader_exited(
         &mut self,
         at: &Endpoint,
         tried: MonoTime,

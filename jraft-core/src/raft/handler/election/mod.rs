@@ -33,10 +33,10 @@
 //! step down, so nothing outlives its term. `step_down` decides when a leader must give up,
 //! `transfer` implements leadership transfer, and `successor` selects its target.
 
-pub(crate) mod become_leader;
-pub(crate) mod campaign;
-pub(crate) mod early;
-pub(crate) mod step_down;
-pub(crate) mod successor;
-pub(crate) mod transfer;
-pub(crate) mod vote;
+mod become_leader;
+mod campaign;
+mod early;
+mod step_down;
+mod successor;
+mod transfer;
+mod vote;

@@ -24,7 +24,7 @@ impl NodeState {
     ///
     /// Steps down if no quorum responded within the leader lease, or if the local disk is stalled
     /// while the quorum makes progress.
-    pub(crate) fn on_step_down_tick(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn on_step_down_tick(&mut self, step: &mut Step) {
         if self.leadership.is_none() {
             return;
         }
@@ -72,7 +72,7 @@ impl NodeState {
     /// A leader starts a transfer at the second warning. Peers that are stuck in the same entry
     /// have noticed by then, and reject it. The leader then continues, and retries at the next
     /// warning.
-    pub(crate) fn on_long_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
+    pub(in crate::raft) fn on_long_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
         let warnings = self.health.fsm.observe(elapsed);
         if warnings > 1
             && let Ok(successor) = self.successor(None, step.now)
@@ -84,7 +84,7 @@ impl NodeState {
     }
 
     /// Records that the state machine has halted. Only a restart clears this.
-    pub(crate) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
+    pub(in crate::raft) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
         step.record(LogEvent::Halted(halted.clone()));
         self.health.halt = Some(Halt::new(halted, step.now));
         self.transfer_if_halted(step);
@@ -116,7 +116,8 @@ impl NodeState {
     }
 
     pub(in crate::raft::handler) fn is_alive(&self, peer: &PeerId, now: MonoTime) -> bool {
-        let replicator = self.leadership.as_ref().and_then(|mine| mine.replicators.get(peer));
+        let replicator =
+            self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(peer));
         let lease = self.timing().leader_lease;
         let is_alive = |other: &Replicator| {
             other.pending_incarnation() == 0 && other.contact.has_responded_within(lease, now)

@@ -39,7 +39,7 @@ impl NodeState {
     /// Returns whether the peer's state machine has halted, according to its heartbeat responses or
     /// because it rejected a transfer.
     fn is_halted(&self, peer: &Replicator) -> bool {
-        let reports = self.leadership.as_ref().map(|mine| &mine.reports);
+        let reports = self.leadership.as_ref().map(|leadership| &leadership.reports);
         let reported_halt = reports.is_some_and(|reports| reports.halted_at(&peer.peer).is_some());
         reported_halt || self.health.halt.as_ref().is_some_and(|halt| halt.has_rejected(&peer.peer))
     }

@@ -28,7 +28,7 @@ use crate::raft::state::replication::replicator::Replicator;
 impl NodeState {
     /// Transfers leadership to `to`, or to the best successor. Resumes serving if the transfer does
     /// not complete `within` the given time.
-    pub(crate) fn on_transfer(
+    pub(in crate::raft) fn on_transfer(
         &mut self,
         to: Option<PeerId>,
         within: Duration,
@@ -92,7 +92,8 @@ impl NodeState {
         let timeout_now_sent = transfer.stage == TransferStage::TimeoutNowSent;
         if step.now >= transfer.deadline {
             let after = step.now.since(transfer.started);
-            let successor = self.leadership.as_ref().and_then(|mine| mine.replicators.get(&to));
+            let successor =
+                self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(&to));
             let error = successor.and_then(|to: &Replicator| to.contact.last_error());
             return self.abort_transfer(
                 Reason::TransferTimedOut { to, after, error, timeout_now_sent },
@@ -139,13 +140,13 @@ impl NodeState {
     }
 
     fn transfer_mut(&mut self) -> &mut Transfer {
-        let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.as_mut());
+        let transfer = self.leadership.as_mut().and_then(|leadership| leadership.transfer.as_mut());
         transfer.expect("a transfer must be in progress")
     }
 
     /// Ends the transfer and resumes serving. A leader that was removed steps down instead.
     fn abort_transfer(&mut self, reason: Reason, step: &mut Step) {
-        let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.take());
+        let transfer = self.leadership.as_mut().and_then(|leadership| leadership.transfer.take());
         if !self.conf.contains(self.me()) {
             return self.step_down(self.term, Reason::Removed, step);
         }
@@ -163,14 +164,14 @@ impl NodeState {
 
     /// Returns whether TimeoutNow was already sent. A second campaign could split the vote.
     pub(super) fn is_successor_campaigning(&self) -> bool {
-        let transfer = self.leadership.as_ref().and_then(|mine| mine.transfer.as_ref());
+        let transfer = self.leadership.as_ref().and_then(|leadership| leadership.transfer.as_ref());
         transfer.is_some_and(|transfer| transfer.stage == TransferStage::TimeoutNowSent)
     }
 
     /// Completes the transfer because the leadership has ended. Reports success, although the new
     /// leader may be a node other than the target.
     pub(super) fn end_transfer(&mut self, step: &mut Step) {
-        let transfer = self.leadership.as_mut().and_then(|mine| mine.transfer.take());
+        let transfer = self.leadership.as_mut().and_then(|leadership| leadership.transfer.take());
         if let Some(to) = transfer.and_then(|transfer| transfer.responder) {
             step.push(Effect::Respond { to, result: Ok(()) });
         }

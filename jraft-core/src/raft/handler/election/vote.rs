@@ -19,7 +19,7 @@ use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
     /// Handles a RequestVote, which may be a pre-vote.
-    pub(crate) fn on_request_vote(
+    pub(in crate::raft) fn on_request_vote(
         &mut self,
         request: &RequestVoteRequest,
         reply: ReplyTo,
@@ -157,7 +157,7 @@ impl NodeState {
     }
 
     /// Sends a persisted vote, or a rejection if the term or role has changed since.
-    pub(in crate::raft) fn release_vote(
+    pub(in crate::raft::handler) fn release_vote(
         &self,
         term: Term,
         candidate: &PeerId,
@@ -171,7 +171,7 @@ impl NodeState {
     }
 
     /// Handles a leadership transfer to this node: campaigns immediately, without a pre-vote.
-    pub(crate) fn on_timeout_now(
+    pub(in crate::raft) fn on_timeout_now(
         &mut self,
         request: &TimeoutNowRequest,
         reply: ReplyTo,

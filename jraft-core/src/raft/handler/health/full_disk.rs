@@ -19,7 +19,12 @@ use crate::raft::state::reason::Reason;
 
 impl NodeState {
     /// Records that `blocked_write` failed for lack of space. It is retried, with all later writes.
-    pub(crate) fn on_full_disk(&mut self, blocked_write: WriteId, reason: &str, step: &mut Step) {
+    pub(in crate::raft) fn on_full_disk(
+        &mut self,
+        blocked_write: WriteId,
+        reason: &str,
+        step: &mut Step,
+    ) {
         if !self.role.is_active() || self.persist.writes.is_durable(blocked_write) {
             return;
         }
@@ -34,7 +39,7 @@ impl NodeState {
     }
 
     /// Clears the disk-full condition if the blocked write has become durable.
-    pub(in crate::raft) fn check_disk_space(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn check_disk_space(&mut self, step: &mut Step) {
         if self
             .health
             .disk
@@ -53,7 +58,7 @@ impl NodeState {
     }
 
     /// Returns the rejection for a full log, which is either the disk or the memory budget.
-    pub(in crate::raft) fn log_full_reason(&self) -> Reason {
+    pub(in crate::raft::handler) fn log_full_reason(&self) -> Reason {
         let full = self.disk_full_status().cloned().map(Reason::DiskFull);
         full.unwrap_or_else(|| Reason::LogFull(self.id().clone()))
     }

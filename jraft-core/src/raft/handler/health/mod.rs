@@ -30,5 +30,5 @@
 //! the offset between a member's sum and the leader's must stay constant. The leader logs an error
 //! if it changes (`state::health::log_hash_check`). The cost is one addition per entry.
 
-pub(crate) mod full_disk;
-pub(crate) mod report;
+mod full_disk;
+mod report;

@@ -17,9 +17,9 @@ impl NodeState {
             report.leader_last_contact_ms = Some(millis(now, self.election.last_leader_contact));
         }
         let halted = self.halted().map(|halted| &halted.reason);
-        let troubles = [self.error(), halted, self.disk_full_status(), self.no_leader()];
+        let warnings = [self.error(), halted, self.disk_full_status(), self.no_leader()];
         report.warnings =
-            troubles.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
+            warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
         report.log.applied = applied.0;
         self.add_log(now, &mut report.log);
         if let Some(leadership) = &self.leadership {
@@ -27,7 +27,7 @@ impl NodeState {
             let peers = leadership.replicators.values();
             let limit = self.timing().election_timeout;
             report.peers = peers.map(|peer| peer_report(peer, last, limit, now)).collect();
-            report.failure_tolerance = Some(self.spare_voters(leadership, now));
+            report.failure_tolerance = Some(self.failure_tolerance(leadership, now));
             report.state_divergence = leadership.log_hash_check.differences();
         }
         report.checks = self.checks(now, applied);
@@ -47,8 +47,8 @@ impl NodeState {
 
     /// Returns how many more live voters can fail without losing the quorum. In a joint
     /// configuration this is the minimum over both halves.
-    fn spare_voters(&self, leadership: &Leadership, now: MonoTime) -> u64 {
-        let answers = |peer: &&PeerId| {
+    fn failure_tolerance(&self, leadership: &Leadership, now: MonoTime) -> u64 {
+        let is_live = |peer: &&PeerId| {
             let limit = self.timing().leader_lease;
             let known = leadership.replicators.get(*peer);
             *peer == self.me()
@@ -57,7 +57,7 @@ impl NodeState {
                 })
         };
         let spare = |conf: &Configuration| {
-            let alive = conf.peers().iter().filter(answers).count();
+            let alive = conf.peers().iter().filter(is_live).count();
             alive.saturating_sub(conf.quorum()) as u64
         };
         let new = spare(&self.conf.conf);
@@ -68,36 +68,39 @@ impl NodeState {
     /// this node. They depend on other members only in that a leader must exist.
     fn checks(&self, now: MonoTime, applied: LogIndex) -> Vec<Check> {
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
-        let takes_part = match () {
+        let member_problem = match () {
             () if !self.role.is_active() => Some(format!("node is in state {}", self.role)),
             () if !is_member => Some("node is waiting to be added to a group".to_owned()),
             // This node does not count toward the quorum, so restarting another member could stop
             // the group.
             () if !self.conf.matches_incarnation(self.me(), self.membership.incarnation) => Some(
-                "node lost its data and is excluded from the quorum until the leader readmits it".to_owned(),
+                "node lost its data and is excluded from the quorum until the leader readmits it"
+                    .to_owned(),
             ),
             () => self.halted().map(|halted| halted.reason.message().to_owned()),
         };
-        let has_leader = match &self.leader {
+        let leader_problem = match &self.leader {
             None => Some("no known leader".to_owned()),
             Some(leader) if self.leadership.is_none() => {
                 let silent = now.since(self.election.last_leader_contact);
-                (silent > self.timing().election_timeout)
-                    .then(|| format!("no contact with leader {leader} for {} ms", silent.as_millis()))
+                (silent > self.timing().election_timeout).then(|| {
+                    format!("no contact with leader {leader} for {} ms", silent.as_millis())
+                })
             }
             Some(_) => None,
         };
         let goal = self.health.initial_commit_index.unwrap_or(LogIndex::ZERO);
         let behind = goal.0.saturating_sub(applied.0);
-        let is_behind = (behind > 0).then(|| format!("{behind} entries behind"));
-        let is_bound =
+        let apply_problem = (behind > 0).then(|| format!("{behind} entries behind"));
+        let has_restart_lease =
             self.read.lease.is_active_from_restart(now) && !self.conf.is_learner(self.me());
-        let may_vote = is_bound.then(|| "node has just started and cannot vote yet".to_owned());
+        let vote_problem =
+            has_restart_lease.then(|| "node has just started and cannot vote yet".to_owned());
         vec![
-            Check::new("member", takes_part),
-            Check::new("leader", has_leader),
-            Check::new("applied", is_behind),
-            Check::new("votes", may_vote),
+            Check::new("member", member_problem),
+            Check::new("leader", leader_problem),
+            Check::new("applied", apply_problem),
+            Check::new("votes", vote_problem),
             Check::new("disk", self.disk_full_status().map(|reason| reason.message().to_owned())),
         ]
     }

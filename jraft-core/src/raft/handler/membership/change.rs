@@ -56,7 +56,7 @@ impl NodeState {
     }
 
     /// Starts a membership change. `responder` receives the outcome.
-    pub(crate) fn on_change_members(
+    pub(in crate::raft) fn on_change_members(
         &mut self,
         change: &ConfigurationChange,
         responder: ChangeResponder,
@@ -108,9 +108,9 @@ impl NodeState {
             .apply(&self.conf.conf)
             .map_err(|error| Reason::InvalidChange(error.to_string()))?;
         match self.conf.conf.peers().iter().find(|peer| new.is_learner(peer)) {
-            Some(peer) => {
-                Err(Reason::InvalidChange(format!("{peer} is a voter; remove it before adding it as a learner")))
-            }
+            Some(peer) => Err(Reason::InvalidChange(format!(
+                "{peer} is a voter; remove it before adding it as a learner"
+            ))),
             None => Ok(new),
         }
     }
@@ -118,9 +118,10 @@ impl NodeState {
     /// Returns whether a change is blocked only by the pending commit of this leader's first entry
     /// or of the previous change. That is brief, so callers can retry.
     pub(crate) fn is_conf_settling(&self) -> bool {
-        let is_busy = |mine: &Leadership| mine.change.is_some() || mine.transfer.is_some();
+        let is_busy =
+            |leadership: &Leadership| leadership.change.is_some() || leadership.transfer.is_some();
         let may_change = self.is_conf_settled();
-        self.leadership.as_deref().is_some_and(|mine| !may_change && !is_busy(mine))
+        self.leadership.as_deref().is_some_and(|leadership| !may_change && !is_busy(leadership))
     }
 
     /// Appends the new configuration once the new voters have caught up, or aborts the change.
@@ -159,7 +160,7 @@ impl NodeState {
         let new = change.new.clone();
         let is_joint = !(added.is_empty() && removed.is_empty());
         let old = if is_joint { self.conf.conf.clone() } else { Configuration::default() };
-        let change = self.leadership.as_mut().and_then(|mine| mine.change.as_mut());
+        let change = self.leadership.as_mut().and_then(|leadership| leadership.change.as_mut());
         change.expect("a change must be in progress").stage = ChangeStage::Logged;
         self.append_conf(new, old, step);
     }
@@ -175,7 +176,7 @@ impl NodeState {
     }
 
     /// Cancels a change that is waiting for new voters. A change in the log cannot be cancelled.
-    pub(crate) fn on_cancel_change(&mut self, step: &mut Step) -> Result<(), Reason> {
+    pub(in crate::raft) fn on_cancel_change(&mut self, step: &mut Step) -> Result<(), Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         match leadership.change.as_ref().map(|change| change.stage) {
             Some(ChangeStage::Logged) => Err(Reason::ChangeInProgress(None)),
@@ -265,7 +266,7 @@ impl NodeState {
 
     /// Forces `conf` as the configuration without consensus, after permanent quorum loss. It enters
     /// the log once its members have elected a leader.
-    pub(crate) fn on_reset_peers(
+    pub(in crate::raft) fn on_reset_peers(
         &mut self,
         conf: Configuration,
         step: &mut Step,
@@ -273,14 +274,15 @@ impl NodeState {
         if !self.role.is_active() {
             return Err(Reason::NotActive(self.id().clone(), self.role));
         }
-        self.leadership.as_ref().map_or(Ok(()), |mine| mine.check_no_change())?;
+        self.leadership.as_ref().map_or(Ok(()), |leadership| leadership.check_no_change())?;
         if !conf.is_valid() {
             return Err(Reason::InvalidChange(format!(
                 "{conf:?} has no voters, or lists a voter as a learner"
             )));
         }
         if !conf.contains(self.me()) {
-            let text = format!("{} is not a voter in {conf}; send the request to one that is", self.me());
+            let text =
+                format!("{} is not a voter in {conf}; send the request to one that is", self.me());
             return Err(Reason::InvalidChange(text));
         }
         let is_same = self.conf.is_stable() && self.conf.conf.to_string() == conf.to_string();

@@ -29,9 +29,9 @@ impl NodeState {
     /// differ.
     ///
     /// Must precede the term check, because another cluster's terms are meaningless here.
-    pub(in crate::raft) fn check_cluster_id(
+    pub(in crate::raft::handler) fn check_cluster_id(
         &mut self,
-        (sender, theirs): (&PeerId, ClusterId),
+        (sender, sender_id): (&PeerId, ClusterId),
         reply: ReplyTo,
         step: &mut Step,
     ) -> Option<ReplyTo> {
@@ -41,7 +41,7 @@ impl NodeState {
             step.reject(reply, Reason::RenewingIncarnation);
             return None;
         }
-        if self.cluster_id().accepts(theirs) {
+        if self.cluster_id().accepts(sender_id) {
             return Some(reply);
         }
         self.membership.cluster_id_mismatches += 1;
@@ -66,7 +66,7 @@ impl NodeState {
 
     /// Returns the cluster ID that a new leader records in its log: the known one, or a newly
     /// generated one.
-    pub(in crate::raft) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
+    pub(in crate::raft::handler) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
         let known = [self.conf.cluster_id, self.membership.cluster_id];
         // With any other log, a SOFAJRaft leader may have stripped an ID that other members know.
         let is_first = self.log.last() == LogId::NONE || self.is_forking();
@@ -115,7 +115,7 @@ impl NodeState {
 
     /// Returns the term of the next election. A fork jumps to a term that the old history will not
     /// reach, so that entries with the same index differ in their term.
-    pub(in crate::raft) fn next_term(&self, now: MonoTime) -> Term {
+    pub(in crate::raft::handler) fn next_term(&self, now: MonoTime) -> Term {
         let jump = if self.is_forking() { self.generate_id(now) >> 32 } else { 0 };
         Term(self.term.0 + 1 + jump)
     }
@@ -126,7 +126,7 @@ impl NodeState {
     }
 
     /// Generates a non-zero pseudorandom ID from the incarnation, the term and the time.
-    pub(in crate::raft) fn generate_id(&self, now: MonoTime) -> u64 {
+    pub(super) fn generate_id(&self, now: MonoTime) -> u64 {
         mix(self.membership.incarnation ^ mix(self.term.0 ^ mix(now.as_nanos()))).max(1)
     }
 }

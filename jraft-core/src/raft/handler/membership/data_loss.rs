@@ -37,30 +37,33 @@ impl NodeState {
         step: &mut Step,
     ) -> Option<bool> {
         let leadership = self.leadership.as_mut()?;
-        let to = leadership.replicators.get(&sent.peer)?;
+        let replicator = leadership.replicators.get(&sent.peer)?;
         let (RequestKind::Heartbeat { version } | RequestKind::Append { version, .. }) = sent.kind
         else {
             return Some(true);
         };
-        if to.predates_incarnation(version) {
+        if replicator.predates_incarnation(version) {
             return None;
         }
-        let Ok(response) = result else { return Some(to.pending_incarnation() == 0) };
+        let Ok(response) = result else { return Some(replicator.pending_incarnation() == 0) };
         let peer = &sent.peer;
         let incarnation = response.incarnation;
         if self.conf.contains(peer) {
             let before = leadership.known.of(peer).filter(|_| incarnation != 0);
             let is_other = before.is_some_and(|known| known != incarnation);
             if is_other || !self.conf.matches_incarnation(peer, incarnation) {
-                if to.pending_incarnation() != incarnation {
+                if replicator.pending_incarnation() != incarnation {
                     step.record(LogEvent::DataLoss(peer.clone()));
                     if !leadership.restoring.contains(peer) {
                         leadership.restoring.push(peer.clone());
                     }
                     let last = self.log.last().index;
                     let new_version = leadership.next_version();
-                    let to = leadership.replicators.get_mut(peer).expect("replicator was looked up above");
-                    to.reset_after_data_loss(incarnation, new_version, last, step.now);
+                    let replicator = leadership
+                        .replicators
+                        .get_mut(peer)
+                        .expect("replicator was looked up above");
+                    replicator.reset_after_data_loss(incarnation, new_version, last, step.now);
                     return None;
                 }
                 return Some(false);
@@ -75,9 +78,12 @@ impl NodeState {
     pub(in crate::raft::handler) fn readmit_voter(&mut self, step: &mut Step) {
         let Some(peer) = self.voter_to_readmit(step.now) else { return };
         let Some(leadership) = &mut self.leadership else { return };
-        let to = leadership.replicators.get_mut(&peer).expect("the voter to readmit must have a replicator");
-        let incarnation = to.pending_incarnation();
-        to.readmit();
+        let replicator = leadership
+            .replicators
+            .get_mut(&peer)
+            .expect("the voter to readmit must have a replicator");
+        let incarnation = replicator.pending_incarnation();
+        replicator.readmit();
         leadership.next_readmission = step.now + self.setup.timing.election_timeout;
         leadership.known.learn(&peer, incarnation);
         leadership.log_hash_check.forget(&peer);
@@ -106,14 +112,18 @@ impl NodeState {
         let timing = self.timing();
         let margin = self.setup.options.catchup_margin;
         let goal = LogIndex(self.log.last().index.0.saturating_sub(margin));
-        let is_ready = |to: &&Replicator| {
-            to.pending_incarnation() != 0
-                && to.contact.has_responded_within(timing.leader_lease, now)
-                && to.has_reached(goal)
+        let is_ready = |replicator: &&Replicator| {
+            replicator.pending_incarnation() != 0
+                && replicator.contact.has_responded_within(timing.leader_lease, now)
+                && replicator.has_reached(goal)
                 && (is_requested
-                    || self.membership.data_losses.allow(&to.peer, now, timing.election_timeout))
+                    || self.membership.data_losses.allow(
+                        &replicator.peer,
+                        now,
+                        timing.election_timeout,
+                    ))
         };
-        leadership.replicators.values().find(is_ready).map(|to| to.peer.clone())
+        leadership.replicators.values().find(is_ready).map(|replicator| replicator.peer.clone())
     }
 
     /// Returns the voters that lost their data and are not readmitted yet. Until this is empty, the
@@ -127,9 +137,9 @@ impl NodeState {
         self.membership.data_losses.retain(|peer| self.conf.contains(peer));
         let Some(leadership) = &mut self.leadership else { return };
         let replicators = &leadership.replicators;
-        leadership
-            .restoring
-            .retain(|peer| replicators.get(peer).is_some_and(|to| to.pending_incarnation() != 0));
+        leadership.restoring.retain(|peer| {
+            replicators.get(peer).is_some_and(|replicator| replicator.pending_incarnation() != 0)
+        });
         if leadership.restoring.is_empty() {
             for responder in leadership.restore_waiters.drain(..) {
                 respond_to_change(responder, Ok(self.conf.conf.clone()), step);

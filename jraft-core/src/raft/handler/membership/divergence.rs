@@ -16,7 +16,7 @@ use crate::raft::state::replication::after_persist::Deferred;
 impl NodeState {
     /// Rejects a request that conflicts with the committed entry at `index`. The node fails once
     /// the divergence is persisted.
-    pub(in crate::raft) fn on_log_divergence(
+    pub(in crate::raft::handler) fn on_log_divergence(
         &mut self,
         leader: &PeerId,
         index: LogIndex,
@@ -44,7 +44,7 @@ impl NodeState {
     }
 
     /// Reports a persisted divergence at startup. Returns whether there is one.
-    pub(in crate::raft) fn report_divergence(&mut self, step: &mut Step) -> bool {
+    pub(in crate::raft::handler) fn report_divergence(&mut self, step: &mut Step) -> bool {
         let Some(found) = &self.membership.divergence else { return false };
         let reason = Reason::CommittedConflict(found.clone()).status();
         self.election.no_leader.set_diagnosis(reason.clone());

@@ -25,7 +25,10 @@ impl NodeState {
     /// Our heartbeats carry the match index as `prev`. SOFAJRaft's, which have no cluster ID, may
     /// carry any entry. A node that lost all its data already has a new incarnation. With `sync`
     /// disabled, a power failure is expected to lose acknowledged entries.
-    pub(in crate::raft) fn lacks_acknowledged(&self, request: &AppendEntriesRequest) -> bool {
+    pub(in crate::raft::handler) fn lacks_acknowledged(
+        &self,
+        request: &AppendEntriesRequest,
+    ) -> bool {
         request.kind == AppendKind::Heartbeat
             && request.cluster_id.current != 0
             && self.conf.incarnation_of(self.me()) == Some(self.membership.incarnation)
@@ -35,7 +38,7 @@ impl NodeState {
 
     /// Generates a new incarnation, so that the leader excludes this node and later readmits it.
     /// Requests are rejected until the incarnation is persisted.
-    pub(in crate::raft) fn renew_incarnation(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn renew_incarnation(&mut self, step: &mut Step) {
         self.mark_meta_changed();
         self.membership.incarnation = self.generate_id(step.now);
         self.membership.incarnation_write = self.persist.writes.meta_write_id();

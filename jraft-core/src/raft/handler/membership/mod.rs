@@ -9,9 +9,9 @@
 //! | `divergence` | a leader whose log conflicts with a committed entry |
 //! | `version` | the cluster version and the group time |
 
-pub(crate) mod change;
-pub(crate) mod cluster_id;
-pub(crate) mod data_loss;
-pub(crate) mod divergence;
-pub(crate) mod incarnation;
-pub(crate) mod version;
+mod change;
+mod cluster_id;
+mod data_loss;
+mod divergence;
+mod incarnation;
+mod version;

@@ -30,7 +30,7 @@ use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
     /// Responds to AppendEntries. A heartbeat response also carries this member's report.
-    pub(in crate::raft) fn respond_to_append(
+    pub(in crate::raft::handler) fn respond_to_append(
         &self,
         to: ReplyTo,
         mut response: AppendEntriesResponse,
@@ -63,7 +63,7 @@ impl NodeState {
     }
 
     /// Records the cluster version announced in a heartbeat.
-    pub(in crate::raft) fn on_announced_version(
+    pub(in crate::raft::handler) fn on_announced_version(
         &mut self,
         heartbeat: &AppendEntriesRequest,
         now: MonoTime,
@@ -74,14 +74,14 @@ impl NodeState {
     }
 
     /// Returns what a new leader assumes about the members until they respond.
-    pub(in crate::raft) fn initial_peer_reports(&self) -> PeerReports {
+    pub(in crate::raft::handler) fn initial_peer_reports(&self) -> PeerReports {
         let counted = self.log.conf_at(self.membership.announced_version.committed);
         let members = [counted.list_peers(), counted.list_learners()].concat();
         PeerReports::inherited(members, self.membership.announced_version.readable)
     }
 
     /// Records the report in a heartbeat response, and runs the log hash check on it.
-    pub(in crate::raft) fn on_peer_report(
+    pub(in crate::raft::handler) fn on_peer_report(
         &mut self,
         sent: &SentRequest,
         response: &AppendEntriesResponse,
@@ -100,7 +100,7 @@ impl NodeState {
     }
 
     /// Retains the cluster version on step down, until the next leader announces one.
-    pub(in crate::raft) fn retain_cluster_version(&mut self, now: MonoTime) {
+    pub(in crate::raft::handler) fn retain_cluster_version(&mut self, now: MonoTime) {
         self.membership.announced_version = AnnouncedVersion {
             readable: self.membership.group_info.common.readable(),
             committed: self.committed(),

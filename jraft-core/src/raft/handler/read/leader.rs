@@ -17,7 +17,7 @@ use crate::raft::state::replication::replicator::Replicator;
 impl Leadership {
     /// Queues reads for confirmation. They also wait for this leader's first entry to commit,
     /// because until then its commit index may be stale.
-    pub(in crate::raft) fn add_reads(
+    pub(super) fn add_reads(
         &mut self,
         responders: Vec<ReadResponder>,
         committed: LogIndex,
@@ -33,7 +33,7 @@ impl Leadership {
     }
 
     /// Removes and returns all queued reads.
-    pub(in crate::raft) fn take_readers(&mut self) -> Vec<ReadResponder> {
+    pub(in crate::raft::handler) fn take_readers(&mut self) -> Vec<ReadResponder> {
         std::mem::take(&mut self.reads).into_iter().flat_map(|round| round.responders).collect()
     }
 
@@ -54,7 +54,7 @@ impl Leadership {
     }
 
     /// Returns the read index to the readers.
-    pub(in crate::raft) fn respond_to_reads(
+    pub(super) fn respond_to_reads(
         &mut self,
         to: Vec<ReadResponder>,
         index: LogIndex,
@@ -116,7 +116,8 @@ impl NodeState {
     /// Completes and confirms queued reads. Runs after this iteration's entries are sent, because
     /// they make heartbeats unnecessary.
     pub(in crate::raft::handler) fn advance_reads(&mut self, step: &mut Step) {
-        let Some(leadership) = self.leadership.as_mut().filter(|mine| mine.has_reads()) else {
+        let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.has_reads())
+        else {
             return;
         };
         leadership.release_reads(&self.conf, &self.log, step);

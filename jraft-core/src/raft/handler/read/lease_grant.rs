@@ -21,7 +21,7 @@ impl NodeState {
     ///
     /// A lease longer than this node's election timeout is not granted, so a lease can delay an
     /// election only after a restart.
-    pub(in crate::raft) fn grant_lease(
+    pub(in crate::raft::handler) fn grant_lease(
         &mut self,
         request: &AppendEntriesRequest,
         now: MonoTime,

@@ -20,7 +20,7 @@
 //! granted it, no other leader can be elected, so the leader's commit index is current.
 //! `leader_lease` is the leader's side, and `lease_grant` the voter's.
 
-pub(crate) mod leader;
-pub(crate) mod leader_lease;
-pub(crate) mod lease_grant;
-pub(crate) mod read_index;
+mod leader;
+mod leader_lease;
+mod lease_grant;
+mod read_index;

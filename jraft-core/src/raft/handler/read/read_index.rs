@@ -18,7 +18,7 @@ const MAX_READ_INDEX_IN_FLIGHT: usize = 4;
 
 impl NodeState {
     /// Determines the read index for local readers.
-    pub(crate) fn on_read_index(&mut self, mut to: Vec<ReadResponder>, step: &mut Step) {
+    pub(in crate::raft) fn on_read_index(&mut self, mut to: Vec<ReadResponder>, step: &mut Step) {
         if let Some(reason) = self.halt_reason() {
             return step.push(Effect::RespondReads { to, result: Err(reason) });
         }
@@ -70,7 +70,7 @@ impl NodeState {
     }
 
     /// Completes the reads of one ReadIndex request, and sends the next batch.
-    pub(in crate::raft) fn on_read_index_response(
+    pub(in crate::raft::handler) fn on_read_index_response(
         &mut self,
         number: u64,
         result: Result<RaftResponse, RpcError>,
@@ -88,7 +88,7 @@ impl NodeState {
     }
 
     /// Handles a ReadIndex request from another member.
-    pub(crate) fn on_read_index_request(
+    pub(in crate::raft) fn on_read_index_request(
         &mut self,
         request: &ReadIndexRequest,
         reply: ReplyTo,
@@ -123,7 +123,7 @@ impl NodeState {
     }
 
     /// Fails all pending reads, because the leader has changed. Reads are always safe to retry.
-    pub(in crate::raft) fn reject_reads(&mut self, reason: &Reason, step: &mut Step) {
+    pub(in crate::raft::handler) fn reject_reads(&mut self, reason: &Reason, step: &mut Step) {
         let mut to = self.read.pending.take_readers();
         if let Some(leadership) = &mut self.leadership {
             to.append(&mut leadership.take_readers());

@@ -24,12 +24,18 @@ pub(crate) fn check_request(request: &AppendEntriesRequest, checksums: bool) -> 
         index = index.next();
         let LogEntry { id, .. } = entry;
         if id.index != index {
-            return invalid(format!("non-contiguous entries: expected index {index}, got {}", id.index));
+            return invalid(format!(
+                "non-contiguous entries: expected index {index}, got {}",
+                id.index
+            ));
         }
         if id.term < term || id.term > request.term {
             let after = term;
             let of = request.term;
-            return invalid(format!("invalid term in entry {index}: expected {after} to {of}, got {}", id.term));
+            return invalid(format!(
+                "invalid term in entry {index}: expected {after} to {of}, got {}",
+                id.term
+            ));
         }
         term = id.term;
         if checksums {
@@ -41,7 +47,7 @@ pub(crate) fn check_request(request: &AppendEntriesRequest, checksums: bool) -> 
 
 impl NodeState {
     /// Handles a heartbeat, a probe or entries. The request has passed [`check_request`].
-    pub(crate) fn on_append_entries(
+    pub(in crate::raft) fn on_append_entries(
         &mut self,
         request: &AppendEntriesRequest,
         reply: ReplyTo,
@@ -94,7 +100,7 @@ impl NodeState {
 
     /// Becomes a follower of `server`. Returns `false` if there are two leaders in one term; this
     /// node then moves to the next term, which makes both step down.
-    pub(in crate::raft) fn check_step_down(
+    pub(in crate::raft::handler) fn check_step_down(
         &mut self,
         term: Term,
         server: &PeerId,

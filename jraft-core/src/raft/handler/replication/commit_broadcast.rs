@@ -43,8 +43,10 @@ impl Leadership {
         log: &Log,
         step: &mut Step,
     ) {
-        for to in self.replicators.values_mut().filter(|to| to.lacks_commit(committed)) {
-            self.sender.send_heartbeat(to, log, step);
+        for replicator in
+            self.replicators.values_mut().filter(|replicator| replicator.lacks_commit(committed))
+        {
+            self.sender.send_heartbeat(replicator, log, step);
         }
     }
 
@@ -57,15 +59,15 @@ impl Leadership {
 
 impl NodeState {
     /// Sends a heartbeat to every peer.
-    pub(crate) fn on_heartbeat_tick(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn on_heartbeat_tick(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
-        for to in leadership.replicators.values_mut() {
-            leadership.sender.send_heartbeat(to, &self.log, step);
+        for replicator in leadership.replicators.values_mut() {
+            leadership.sender.send_heartbeat(replicator, &self.log, step);
         }
     }
 
     /// Sends the commit index to the followers that have not received it since the timer started.
-    pub(crate) fn on_commit_broadcast_tick(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn on_commit_broadcast_tick(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let Some(committed) = leadership.commit_broadcast else { return };
         leadership.broadcast_commit(committed, &self.log, step);

@@ -16,7 +16,7 @@ const SLOW_WRITE_DIVISOR: u32 = 10;
 
 impl NodeState {
     /// Releases `deferred` once the write `after` is durable, which may be immediately.
-    pub(in crate::raft) fn defer_until_persisted(
+    pub(in crate::raft::handler) fn defer_until_persisted(
         &mut self,
         after: WriteId,
         deferred: Deferred,
@@ -31,7 +31,7 @@ impl NodeState {
     }
 
     /// Handles the completion of all writes up to `write_id`.
-    pub(crate) fn on_durable(&mut self, write_id: WriteId, step: &mut Step) {
+    pub(in crate::raft) fn on_durable(&mut self, write_id: WriteId, step: &mut Step) {
         if !self.role.is_active() || !self.persist.writes.mark_durable(write_id) {
             return;
         }
@@ -90,7 +90,7 @@ impl NodeState {
     }
 
     /// Cancels all deferred messages, because the node has failed or is shutting down.
-    pub(in crate::raft) fn drop_deferred(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn drop_deferred(&mut self, step: &mut Step) {
         for deferred in self.persist.writes.drain() {
             cancel_deferred(deferred, Reason::Stopped, step);
         }

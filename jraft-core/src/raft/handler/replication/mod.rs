@@ -42,8 +42,8 @@
 //! - At most 8,192 messages are deferred. Beyond that the oldest is rejected, and the peer retries.
 
 pub(crate) mod append;
-pub(crate) mod commit_broadcast;
-pub(crate) mod deferred;
-pub(crate) mod persist;
-pub(crate) mod propose;
-pub(crate) mod responses;
+mod commit_broadcast;
+mod deferred;
+mod persist;
+mod propose;
+pub(super) mod responses;

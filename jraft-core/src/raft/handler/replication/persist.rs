@@ -23,7 +23,7 @@ impl NodeState {
 
     /// Persists `ms` as the maximum lease duration if it is larger. The next response waits for
     /// that.
-    pub(in crate::raft) fn persist_lease_duration(&mut self, ms: u64) {
+    pub(in crate::raft::handler) fn persist_lease_duration(&mut self, ms: u64) {
         if ms > self.read.persisted_lease_ms {
             self.mark_meta_changed();
             self.read.persisted_lease_ms = ms;
@@ -63,7 +63,7 @@ impl NodeState {
 
     /// Issues a log write, after which the log ends at `last`. A pending `RaftMeta` change goes
     /// first.
-    pub(in crate::raft) fn persist_log_change(
+    pub(in crate::raft::handler) fn persist_log_change(
         &mut self,
         write: Write,
         last: LogIndex,
@@ -85,7 +85,7 @@ impl NodeState {
     }
 
     /// Completes a snapshot install that a crash interrupted.
-    pub(in crate::raft) fn finish_interrupted_install(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn finish_interrupted_install(&mut self, step: &mut Step) {
         let Some(install) = self.snapshots.interrupted_install.take() else { return };
         if install == InterruptedInstall::LogNeedsReset {
             let end = self.log.last().index;
@@ -96,7 +96,7 @@ impl NodeState {
     }
 
     /// Discards the changes for which no write has been issued yet.
-    pub(in crate::raft) fn discard_unwritten(&mut self) {
+    pub(in crate::raft::handler) fn discard_unwritten(&mut self) {
         (self.persist.meta_changed, self.persist.membership_changed) = (false, false);
         self.log.discard_unwritten();
     }

@@ -17,7 +17,8 @@ impl NodeState {
             return step.effects.extend(tasks.drain(..).map(|task| rejected(task, reason.clone())));
         }
         // Split at the request size limit, so that the disk and all peers can share each batch.
-        let limit = self.leadership.as_ref().expect("a leader must have a leadership").batch_limit();
+        let limit =
+            self.leadership.as_ref().expect("a leader must have a leadership").batch_limit();
         let mut sizer = BatchSizer::new(limit);
         let mut id = LogId::new(self.log.last().index, self.term);
         let mut entries = Vec::new();

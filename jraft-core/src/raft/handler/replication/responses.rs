@@ -36,58 +36,59 @@ impl Leadership {
         step: &mut Step,
     ) -> Option<LogIndex> {
         let new_version = self.next_version();
-        let to = self.replicators.get_mut(&sent.peer)?;
+        let replicator = self.replicators.get_mut(&sent.peer)?;
         let response = result.as_ref().ok().filter(|response| response.term == self.sender.term);
         let follows = response.is_some();
         if let Some(response) = response {
-            to.on_response(step);
-            if to.pending_incarnation() == 0 {
-                to.contact.followed_at(sent.at, response.incarnation);
+            replicator.on_response(step);
+            if replicator.pending_incarnation() == 0 {
+                replicator.contact.followed_at(sent.at, response.incarnation);
                 if self.sender.lease.is_some_and(|lease| lease.number == response.lease) {
-                    to.contact.leased_at(sent.at);
+                    replicator.contact.leased_at(sent.at);
                 }
             }
         } else if let Err(error) = &result {
-            to.contact.on_failure(error.as_ref());
+            replicator.contact.on_failure(error.as_ref());
         }
         match (sent.kind, result) {
             (RequestKind::Heartbeat { version }, result) => {
-                to.end_heartbeat();
+                replicator.end_heartbeat();
                 if follows {
-                    to.on_heartbeat_response(sent.at, step.now);
+                    replicator.on_heartbeat_response(sent.at, step.now);
                 }
-                on_heartbeat_response(to, version, new_version, result.ok()?, step);
+                on_heartbeat_response(replicator, version, new_version, result.ok()?, step);
                 None
             }
             (RequestKind::Append { version, seq }, result) => {
-                if to.version() != version || !to.awaits(seq) {
+                if replicator.version() != version || !replicator.awaits(seq) {
                     return None;
                 }
                 match result {
-                    Ok(result) if result.success && follows => to.accepted(seq, step.now),
+                    Ok(result) if result.success && follows => replicator.accepted(seq, step.now),
                     Ok(result) if follows => {
                         let peer_last = result.last_log_index.unwrap_or_default();
-                        if to.must_notify_of_loss(seq, peer_last, step.now) {
+                        if replicator.must_notify_of_loss(seq, peer_last, step.now) {
                             // The peer must learn of its data loss from a heartbeat before it
                             // catches up. A heartbeat in flight may have gone to its previous
                             // process.
-                            to.wait(new_version, step.now + self.sender.setup.timing.heartbeat);
-                            to.end_heartbeat();
-                            self.sender.send_heartbeat(to, log, step);
+                            replicator
+                                .wait(new_version, step.now + self.sender.setup.timing.heartbeat);
+                            replicator.end_heartbeat();
+                            self.sender.send_heartbeat(replicator, log, step);
                             return None;
                         }
-                        to.detect_emptied_log(peer_last, log.committed());
-                        to.mismatch(seq, peer_last, log.first().prev(), new_version);
+                        replicator.detect_emptied_log(peer_last, log.committed());
+                        replicator.mismatch(seq, peer_last, log.first().prev(), new_version);
                         None
                     }
                     // A response with a lower term is not from a follower of this leader. Probe
                     // again.
                     Ok(_) => {
-                        to.reset(new_version);
+                        replicator.reset(new_version);
                         None
                     }
                     Err(error) => {
-                        on_failure(to, new_version, error, &self.sender.setup.timing, step);
+                        on_failure(replicator, new_version, error, &self.sender.setup.timing, step);
                         None
                     }
                 }
@@ -106,45 +107,46 @@ impl Leadership {
         log: &Log,
         step: &mut Step,
     ) -> bool {
-        let current = |to: &&mut Replicator| to.version() == version;
-        let Some(to) = self.replicators.get_mut(peer).filter(current) else { return true };
-        to.end_reading();
-        if to.next_index() < log.first() {
-            to.needs_snapshot();
+        let current = |replicator: &&mut Replicator| replicator.version() == version;
+        let Some(replicator) = self.replicators.get_mut(peer).filter(current) else { return true };
+        replicator.end_reading();
+        if replicator.next_index() < log.first() {
+            replicator.needs_snapshot();
             return true;
         }
-        let mut sizer = BatchSizer::new(self.sender.batch_limit(to.flow_control().request()));
-        let ours = (to.next_index().0..).zip(&entries).take_while(|&(index, entry)| {
+        let mut sizer =
+            BatchSizer::new(self.sender.batch_limit(replicator.flow_control().request()));
+        let ours = (replicator.next_index().0..).zip(&entries).take_while(|&(index, entry)| {
             let is_ours = log.term_of(entry.id.index) == Some(entry.id.term);
             entry.id.index.0 == index && is_ours && sizer.try_add(entry)
         });
         let count = ours.count();
         entries.truncate(count);
         if count > 0 {
-            self.sender.send_entries(to, EntryBatch::new(entries), log, step);
+            self.sender.send_entries(replicator, EntryBatch::new(entries), log, step);
         }
         count > 0
     }
 }
 
 fn on_heartbeat_response(
-    to: &mut Replicator,
+    replicator: &mut Replicator,
     version: Version,
     new_version: Version,
     result: AppendEntriesResponse,
     step: &mut Step,
 ) {
     if let Some(after) = result.last_log_index.filter(|_| !result.success)
-        && to.version() == version
-        && to.heartbeat_mismatch(new_version, after)
+        && replicator.version() == version
+        && replicator.heartbeat_mismatch(new_version, after)
     {
-        step.record(LogEvent::Mismatch { peer: to.peer.clone(), after });
+        step.record(LogEvent::Mismatch { peer: replicator.peer.clone(), after });
     }
 }
 
 /// Blocks a peer after a failed request, and logs the failure with decreasing frequency.
 pub(in crate::raft::handler) fn on_failure(
-    to: &mut Replicator,
+    replicator: &mut Replicator,
     new_version: Version,
     error: Option<RpcError>,
     timing: &Timing,
@@ -152,19 +154,21 @@ pub(in crate::raft::handler) fn on_failure(
 ) {
     // An error response is backpressure from a peer whose log is full: back off exponentially.
     let rejected = matches!(error, Some(RpcError::Remote(_)));
-    let doublings = if rejected { to.errors().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
+    let doublings = if rejected { replicator.errors().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
     let max_backoff = timing.election_timeout.max(timing.heartbeat);
-    to.block(new_version, step.now + (timing.heartbeat * (1 << doublings)).min(max_backoff));
-    let times =
-        to.contact.count_failure(&error.as_ref().map_or_else(String::new, ToString::to_string));
+    replicator
+        .block(new_version, step.now + (timing.heartbeat * (1 << doublings)).min(max_backoff));
+    let times = replicator
+        .contact
+        .count_failure(&error.as_ref().map_or_else(String::new, ToString::to_string));
     if times.is_power_of_two() {
-        step.record(LogEvent::ReplicationFailed { peer: to.peer.clone(), times, error });
+        step.record(LogEvent::ReplicationFailed { peer: replicator.peer.clone(), times, error });
     }
 }
 
 impl NodeState {
     /// Handles the response to a request from this node, or its failure.
-    pub(crate) fn on_response(
+    pub(in crate::raft) fn on_response(
         &mut self,
         sent: &SentRequest,
         result: Result<RaftResponse, RpcError>,
@@ -192,14 +196,12 @@ impl NodeState {
                 let result = match other {
                     Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
                         let reason = status.message();
-                        VoteResult::Error(format!(
-                            "not a member of this group: {reason}"
-                        ))
+                        VoteResult::Error(format!("not a member of this group: {reason}"))
                     }
                     Err(RpcError::Remote(status)) if status.is(CLUSTER_ID_MISMATCH) => {
-VoteResult::ClusterIdMismatch(status.message().to_owned())
-}
-Err(RpcError::Remote(status)) => VoteResult::Error(status.message().to_owned()),
+                        VoteResult::ClusterIdMismatch(status.message().to_owned())
+                    }
+                    Err(RpcError::Remote(status)) => VoteResult::Error(status.message().to_owned()),
                     Err(error) => VoteResult::Unreachable(error.to_string()),
                     Ok(_) => VoteResult::Error("unexpected response type".to_owned()),
                 };
@@ -233,7 +235,7 @@ Err(RpcError::Remote(status)) => VoteResult::Error(status.message().to_owned()),
     }
 
     /// Handles entries that were read from disk for a lagging peer.
-    pub(crate) fn on_log_read(
+    pub(in crate::raft) fn on_log_read(
         &mut self,
         peer: &PeerId,
         version: Version,
@@ -248,7 +250,7 @@ Err(RpcError::Remote(status)) => VoteResult::Error(status.message().to_owned()),
     }
 
     /// Counts the leader's own durable entries toward the quorum.
-    pub(in crate::raft) fn acknowledge_own(&mut self, step: &mut Step) {
+    pub(super) fn acknowledge_own(&mut self, step: &mut Step) {
         if self.leadership.is_some() {
             let setup = Arc::clone(&self.setup);
             self.acknowledge(self.log.durable(), setup.me(), step);

@@ -12,7 +12,11 @@ use crate::raft::state::node_state::NodeState;
 impl NodeState {
     /// Saves a snapshot if one is due, and compacts the log. Runs at most once per
     /// [`COMPACTION_CHECK_INTERVAL`].
-    pub(in crate::raft) fn check_compaction(&mut self, applied: LogIndex, step: &mut Step) {
+    pub(in crate::raft::handler) fn check_compaction(
+        &mut self,
+        applied: LogIndex,
+        step: &mut Step,
+    ) {
         if !self.snapshots.supported
             || !self.role.is_active()
             || step.now < self.snapshots.next_check
@@ -50,7 +54,7 @@ impl NodeState {
 
     /// Returns the index at which member states diverged. Returns zero if they did not, or if this
     /// node cannot save a snapshot that includes that index.
-    pub(in crate::raft) fn repairable_divergence(&self) -> LogIndex {
+    pub(in crate::raft::handler) fn repairable_divergence(&self) -> LogIndex {
         let has_state = self.snapshots.supported && self.health.halt.is_none();
         if has_state && self.health.state_diverged_at <= self.committed() {
             self.health.state_diverged_at

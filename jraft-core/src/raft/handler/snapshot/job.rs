@@ -34,7 +34,7 @@ pub(crate) fn check_install(request: &InstallSnapshotRequest) -> Result<(), Stat
 
 impl NodeState {
     /// Handles a request to snapshot the applied state.
-    pub(crate) fn on_snapshot_request(
+    pub(in crate::raft) fn on_snapshot_request(
         &mut self,
         responder: SnapshotResponder,
         applied: LogIndex,
@@ -67,7 +67,7 @@ impl NodeState {
     }
 
     /// Advances the current job. Events of earlier jobs are ignored.
-    pub(crate) fn on_snapshot_event(
+    pub(in crate::raft) fn on_snapshot_event(
         &mut self,
         number: JobId,
         event: SnapshotEvent,
@@ -165,7 +165,7 @@ impl NodeState {
     }
 
     /// Handles InstallSnapshot. The checks and their order follow SOFAJRaft.
-    pub(crate) fn on_install_snapshot(
+    pub(in crate::raft) fn on_install_snapshot(
         &mut self,
         request: InstallSnapshotRequest,
         reply: ReplyTo,
@@ -228,7 +228,7 @@ impl NodeState {
 
     /// Stops fetching from the previous leader after a term change. The next leader sends its own
     /// snapshot if necessary.
-    pub(in crate::raft) fn cancel_snapshot_fetch(&self, step: &mut Step) {
+    pub(in crate::raft::handler) fn cancel_snapshot_fetch(&self, step: &mut Step) {
         let fetches = |job: &&Job| job.install.is_some() && job.stage == Stage::Draft;
         if let Some(number) = self.snapshots.job.as_ref().filter(fetches).map(|job| job.number) {
             step.push(Effect::StopFetch(number));
@@ -243,7 +243,12 @@ impl NodeState {
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }
 
-    pub(in crate::raft) fn release_install(&self, term: Term, reply: ReplyTo, step: &mut Step) {
+    pub(in crate::raft::handler) fn release_install(
+        &self,
+        term: Term,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
         self.respond_to_install(reply, self.term == term && self.role.is_active(), step);
     }
 
@@ -253,7 +258,7 @@ impl NodeState {
     }
 
     /// Abandons the current job, because the node has failed or is shutting down.
-    pub(in crate::raft) fn drop_snapshots(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn drop_snapshots(&mut self, step: &mut Step) {
         if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
             step.reject(install.reply, Reason::Stopped);
         }

@@ -23,6 +23,6 @@
 //! install is therefore not followed by another. On a full disk, compaction overtakes the blocked
 //! writes, because it frees space.
 
-pub(crate) mod compaction;
+mod compaction;
 pub(crate) mod job;
-pub(crate) mod send;
+mod send;

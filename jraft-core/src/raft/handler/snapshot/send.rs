@@ -46,7 +46,7 @@ impl Leadership {
 
     /// Returns the highest index that can be compacted without removing entries that a responsive
     /// peer needs.
-    pub(in crate::raft) fn retention_floor(&self, now: MonoTime) -> Option<LogIndex> {
+    pub(super) fn retention_floor(&self, now: MonoTime) -> Option<LogIndex> {
         let alive = self.responsive(now);
         let needed = self.replicators.values().filter(|to| alive(to));
         needed.filter_map(Replicator::needs_after).min()
@@ -60,7 +60,7 @@ impl Leadership {
 
     /// Aborts installs on unresponsive peers that end before `base`, up to which the log was just
     /// compacted. Such a peer would need a second snapshot at once, so it gets a newer one instead.
-    pub(in crate::raft) fn abort_stale_installs(&mut self, base: LogIndex, now: MonoTime) {
+    pub(super) fn abort_stale_installs(&mut self, base: LogIndex, now: MonoTime) {
         let alive = self.responsive(now);
         let new_version = self.next_version();
         for to in self.replicators.values_mut() {

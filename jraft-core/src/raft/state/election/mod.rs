@@ -2,10 +2,10 @@
 //!
 //! The protocol is described in `raft::handler::election`.
 
-pub(crate) mod no_leader;
-pub(crate) mod pre_vote_grant;
-pub(crate) mod priority;
-pub(crate) mod priority_transfer;
+pub(in crate::raft) mod no_leader;
+pub(in crate::raft) mod pre_vote_grant;
+pub(in crate::raft) mod priority;
+pub(in crate::raft) mod priority_transfer;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Ballot, ConfigurationEntry};

@@ -125,7 +125,14 @@ impl NoLeader {
             context.others.iter().filter(|peer| predicate(self.result.get(*peer))).count()
         };
         let silent = count(|result| {
-            matches!(result, None | Some(VoteResult::Unreachable(_) | VoteResult::Error(_) | VoteResult::ClusterIdMismatch(_)))
+            matches!(
+                result,
+                None | Some(
+                    VoteResult::Unreachable(_)
+                        | VoteResult::Error(_)
+                        | VoteResult::ClusterIdMismatch(_)
+                )
+            )
         });
         let lost = count(|result| {
             matches!(
@@ -189,11 +196,7 @@ impl NoLeader {
         let mut parts = vec![format!("no leader for {} election timeouts", self.timeouts)];
         match context.blocker {
             Some(blocker) => {
-                parts.push(format!(
-                    "{} cannot campaign: {}",
-                    context.me,
-                    blocker.text()
-                ));
+                parts.push(format!("{} cannot campaign: {}", context.me, blocker.text()));
             }
             None => {
                 parts.extend(context.others.iter().filter_map(|peer| self.describe_result(peer)))
@@ -204,7 +207,8 @@ impl NoLeader {
         }
         let lost = |result: &VoteResult| matches!(result, VoteResult::GrantedAfterDataLoss);
         let swapped = |result: &VoteResult| matches!(result, VoteResult::GrantedWithDirectoryOf(_));
-        let is_other_cluster = |result: &VoteResult| matches!(result, VoteResult::ClusterIdMismatch(_));
+        let is_other_cluster =
+            |result: &VoteResult| matches!(result, VoteResult::ClusterIdMismatch(_));
         let advice = match () {
             () if !context.has_log => self.bootstrap_advice(context),
             () if context.has_forced_conf && self.is_rejected_for_stale_log() => STALE_LOG_ADVICE,
@@ -232,9 +236,13 @@ impl NoLeader {
                 format!("{peer} is excluded from the quorum because it lost its data")
             }
             Some(VoteResult::GrantedWithDirectoryOf(owner)) => {
-                format!("{peer} is excluded from the quorum because it has the data directory of {owner}")
+                format!(
+                    "{peer} is excluded from the quorum because it has the data directory of {owner}"
+                )
             }
-            Some(VoteResult::Error(reason) | VoteResult::ClusterIdMismatch(reason)) => format!("{peer} responded with an error ({reason})"),
+            Some(VoteResult::Error(reason) | VoteResult::ClusterIdMismatch(reason)) => {
+                format!("{peer} responded with an error ({reason})")
+            }
             Some(VoteResult::Unreachable(reason)) => format!("{peer} is unreachable ({reason})"),
             None => format!("{peer} has not responded"),
         })
@@ -296,7 +304,9 @@ pub(crate) const fn rejection_suffix(reason: Option<VoteRejection>) -> &'static 
         Some(VoteRejection::LeaseActive) => {
             ": it has just started, or has granted a lease to a leader"
         }
-        Some(VoteRejection::AlreadyVoted) => ": it voted for another candidate, or has a higher term",
+        Some(VoteRejection::AlreadyVoted) => {
+            ": it voted for another candidate, or has a higher term"
+        }
         Some(VoteRejection::BootstrapDenied) => ": it knows of a member that has data",
         None => "",
     }

@@ -122,13 +122,13 @@ mod tests {
     }
 
     #[test]
-    fn a_member_waits_one_timeout_for_each_priority_above_it() {
+    fn waits_one_timeout_per_higher_priority() {
         let all = [100, 50, 50, 10, 1];
         assert_eq!(all.map(|own| timeouts_until_campaign(own, &all, None)), [1, 2, 2, 3, 4]);
     }
 
     #[test]
-    fn a_lost_leader_is_not_waited_for() {
+    fn skips_round_of_lost_leader() {
         assert_eq!(timeouts_until_campaign(50, &[100, 50, 0], Some(0)), 1);
         assert_eq!(timeouts_until_campaign(10, &[100, 10, 10], Some(0)), 1);
         assert_eq!(
@@ -136,22 +136,34 @@ mod tests {
             2,
             "another one is as high"
         );
-        assert_eq!(timeouts_until_campaign(10, &[100, 50, 10], Some(1)), 2, "another member has the same priority");
+        assert_eq!(
+            timeouts_until_campaign(10, &[100, 50, 10], Some(1)),
+            2,
+            "another member has the same priority"
+        );
     }
 
     #[test]
-    fn members_without_a_priority_always_stand() {
+    fn always_campaigns_without_priority() {
         assert_eq!(timeouts_until_campaign(-1, &[100, -1, 0], None), 1);
         assert_eq!(timeouts_until_campaign(-7, &[-7, -1], None), 1);
     }
 
     #[test]
-    fn priority_0_comes_long_after_all_others() {
+    fn priority_zero_campaigns_last() {
         assert_eq!(timeouts_until_campaign(0, &[100, 50, 0], None), 8);
         assert_eq!(timeouts_until_campaign(0, &[100, 50, 0], Some(0)), 7);
-        assert_eq!(timeouts_until_campaign(0, &[100, 0, 0], Some(0)), 6, "the lost leader may return");
+        assert_eq!(
+            timeouts_until_campaign(0, &[100, 0, 0], Some(0)),
+            6,
+            "the lost leader may return"
+        );
         assert_eq!(timeouts_until_campaign(0, &[-1, -1, 0], None), 7);
-        assert_eq!(timeouts_until_campaign(0, &[-1, -1, -1], None), 7, "priority set by the option");
+        assert_eq!(
+            timeouts_until_campaign(0, &[-1, -1, -1], None),
+            7,
+            "priority set by the option"
+        );
         assert_eq!(timeouts_until_campaign(0, &[0, 0, 0], None), 1, "all members have priority 0");
     }
 }

@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pause_grows_while_no_try_lasts() {
+    fn backoff_doubles_until_a_transfer_lasts() {
         let (mut transfer, mut now) = (PriorityTransfer::new(at(5)), 6);
         let mut pauses = Vec::new();
         for _ in 0..11 {
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_was_chosen_keeps_that_for_a_while() {
+    fn delays_transfer_after_timeout_now() {
         let mut transfer = PriorityTransfer::new(at(5));
         assert_eq!(next(&transfer, 5), 5);
         transfer.on_timeout_now(at(5));

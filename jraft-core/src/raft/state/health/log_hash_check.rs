@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn another_entry_is_found_once_and_between_two_sums() {
+    fn reports_mismatch_once_with_its_range() {
         let own = history(&sums(0, 5 * 4096, None));
         assert_eq!(record_all(&sums(0, 5 * 4096, None), &own), [None; 5]);
         let odd = sums(0, 5 * 4096, Some(9000));
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_began_behind_a_snapshot_are_compared_from_the_first_sum_on() {
+    fn compares_member_that_started_from_snapshot() {
         let own = history(&sums(0, 5 * 4096, None));
         assert_eq!(record_all(&sums(5000, 5 * 4096, None), &own), [None; 4]);
         let odd = sums(5000, 5 * 4096, Some(9000));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_behind_a_newer_snapshot_is_no_difference_and_hides_none() {
+    fn restart_from_snapshot_neither_causes_nor_hides_mismatch() {
         let own = history(&sums(0, 5 * 4096, None));
         let restarted = |odd| [&sums(0, 2 * 4096, odd)[..], &sums(9000, 5 * 4096, None)].concat();
         assert_eq!(record_all(&restarted(None), &own), [None; 5]);
@@ -153,14 +153,14 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_are_different_when_they_are_read_again_are_found() {
+    fn detects_entries_that_differ_on_replay() {
         let own = history(&sums(0, 2 * 4096, None));
         let restarted = [sums(0, 4096, None), sums(0, 2 * 4096, Some(5))].concat();
         assert_eq!(record_all(&restarted, &own), [None, between(0, 4096), None]);
     }
 
     #[test]
-    fn a_leader_that_is_behind_or_far_ahead_waits_for_the_next_sum() {
+    fn skips_hash_that_leader_does_not_have() {
         let sum =
             |upto, sum| AppliedHash { after: LogIndex(0), last: LogIndex(upto * 4096), hash: sum };
         let peer_hash: Vec<_> = (1..=70).map(|upto| sum(upto, upto + 1)).collect();

@@ -129,7 +129,11 @@ impl LogBuffer {
     /// Appends entries.
     pub(crate) fn push(&mut self, slice: EntrySlice) {
         if let Some(last) = self.slices.back() {
-            assert_eq!(last.slice.last().next(), slice.first(), "buffered entries must be contiguous");
+            assert_eq!(
+                last.slice.last().next(),
+                slice.first(),
+                "buffered entries must be contiguous"
+            );
         }
         let bytes = slice.estimated_bytes();
         self.bytes += bytes;
@@ -257,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_follow_what_is_held() {
+    fn tracks_memory_usage() {
         let mut buffer = buffer(&[(1, 2), (3, 4)]);
         let each = 196 + 10;
         assert_eq!(buffer.bytes(), 6 * each);
@@ -272,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_batch_is_shared_until_the_log_changes_under_it() {
+    fn shares_built_batch_until_truncation() {
         let mut buffer = buffer(&[(1, 2), (3, 2)]);
         let shared = |a: &EntryBatch, b: &EntryBatch| std::ptr::eq(a.entries(), b.entries());
         let (a, b) = (buffer.batch(LogIndex(1), WIDE), buffer.batch(LogIndex(1), WIDE));
@@ -282,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_batch_is_handed_out_itself_if_all_of_it_is_wanted() {
+    fn reuses_stored_batch_if_it_fits_exactly() {
         let mut buffer = buffer(&[(1, 2), (3, 3)]);
         let stored = |buffer: &LogBuffer, first: u64| {
             let slice = buffer.slices(LogIndex(first), LogIndex(first)).remove(0);
@@ -308,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoded_form_lives_as_long_as_the_requests_that_carry_it() {
+    fn drops_encoding_with_last_request() {
         let mut buffer = buffer(&[(1, 2)]);
         let data = Bytes::from(vec![7; 20]);
         let encode = |_: &[LogEntry]| EncodedBatch { metas: Bytes::new(), data: data.clone() };
@@ -323,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_cover_exactly_the_asked_range() {
+    fn slices_cover_requested_range() {
         let buffer = buffer(&[(1, 2), (3, 3), (6, 2)]);
         let found = buffer.slices(LogIndex(2), LogIndex(6));
         let ranges: Vec<(u64, u64)> =

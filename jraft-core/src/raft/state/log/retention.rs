@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_is_limited_in_bytes_and_in_age() {
+    fn limits_retention_by_size_and_age() {
         let log = log(20);
         let compactable = |bytes, secs, now| {
             log.compactable_index(RetentionLimit { bytes, age: Duration::from_secs(secs) }, at(now))
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_counted_behind_an_entry() {
+    fn counts_bytes_after_index() {
         let mut log = log(20);
         assert_eq!([0, 5, 20, 99].map(|i| log.bytes_after(LogIndex(i))), [200, 150, 0, 0]);
         log.compact(LogIndex(7));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovered_log_counts_too() {
+    fn counts_recovered_bytes() {
         let mut recovered = Recovered::empty_after(LogIndex(100));
         (recovered.last, recovered.bytes) = (LogIndex(1100), 10 << 20);
         let mut log = Retention::new(&recovered, at(5));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_grows_quickly_has_few_marks() {
+    fn bounds_checkpoints_of_fast_growing_log() {
         let limit = RetentionLimit { bytes: 1 << 30, ..LIMIT };
         let mut log = Retention::new(&Recovered::empty(), at(0));
         (1..=10_000).for_each(|i| log.update(LogIndex(i), i * 1000, limit, at(0)));

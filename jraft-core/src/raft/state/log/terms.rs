@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn knows_the_term_of_every_index() {
+    fn returns_term_of_every_index() {
         let terms = index(&[(1, 3), (1, 1), (4, 2), (9, 1)]);
         let expected =
             [Some(0), Some(1), Some(1), Some(1), Some(1), Some(4), Some(4), Some(9), None];
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn forgets_a_suffix() {
+    fn truncates_suffix() {
         let mut terms = index(&[(1, 3), (4, 2), (9, 1)]);
         terms.truncate_suffix(LogIndex(4));
         assert_eq!(terms.last(), LogId::new(LogIndex(4), Term(4)));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn forgets_a_prefix_but_for_the_term_at_its_end() {
+    fn compaction_retains_base_term() {
         for base in 0..=6 {
             let mut terms = index(&[(1, 3), (4, 2), (9, 1)]);
             let before = found(&terms, 7);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn begins_anew_behind_a_snapshot() {
+    fn resets_to_snapshot() {
         let mut terms = index(&[(1, 3)]);
         let base = LogId::new(LogIndex(8), Term(5));
         terms.reset(base);
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "log terms must not decrease")]
-    fn a_falling_term_is_a_broken_invariant() {
+    fn panics_on_decreasing_term() {
         index(&[(4, 1), (3, 1)]);
     }
 }

@@ -31,7 +31,7 @@ fn log() -> Log {
 }
 
 #[test]
-fn a_compacted_log_knows_its_base_and_its_configuration() {
+fn compaction_retains_base_and_configuration() {
     let mut log = log();
     log.compact(LogIndex(3));
     assert_eq!((log.first(), log.last()), (LogIndex(4), LogId::new(LogIndex(6), Term(3))));
@@ -40,17 +40,21 @@ fn a_compacted_log_knows_its_base_and_its_configuration() {
     assert_eq!(log.first_in_memory(), LogIndex(4));
     log.truncate_suffix(LogIndex(4));
     log.append(EntrySlice::new(EntryBatch::new(vec![entry(5, 4)])));
-    assert_eq!(log.last_conf(), &conf((3, 2), "a:1,b:1"), "truncation keeps a compacted configuration");
+    assert_eq!(
+        log.last_conf(),
+        &conf((3, 2), "a:1,b:1"),
+        "truncation keeps a compacted configuration"
+    );
 }
 
 #[test]
 #[should_panic(expected = "compacted entries must be committed")]
-fn what_is_not_committed_is_not_compacted() {
+fn panics_on_compacting_uncommitted_entries() {
     log().compact(LogIndex(5));
 }
 
 #[test]
-fn an_installed_snapshot_keeps_what_follows_it_if_the_log_holds_its_end() {
+fn install_retains_suffix_of_matching_log() {
     let mut log = log();
     assert!(log.install(LogId::new(LogIndex(5), Term(3)), conf((3, 2), "a:1")));
     assert_eq!(
@@ -61,7 +65,7 @@ fn an_installed_snapshot_keeps_what_follows_it_if_the_log_holds_its_end() {
 }
 
 #[test]
-fn an_installed_snapshot_replaces_a_log_that_contradicts_it_or_ends_before_it() {
+fn install_resets_conflicting_or_short_log() {
     for base in [LogId::new(LogIndex(5), Term(4)), LogId::new(LogIndex(9), Term(4))] {
         let mut log = log();
         assert!(!log.install(base, conf((8, 4), "a:1")), "{base}");
@@ -86,7 +90,7 @@ fn in_memory(log: &Log) -> Vec<u64> {
 }
 
 #[test]
-fn t_log_1_and_3_and_4_an_empty_log_grows_by_what_is_appended() {
+fn appends_to_empty_log() {
     let mut log = Log::new(&Recovered::empty(), &ConfigurationEntry::default());
     assert_eq!((log.first(), log.last(), log.durable()), (LogIndex(1), LogId::NONE, LogIndex(0)));
     assert_eq!((log.term_of(LogIndex(1)), in_memory(&log)), (None, vec![]));
@@ -101,7 +105,7 @@ fn t_log_1_and_3_and_4_an_empty_log_grows_by_what_is_appended() {
 }
 
 #[test]
-fn t_log_7_and_12_configurations_are_found_by_index() {
+fn finds_configuration_by_index() {
     let mut log = log();
     let first = conf((3, 2), "a:1,b:1");
     assert_eq!(log.conf_at(LogIndex(2)), &ConfigurationEntry::default());
@@ -114,7 +118,7 @@ fn t_log_7_and_12_configurations_are_found_by_index() {
 }
 
 #[test]
-fn t_log_21_to_23_replaced_entries_stay_in_memory_until_they_are_durable() {
+fn retains_replacement_entries_until_durable() {
     for resets in [false, true] {
         let mut log = Log::new(&Recovered::empty(), &ConfigurationEntry::default());
         append(&mut log, 1..=10, 1);

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_loss_doubles_the_pause() {
+    fn backoff_doubles_with_each_readmission() {
         let (mut losses, peer) = (DataLossHistory::default(), "a:1".parse().unwrap());
         let at = |seconds: u64| MonoTime::from_nanos(seconds * 1_000_000_000);
         let allows = |losses: &DataLossHistory, seconds| {

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_with_the_own_clock_is_that_of_all() {
+    fn returns_median_of_all_clocks() {
         let now = MonoTime::from_nanos(5_000_000_000);
         let clocks = [7_000, 9_000, 1, 8_000, u64::MAX, 8_500, 0];
         for count in 1..=clocks.len() {

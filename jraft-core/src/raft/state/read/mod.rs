@@ -2,8 +2,8 @@
 //!
 //! The protocol is described in `raft::handler::read`.
 
-pub(crate) mod granted_lease;
-pub(crate) mod pending_reads;
+pub(in crate::raft) mod granted_lease;
+pub(in crate::raft) mod pending_reads;
 
 use jraft_spi::env::MonoTime;
 

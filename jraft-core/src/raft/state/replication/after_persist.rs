@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn promises_leave_in_the_order_of_their_tickets() {
+    fn releases_messages_in_write_order() {
         let mut writes = AfterPersist::default();
         let (meta, log) = (writes.issue_meta(), writes.issue());
         assert_eq!((writes.meta_write_id(), writes.last_write_id()), (meta, log));
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_gate_gives_the_oldest_promise_back() {
+    fn evicts_oldest_message_when_full() {
         let mut writes = AfterPersist::default();
         let write_id = writes.issue();
         for term in 0..MAX_DEFERRED as u64 {
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "was never issued")]
-    fn a_ticket_from_nowhere_is_a_broken_invariant() {
+    fn panics_on_unissued_write_id() {
         AfterPersist::default().mark_durable(WriteId(1));
     }
 }

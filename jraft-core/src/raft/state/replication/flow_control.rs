@@ -137,17 +137,17 @@ mod tests {
     }
 
     /// Acknowledges `rate` bytes per second for `millis`, once every 10 ms.
-    fn carry(flow_control: &mut FlowControl, from: u64, millis: u64, rate: usize) {
+    fn acknowledge_at_rate(flow_control: &mut FlowControl, from: u64, millis: u64, rate: usize) {
         for at in (from..from + millis).step_by(10) {
             flow_control.acknowledged(rate / 100, after(at + 10));
         }
     }
 
     #[test]
-    fn the_window_is_what_the_link_carries_in_a_round_trip_and_a_little_more() {
+    fn window_follows_throughput_and_round_trip() {
         let mut flow_control = FlowControl::new(START);
         assert_eq!(flow_control.window(), MIN_WINDOW, "initial window");
-        carry(&mut flow_control, 0, 1000, 5_000_000);
+        acknowledge_at_rate(&mut flow_control, 0, 1000, 5_000_000);
         assert_eq!(flow_control.window(), 1_000_000);
         flow_control.record_round_trip(Duration::from_millis(300), after(1000));
         assert_eq!(flow_control.window(), 2_500_000);
@@ -162,23 +162,23 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_within_its_bounds() {
+    fn clamps_window_and_request_size() {
         let mut flow_control = FlowControl::new(START);
-        carry(&mut flow_control, 0, 1000, 10_000);
+        acknowledge_at_rate(&mut flow_control, 0, 1000, 10_000);
         assert_eq!(flow_control.window(), MIN_WINDOW);
-        carry(&mut flow_control, 1000, 1000, 60_000_000);
+        acknowledge_at_rate(&mut flow_control, 1000, 1000, 60_000_000);
         assert_eq!((flow_control.window(), flow_control.request()), (12_000_000, 128 << 10));
-        carry(&mut flow_control, 2000, 1000, 1 << 40);
+        acknowledge_at_rate(&mut flow_control, 2000, 1000, 1 << 40);
         assert_eq!((flow_control.window(), flow_control.request()), (MAX_WINDOW, MAX_WINDOW));
     }
 
     #[test]
-    fn a_link_that_became_slow_is_noticed_and_a_pause_does_not_count() {
+    fn window_shrinks_when_samples_expire() {
         let mut flow_control = FlowControl::new(START);
-        carry(&mut flow_control, 0, 1000, 50_000_000);
-        carry(&mut flow_control, 1000, 4000, 5_000_000);
+        acknowledge_at_rate(&mut flow_control, 0, 1000, 50_000_000);
+        acknowledge_at_rate(&mut flow_control, 1000, 4000, 5_000_000);
         assert_eq!(flow_control.window(), 10_000_000, "the faster sample has not expired");
-        carry(&mut flow_control, 5000, 10_000, 5_000_000);
+        acknowledge_at_rate(&mut flow_control, 5000, 10_000, 5_000_000);
         assert_eq!(flow_control.window(), 1_000_000);
         // Heartbeats expire the samples of an idle link.
         flow_control.record_round_trip(Duration::ZERO, after(40_000));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn patience_grows_with_the_size() {
+    fn transmission_timeout_grows_with_size() {
         assert_eq!(transmission_timeout(0), Duration::ZERO);
         assert_eq!(transmission_timeout(32 << 20), Duration::from_secs(32));
     }

@@ -2,12 +2,12 @@
 //!
 //! The protocol is described in `raft::handler::replication`.
 
-pub(crate) mod after_persist;
-pub(crate) mod ballot_box;
-pub(crate) mod contact;
-pub(crate) mod flow_control;
-pub(crate) mod replicator;
-pub(crate) mod sender;
+pub(in crate::raft) mod after_persist;
+pub(in crate::raft) mod ballot_box;
+pub(in crate::raft) mod contact;
+pub(in crate::raft) mod flow_control;
+pub(in crate::raft) mod replicator;
+pub(in crate::raft) mod sender;
 
 use after_persist::AfterPersist;
 

@@ -54,31 +54,33 @@ impl Sender {
     /// Replaying those entries could repeat what made a member diverge, or the halt for which the
     /// operator emptied its directory. A leader that cannot save a snapshot sends an emptied member
     /// whatever it has, since most directories are lost for other reasons.
-    pub(crate) fn withheld(&self, to: &Replicator) -> LogIndex {
+    pub(crate) fn withheld(&self, replicator: &Replicator) -> LogIndex {
         if self.can_save {
-            self.state_diverged_at.max(to.emptied_at())
+            self.state_diverged_at.max(replicator.emptied_at())
         } else {
             self.state_diverged_at
         }
     }
 
     /// Sends as much as the peer's window allows.
-    pub(crate) fn fill_window(&self, to: &mut Replicator, log: &mut Log, step: &mut Step) {
-        if to.wants_probe(step.now) {
-            return self.send_probe(to, log, step);
+    pub(crate) fn fill_window(&self, replicator: &mut Replicator, log: &mut Log, step: &mut Step) {
+        if replicator.wants_probe(step.now) {
+            return self.send_probe(replicator, log, step);
         }
         let raft = &self.setup.options.raft;
         let requests =
             if raft.replicator_pipeline { raft.max_replicator_inflight_msgs as usize } else { 1 };
-        while to.next_index() <= log.last().index && to.wants_entries(step.now, requests) {
-            if to.next_index() <= self.withheld(to) {
-                return to.needs_snapshot();
+        while replicator.next_index() <= log.last().index
+            && replicator.wants_entries(step.now, requests)
+        {
+            if replicator.next_index() <= self.withheld(replicator) {
+                return replicator.needs_snapshot();
             }
-            let limit = self.batch_limit(to.flow_control().request());
-            match log.batch(to.next_index(), limit) {
-                Some(batch) => self.send_entries(to, batch, log, step),
-                None if to.next_index() < log.first() => to.needs_snapshot(),
-                None => read_entries(to, limit, step),
+            let limit = self.batch_limit(replicator.flow_control().request());
+            match log.batch(replicator.next_index(), limit) {
+                Some(batch) => self.send_entries(replicator, batch, log, step),
+                None if replicator.next_index() < log.first() => replicator.needs_snapshot(),
+                None => read_entries(replicator, limit, step),
             }
         }
     }
@@ -93,52 +95,60 @@ impl Sender {
         }
     }
 
-    fn send_probe(&self, to: &mut Replicator, log: &Log, step: &mut Step) {
-        let prev = to.next_index().prev();
-        let Some(term) = log.term_of(prev) else { return to.needs_snapshot() };
-        let request_kind = RequestKind::Append { version: to.version(), seq: to.sent(0, 0) };
+    fn send_probe(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
+        let prev = replicator.next_index().prev();
+        let Some(term) = log.term_of(prev) else { return replicator.needs_snapshot() };
+        let request_kind =
+            RequestKind::Append { version: replicator.version(), seq: replicator.sent(0, 0) };
         let request = (AppendKind::Probe, LogId::new(prev, term), EntryBatch::default());
         // A probe blocks all entries, so use a short timeout in case it is lost.
-        self.send(to, request, request_kind, self.setup.timing.election_timeout, log, step);
+        self.send(replicator, request, request_kind, self.setup.timing.election_timeout, log, step);
     }
 
     /// Sends entries, which must start at the peer's next index.
     pub(crate) fn send_entries(
         &self,
-        to: &mut Replicator,
+        replicator: &mut Replicator,
         entries: EntryBatch,
         log: &Log,
         step: &mut Step,
     ) {
-        let prev = to.next_index().prev();
-        let Some(term) = log.term_of(prev) else { return to.needs_snapshot() };
+        let prev = replicator.next_index().prev();
+        let Some(term) = log.term_of(prev) else { return replicator.needs_snapshot() };
         let bytes = entries.entries().iter().map(|entry| entry.data.len()).sum();
-        let seq = to.sent(entries.len() as u64, bytes);
-        let request_kind = RequestKind::Append { version: to.version(), seq };
+        let seq = replicator.sent(entries.len() as u64, bytes);
+        let request_kind = RequestKind::Append { version: replicator.version(), seq };
         // The response queues behind those of all requests in flight.
-        let timeout = self.setup.timing.rpc + transmission_timeout(to.inflight_bytes());
+        let timeout = self.setup.timing.rpc + transmission_timeout(replicator.inflight_bytes());
         let request = (AppendKind::Entries, LogId::new(prev, term), entries);
-        self.send(to, request, request_kind, timeout, log, step);
+        self.send(replicator, request, request_kind, timeout, log, step);
     }
 
     /// Sends a heartbeat with the commit index, unless one is in flight. It never queues behind
     /// entries, either here or in the transport.
-    pub(crate) fn send_heartbeat(&self, to: &mut Replicator, log: &Log, step: &mut Step) {
-        if !to.start_heartbeat() {
+    pub(crate) fn send_heartbeat(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
+        if !replicator.start_heartbeat() {
             return;
         }
-        let request_kind = RequestKind::Heartbeat { version: to.version() };
+        let request_kind = RequestKind::Heartbeat { version: replicator.version() };
         // A heartbeat can overtake entries, so `prev` is the match index. If that is compacted, the
         // heartbeat only signals liveness.
-        let matched = to.matched();
+        let matched = replicator.matched();
         let prev = log.term_of(matched).map_or(LogId::NONE, |term| LogId::new(matched, term));
         let request = (AppendKind::Heartbeat, prev, EntryBatch::default());
-        self.send(to, request, request_kind, self.setup.timing.election_timeout / 2, log, step);
+        self.send(
+            replicator,
+            request,
+            request_kind,
+            self.setup.timing.election_timeout / 2,
+            log,
+            step,
+        );
     }
 
     fn send(
         &self,
-        to: &mut Replicator,
+        replicator: &mut Replicator,
         (kind, prev, entries): (AppendKind, LogId, EntryBatch),
         request_kind: RequestKind,
         timeout: Duration,
@@ -146,10 +156,10 @@ impl Sender {
         step: &mut Step,
     ) {
         let committed = log.committed();
-        let peer = to.peer.clone();
+        let peer = replicator.peer.clone();
         let proven = entries.entries().last().map_or(prev.index, |last| last.id.index);
-        to.record_commit_sent(committed.min(proven));
-        to.contact.on_request_sent(step.now);
+        replicator.record_commit_sent(committed.min(proven));
+        replicator.contact.on_request_sent(step.now);
         let request = RaftRequest::AppendEntries(AppendEntriesRequest {
             group: self.setup.id.group.clone(),
             server: self.setup.me().clone(),

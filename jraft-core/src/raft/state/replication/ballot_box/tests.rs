@@ -30,7 +30,7 @@ fn acknowledge(ballots: &mut BallotBox, voter: &str, last: u64, committed: Optio
 }
 
 #[test]
-fn t_bal_6_a_majority_commits() {
+fn commits_with_majority() {
     let mut ballots = leading("a:1,b:1,c:1", 1);
     acknowledge(&mut ballots, "a:1", 1, None);
     acknowledge(&mut ballots, "a:1", 1, None);
@@ -40,7 +40,7 @@ fn t_bal_6_a_majority_commits() {
 }
 
 #[test]
-fn t_bal_11_a_smaller_group_commits_what_came_before() {
+fn smaller_configuration_commits_earlier_entries() {
     let mut ballots = leading("a:1,b:1,c:1,d:1", 2);
     acknowledge(&mut ballots, "a:1", 2, None);
     ballots.append_pending(LogIndex(3), &conf("a:1,b:1,c:1"));
@@ -49,7 +49,7 @@ fn t_bal_11_a_smaller_group_commits_what_came_before() {
 }
 
 #[test]
-fn a_late_acknowledgement_takes_nothing_back() {
+fn ignores_stale_acknowledgement() {
     let mut ballots = leading("a:1,b:1,c:1", 3);
     acknowledge(&mut ballots, "a:1", 3, None);
     acknowledge(&mut ballots, "a:1", 1, None);
@@ -87,7 +87,7 @@ fn entries_of_earlier_terms_are_never_committed_by_counting() {
 }
 
 #[test]
-fn a_learner_counts_from_the_entry_on_that_makes_it_a_voter() {
+fn counts_learner_from_its_promotion() {
     let mut ballots = leading("a:1,b:1,c:1/learner", 1);
     acknowledge(&mut ballots, "c:1", 2, None);
     acknowledge(&mut ballots, "a:1", 1, None);

@@ -23,7 +23,7 @@ fn replicating(last: u64) -> Replicator {
 }
 
 #[test]
-fn starts_with_one_probe_behind_the_last_entry() {
+fn starts_with_one_probe_at_last_index() {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(10), NOW);
     assert!(replicator.wants_probe(NOW) && !replicator.wants_entries(NOW, WINDOW));
@@ -48,7 +48,7 @@ fn the_window_is_bounded_by_count_and_bytes() {
 }
 
 #[test]
-fn t_rep_29_answers_out_of_order_and_twice_count_once() {
+fn handles_reordered_and_duplicate_responses() {
     let mut replicator = replicating(0);
     let (first, second) = (replicator.sent(2, 1), replicator.sent(3, 1));
     assert_eq!(replicator.accepted(second, NOW), Some(LogIndex(5)));
@@ -58,7 +58,7 @@ fn t_rep_29_answers_out_of_order_and_twice_count_once() {
 }
 
 #[test]
-fn t_rep_6_and_7_a_mismatch_steps_back_or_jumps_and_never_below_one() {
+fn mismatch_decreases_next_index_down_to_one() {
     let step = |last, peer_last| {
         let peer = "b:1".parse().unwrap();
         let mut replicator = Replicator::new(peer, version(1), LogIndex(last), NOW);
@@ -70,7 +70,7 @@ fn t_rep_6_and_7_a_mismatch_steps_back_or_jumps_and_never_below_one() {
 }
 
 #[test]
-fn steps_back_grow_until_the_peer_matches() {
+fn backtracks_exponentially() {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(1_000_000), NOW);
     let mut steps = |common: u64| {
@@ -89,7 +89,7 @@ fn steps_back_grow_until_the_peer_matches() {
 }
 
 #[test]
-fn a_block_waits_and_starts_from_the_oldest_outstanding_request() {
+fn resumes_from_oldest_request_after_failure() {
     let mut replicator = replicating(4);
     replicator.sent(2, 1);
     replicator.sent(2, 1);
@@ -112,7 +112,7 @@ fn a_peer_that_lost_its_log_is_probed_again() {
 }
 
 #[test]
-fn a_window_that_is_exactly_full_is_full_and_opens_with_an_answer() {
+fn full_window_opens_on_response() {
     let mut replicator = replicating(0);
     let full = replicator.sent(1, BYTES);
     assert!(!replicator.wants_entries(NOW, WINDOW));
@@ -122,7 +122,7 @@ fn a_window_that_is_exactly_full_is_full_and_opens_with_an_answer() {
 }
 
 #[test]
-fn what_was_acknowledged_before_is_no_news() {
+fn repeated_acknowledgement_keeps_match_index() {
     let mut replicator = replicating(0);
     let (first, second) = (replicator.sent(2, 1), replicator.sent(2, 1));
     assert_eq!(replicator.accepted(first, NOW), Some(LogIndex(2)));
@@ -133,7 +133,7 @@ fn what_was_acknowledged_before_is_no_news() {
 }
 
 #[test]
-fn a_peer_that_refused_entries_gets_one_request_at_a_time_until_it_takes_some() {
+fn sends_one_request_at_a_time_after_rejection() {
     let mut replicator = replicating(0);
     for failures in 1..=3 {
         replicator.sent(1, 1);
@@ -141,7 +141,11 @@ fn a_peer_that_refused_entries_gets_one_request_at_a_time_until_it_takes_some() 
         assert_eq!(replicator.errors(), failures);
         let probe = replicator.sent(0, 0);
         replicator.accepted(probe, NOW);
-        assert_eq!(replicator.errors(), failures, "a probe does not show that the peer has capacity");
+        assert_eq!(
+            replicator.errors(),
+            failures,
+            "a probe does not show that the peer has capacity"
+        );
     }
     let entries = replicator.sent(1, 1);
     assert!(!replicator.wants_entries(NOW, WINDOW));
@@ -152,7 +156,7 @@ fn a_peer_that_refused_entries_gets_one_request_at_a_time_until_it_takes_some() 
 }
 
 #[test]
-fn after_a_refusal_the_window_opens_step_by_step() {
+fn request_limit_doubles_after_rejection() {
     let mut replicator = replicating(0);
     replicator.block(version(2), NOW);
     let probe = replicator.sent(0, 0);
@@ -168,7 +172,7 @@ fn after_a_refusal_the_window_opens_step_by_step() {
 }
 
 #[test]
-fn a_heartbeat_that_does_not_match_leads_to_a_probe_unless_one_is_on_its_way() {
+fn heartbeat_mismatch_starts_one_probe() {
     for open in [false, true] {
         let mut replicator = replicating(0);
         let entries = replicator.sent(5, 1);
@@ -183,7 +187,7 @@ fn a_heartbeat_that_does_not_match_leads_to_a_probe_unless_one_is_on_its_way() {
 }
 
 #[test]
-fn an_idle_peer_lacks_a_commit_index_until_a_request_tells_it() {
+fn idle_peer_lacks_commit_index_until_sent() {
     let mut replicator = replicating(0);
     let entries = replicator.sent(5, 1);
     assert!(!replicator.lacks_commit(LogIndex(3)), "no entries are acknowledged yet");
@@ -200,7 +204,7 @@ fn an_idle_peer_lacks_a_commit_index_until_a_request_tells_it() {
 }
 
 #[test]
-fn old_news_do_not_lead_below_what_is_acknowledged() {
+fn stale_mismatch_keeps_match_index() {
     let mut replicator = replicating(0);
     let (first, second) = (replicator.sent(2, 1), replicator.sent(2, 1));
     let third = replicator.sent(1, 1);
