@@ -221,7 +221,7 @@ fn a_snapshot_of_a_later_term_than_its_leader_is_refused() {
         let victim = Victim::new().await;
         let mut offer = Offer::of(20, "evil");
         offer.table.last.id.term = Term(2);
-        let why = "ends in term 2, after the term of its leader, 1";
+        let why = "last term 2 exceeds the leader's term 1";
         victim.assert_unharmed(victim.follower.install(&offer, 1).await, why);
         victim.assert_goes_on().await;
     });

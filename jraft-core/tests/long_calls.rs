@@ -51,7 +51,7 @@ fn a_leader_that_is_stuck_in_the_application_says_so_hands_over_and_can_be_shut_
         let node = services[second].node();
         node.watch().until(|status| status.role == Role::Leader).await;
         assert_eq!(node.propose::<i64>(number(1)).await.unwrap(), 1);
-        lines.until("the application has been in on_leader_start for 5").await;
+        lines.until("method=on_leader_start elapsed_secs=5").await;
         services.swap_remove(first).shutdown().await;
         let given_up =
             "waits no longer for the state machine; the application is in on_leader_start";

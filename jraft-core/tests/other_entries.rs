@@ -82,7 +82,10 @@ fn a_member_that_has_applied_another_entry_is_named() {
                 None => tick(20).await,
             }
         };
-        assert_eq!(found, "c:1 has applied other entries than the leader, between 0 and 4096");
+        assert_eq!(
+            found,
+            "c:1 applied different entries than the leader between indexes 0 and 4096"
+        );
         for service in [a, b, c] {
             service.shutdown().await;
         }

@@ -60,8 +60,7 @@ fn t_node_26_a_read_does_not_wait_for_ever() {
         let (runtime, service, go_on) = held(-1).await;
         let why = service.node().read_index().await.unwrap_err();
         assert!(matches!(&why, Rejection::Timeout(_)), "{why}");
-        let text =
-            "read-index request timeout: this member has applied entry 1, and the read needs 2:";
+        let text = "read-index request timeout: applied index 1 has not reached read index 2;";
         assert!(why.status().message().starts_with(text), "{why}");
         go_on.send(true).unwrap();
         runtime.shutdown().await;

@@ -234,8 +234,8 @@ fn s0_22_every_change_of_role_is_logged_with_terms_and_reason() {
         let lines = lines.0.lock().expect("no panic").clone();
         for expected in [
             "not started of term 0 becomes follower of term 0 why=started",
-            "follower of term 0 becomes candidate of term 1 why=it is the only member",
-            "candidate of term 1 becomes leader of term 1 why=a majority voted for it",
+            "follower of term 0 becomes candidate of term 1 why=it is the only voter",
+            "candidate of term 1 becomes leader of term 1 why=won the election",
             "leader of term 1 becomes follower of term 1 why=Raft node is going to quit.",
             "follower of term 1 becomes shutting down of term 1 why=Raft node is going to quit.",
         ] {

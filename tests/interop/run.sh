@@ -218,7 +218,7 @@ all_read() { # KIND: of the leader, from which all processes get answers to thei
 reads() { grep -o ' reads: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0; } # INDEX
 applied() { grep -o ' applied: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | cut -d: -f2 | tr -d ' '; } # INDEX
 last_snapshot() { # INDEX: about how many entries the newest snapshot holds that it has loaded; 0 if there is none
-  grep -oE '(snapshot loaded: |installed a snapshot up to LogId .index=)[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
+  grep -oE '(snapshot loaded: |installed snapshot; last=LogId .index=)[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
 }
 
 wait_for_rest() { # until all three have applied equally much, and no more comes

@@ -178,10 +178,10 @@ fn lines(before: &[u64]) -> Vec<(String, Level)> {
 
 #[test]
 fn a_node_says_which_entries_it_cuts_off() {
-    let few = "cuts off the entries 2 to 4 of terms 1 to 3: b:1 leads with others".to_owned();
+    let few = "truncating conflicting entries 2 to 4 of terms 1 to 3 for leader b:1".to_owned();
     assert_eq!(lines(&[1, 1, 2, 3]), [(few, Level::Info)]);
     let (many, level) = lines(&[1; 1100]).remove(0);
-    assert!(level == Level::Warning && many.contains("old copies"), "{many}");
+    assert!(level == Level::Warning && many.contains("stale copies"), "{many}");
     assert_eq!(lines(&[1]), []);
 }
 
@@ -199,11 +199,11 @@ fn a_node_that_knows_of_two_histories_waits_for_a_person_to_choose() {
     // A supervisor starts it again.
     group.restart(0);
     let refused = group.append(other.clone()).get().expect("an answer").unwrap_err();
-    assert!(refused.message().contains("two histories"), "{refused}");
+    assert!(refused.message().contains("its log has diverged"), "{refused}");
     assert_eq!(terms(&group), [1, 1, 2]);
     assert!(group.members[0].timers.is_empty(), "nor does it stand for election");
     let status = group.state(0).no_leader().expect("its status says why");
-    assert!(status.message().contains("two histories: entry 2"), "{status}");
+    assert!(status.message().contains("log divergence: entry 2"), "{status}");
     let alone = "a:1".parse().unwrap();
     group.act(0, |state, step| state.on_reset_peers(alone, step)).unwrap();
     group.restart(0);

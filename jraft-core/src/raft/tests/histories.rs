@@ -54,7 +54,7 @@ fn a_node_of_another_group_changes_nothing() {
     let mut entries = append((0, 1), term.0 + 9, last, &[data(next, term.0 + 9)], last.index.0);
     entries.cluster_id = other;
     let refused = group.append(entries.clone()).get().expect("an answer").unwrap_err();
-    assert!(refused.message().contains("another group of this name"), "{refused}");
+    assert_eq!(refused.error(), jraft_spi::RaftError::ESTALE, "{refused}");
     assert_eq!((group.state(1).term(), group.state(1).last_log()), (term, last));
     // Members that run SOFAJRaft say nothing.
     entries.cluster_id = ClusterId::UNKNOWN;
@@ -120,7 +120,7 @@ fn a_group_that_lives_cannot_be_reset() {
     let before = group.state(0).conf().clone();
     for i in 0..3 {
         let refused = group.try_reset(i, &[i]).unwrap_err().to_string();
-        assert!(refused.contains("a:1 leads it"), "{refused}");
+        assert!(refused.contains("has a live leader, a:1"), "{refused}");
         group.try_reset(i, &[0, 1, 2]).expect("these are the members");
     }
     assert_eq!((group.state(0).conf(), group.state(0).role()), (&before, Role::Leader));
@@ -129,7 +129,7 @@ fn a_group_that_lives_cannot_be_reset() {
     group.pass(3000);
     assert_eq!(group.state(0).role(), Role::Leader);
     let refused = group.try_reset(0, &[1]).unwrap_err().to_string();
-    assert!(refused.contains("a:1 is not among b:1"), "{refused}");
+    assert!(refused.contains("a:1 is not a voter in b:1"), "{refused}");
     group.reset(0, &[0]);
     group.elect(0);
 }
@@ -180,10 +180,10 @@ fn members_in_the_way_of_newer_data_say_so() {
         group.settle();
     }
     for (i, advice) in
-        [(0, "follow the one with the newest data"), (2, "If this member has newer data")]
+        [(0, "elects the member with the most recent log"), (2, "If this member has newer data")]
     {
         let said = group.state(i).no_leader().expect("it says why").message();
-        assert!(said.contains(advice) && said.contains("name all members that run"), "{said}");
+        assert!(said.contains(advice) && said.contains("listing all running members"), "{said}");
     }
 }
 

@@ -296,7 +296,7 @@ fn a_new_majority_that_does_not_answer_is_refused_unless_forced() {
     let shrink = Change::remove_peers([peer(1)]);
     let why = refusal_of(group.change(0, &shrink));
     assert_eq!(why.error(), RaftError::ECATCHUP);
-    assert!(why.message().ends_with(&format!("new voters answer: {}", lost())), "{why}");
+    assert!(why.message().ends_with(&format!("new voters are responsive: {}", lost())), "{why}");
     let mut forced = group.change(0, &shrink.force());
     group.settle();
     assert!(forced.try_recv().is_err(), "it waits for the one that is down");

@@ -148,9 +148,9 @@ fn a_member_that_waits_for_others_says_so() {
     group.crash(1, 0, false);
     let told = |group: &Group| group.state(2).no_leader().map(ToString::to_string);
     group.run(10);
-    assert!(told(&group).unwrap().contains("c:1 does not stand for election: it waits for"));
+    assert!(told(&group).unwrap().contains("c:1 cannot campaign: it is waiting for"));
     group.run(20);
-    assert!(told(&group).unwrap().contains("a:1::100 does not answer"), "{:?}", told(&group));
+    assert!(told(&group).unwrap().contains("a:1::100 is unreachable"), "{:?}", told(&group));
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn a_leader_without_its_majority_answers_no_read() {
     group.pass(101);
     group.fire(0, TimerKind::Heartbeat);
     for told in told {
-        let late = "read-index request timeout: no majority has answered the leader".to_owned();
+        let late = "read-index request timeout: no quorum responded to the leader".to_owned();
         assert_eq!(Group::is_told(&told), Some(Err(late)));
     }
     // And when it resigns, the others are told, too.

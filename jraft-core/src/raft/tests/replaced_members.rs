@@ -205,13 +205,13 @@ fn an_emptied_majority_founds_no_group_beside_the_member_that_has_the_data() {
     }
     assert_eq!(group.state(0).role(), Role::Follower, "alone, it is no majority");
     let said = group.state(0).no_leader().expect("it says why").message();
-    assert!(said.contains("b:1 does not count, since it lost its data"), "{said}");
+    assert!(said.contains("b:1 is excluded from the quorum because it lost its data"), "{said}");
     group.fire(1, TimerKind::Election);
     group.fire(1, TimerKind::Election);
     group.fire(1, TimerKind::Election);
     let said = group.state(1).no_leader().expect("it says why").message();
     assert!(
-        said.contains("has heard of a member that has") && said.contains("reset-peers"),
+        said.contains("it has no data, but another member does") && said.contains("reset-peers"),
         "{said}"
     );
 }
@@ -240,7 +240,10 @@ fn nodes_that_have_swapped_their_directories_say_whose_they_have() {
         group.settle();
     }
     let said = group.state(0).no_leader().expect("it says why").message();
-    assert!(said.contains("b:1 does not count, since it has the data directory of c:1"), "{said}");
+    assert!(
+        said.contains("b:1 is excluded from the quorum because it has the data directory of c:1"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -259,7 +262,7 @@ fn a_new_node_whose_list_names_a_node_of_another_group_is_told_to_correct_it() {
         group.settle();
     }
     let said = group.state(0).no_leader().expect("it says why").message();
-    assert!(said.contains("c:1 refuses") && said.contains("correct the list"), "{said}");
+    assert!(said.contains("c:1 rejected") && said.contains("correct the peer list"), "{said}");
 }
 
 /// It may lack the news that its removal is committed.
@@ -279,7 +282,7 @@ fn a_removed_member_is_told_to_stop() {
             group.tick(0);
         }
         let said = group.state(2).no_leader().expect("it says why").message();
-        assert!(said.starts_with("c:1 was removed from the group: stop it"), "{said}");
+        assert!(said.starts_with("c:1 was removed from the group; stop it"), "{said}");
     }
 }
 
@@ -302,7 +305,7 @@ fn an_emptied_member_of_a_group_that_was_reset_is_told_to_be_added() {
         group.settle();
     }
     let said = group.state(1).no_leader().expect("it says why").message();
-    assert!(said.contains("add it with `jraft-admin .. add`"), "{said}");
+    assert!(said.contains("and run `jraft-admin .. add`"), "{said}");
 }
 
 #[test]
@@ -316,8 +319,8 @@ fn a_new_group_waits_for_all_of_its_members_and_says_for_whom() {
         assert_eq!(group.state(0).role(), Role::Follower);
     }
     let said = group.state(0).no_leader().expect("it says why").message().to_owned();
-    assert!(said.contains("; c:1 does not answer (") && !said.contains("b:1"), "{said}");
-    assert!(said.contains("If a missing one has data, start it."), "{said}");
+    assert!(said.contains("; c:1 is unreachable (") && !said.contains("b:1"), "{said}");
+    assert!(said.contains("If a missing member has data, start it."), "{said}");
     group.heal();
     group.elect(0);
     assert_eq!(group.state(0).no_leader(), None);
@@ -424,7 +427,7 @@ fn an_old_copy_of_a_directory_does_not_count_before_it_is_restored() {
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     let mut ask = group.pre_vote(1, 2, 9, at(99, 9));
-    assert!(ask.get().expect("an answer").unwrap_err().message().contains("old copy"));
+    assert!(ask.get().expect("an answer").unwrap_err().message().contains("stale copy"));
     group.quick(2);
     group.isolate(1);
     let open = group.propose(0, 1);

@@ -38,7 +38,10 @@ fn a_member_that_lost_its_data_is_not_ready_and_no_spare_until_it_counts_again()
     group.tick_for_a_second();
     assert_eq!(group.state(2).last_log(), group.state(0).last_log(), "it has everything");
     let problems = group.problems(2);
-    assert!(problems.len() == 1 && problems[0].contains("does not count"), "{problems:?}");
+    assert!(
+        problems.len() == 1 && problems[0].contains("excluded from the quorum"),
+        "{problems:?}"
+    );
     assert_eq!(group.report(0).failure_tolerance, Some(0));
 
     let _answer = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));

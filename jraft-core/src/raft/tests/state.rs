@@ -30,37 +30,37 @@ fn a_vote_may_be_repeated_and_a_newer_term_begins_without_one() {
 }
 
 #[test]
-#[should_panic(expected = "a vote is given once in a term")]
+#[should_panic(expected = "a node must not vote twice in one term")]
 fn a_second_vote_in_a_term_is_never_written() {
     after(|state| state.set_term_and_vote(Term(3), Some(peer(2))));
 }
 
 #[test]
-#[should_panic(expected = "a vote is given once in a term")]
+#[should_panic(expected = "a node must not vote twice in one term")]
 fn a_vote_is_never_taken_back() {
     after(|state| state.set_term_and_vote(Term(3), None));
 }
 
 #[test]
-#[should_panic(expected = "a term never falls")]
+#[should_panic(expected = "term must not decrease")]
 fn a_term_never_falls() {
     after(|state| state.set_term_and_vote(Term(2), Some(peer(1))));
 }
 
 #[test]
-#[should_panic(expected = "no entry is newer than the term")]
+#[should_panic(expected = "last log term must not exceed the current term")]
 fn a_log_of_a_newer_term_is_no_state() {
     after(|state| state.term = Term(2));
 }
 
 #[test]
-#[should_panic(expected = "candidates vote for themselves")]
+#[should_panic(expected = "a candidate must have voted for itself")]
 fn a_candidate_of_somebody_else_is_no_state() {
     after(|state| state.role = Role::Candidate);
 }
 
 #[test]
-#[should_panic(expected = "a leader knows that it leads")]
+#[should_panic(expected = "a leader must record itself as the leader")]
 fn a_leader_that_does_not_know_is_no_state() {
     after(|state| state.role = Role::Leader);
 }

@@ -103,7 +103,7 @@ fn a_transfer_to_a_dead_member_ends_with_what_keeps_the_leader_from_it() {
         group.settle();
     }
     let why = answer.try_recv().expect("there is an answer").unwrap_err();
-    assert!(why.message().starts_with("c:1 has not taken over within"), "{why}");
+    assert!(why.message().starts_with("leadership transfer to c:1 timed out after"), "{why}");
     assert!(why.message().ends_with(&format!(" ms: {}", lost())), "{why}");
     assert_eq!(why.error(), RaftError::ECATCHUP, "it leads on for certain");
 }
