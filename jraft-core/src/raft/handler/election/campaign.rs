@@ -1,4 +1,6 @@
-//! Standing for election: timeouts, pre-vote, candidacy, the answers (Raft thesis 3.4 and 9.6).
+//! The candidate's side of an election: timeouts, pre-vote, campaign and vote responses.
+//!
+//! See Raft thesis 3.4 and 9.6. Corresponds to `NodeImpl#preVote` and `electSelf` in SOFAJRaft.
 
 use std::sync::Arc;
 
@@ -18,8 +20,8 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
-    /// Followers: nothing was heard of a leader for an election timeout.
-    pub(crate) fn on_election_timeout(&mut self, step: &mut Step) {
+    /// Starts a pre-vote if this follower has had no leader contact for an election timeout.
+    pub(in crate::raft) fn on_election_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Follower {
             return;
         }
@@ -59,23 +61,25 @@ impl NodeState {
         }
     }
 
-    /// Whether a leader was heard of within an election timeout.
-    pub(in crate::raft) fn is_leader_alive(&self, now: MonoTime) -> bool {
+    /// Returns whether the last leader contact was less than an election timeout ago.
+    pub(in crate::raft::handler) fn is_leader_alive(&self, now: MonoTime) -> bool {
         now.since(self.election.last_leader_contact) < self.timing().election_timeout
     }
 
-    /// Whether this node may stand at all.
     pub(in crate::raft) fn can_campaign(&self, now: MonoTime) -> bool {
         self.campaign_blocker(now).is_none()
     }
 
-    /// Only voters stand. One whose disk hangs could not even vote for itself, one whose disk is full could take no entries, one
-    /// whose state machine has halted could tell no outcome, and one that has granted a lease keeps it.
-    pub(in crate::raft) fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
+    /// Returns the first condition that prevents this node from campaigning.
+    ///
+    /// Only voters campaign. A node with a stalled disk cannot persist its own vote, one with a
+    /// full disk cannot append entries, and one with a halted state machine cannot return results.
+    /// A node that granted a lease must honor it.
+    fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
         let obstacles = [
             (!self.promotable(), CampaignBlocker::NotVoter),
             (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
-            // Others would not count what this node says.
+            // The other members would not count this node's votes or acknowledgements.
             (
                 !self.conf.matches_incarnation(self.me(), self.membership.incarnation),
                 CampaignBlocker::DataLoss,
@@ -94,14 +98,16 @@ impl NodeState {
             .find_map(|(applies, campaign_blocker)| applies.then_some(campaign_blocker))
     }
 
-    /// Whether this node votes, or did before changes that may not be committed. Then the group may need it: perhaps only removed
-    /// members have the entry that removes them (Raft thesis 4.2.2).
+    /// Returns whether this node is a voter in the last committed configuration or any later one.
+    ///
+    /// A voter whose removal is not committed must still campaign: the removed members may be the
+    /// only ones that have the entry that removes them (Raft thesis 4.2.2).
     fn promotable(&self) -> bool {
         let votes = |conf: &ConfigurationEntry| conf.contains(self.me());
         votes(&self.conf) || self.log.confs_since(self.committed()).any(votes)
     }
 
-    /// Asks whether an election could be won, which changes nothing anywhere.
+    /// Starts a pre-vote, which tests whether an election could be won without changing any term.
     pub(super) fn start_pre_vote(&mut self, step: &mut Step) {
         if !self.can_campaign(step.now) {
             return;
@@ -141,8 +147,7 @@ impl NodeState {
         }
     }
 
-    /// An answer to a pre-vote of ours.
-    pub(in crate::raft) fn on_pre_vote_response(
+    pub(in crate::raft::handler) fn on_pre_vote_response(
         &mut self,
         sent: &SentRequest,
         round: u64,
@@ -174,15 +179,15 @@ impl NodeState {
             return;
         };
         if !response.granted {
-            // Perhaps another candidate can win.
+            // Allow another candidate to try.
             self.election.pre_vote_grant.withdraw();
         } else if admitted && pre_vote.ballot.grant(&sent.peer) {
             self.elect_self(Reason::PreVoteWon, step);
         }
     }
 
-    /// Becomes candidate of the next term. RequestVotes leave when the term and the own vote are durable.
-    pub(crate) fn elect_self(&mut self, reason: Reason, step: &mut Step) {
+    /// Campaigns in the next term. RequestVote is sent once the term and the vote are persisted.
+    pub(in crate::raft) fn elect_self(&mut self, reason: Reason, step: &mut Step) {
         if !self.can_campaign(step.now) {
             return;
         }
@@ -205,8 +210,8 @@ impl NodeState {
         self.defer_until_persisted(own_vote, request_votes, step);
     }
 
-    /// The own vote counts once it is durable.
-    pub(in crate::raft) fn count_own_vote(&mut self, step: &mut Step) {
+    /// Counts the candidate's own vote if it is durable.
+    pub(in crate::raft::handler) fn count_own_vote(&mut self, step: &mut Step) {
         if self.is_own_vote_pending() {
             return;
         }
@@ -217,23 +222,29 @@ impl NodeState {
         }
     }
 
-    /// No RequestVote has left yet. With a disk that is slower than the vote timeout, standing again would raise the term for ever.
+    /// Returns whether the candidate's own vote is still being persisted, so that no RequestVote
+    /// has been sent. If the disk is slower than the vote timeout, retrying would raise the term
+    /// forever.
     fn is_own_vote_pending(&self) -> bool {
         self.election
             .candidacy
             .as_ref()
-            .is_some_and(|mine| !self.persist.writes.is_durable(mine.own_vote))
+            .is_some_and(|candidacy| !self.persist.writes.is_durable(candidacy.own_vote))
     }
 
-    /// The RequestVotes of a candidacy may leave, if it still is one.
-    pub(in crate::raft) fn request_votes(&self, term: Term, last_log: LogId, step: &mut Step) {
+    /// Sends the deferred RequestVote messages, if this node is still a candidate in `term`.
+    pub(in crate::raft::handler) fn request_votes(
+        &self,
+        term: Term,
+        last_log: LogId,
+        step: &mut Step,
+    ) {
         if self.role == Role::Candidate && self.term == term {
             self.send_vote_requests(term, last_log, RequestKind::Vote, step);
         }
     }
 
-    /// An answer to a RequestVote of ours.
-    pub(in crate::raft) fn on_vote_response(
+    pub(in crate::raft::handler) fn on_vote_response(
         &mut self,
         sent: &SentRequest,
         response: RequestVoteResponse,
@@ -263,8 +274,9 @@ impl NodeState {
         }
     }
 
-    /// Candidates: the candidacy found no majority in time. One of priority 0 waits until it is its turn again.
-    pub(crate) fn on_vote_timeout(&mut self, step: &mut Step) {
+    /// Retries an election that reached no quorum in time. A node with priority 0 instead steps
+    /// down and waits for its next round.
+    pub(in crate::raft) fn on_vote_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;
         }

@@ -1,12 +1,12 @@
-//! What a leader remembers of a peer: the window, steps back, blocks, and what the peer was told.
+//! Tests of a peer's progress: the window, backtracking, backoff and the commit index.
 
 use jraft_spi::Term;
 
 use super::*;
 
-/// Requests that may be unanswered.
+/// The maximum number of requests in flight.
 const WINDOW: usize = 2;
-/// Bytes that may be, while nothing is known of the link.
+/// The initial window, in bytes.
 const BYTES: usize = 256 << 10;
 const NOW: MonoTime = MonoTime::from_nanos(1_000);
 
@@ -23,13 +23,13 @@ fn replicating(last: u64) -> Replicator {
 }
 
 #[test]
-fn starts_with_one_probe_behind_the_last_entry() {
+fn starts_with_one_probe_at_last_index() {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(10), NOW);
     assert!(replicator.wants_probe(NOW) && !replicator.wants_entries(NOW, WINDOW));
     let probe = replicator.sent(0, 0);
     assert!(!replicator.wants_probe(NOW), "one at a time");
-    assert_eq!(replicator.accepted(probe, NOW), None, "a probe is no acknowledgement");
+    assert_eq!(replicator.accepted(probe, NOW), None, "a probe acknowledges no entries");
     assert!(replicator.wants_entries(NOW, WINDOW));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(11), LogIndex(0)));
 }
@@ -48,7 +48,7 @@ fn the_window_is_bounded_by_count_and_bytes() {
 }
 
 #[test]
-fn t_rep_29_answers_out_of_order_and_twice_count_once() {
+fn handles_reordered_and_duplicate_responses() {
     let mut replicator = replicating(0);
     let (first, second) = (replicator.sent(2, 1), replicator.sent(3, 1));
     assert_eq!(replicator.accepted(second, NOW), Some(LogIndex(5)));
@@ -58,7 +58,7 @@ fn t_rep_29_answers_out_of_order_and_twice_count_once() {
 }
 
 #[test]
-fn t_rep_6_and_7_a_mismatch_steps_back_or_jumps_and_never_below_one() {
+fn mismatch_decreases_next_index_down_to_one() {
     let step = |last, peer_last| {
         let peer = "b:1".parse().unwrap();
         let mut replicator = Replicator::new(peer, version(1), LogIndex(last), NOW);
@@ -70,7 +70,7 @@ fn t_rep_6_and_7_a_mismatch_steps_back_or_jumps_and_never_below_one() {
 }
 
 #[test]
-fn steps_back_grow_until_the_peer_matches() {
+fn backtracks_exponentially() {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(1_000_000), NOW);
     let mut steps = |common: u64| {
@@ -82,14 +82,14 @@ fn steps_back_grow_until_the_peer_matches() {
             }
             replicator.mismatch(probe, LogIndex(2_000_000), LogIndex::ZERO, version(2));
         }
-        unreachable!("it comes to an end");
+        unreachable!("the loop returns");
     };
     assert_eq!(steps(900_000), (17, 1_000_001 - (1 << 17) + 1));
-    assert_eq!(steps(868_929), (1, 868_929), "from one on again");
+    assert_eq!(steps(868_929), (1, 868_929), "the stride restarts at one");
 }
 
 #[test]
-fn a_block_waits_and_starts_from_the_oldest_outstanding_request() {
+fn resumes_from_oldest_request_after_failure() {
     let mut replicator = replicating(4);
     replicator.sent(2, 1);
     replicator.sent(2, 1);
@@ -112,17 +112,17 @@ fn a_peer_that_lost_its_log_is_probed_again() {
 }
 
 #[test]
-fn a_window_that_is_exactly_full_is_full_and_opens_with_an_answer() {
+fn full_window_opens_on_response() {
     let mut replicator = replicating(0);
     let full = replicator.sent(1, BYTES);
     assert!(!replicator.wants_entries(NOW, WINDOW));
     replicator.accepted(full, NOW);
     replicator.sent(1, BYTES - 1);
-    assert!(replicator.wants_entries(NOW, WINDOW), "what is answered counts no more");
+    assert!(replicator.wants_entries(NOW, WINDOW), "acknowledged bytes leave the window");
 }
 
 #[test]
-fn what_was_acknowledged_before_is_no_news() {
+fn repeated_acknowledgement_keeps_match_index() {
     let mut replicator = replicating(0);
     let (first, second) = (replicator.sent(2, 1), replicator.sent(2, 1));
     assert_eq!(replicator.accepted(first, NOW), Some(LogIndex(2)));
@@ -133,7 +133,7 @@ fn what_was_acknowledged_before_is_no_news() {
 }
 
 #[test]
-fn a_peer_that_refused_entries_gets_one_request_at_a_time_until_it_takes_some() {
+fn sends_one_request_at_a_time_after_rejection() {
     let mut replicator = replicating(0);
     for failures in 1..=3 {
         replicator.sent(1, 1);
@@ -141,7 +141,11 @@ fn a_peer_that_refused_entries_gets_one_request_at_a_time_until_it_takes_some() 
         assert_eq!(replicator.errors(), failures);
         let probe = replicator.sent(0, 0);
         replicator.accepted(probe, NOW);
-        assert_eq!(replicator.errors(), failures, "a probe says nothing of room for entries");
+        assert_eq!(
+            replicator.errors(),
+            failures,
+            "a probe does not show that the peer has capacity"
+        );
     }
     let entries = replicator.sent(1, 1);
     assert!(!replicator.wants_entries(NOW, WINDOW));
@@ -152,7 +156,7 @@ fn a_peer_that_refused_entries_gets_one_request_at_a_time_until_it_takes_some() 
 }
 
 #[test]
-fn after_a_refusal_the_window_opens_step_by_step() {
+fn request_limit_doubles_after_rejection() {
     let mut replicator = replicating(0);
     replicator.block(version(2), NOW);
     let probe = replicator.sent(0, 0);
@@ -168,7 +172,7 @@ fn after_a_refusal_the_window_opens_step_by_step() {
 }
 
 #[test]
-fn a_heartbeat_that_does_not_match_leads_to_a_probe_unless_one_is_on_its_way() {
+fn heartbeat_mismatch_starts_one_probe() {
     for open in [false, true] {
         let mut replicator = replicating(0);
         let entries = replicator.sent(5, 1);
@@ -178,29 +182,29 @@ fn a_heartbeat_that_does_not_match_leads_to_a_probe_unless_one_is_on_its_way() {
         }
         assert!(replicator.heartbeat_mismatch(version(2), LogIndex(4)), "it lost entry 5");
         assert!(replicator.wants_probe(NOW));
-        assert!(!replicator.heartbeat_mismatch(version(3), LogIndex(4)), "it probes already");
+        assert!(!replicator.heartbeat_mismatch(version(3), LogIndex(4)), "already probing");
     }
 }
 
 #[test]
-fn an_idle_peer_lacks_a_commit_index_until_a_request_tells_it() {
+fn idle_peer_lacks_commit_index_until_sent() {
     let mut replicator = replicating(0);
     let entries = replicator.sent(5, 1);
-    assert!(!replicator.lacks_commit(LogIndex(3)), "nothing is known to be there");
+    assert!(!replicator.lacks_commit(LogIndex(3)), "no entries are acknowledged yet");
     replicator.accepted(entries, NOW);
     assert!(replicator.lacks_commit(LogIndex(3)));
     replicator.record_commit_sent(LogIndex(3));
     assert!(!replicator.lacks_commit(LogIndex(3)) && replicator.lacks_commit(LogIndex(9)));
     replicator.record_commit_sent(LogIndex(5));
-    assert!(!replicator.lacks_commit(LogIndex(9)), "it has no more than that");
+    assert!(!replicator.lacks_commit(LogIndex(9)), "the peer has no later entries");
     let next = replicator.sent(1, 1);
     replicator.accepted(next, NOW);
     replicator.sent(1, 1);
-    assert!(!replicator.lacks_commit(LogIndex(9)), "entries are on their way");
+    assert!(!replicator.lacks_commit(LogIndex(9)), "entries are in flight");
 }
 
 #[test]
-fn old_news_do_not_lead_below_what_is_acknowledged() {
+fn stale_mismatch_keeps_match_index() {
     let mut replicator = replicating(0);
     let (first, second) = (replicator.sent(2, 1), replicator.sent(2, 1));
     let third = replicator.sent(1, 1);
