@@ -468,7 +468,7 @@ impl App for Timer {
         self.due = Some(self.now + Duration::from_secs(1));
     }
 
-    fn on_moment(&mut self, now: &ApplyContext) {
+    fn on_time(&mut self, now: &ApplyContext) {
         assert!(self.due.is_none_or(|due| now.time < due), "the timer is broken");
         self.now = now.time;
     }

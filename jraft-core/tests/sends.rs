@@ -41,7 +41,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
         AppHandle::read(any(), |count: &Counter| count.0);
         AppHandle::read_after(any(), any(), |count: &Counter| count.0);
         AppHandle::read_local(any(), |count: &Counter| count.0);
-        AppHandle::when(any(), |count: &Counter| Some(count.0));
+        AppHandle::wait_for(any(), |count: &Counter| Some(count.0));
         AppHandle::while_leading(any(), |_| async {});
         AppProposal::with_index(any());
         CliService::add_learners(any(), any(), any(), any());

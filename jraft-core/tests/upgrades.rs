@@ -72,11 +72,11 @@ impl App for New {
         self.total
     }
 
-    fn on_moment(&mut self, now: &ApplyContext) {
+    fn on_time(&mut self, now: &ApplyContext) {
         self.version = now.version;
     }
 
-    fn needs(command: &NewCommand) -> u32 {
+    fn required_version(command: &NewCommand) -> u32 {
         if matches!(command, NewCommand::Double) { 2 } else { 1 }
     }
 }

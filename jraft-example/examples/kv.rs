@@ -71,7 +71,7 @@ async fn remove(store: Member, Path(key): Path<String>) -> Answer {
 async fn watch(store: Member, Path(key): Path<String>) -> Answer {
     let name = key.clone();
     let old = store.read(move |store| store.0.get(&name).cloned()).await.map_err(failed)?;
-    let changed = store.when(move |store| {
+    let changed = store.wait_for(move |store| {
         let new = store.0.get(&key);
         (new != old.as_ref()).then(|| new.cloned())
     });

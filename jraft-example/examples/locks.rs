@@ -82,7 +82,7 @@ impl App for Locks {
     }
 
     /// Called before each command, and when `wake_at` says so.
-    fn on_moment(&mut self, now: &ApplyContext) {
+    fn on_time(&mut self, now: &ApplyContext) {
         self.now = now.time;
         self.index = now.id.index.0;
         self.held.retain(|_, lock| lock.until > now.time);
@@ -130,7 +130,7 @@ async fn release(locks: Member, Path((name, owner)): Path<(String, String)>) -> 
 
 async fn free(locks: Member, Path(name): Path<String>) -> Answer {
     let is_free = move |locks: &Locks| (!locks.held.contains_key(&name)).then_some(());
-    locks.when(is_free).await.map_err(failed)?;
+    locks.wait_for(is_free).await.map_err(failed)?;
     Ok("free\n".to_owned())
 }
 

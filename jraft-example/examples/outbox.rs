@@ -50,7 +50,7 @@ impl App for Shop {
 /// Runs on every member, and does something on the leader only.
 async fn send_mails(shop: AppHandle<Shop>) {
     let send_all = |_term| async {
-        while let Ok((order, text)) = shop.when(next_mail).await {
+        while let Ok((order, text)) = shop.wait_for(next_mail).await {
             // If the leader dies between these two lines, the next one sends the mail again. The number tells the receiver.
             println!("mail {order}: {text}");
             if let Err(why) = shop.propose(Command::Sent(order)).await {

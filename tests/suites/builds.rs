@@ -34,7 +34,7 @@ const UPGRADE: [(&str, &str); 5] = [
         "    fn wake_at(&self)",
         "    const VERSION: u32 = 2;
 
-    fn needs(command: &Command) -> u32 {
+    fn required_version(command: &Command) -> u32 {
         if matches!(command, Command::Seize { .. }) { 2 } else { 1 }
     }
 

@@ -124,12 +124,12 @@ fn record<A: App>(mut app: A, mut cmd: impl FnMut(&mut SimRng) -> A::Cmd) -> Rec
     for number in 1..=COMMANDS {
         time = time + Duration::from_millis(rng.within(1, 1000));
         if let Some(wake) = app.wake_at().filter(|wake| *wake < time) {
-            app.on_moment(&moment(steps.len(), wake, A::VERSION));
+            app.on_time(&moment(steps.len(), wake, A::VERSION));
             steps.push(Step { time: wake, command: None, state: None });
         }
         let cmd = cmd(&mut rng);
         let bytes = encode(&cmd);
-        app.on_moment(&moment(steps.len(), time, A::VERSION));
+        app.on_time(&moment(steps.len(), time, A::VERSION));
         let reply = encode(&app.apply(cmd));
         let state = (number % SNAPSHOT_EACH == 0 && number < COMMANDS).then(|| encode(&app));
         steps.push(Step { time, command: Some((bytes, reply)), state });
@@ -159,7 +159,7 @@ fn compare<A: App>(old: &Recording, fresh: impl Fn() -> A) -> Result<(), String>
 /// Applies the steps from `first` on, and compares the answers.
 fn go_on<A: App>(old: &Recording, first: usize, mut app: A) -> Result<A, String> {
     for (at, step) in old.steps.iter().enumerate().skip(first) {
-        app.on_moment(&moment(at, step.time, old.version));
+        app.on_time(&moment(at, step.time, old.version));
         let Some((command, reply)) = &step.command else { continue };
         let text = Value::read(command)?;
         let cmd = decode(command)
@@ -170,7 +170,7 @@ fn go_on<A: App>(old: &Recording, first: usize, mut app: A) -> Result<A, String>
         let given = without_new_fields(&known, &expected, Value::read(&encode(&app.apply(cmd)))?);
         if let Some(difference) = expected.difference(&given) {
             return Err(format!(
-                "the old command {text} had another answer{}{difference}. Ask for `Moment::version` before you do something else than the old program",
+                "the old command {text} had another answer{}{difference}. Ask for `ApplyContext::version` before you do something else than the old program",
                 if difference.starts_with(": ") { "" } else { ": " }
             ));
         }
@@ -267,7 +267,7 @@ mod tests {
         type Out = Answer;
         const VERSION: u32 = 2;
 
-        fn on_moment(&mut self, now: &ApplyContext) {
+        fn on_time(&mut self, now: &ApplyContext) {
             self.version = now.version;
         }
 

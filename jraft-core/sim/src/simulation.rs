@@ -111,7 +111,7 @@ impl<A: App> Sim<A> {
     /// | --------------------- | ---------------------- |
     /// | `propose`, `propose_once` | Each command counts once, with all its repetitions, and never if all attempts were refused. All attempts get the answer that the commands in their order give. A client is told *unknown* only for one of the reasons that `AppHandle::propose` names. |
     /// | `read` | It sees all commands whose answers any client had before. |
-    /// | `read_local`, `read_after`, `when`, `while_leading` | Nothing. Compare in `run` what you rely on. |
+    /// | `read_local`, `read_after`, `wait_for`, `while_leading` | Nothing. Compare in `run` what you rely on. |
     ///
     /// **The same seed must be the same run.** So take chance from the rng, and ids from the handle. A client that asks the operating system for time or chance fails
     /// the test; `tokio::time` goes as the simulated clock of the member does. `tokio::select!` needs `biased`. Several groups run at once, so clients must

@@ -147,7 +147,7 @@ impl App for Seats {
         is_free
     }
 
-    fn on_moment(&mut self, now: &ApplyContext) {
+    fn on_time(&mut self, now: &ApplyContext) {
         self.now = now.time;
         if !self.forgets {
             self.held.retain(|_, until| *until > now.time);

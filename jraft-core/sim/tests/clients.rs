@@ -151,7 +151,7 @@ fn who_asks_the_operating_system_is_found() {
 fn clients_have_the_time_and_the_tasks_of_tokio() {
     let client = Sim::client(Bank::default, |bank, _| async move {
         let begun = Instant::now();
-        let never = bank.when(|bank| bank.0.contains_key(&0).then_some(()));
+        let never = bank.wait_for(|bank| bank.0.contains_key(&0).then_some(()));
         timeout(Duration::from_millis(30), never).await.expect_err("nobody has account 0");
         let waited = begun.elapsed();
         assert!((30..35).contains(&waited.as_millis()), "{waited:?}");

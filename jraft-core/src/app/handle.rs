@@ -100,7 +100,7 @@ impl<A: App> AppHandle<A> {
 
     fn send(&self, id: Option<RequestId>, cmd: &A::Cmd) -> AppProposal<A> {
         AppProposal::new(match self.encode(id, cmd) {
-            Ok(command) => self.machine.deliver(id, command, A::needs(cmd)),
+            Ok(command) => self.machine.deliver(id, command, A::required_version(cmd)),
             Err(why) => self.machine.refuse(why),
         })
     }

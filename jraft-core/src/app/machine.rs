@@ -80,7 +80,7 @@ impl<A: App> StateMachine for AppMachine<A> {
 
 impl<A: App> ForwardingStateMachine for AppMachine<A> {
     fn on_time(&mut self, now: &ApplyContext) {
-        self.state.hold().change(|app| app.on_moment(now));
+        self.state.hold().change(|app| app.on_time(now));
     }
 
     fn wake_at(&self) -> Option<GroupTime> {

@@ -75,7 +75,7 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// in the log. It is the same on every member, so it may change the state:
     ///
     /// ```
-    /// # use jraft_core::{App, GroupTime, Moment};
+    /// # use jraft_core::{App, GroupTime, ApplyContext};
     /// # use std::collections::BTreeMap;
     /// # use std::time::Duration;
     /// #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -94,7 +94,7 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     ///         is_free
     ///     }
     ///
-    ///     fn on_moment(&mut self, now: &Moment) {
+    ///     fn on_time(&mut self, now: &ApplyContext) {
     ///         self.now = now.time;
     ///         self.until.retain(|_, until| *until > now.time);
     ///     }
@@ -104,10 +104,10 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     ///     }
     /// }
     /// ```
-    fn on_moment(&mut self, _now: &ApplyContext) {}
+    fn on_time(&mut self, _now: &ApplyContext) {}
 
     /// When the state changes by itself next: something in it ends. Asked after each batch of commands. The leader sees to it that
-    /// [`Self::on_moment`] is called then, some 100 ms later at most, also if nobody sends a command.
+    /// [`Self::on_time`] is called then, some 100 ms later at most, also if nobody sends a command.
     fn wake_at(&self) -> Option<GroupTime> {
         None
     }
@@ -121,12 +121,12 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
         None
     }
 
-    /// The version of this program. Raise it when you add a command, and say so in [`Self::needs`]: until every member runs that version, the group
+    /// The version of this program. Raise it when you add a command, and say so in [`Self::required_version`]: until every member runs that version, the group
     /// refuses the new command, and names the member that is to be upgraded.
     const VERSION: u32 = 1;
 
     /// The version that a member needs to apply this command.
-    fn needs(_cmd: &Self::Cmd) -> u32 {
+    fn required_version(_cmd: &Self::Cmd) -> u32 {
         1
     }
 }

@@ -36,5 +36,5 @@ impl RaftGroupBuilder {
 /// The version that a command needs.
 fn version_of<A: App>(command: &[u8]) -> Result<u32, String> {
     let cmd = read::<A::Cmd>(command).map_err(|error| error.to_string())?;
-    Ok(A::needs(&cmd))
+    Ok(A::required_version(&cmd))
 }

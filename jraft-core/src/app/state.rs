@@ -83,7 +83,7 @@ impl<'a, A: App> Held<'a, A> {
 
     pub(super) fn apply(&mut self, now: &ApplyContext, cmd: A::Cmd) -> A::Out {
         self.change(|app| {
-            app.on_moment(now);
+            app.on_time(now);
             app.apply(cmd)
         })
     }

@@ -16,7 +16,7 @@ impl<A: App> AppHandle<A> {
     ///
     /// ```
     #[doc = include_str!("example.txt")]
-    /// let enough = counter.when(|counter| (counter.0 >= 10).then_some(counter.0));
+    /// let enough = counter.wait_for(|counter| (counter.0 >= 10).then_some(counter.0));
     /// counter.propose(7).await?;
     /// counter.propose(5).await?;
     /// assert_eq!(enough.await?, 12);
@@ -26,7 +26,7 @@ impl<A: App> AppHandle<A> {
     ///
     /// # Errors
     /// As [`Self::read_local`].
-    pub async fn when<T: Send + 'static>(
+    pub async fn wait_for<T: Send + 'static>(
         &self,
         mut f: impl FnMut(&A) -> Option<T> + Send + 'static,
     ) -> Result<T, Rejection> {

@@ -137,7 +137,7 @@ impl LeaderClock {
         if is_deaf && !self.has_warned.swap(true, Ordering::Relaxed) {
             slog::warn!(
                 env.log,
-                "`wake_at` is still in the past after the state machine was woken, so it is woken again and again: let `on_moment` remove what has ended"
+                "`wake_at` is still in the past after the state machine was woken, so it is woken again and again: let `on_time` remove what has ended"
             );
         }
         env.sleep(if is_deaf { PAUSE_OF_DEAF } else { PAUSE }).await;

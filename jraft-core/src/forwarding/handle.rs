@@ -120,7 +120,7 @@ impl RawHandle {
 impl RawHandle {
     /// The same handle for a client with an escort.
     #[must_use]
-    pub fn with_escort(&self, escort: Arc<dyn ClientInterceptor>) -> Self {
+    pub fn with_interceptor(&self, escort: Arc<dyn ClientInterceptor>) -> Self {
         Self { member: self.member.clone(), escort: Some(escort) }
     }
 

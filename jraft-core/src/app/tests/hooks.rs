@@ -43,7 +43,7 @@ impl App for Locks {
         Some(self.token)
     }
 
-    fn on_moment(&mut self, now: &ApplyContext) {
+    fn on_time(&mut self, now: &ApplyContext) {
         (self.now, self.token) = (now.time, now.id.index.0);
         self.held.retain(|_, (until, _)| *until > now.time);
     }
@@ -113,7 +113,7 @@ impl App for Newer {
         self.sum
     }
 
-    fn needs(add: &i64) -> u32 {
+    fn required_version(add: &i64) -> u32 {
         if *add < 0 { 2 } else { 1 }
     }
 }
@@ -148,7 +148,7 @@ fn a_lock_ends_by_itself_though_nobody_sends_a_command() {
         let token = members[0].handle().propose(lock()).await.unwrap().unwrap();
         assert_eq!(members[1].handle().propose(lock()).await.unwrap(), None);
         for member in &members {
-            member.handle().when(|locks| locks.held.is_empty().then_some(())).await.unwrap();
+            member.handle().wait_for(|locks| locks.held.is_empty().then_some(())).await.unwrap();
             let after = clock.now().since(begun);
             assert!(after >= Duration::from_millis(900), "{after:?}");
         }
@@ -176,7 +176,8 @@ fn a_snapshot_is_taken_of_a_fork_and_what_belongs_to_the_process_survives_it() {
         // Not in the snapshot.
         let state = Locks { forks: Arc::clone(&own), token: 99, ..Locks::default() };
         let young = host.builder("b:1", "").start_app(state).await.unwrap();
-        let watch = young.handle().when(|locks| locks.held.get("lock").map(|(_, token)| *token));
+        let watch =
+            young.handle().wait_for(|locks| locks.held.get("lock").map(|(_, token)| *token));
         old.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         assert_eq!(watch.await.unwrap(), at.0);
         let kept = young.handle().read_after(at, |locks| Arc::clone(&locks.forks)).await.unwrap();
@@ -210,7 +211,7 @@ fn who_waits_for_a_state_sees_its_own_commands_on_any_member() {
         for number in 1..30 {
             let member = members[number % 3].handle();
             let sum = member.propose(1).await.unwrap();
-            assert!(member.when(|count| Some(count.0)).await.unwrap() >= sum);
+            assert!(member.wait_for(|count| Some(count.0)).await.unwrap() >= sum);
         }
         host.runtime.shutdown().await;
     });

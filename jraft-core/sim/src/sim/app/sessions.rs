@@ -65,7 +65,7 @@ impl Client {
         let Interceptor { observer, history, pid, client: number, member, .. } = &*self.interceptor;
         let executor = &observer.executor;
         let name = format!("client {number} of process {}", pid.epoch);
-        let member = member.with_escort(Arc::<Interceptor>::clone(&self.interceptor));
+        let member = member.with_interceptor(Arc::<Interceptor>::clone(&self.interceptor));
         let mut think_rng = SimRng::new(executor.seed, &name);
         let runtime = Arc::new(paused_runtime());
         for session in 0.. {
