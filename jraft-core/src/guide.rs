@@ -1,20 +1,20 @@
-//! How to build a service on this library, from the first program to its operation. Each page has a program that runs as it stands.
+//! A guide to building and operating a service with this library, with an example on each page.
 //!
-//! 1. [`first_node`]: three durable processes with HTTP
-//! 2. [`commands`]: how a command ends, and requests that clients may repeat
-//! 3. [`state`]: what `apply` may do
-//! 4. [`time`]: locks, leases and other things that end by themselves
-//! 5. [`reading`]: four kinds of reads, and watches
-//! 6. [`effects`]: mail, payments and jobs
-//! 7. [`snapshots`]: small and large states
-//! 8. [`members`]: add, replace and remove them; who should lead
-//! 9. [`upgrades`]: new fields and new commands
-//! 10. [`testing`]: your own state in simulated groups with faults
-//! 11. [`operating`]: metrics, health, TLS, logs
-//! 12. [`options`]: where they come from
-//! 13. [`threads`]: what runs where, and what may block
-//! 14. [`extending`]: your own requests, log and network
-//! 15. [`from_sofajraft`]: for people who know SOFAJRaft
+//! 1. [`first_node`]: a durable three-node HTTP service
+//! 2. [`commands`]: command outcomes, retries and idempotent requests
+//! 3. [`state`]: the rules for `apply`
+//! 4. [`time`]: locks, leases and other state that expires
+//! 5. [`reading`]: read consistency levels, and waiting for changes
+//! 6. [`effects`]: side effects that only the leader performs
+//! 7. [`snapshots`]: snapshots, log compaction and disk space
+//! 8. [`members`]: membership changes and election priorities
+//! 9. [`upgrades`]: adding fields and commands
+//! 10. [`testing`]: simulation testing with fault injection
+//! 11. [`operating`]: metrics, health checks, TLS and logging
+//! 12. [`options`]: setting options
+//! 13. [`threads`]: the threading model, blocking and cancellation
+//! 14. [`extending`]: custom requests, storage and transports
+//! 15. [`from_sofajraft`]: the Rust equivalents of SOFAJRaft's API
 
 macro_rules! pages {
     ($($name:ident)*) => {
@@ -24,5 +24,6 @@ macro_rules! pages {
 }
 
 pages! {
-    first_node commands state time reading effects snapshots members upgrades testing operating options threads extending from_sofajraft
+    first_node commands state time reading effects snapshots members upgrades testing
+    operating options threads extending from_sofajraft
 }
