@@ -1,4 +1,4 @@
-# The counter, and the tools to look after its group. From the root of the repository:
+# The counter example and jraft-admin. Build from the repository root:
 #   docker build -f docs/deploy/Dockerfile -t counter-server .
 FROM rust:1.95-bookworm AS build
 WORKDIR /jraft

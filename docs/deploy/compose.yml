@@ -1,12 +1,13 @@
-# Three members on one machine, Prometheus and Grafana: docker compose -f docs/deploy/compose.yml up --build
+# Three members, Prometheus and Grafana on one machine:
+#   docker compose -f docs/deploy/compose.yml up --build
 #
-# Grafana is at http://127.0.0.1:3000, Prometheus at http://127.0.0.1:9090. To add something:
+# Grafana is at http://127.0.0.1:3000, Prometheus at http://127.0.0.1:9090. To send a command:
 #   docker compose -f docs/deploy/compose.yml exec a counter-client counter a:8081,b:8081,c:8081 add 5
 x-member: &member
   image: counter-server
   build: {context: ../.., dockerfile: docs/deploy/Dockerfile}
   restart: unless-stopped
-  stop_grace_period: 30s                # a leader hands over before it ends
+  stop_grace_period: 30s                # time to transfer leadership
 
 services:
   a:

@@ -1,4 +1,5 @@
-# TLS for the members of kubernetes.yaml: kubectl patch statefulset orders --patch-file kubernetes-tls.yaml. README.md says what comes before.
+# Enables TLS for the members in kubernetes.yaml. Create the secret first (see README.md), then run:
+#   kubectl patch statefulset orders --patch-file kubernetes-tls.yaml
 spec:
   template:
     spec:
@@ -6,9 +7,9 @@ spec:
       - name: server
         env:
         - {name: TLS, value: "--cert /tls/tls.crt --key /tls/tls.key --ca /tls/ca.crt --server-name orders --member orders"}
-        # The first of three rounds: a running group takes TLS beside plain connections. README.md tells the others.
+        # Round 1 of 3: accept both TLS and plaintext. See README.md for the other rounds.
         - {name: PLAIN, value: "--accept-plain --connect-plain"}
-        # Kubernetes shows no certificate. So it only learns whether the member is well, and not what is wrong.
+        # Probes present no certificate, so they get the status code but no details.
         livenessProbe: {httpGet: {path: /livez, port: status, scheme: HTTPS}}
         readinessProbe: {httpGet: {path: /readyz, port: status, scheme: HTTPS}}
         volumeMounts: [{name: tls, mountPath: /tls, readOnly: true}]
