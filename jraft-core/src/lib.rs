@@ -202,8 +202,8 @@ pub mod task {
 #[doc(hidden)]
 pub mod sim {
     #[cfg(feature = "app")]
-    pub use crate::app::{AppAlone, command_of};
-    pub use crate::forwarding::{ClientInterceptor, Tell, apply_alone, state_alone};
+    pub use crate::app::{StandaloneApp, encode_command};
+    pub use crate::forwarding::{ClientInterceptor, ProposalCallback, apply_standalone, state_hash};
     pub use crate::node::{Inspector, PeerProgress};
     #[doc(inline)]
     pub use jraft_spi::sim::*;

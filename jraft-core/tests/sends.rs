@@ -107,13 +107,13 @@ fn every_public_future_can_be_sent_to_another_thread() {
     #[cfg(feature = "sim")]
     let _: &dyn Fn() = &|| {
         let machine = any::<Box<dyn jraft_core::ForwardingStateMachine>>();
-        must_send(RaftGroupBuilder::start_version(any(), machine, any()));
+        must_send(RaftGroupBuilder::start_with_version(any(), machine, any()));
     };
     let futures = [
         "AppProposal",
         "RawProposal",
         "Proposal",
-        "RaftGroupBuilder::start_version",
+        "RaftGroupBuilder::start_with_version",
         "ReadIndex",
         "Runtime::serve_status",
         "Runtime::serve_status_with_tls",

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jraft_core::admin::StateHash;
 use jraft_core::env::BoxFuture;
-use jraft_core::sim::{AppAlone, command_of, state_alone};
+use jraft_core::sim::{StandaloneApp, encode_command, state_hash};
 use jraft_core::{App, AppHandle, ForwardingStateMachine, GroupTime};
 
 use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, CommandGenerator, hash_of};
@@ -47,11 +47,11 @@ pub(crate) fn program_of_app<A: App>(
     };
     AppSpec {
         fresh: Box::new(move || {
-            let (app, rules) = (AppAlone::new(fresh()), Arc::clone(&rules));
+            let (app, rules) = (StandaloneApp::new(fresh()), Arc::clone(&rules));
             Box::new(AppGuest { app, rules, run: run.clone(), has_sets: false })
         }),
         command: draw.map(|draw| -> CommandGenerator {
-            Box::new(move |rng| match command_of::<A>(&draw(rng)) {
+            Box::new(move |rng| match encode_command::<A>(&draw(rng)) {
                 Ok(bytes) => bytes.into(),
                 Err(why) => panic!("a command of the test has no encoding: {why}"),
             })
@@ -65,7 +65,7 @@ pub(crate) fn program_of_app<A: App>(
 }
 
 struct AppGuest<A: App> {
-    app: AppAlone<A>,
+    app: StandaloneApp<A>,
     rules: Arc<Vec<Rule<A>>>,
     run: Option<Arc<Run<A>>>,
     has_sets: bool,
@@ -156,7 +156,7 @@ impl<M: ForwardingStateMachine> AppUnderTest for MachineGuest<M> {
 
     fn check_state(&mut self) -> Result<AppHash, String> {
         broken(&self.rules, &self.machine)?;
-        let hash = match state_alone(&mut self.machine) {
+        let hash = match state_hash(&mut self.machine) {
             Some(StateHash::Computed { hash, .. }) => hash_of(hash.as_bytes()),
             Some(StateHash::Unavailable(why)) => {
                 return Err(format!("the state can be saved ({why})"));

@@ -5,12 +5,12 @@ use jraft_spi::{RaftError, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::shape::{Misshape, check_shape};
+use super::shape::{ShapeError, check_shape};
 
 /// The first byte of a state: the version of this encoding.
 const VERSION: u8 = 1;
 /// The first byte of a reply that has no encoding. MessagePack never uses it. The reason follows.
-const NO_ENCODING: u8 = 0xc1;
+const UNENCODABLE_REPLY: u8 = 0xc1;
 
 /// Why bytes make no sense.
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +20,7 @@ pub(super) enum CodecError {
     #[error("no bytes")]
     Empty,
     #[error("{0}")]
-    Shape(#[from] Misshape),
+    Shape(#[from] ShapeError),
     #[error("{0}")]
     Body(#[from] rmp_serde::decode::Error),
 }
@@ -33,11 +33,11 @@ pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 
 /// Why a command cannot be proposed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum UnfitCommand {
+pub(super) enum InvalidCommand {
     #[error("the command has no encoding: {0}")]
     Encoding(#[from] rmp_serde::encode::Error),
     #[error("the command cannot be read back from its encoding: {0}")]
-    Reading(#[from] CodecError),
+    Decoding(#[from] CodecError),
 }
 
 /// Writes a command that all members will be able to read. Read back here, since a decoder refuses some of what
@@ -45,7 +45,7 @@ pub(super) enum UnfitCommand {
 pub(super) fn write_command<C: Serialize + DeserializeOwned>(
     bytes: &mut Vec<u8>,
     cmd: &C,
-) -> Result<(), UnfitCommand> {
+) -> Result<(), InvalidCommand> {
     let start = bytes.len();
     rmp_serde::encode::write_named(bytes, cmd)?;
     read::<C>(&bytes[start..])?;
@@ -56,7 +56,7 @@ pub(super) fn write_command<C: Serialize + DeserializeOwned>(
 pub(super) fn write_reply(out: &impl Serialize) -> Bytes {
     match rmp_serde::to_vec_named(out) {
         Ok(bytes) => bytes.into(),
-        Err(error) => [&[NO_ENCODING][..], error.to_string().as_bytes()].concat().into(),
+        Err(error) => [&[UNENCODABLE_REPLY][..], error.to_string().as_bytes()].concat().into(),
     }
 }
 
@@ -64,8 +64,8 @@ pub(super) fn write_reply(out: &impl Serialize) -> Bytes {
 /// The command is applied, but its reply did not survive the way.
 pub(super) fn read_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Status> {
     let text = match bytes.split_first() {
-        Some((&NO_ENCODING, why)) => {
-            format!("the reply has no encoding: {}", String::from_utf8_lossy(why))
+        Some((&UNENCODABLE_REPLY, error)) => {
+            format!("the reply has no encoding: {}", String::from_utf8_lossy(error))
         }
         _ => match read(bytes) {
             Ok(out) => return Ok(out),
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_of_an_older_program_is_read() {
+    fn decodes_command_from_older_version() {
         #[derive(Serialize, Deserialize)]
         struct Older {
             by: i64,
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn strange_bytes_are_refused() {
+    fn rejects_malformed_bytes() {
         for bytes in [&[][..], &[0xc1], &[0x93, 1], &[0x90, 1]] {
             assert!(read::<Add>(bytes).is_err(), "{bytes:?}");
             assert!(read_reply::<Add>(bytes).is_err(), "{bytes:?}");

@@ -12,7 +12,7 @@ use super::App;
 use super::codec::{read_reply, write_command};
 use super::state::State;
 use crate::closure::Rejection;
-use crate::forwarding::{Answer, Delivery, RawHandle, RequestId, begin};
+use crate::forwarding::{AppliedReply, Delivery, RawHandle, RequestId, begin};
 use crate::node::{Node, ProposeError};
 
 /// A typed handle. Cheap to clone; dropping it stops nothing.
@@ -26,13 +26,13 @@ use crate::node::{Node, ProposeError};
 /// # }).unwrap();
 /// ```
 pub struct AppHandle<A: App> {
-    pub(super) machine: RawHandle,
+    pub(super) raw: RawHandle,
     pub(super) state: State<A>,
 }
 
 impl<A: App> Clone for AppHandle<A> {
     fn clone(&self) -> Self {
-        Self { machine: self.machine.clone(), state: self.state.clone() }
+        Self { raw: self.raw.clone(), state: self.state.clone() }
     }
 }
 
@@ -43,13 +43,13 @@ impl<A: App> fmt::Debug for AppHandle<A> {
 }
 
 impl<A: App> AppHandle<A> {
-    pub(super) const fn new(machine: RawHandle, state: State<A>) -> Self {
-        Self { machine, state }
+    pub(super) const fn new(raw: RawHandle, state: State<A>) -> Self {
+        Self { raw, state }
     }
 
     /// Returns the underlying node. Its `apply` and `propose` are rejected in this group.
     pub const fn node(&self) -> &Node {
-        self.machine.node()
+        self.raw.node()
     }
 
     /// Proposes a command through the leader, from any member. Queued when this returns, with the exception that
@@ -100,19 +100,19 @@ impl<A: App> AppHandle<A> {
 
     fn send(&self, id: Option<RequestId>, cmd: &A::Cmd) -> AppProposal<A> {
         AppProposal::new(match self.encode(id, cmd) {
-            Ok(command) => self.machine.deliver(id, command, A::required_version(cmd)),
-            Err(why) => self.machine.refuse(why),
+            Ok(command) => self.raw.deliver(id, command, A::required_version(cmd)),
+            Err(error) => self.raw.reject(error),
         })
     }
 
     /// An id for a request, from the clock of this member.
     pub fn new_request_id(&self) -> RequestId {
-        self.machine.new_request_id()
+        self.raw.new_request_id()
     }
 
     /// The [`App::VERSION`] that all members run, as far as this member has applied the log. Commands that need a higher one are refused. It never falls.
     pub fn common_version(&self) -> u32 {
-        self.machine.common_version()
+        self.raw.common_version()
     }
 
     fn encode(&self, id: Option<RequestId>, cmd: &A::Cmd) -> Result<Vec<u8>, Rejection> {
@@ -156,8 +156,8 @@ impl<A: App> AppProposal<A> {
     /// # Errors
     /// See [`ProposeError`].
     pub async fn with_index(self) -> Result<(A::Out, LogIndex), ProposeError> {
-        let Answer { at, reply } = self.delivery.await?;
-        Ok((out::<A>(&reply, at)?, at))
+        let AppliedReply { at, reply } = self.delivery.await?;
+        Ok((decode_reply::<A>(&reply, at)?, at))
     }
 }
 
@@ -165,11 +165,11 @@ impl<A: App> Future for AppProposal<A> {
     type Output = Result<A::Out, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = ready!(Pin::new(&mut self.delivery).poll(context));
-        Poll::Ready(answer.and_then(|Answer { at, reply }| out::<A>(&reply, at)))
+        let response = ready!(Pin::new(&mut self.delivery).poll(context));
+        Poll::Ready(response.and_then(|AppliedReply { at, reply }| decode_reply::<A>(&reply, at)))
     }
 }
 
-fn out<A: App>(reply: &[u8], at: LogIndex) -> Result<A::Out, ProposeError> {
+fn decode_reply<A: App>(reply: &[u8], at: LogIndex) -> Result<A::Out, ProposeError> {
     read_reply(reply).map_err(|status| ProposeError::InvalidReply { at, status })
 }

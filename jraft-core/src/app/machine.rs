@@ -14,20 +14,20 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 pub(super) struct AppMachine<A: App> {
     state: State<A>,
     /// Whether a snapshot was read back once: some types cannot read what they write.
-    is_readable: Arc<AtomicBool>,
+    is_verified: Arc<AtomicBool>,
 }
 
 impl<A: App> AppMachine<A> {
     /// The machine, and the state for those who read it.
     pub(super) fn new(app: A) -> (Self, State<A>) {
         let state = State::new(app);
-        (Self { state: state.clone(), is_readable: Arc::default() }, state)
+        (Self { state: state.clone(), is_verified: Arc::default() }, state)
     }
 }
 
 impl<A: App> StateMachine for AppMachine<A> {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        let mut app = self.state.hold();
+        let mut app = self.state.lock();
         for entry in entries {
             let cmd = read::<A::Cmd>(entry.data())
                 .map_err(|error| ApplyError::new(format!("the command cannot be read: {error}")))?;
@@ -42,21 +42,21 @@ impl<A: App> StateMachine for AppMachine<A> {
     /// The next commands wait while the state is encoded, unless it has a [`fork`](App::fork). The first snapshot is read back before it
     /// counts.
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let app = self.state.hold();
-        let is_readable = Arc::clone(&self.is_readable);
+        let app = self.state.lock();
+        let is_verified = Arc::clone(&self.is_verified);
         let save = |encode: Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send>| {
             SaveSnapshot::new(move |writer| {
                 let bytes = encode()?;
-                if writer.is_hash_check() && !has_one_encoding::<A>(&bytes)? {
-                    return Err(ApplyError::new(NO_ORDER));
+                if writer.is_hash_check() && !has_stable_encoding::<A>(&bytes)? {
+                    return Err(ApplyError::new(UNSTABLE_ENCODING));
                 }
-                if !is_readable.load(Ordering::Relaxed) {
+                if !is_verified.load(Ordering::Relaxed) {
                     decode_state::<A>(&bytes).map_err(|error| {
                         ApplyError::new(format!("the state cannot be read back: {error}"))
                     })?;
-                    is_readable.store(true, Ordering::Relaxed);
+                    is_verified.store(true, Ordering::Relaxed);
                 }
-                Ok(writer.write(STATE, &bytes)?)
+                Ok(writer.write(STATE_FILE, &bytes)?)
             })
         };
         if let Ok(Some(fork)) = app.read(A::fork) {
@@ -68,32 +68,32 @@ impl<A: App> StateMachine for AppMachine<A> {
 
     /// Readers see the old state or the new one.
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let state = decode_state(&snapshot.read(STATE)?).map_err(|error| {
+        let state = decode_state(&snapshot.read(STATE_FILE)?).map_err(|error| {
             ApplyError::new(format!(
                 "{error}. A field that is new in this program needs `#[serde(default)]`"
             ))
         })?;
-        self.state.hold().restore(state);
+        self.state.lock().restore(state);
         Ok(())
     }
 }
 
 impl<A: App> ForwardingStateMachine for AppMachine<A> {
     fn on_time(&mut self, now: &ApplyContext) {
-        self.state.hold().change(|app| app.on_time(now));
+        self.state.lock().mutate(|app| app.on_time(now));
     }
 
     fn wake_at(&self) -> Option<GroupTime> {
-        self.state.hold().read(A::wake_at).ok().flatten()
+        self.state.lock().read(A::wake_at).ok().flatten()
     }
 }
 
 /// Why a state cannot be compared.
-const NO_ORDER: &str = "the state has another encoding each time, as a `HashMap` or `HashSet` in it has another order on each member. If `apply` \
+const UNSTABLE_ENCODING: &str = "the state has another encoding each time, as a `HashMap` or `HashSet` in it has another order on each member. If `apply` \
     depends on that order, the members become different without an error: use `BTreeMap` and `BTreeSet`";
 
 /// A small `HashMap` may have the same order twice by chance, so a small state is encoded several times.
-fn has_one_encoding<A: App>(bytes: &[u8]) -> Result<bool, ApplyError> {
+fn has_stable_encoding<A: App>(bytes: &[u8]) -> Result<bool, ApplyError> {
     let times = ((16 << 20) / bytes.len().max(1)).clamp(1, 8);
     for _ in 0..times {
         let state = decode_state::<A>(bytes)
@@ -106,4 +106,4 @@ fn has_one_encoding<A: App>(bytes: &[u8]) -> Result<bool, ApplyError> {
 }
 
 /// The file of a snapshot that holds the state.
-const STATE: &str = "state";
+const STATE_FILE: &str = "state";

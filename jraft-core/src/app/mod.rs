@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::handle::{AppHandle, AppProposal};
 #[cfg(feature = "sim")]
-pub use self::standalone::{AppAlone, command_of};
+pub use self::standalone::{StandaloneApp, encode_command};
 use crate::fsm::{ApplyContext, GroupTime};
 
 /// A replicated application in one method.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::state::Unread;
+use super::state::TryReadError;
 use super::{App, AppHandle};
 use crate::closure::Rejection;
 
@@ -30,16 +30,16 @@ impl<A: App> AppHandle<A> {
         &self,
         f: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
-        self.state.check_caller().map_err(|why| self.refused(why))?;
+        self.state.check_caller().map_err(|error| self.rejection(error))?;
         #[cfg(feature = "sim")]
         let f = {
-            let seen = self.machine.begin_read();
+            let on_read = self.raw.begin_read();
             move |app: &A| {
-                seen();
+                on_read();
                 f(app)
             }
         };
-        let at = self.machine.read_barrier().await?;
+        let at = self.raw.read_barrier().await?;
         self.read_applied(at, f).await
     }
 
@@ -58,22 +58,22 @@ impl<A: App> AppHandle<A> {
     /// The entry did not come within `rpc_default_timeout`, or what [`Self::read_local`] names.
     pub async fn read_after<T: Send + 'static>(
         &self,
-        seen: LogIndex,
+        index: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
-        if self.node().applied() >= seen {
+        if self.node().applied() >= index {
             return self.read_local(f).await;
         }
-        self.state.check_caller().map_err(|why| self.refused(why))?;
+        self.state.check_caller().map_err(|error| self.rejection(error))?;
         let shared = self.node().inner();
-        let patience = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
-        let late = shared.env.sleep(patience);
+        let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
+        let deadline = shared.env.sleep(timeout);
         tokio::select! {
             biased;
-            read = self.read_on_lane(seen, f) => read.map_err(|why| self.refused(why)),
-            () = late => {
+            read = self.read_on_worker(index, f) => read.map_err(|error| self.rejection(error)),
+            () = deadline => {
                 let applied = self.node().applied();
-                let text = format!("{} has applied entry {applied}, and not {seen} yet", self.node().id());
+                let text = format!("{} has applied entry {applied}, and not {index} yet", self.node().id());
                 Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, text)))
             }
         }
@@ -106,22 +106,22 @@ impl<A: App> AppHandle<A> {
         at: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
-        if let Some(why) = self.node().inner().view.why_halted() {
-            return Err(self.refused(why));
+        if let Some(error) = self.node().inner().view.why_halted() {
+            return Err(self.rejection(error));
         }
         let read = match self.state.try_read(f) {
-            Err(Unread::Taken(f)) => self.read_on_lane(at, f).await,
-            Err(Unread::Refused(why)) => Err(why),
+            Err(TryReadError::Locked(f)) => self.read_on_worker(at, f).await,
+            Err(TryReadError::Rejected(error)) => Err(error),
             Ok(read) => Ok(read),
         };
-        read.map_err(|why| self.refused(why))
+        read.map_err(|error| self.rejection(error))
     }
 
-    pub(super) fn refused(&self, why: Status) -> Rejection {
-        self.node().inner().refusal(why)
+    pub(super) fn rejection(&self, error: Status) -> Rejection {
+        self.node().inner().refusal(error)
     }
 
-    pub(super) async fn read_on_lane<T: Send + 'static>(
+    pub(super) async fn read_on_worker<T: Send + 'static>(
         &self,
         at: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,
@@ -130,10 +130,10 @@ impl<A: App> AppHandle<A> {
         let state = self.state.clone();
         self.node().when_applied(at, move |applied| {
             // The caller may have dropped its future.
-            drop(sender.send(applied.and_then(|()| state.hold().read(f))));
+            drop(sender.send(applied.and_then(|()| state.lock().read(f))));
         });
-        let gone =
+        let dropped =
             |_| Err(Status::new(RaftError::ESHUTDOWN, "the node is gone, or the closure panicked"));
-        result.await.unwrap_or_else(gone)
+        result.await.unwrap_or_else(dropped)
     }
 }

@@ -6,36 +6,36 @@ pub(super) const MAX_DEPTH: usize = 128;
 
 /// What is wrong with the shape of some bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Misshape {
+pub(super) enum ShapeError {
     #[error("it nests more than {MAX_DEPTH} lists and maps")]
-    Deep,
+    TooDeep,
     #[error("{0} bytes follow the value")]
-    Long(usize),
+    TrailingBytes(usize),
 }
 
 /// Checks that there is one value, and that it does not nest deeper than [`MAX_DEPTH`]. rmp-serde counts too, but to 1,024, and not the levels of an
 /// enum; and it ignores what follows the value, so it would take bytes of another kind for a number.
 ///
 /// Bytes that are no MessagePack are left to the decoder.
-pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), Misshape> {
+pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
     // Values that are still to come, level by level.
-    let mut open = vec![1u64];
-    while let Some(left) = open.last_mut() {
+    let mut pending = vec![1u64];
+    while let Some(left) = pending.last_mut() {
         if *left == 0 {
-            open.pop();
+            pending.pop();
             continue;
         }
         *left -= 1;
-        let Some((skipped, inside)) = next_value(bytes) else { return Ok(()) };
+        let Some((skipped, children)) = next_value(bytes) else { return Ok(()) };
         bytes = bytes.get(skipped..).unwrap_or_default();
-        if inside > 0 {
-            if open.len() > MAX_DEPTH {
-                return Err(Misshape::Deep);
+        if children > 0 {
+            if pending.len() > MAX_DEPTH {
+                return Err(ShapeError::TooDeep);
             }
-            open.push(inside);
+            pending.push(children);
         }
     }
-    if bytes.is_empty() { Ok(()) } else { Err(Misshape::Long(bytes.len())) }
+    if bytes.is_empty() { Ok(()) } else { Err(ShapeError::TrailingBytes(bytes.len())) }
 }
 
 /// The length of the next value without what is in it, and how many values are in it.
@@ -82,14 +82,14 @@ mod tests {
     }
 
     #[test]
-    fn lists_count_up_to_the_limit() {
+    fn enforces_depth_limit() {
         assert_eq!(check_shape(&lists(MAX_DEPTH)), Ok(()));
-        assert_eq!(check_shape(&lists(MAX_DEPTH + 1)), Err(Misshape::Deep));
-        assert_eq!(check_shape(&lists(1_000_000)), Err(Misshape::Deep), "without a stack");
+        assert_eq!(check_shape(&lists(MAX_DEPTH + 1)), Err(ShapeError::TooDeep));
+        assert_eq!(check_shape(&lists(1_000_000)), Err(ShapeError::TooDeep), "without a stack");
     }
 
     #[test]
-    fn values_of_every_kind_are_passed_over() {
+    fn skips_every_value_type() {
         #[derive(Serialize)]
         enum Kind {
             Unit,
@@ -106,7 +106,7 @@ mod tests {
         );
         let mut bytes = rmp_serde::to_vec_named(&values).unwrap();
         // What serde's own types do not make: bytes and extensions.
-        let strange: [&[u8]; 9] = [
+        let raw_values: [&[u8]; 9] = [
             &[0xc4, 1, 0x91],
             &[0xc5, 0, 1, 0x91],
             &[0xc6, 0, 0, 0, 1, 0x91],
@@ -119,26 +119,26 @@ mod tests {
         ];
         bytes[0] = 0x9f;
         // The tuple of four has become one of fifteen: nine strange values, a byte, and what is asked for.
-        strange.iter().for_each(|value| bytes.extend_from_slice(value));
+        raw_values.iter().for_each(|value| bytes.extend_from_slice(value));
         bytes.push(7);
         let with = |last: &[u8]| [&bytes, last].concat();
         assert_eq!(check_shape(&with(&lists(MAX_DEPTH - 1))), Ok(()));
         assert_eq!(
             check_shape(&with(&lists(MAX_DEPTH))),
-            Err(Misshape::Deep),
+            Err(ShapeError::TooDeep),
             "one more is around"
         );
     }
 
     #[test]
-    fn bytes_behind_the_value_are_noticed() {
+    fn rejects_trailing_bytes() {
         // An old entry of the counter: a number would be read from its first byte.
-        assert_eq!(check_shape(&[0, 0, 0, 5]), Err(Misshape::Long(3)));
-        assert_eq!(check_shape(&[0x92, 1, 2, 3]), Err(Misshape::Long(1)));
+        assert_eq!(check_shape(&[0, 0, 0, 5]), Err(ShapeError::TrailingBytes(3)));
+        assert_eq!(check_shape(&[0x92, 1, 2, 3]), Err(ShapeError::TrailingBytes(1)));
     }
 
     #[test]
-    fn bytes_that_end_too_early_are_left_to_the_decoder() {
+    fn leaves_truncated_input_to_decoder() {
         for bytes in [&[][..], &[0x92], &[0xdd, 0xff], &[0xc6, 0xff, 0xff, 0xff, 0xff], &[0xa5]] {
             assert_eq!(check_shape(bytes), Ok(()), "{bytes:?}");
         }

@@ -10,12 +10,12 @@ use crate::forwarding::RawHandle;
 use crate::fsm::{ForwardingStateMachine, GroupTime};
 
 /// An app without a node.
-pub struct AppAlone<A: App> {
+pub struct StandaloneApp<A: App> {
     machine: AppMachine<A>,
     state: State<A>,
 }
 
-impl<A: App> AppAlone<A> {
+impl<A: App> StandaloneApp<A> {
     /// Makes its state machine.
     pub fn new(app: A) -> Self {
         let (machine, state) = AppMachine::new(app);
@@ -42,8 +42,8 @@ impl<A: App> AppAlone<A> {
     ///
     /// # Errors
     /// `apply` has panicked.
-    pub fn read<T>(&self, look: impl FnOnce(&A) -> T) -> Result<T, Status> {
-        self.state.hold().read(look)
+    pub fn read<T>(&self, query: impl FnOnce(&A) -> T) -> Result<T, Status> {
+        self.state.lock().read(query)
     }
 }
 
@@ -51,7 +51,7 @@ impl<A: App> AppAlone<A> {
 ///
 /// # Errors
 /// It has no encoding, or none that can be read back.
-pub fn command_of<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, Status> {
+pub fn encode_command<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
     write_command(&mut bytes, cmd)
         .map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;

@@ -3,7 +3,7 @@
 use super::codec::read;
 use super::machine::AppMachine;
 use super::{App, AppHandle};
-use crate::forwarding::Program;
+use crate::forwarding::AppInfo;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {
@@ -27,14 +27,14 @@ impl RaftGroupBuilder {
         app: A,
     ) -> Result<RaftGroupService<AppHandle<A>>, StartError> {
         let (machine, state) = AppMachine::new(app);
-        let program = Program { check: version_of::<A>, version: A::VERSION, is_compared: true };
-        let service = self.start_around(Box::new(machine), program).await?;
+        let app_info = AppInfo { check: required_version::<A>, version: A::VERSION, periodic_hash_check: true };
+        let service = self.start_enveloped(Box::new(machine), app_info).await?;
         Ok(service.map(|machine| AppHandle::new(machine, state)))
     }
 }
 
 /// The version that a command needs.
-fn version_of<A: App>(command: &[u8]) -> Result<u32, String> {
+fn required_version<A: App>(command: &[u8]) -> Result<u32, String> {
     let cmd = read::<A::Cmd>(command).map_err(|error| error.to_string())?;
     Ok(A::required_version(&cmd))
 }

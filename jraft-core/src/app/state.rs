@@ -25,10 +25,10 @@ struct Value<A> {
 }
 
 /// Why a closure was not run.
-pub(super) enum Unread<F> {
+pub(super) enum TryReadError<F> {
     /// The lane or another reader has the value. The closure comes back.
-    Taken(F),
-    Refused(Status),
+    Locked(F),
+    Rejected(Status),
 }
 
 impl<A> Clone for State<A> {
@@ -44,17 +44,17 @@ impl<A: App> State<A> {
     }
 
     /// Waits for the value: for the lane only.
-    pub(super) fn hold(&self) -> Held<'_, A> {
-        Held::new(self.0.value.lock(), &self.0.holder)
+    pub(super) fn lock(&self) -> StateGuard<'_, A> {
+        StateGuard::new(self.0.value.lock(), &self.0.holder)
     }
 
     /// Reads the value if that needs no waiting.
-    pub(super) fn try_read<T, F: FnOnce(&A) -> T>(&self, f: F) -> Result<T, Unread<F>> {
+    pub(super) fn try_read<T, F: FnOnce(&A) -> T>(&self, f: F) -> Result<T, TryReadError<F>> {
         if let Some(value) = self.0.value.try_lock() {
-            return Held::new(value, &self.0.holder).read(f).map_err(Unread::Refused);
+            return StateGuard::new(value, &self.0.holder).read(f).map_err(TryReadError::Rejected);
         }
-        self.check_caller().map_err(Unread::Refused)?;
-        Err(Unread::Taken(f))
+        self.check_caller().map_err(TryReadError::Rejected)?;
+        Err(TryReadError::Locked(f))
     }
 
     /// # Errors
@@ -70,26 +70,26 @@ impl<A: App> State<A> {
 }
 
 /// The value, locked.
-pub(super) struct Held<'a, A> {
+pub(super) struct StateGuard<'a, A> {
     value: MutexGuard<'a, Value<A>>,
     holder: &'a Mutex<Option<ThreadId>>,
 }
 
-impl<'a, A: App> Held<'a, A> {
+impl<'a, A: App> StateGuard<'a, A> {
     fn new(value: MutexGuard<'a, Value<A>>, holder: &'a Mutex<Option<ThreadId>>) -> Self {
         *holder.lock() = Some(current().id());
         Self { value, holder }
     }
 
     pub(super) fn apply(&mut self, now: &ApplyContext, cmd: A::Cmd) -> A::Out {
-        self.change(|app| {
+        self.mutate(|app| {
             app.on_time(now);
             app.apply(cmd)
         })
     }
 
     /// Calls the application, which may panic.
-    pub(super) fn change<T>(&mut self, call: impl FnOnce(&mut A) -> T) -> T {
+    pub(super) fn mutate<T>(&mut self, call: impl FnOnce(&mut A) -> T) -> T {
         self.value.in_apply = true;
         let result = call(&mut self.value.app);
         self.value.in_apply = false;
@@ -99,7 +99,7 @@ impl<'a, A: App> Held<'a, A> {
     /// Puts another value in its place.
     pub(super) fn restore(&mut self, app: A) {
         let old = std::mem::replace(&mut self.value.app, app);
-        self.change(|app| app.on_restored(old));
+        self.mutate(|app| app.on_restored(old));
     }
 
     /// # Errors
@@ -113,7 +113,7 @@ impl<'a, A: App> Held<'a, A> {
     }
 }
 
-impl<A> Drop for Held<'_, A> {
+impl<A> Drop for StateGuard<'_, A> {
     fn drop(&mut self) {
         *self.holder.lock() = None;
     }

@@ -31,17 +31,17 @@ impl<A: App> AppHandle<A> {
         mut f: impl FnMut(&A) -> Option<T> + Send + 'static,
     ) -> Result<T, Rejection> {
         // A follower may hear the leader's reply before it applies the command.
-        let mut next = self.machine.answered();
-        self.state.check_caller().map_err(|why| self.refused(why))?;
+        let mut next = self.raw.last_replied();
+        self.state.check_caller().map_err(|error| self.rejection(error))?;
         loop {
             let node = self.node().clone();
-            let look = move |app: &A| (f(app), f, node.applied());
-            let looked = self.read_on_lane(next, look).await;
-            let (found, again, applied) = looked.map_err(|why| self.refused(why))?;
+            let query = move |app: &A| (f(app), f, node.applied());
+            let result = self.read_on_worker(next, query).await;
+            let (found, predicate, applied) = result.map_err(|error| self.rejection(error))?;
             if let Some(found) = found {
                 return Ok(found);
             }
-            f = again;
+            f = predicate;
             next = applied.next();
         }
     }
@@ -68,35 +68,35 @@ impl<A: App> AppHandle<A> {
     ) -> Status {
         let mut watch = self.node().watch();
         loop {
-            let seen = watch.until(|node| leads(node) || has_ended(node.role)).await;
-            if has_ended(seen.role) {
+            let status = watch.until(|node| is_active_leader(node) || has_stopped(node.role)).await;
+            if has_stopped(status.role) {
                 let shut_down = || Status::new(RaftError::ESHUTDOWN, "the node has shut down");
-                return seen.error.unwrap_or_else(shut_down);
+                return status.error.unwrap_or_else(shut_down);
             }
             // A new leader may not have applied yet what the one before it did.
             if self.read(|_| ()).await.is_err() {
                 continue;
             }
-            let lost = watch.until(|node| has_lost(node) || node.term != seen.term);
+            let lost = watch.until(|node| has_lost_leadership(node) || node.term != status.term);
             tokio::pin!(lost);
             tokio::select! {
                 biased;
                 _ = &mut lost => {}
-                () = run(seen.term) => drop(lost.await),
+                () = run(status.term) => drop(lost.await),
             }
         }
     }
 }
 
 /// A halted state does not tell what there is to do.
-fn leads(node: &NodeStatus) -> bool {
+fn is_active_leader(node: &NodeStatus) -> bool {
     node.role == Role::Leader && node.halted.is_none()
 }
 
-fn has_lost(node: &NodeStatus) -> bool {
+fn has_lost_leadership(node: &NodeStatus) -> bool {
     !node.role.is_leader_like() || node.halted.is_some()
 }
 
-const fn has_ended(role: Role) -> bool {
+const fn has_stopped(role: Role) -> bool {
     matches!(role, Role::Error | Role::Shutting | Role::Shutdown)
 }

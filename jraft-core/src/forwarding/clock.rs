@@ -13,9 +13,9 @@ use crate::node::Node;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A leader adds the time to a command if the last time is as old as this. An alarm that is set to an earlier time is noticed as late as this.
-const PAUSE: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// A state machine that does not react is told the time as rarely as this. Each time is an entry of the log.
-const PAUSE_OF_DEAF: Duration = Duration::from_secs(1);
+const STUCK_ALARM_INTERVAL: Duration = Duration::from_secs(1);
 /// No alarm is set.
 const NEVER: u64 = u64::MAX;
 
@@ -23,13 +23,13 @@ const NEVER: u64 = u64::MAX;
 #[derive(Debug)]
 pub(super) struct LeaderClock {
     /// When this leader told the time last, in nanoseconds of its own clock.
-    told: AtomicU64,
+    last_timestamp: AtomicU64,
     /// When the state machine wants to hear the time.
     alarm: AtomicU64,
     /// Whether a task waits for the alarm.
     is_watched: AtomicBool,
-    /// Whether the log holds what only members of [`envelope::LEVEL`] can read.
-    is_proven: AtomicBool,
+    /// Whether the log holds what only members of [`envelope::PROTOCOL_VERSION`] can read.
+    is_protocol_recorded: AtomicBool,
     /// Whether the log has a line about an alarm that stays.
     has_warned: AtomicBool,
 }
@@ -37,55 +37,55 @@ pub(super) struct LeaderClock {
 impl LeaderClock {
     pub(super) fn new() -> Self {
         Self {
-            told: AtomicU64::new(0),
+            last_timestamp: AtomicU64::new(0),
             alarm: AtomicU64::new(NEVER),
             is_watched: AtomicBool::new(false),
-            is_proven: AtomicBool::new(false),
+            is_protocol_recorded: AtomicBool::new(false),
             has_warned: AtomicBool::new(false),
         }
     }
 
     /// The log holds what older members cannot read. So nobody needs to ask again whether there are some.
-    pub(super) fn prove_level(&self) {
-        self.is_proven.store(true, Ordering::Relaxed);
+    pub(super) fn mark_protocol_recorded(&self) {
+        self.is_protocol_recorded.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the applied log records that the group has reached [`envelope::LEVEL`].
-    pub(super) fn is_level_proven(&self) -> bool {
-        self.is_proven.load(Ordering::Relaxed)
+    /// Whether the applied log records that the group has reached [`envelope::PROTOCOL_VERSION`].
+    pub(super) fn is_protocol_recorded(&self) -> bool {
+        self.is_protocol_recorded.load(Ordering::Relaxed)
     }
 
     /// Whether all members read everything in an envelope.
-    pub(super) fn can_write_all(&self, node: &Node) -> bool {
-        self.is_level_proven() || node.inner().common_level() >= envelope::LEVEL
+    pub(super) fn has_full_protocol(&self, node: &Node) -> bool {
+        self.is_protocol_recorded() || node.inner().common_level() >= envelope::PROTOCOL_VERSION
     }
 
     /// The time, if this node leads, has heard the clocks of a majority, and all members can read it.
     pub(super) fn time(&self, node: &Node) -> Option<GroupTime> {
         let time = GroupTime(node.inner().group_clock());
-        (time != GroupTime(0) && self.can_write_all(node)).then_some(time)
+        (time != GroupTime(0) && self.has_full_protocol(node)).then_some(time)
     }
 
     /// The command, with the time from time to time. For a leader.
-    pub(super) fn tell(&self, node: &Node, command: Bytes) -> Bytes {
+    pub(super) fn add_time(&self, node: &Node, command: Bytes) -> Bytes {
         let now = node.inner().env.clock.now();
-        if self.was_told(now) {
+        if self.is_fresh(now) {
             return command;
         }
         let Some(time) = self.time(node) else { return command };
-        self.told.store(now.as_nanos(), Ordering::Relaxed);
+        self.last_timestamp.store(now.as_nanos(), Ordering::Relaxed);
         envelope::with_time(&command, time).into()
     }
 
-    fn was_told(&self, now: MonoTime) -> bool {
-        let told = MonoTime::from_nanos(self.told.load(Ordering::Relaxed));
-        told != MonoTime::ZERO && now.since(told) < PAUSE
+    fn is_fresh(&self, now: MonoTime) -> bool {
+        let last_timestamp = MonoTime::from_nanos(self.last_timestamp.load(Ordering::Relaxed));
+        last_timestamp != MonoTime::ZERO && now.since(last_timestamp) < TICK_INTERVAL
     }
 
     /// Whether a command would be applied at an old time. Asked for each command, so it looks first whether the time was told just now.
-    pub(super) fn is_lost(&self, node: &Node) -> bool {
-        !self.was_told(node.inner().env.clock.now())
-            && self.can_write_all(node)
+    pub(super) fn is_time_unknown(&self, node: &Node) -> bool {
+        !self.is_fresh(node.inner().env.clock.now())
+            && self.has_full_protocol(node)
             && self.time(node).is_none()
     }
 
@@ -124,22 +124,22 @@ impl LeaderClock {
     /// Waits for the alarm, and tells the time if no command did.
     async fn wait(&self, node: &Node) {
         let env = &node.inner().env;
-        let Some(now) = self.time(node) else { return env.sleep(PAUSE).await };
+        let Some(now) = self.time(node) else { return env.sleep(TICK_INTERVAL).await };
         let alarm = self.alarm.load(Ordering::Acquire);
         let left = GroupTime(alarm) - now;
         if !left.is_zero() {
-            return env.sleep(left.min(PAUSE)).await;
+            return env.sleep(left.min(TICK_INTERVAL)).await;
         }
         // Refused or lost, it is told again: the alarm is still set then.
-        let told = node.submit(envelope::nothing(now).into()).await;
-        let is_deaf =
-            matches!(told, Outcome::Committed(_)) && self.alarm.load(Ordering::Acquire) == alarm;
-        if is_deaf && !self.has_warned.swap(true, Ordering::Relaxed) {
+        let outcome = node.submit(envelope::tick(now).into()).await;
+        let is_stuck =
+            matches!(outcome, Outcome::Committed(_)) && self.alarm.load(Ordering::Acquire) == alarm;
+        if is_stuck && !self.has_warned.swap(true, Ordering::Relaxed) {
             slog::warn!(
                 env.log,
                 "`wake_at` is still in the past after the state machine was woken, so it is woken again and again: let `on_time` remove what has ended"
             );
         }
-        env.sleep(if is_deaf { PAUSE_OF_DEAF } else { PAUSE }).await;
+        env.sleep(if is_stuck { STUCK_ALARM_INTERVAL } else { TICK_INTERVAL }).await;
     }
 }

@@ -8,15 +8,15 @@ use crate::closure::{Outcome, Reply};
 use crate::node::ProposeError;
 
 const COMMITTED: u8 = 0;
-const REFUSED: u8 = 1;
+const REJECTED: u8 = 1;
 const UNKNOWN: u8 = 2;
-const REPLY_GONE: u8 = 3;
+const REPLY_EVICTED: u8 = 3;
 const ID_REUSED: u8 = 4;
 const INVALID_REPLY: u8 = 5;
 
 /// How a command ended.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Ending {
+pub(super) enum CommandResult {
     /// Where it stands in the log, and what the state machine answered.
     Committed(LogIndex, Bytes),
     /// It was committed before, there, and the answer is not kept any more.
@@ -25,37 +25,37 @@ pub(super) enum Ending {
     IdReused(LogIndex),
     /// Applied at this index, but the reply of the state machine is not `Bytes`.
     InvalidReply(LogIndex),
-    Refused(Status),
+    Rejected(Status),
     Unknown(Status),
 }
 
-impl Ending {
+impl CommandResult {
     pub(super) fn of(outcome: Outcome) -> Self {
         match outcome {
             Outcome::Committed(mut committed) => match committed.reply.take::<Self>() {
-                Some(ending) => ending,
-                None => match bytes_of(committed.reply) {
+                Some(result) => result,
+                None => match reply_bytes(committed.reply) {
                     Ok(reply) => Self::Committed(committed.id.index, reply),
                     Err(_) => Self::InvalidReply(committed.id.index),
                 },
             },
-            Outcome::Rejected(why) => Self::Refused(why.into()),
+            Outcome::Rejected(error) => Self::Rejected(error.into()),
             Outcome::Unknown(status) => Self::Unknown(status),
         }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let answer =
+        let response =
             |kind: u8, number: &[u8], rest: &[u8]| [&[VERSION, kind], number, rest].concat();
         let with_status = |kind: u8, status: &Status| {
-            answer(kind, &status.code().to_be_bytes(), status.message().as_bytes())
+            response(kind, &status.code().to_be_bytes(), status.message().as_bytes())
         };
         match self {
-            Self::Committed(at, reply) => answer(COMMITTED, &at.0.to_be_bytes(), reply),
-            Self::ReplyEvicted(at) => answer(REPLY_GONE, &at.0.to_be_bytes(), &[]),
-            Self::IdReused(at) => answer(ID_REUSED, &at.0.to_be_bytes(), &[]),
-            Self::InvalidReply(at) => answer(INVALID_REPLY, &at.0.to_be_bytes(), &[]),
-            Self::Refused(status) => with_status(REFUSED, status),
+            Self::Committed(at, reply) => response(COMMITTED, &at.0.to_be_bytes(), reply),
+            Self::ReplyEvicted(at) => response(REPLY_EVICTED, &at.0.to_be_bytes(), &[]),
+            Self::IdReused(at) => response(ID_REUSED, &at.0.to_be_bytes(), &[]),
+            Self::InvalidReply(at) => response(INVALID_REPLY, &at.0.to_be_bytes(), &[]),
+            Self::Rejected(status) => with_status(REJECTED, status),
             Self::Unknown(status) => with_status(UNKNOWN, status),
         }
     }
@@ -67,7 +67,7 @@ impl Ending {
             short => return Err(EnvelopeError::Length(short.len())),
         };
         let length = EnvelopeError::Length(bytes.len());
-        if matches!(kind, COMMITTED | REPLY_GONE | ID_REUSED | INVALID_REPLY) {
+        if matches!(kind, COMMITTED | REPLY_EVICTED | ID_REUSED | INVALID_REPLY) {
             let (at, reply) = body.split_first_chunk().ok_or(length)?;
             let at = LogIndex(u64::from_be_bytes(*at));
             return Ok(match kind {
@@ -80,7 +80,7 @@ impl Ending {
         let (code, text) = body.split_first_chunk().ok_or(length)?;
         let status = Status::from_wire(i32::from_be_bytes(*code), String::from_utf8_lossy(text));
         match kind {
-            REFUSED => Ok(Self::Refused(status)),
+            REJECTED => Ok(Self::Rejected(status)),
             UNKNOWN => Ok(Self::Unknown(status)),
             kind => Err(EnvelopeError::Kind(kind)),
         }
@@ -88,7 +88,7 @@ impl Ending {
 }
 
 /// A state machine of a routed group replies with `Bytes`, or not at all.
-pub(super) fn bytes_of(mut reply: Reply) -> Result<Bytes, Status> {
+pub(super) fn reply_bytes(mut reply: Reply) -> Result<Bytes, Status> {
     match reply.take::<Bytes>() {
         Some(bytes) => Ok(bytes),
         None if reply.is_none() => Ok(Bytes::new()),
@@ -103,23 +103,23 @@ fn not_bytes() -> Status {
 
 /// Where a command stands in the log, and what the state machine answered.
 #[derive(Clone, Debug)]
-pub(crate) struct Answer {
+pub(crate) struct AppliedReply {
     pub(crate) at: LogIndex,
     pub(crate) reply: Bytes,
 }
 
-impl Ending {
+impl CommandResult {
     /// What the caller gets. A refusal becomes one of this node with `refused`.
     pub(super) fn into_result(
         self,
-        refused: impl FnOnce(Status) -> crate::closure::Rejection,
-    ) -> Result<Answer, ProposeError> {
+        rejected: impl FnOnce(Status) -> crate::closure::Rejection,
+    ) -> Result<AppliedReply, ProposeError> {
         match self {
-            Self::Committed(at, reply) => Ok(Answer { at, reply }),
+            Self::Committed(at, reply) => Ok(AppliedReply { at, reply }),
             Self::ReplyEvicted(at) => Err(ProposeError::ReplyEvicted { at }),
             Self::IdReused(at) => Err(ProposeError::RequestIdReused { at }),
             Self::InvalidReply(at) => Err(ProposeError::InvalidReply { at, status: not_bytes() }),
-            Self::Refused(status) => Err(ProposeError::Rejected(refused(status))),
+            Self::Rejected(status) => Err(ProposeError::Rejected(rejected(status))),
             Self::Unknown(status) => Err(ProposeError::Unknown { status }),
         }
     }
@@ -130,21 +130,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endings_survive_the_wire() {
+    fn command_results_round_trip() {
         let status = Status::new(RaftError::EPERM, "Is not leader.");
-        let endings = [
-            Ending::Committed(LogIndex(7), Bytes::from_static(b"three")),
-            Ending::ReplyEvicted(LogIndex(8)),
-            Ending::IdReused(LogIndex(9)),
-            Ending::InvalidReply(LogIndex(10)),
-            Ending::Refused(status.clone()),
-            Ending::Unknown(status),
+        let results = [
+            CommandResult::Committed(LogIndex(7), Bytes::from_static(b"three")),
+            CommandResult::ReplyEvicted(LogIndex(8)),
+            CommandResult::IdReused(LogIndex(9)),
+            CommandResult::InvalidReply(LogIndex(10)),
+            CommandResult::Rejected(status.clone()),
+            CommandResult::Unknown(status),
         ];
-        for ending in endings {
-            assert_eq!(Ending::decode(&ending.encode().into()), Ok(ending));
+        for result in results {
+            assert_eq!(CommandResult::decode(&result.encode().into()), Ok(result));
         }
         for bytes in [&[][..], &[1], &[9, 0, 1], &[1, 7, 0, 0, 0, 0], &[1, 0, 3], &[1, 3]] {
-            assert!(Ending::decode(&Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
+            assert!(CommandResult::decode(&Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `Remembered`: the requests of clients that the group has carried out, so that a repeated one counts once.
+//! `DedupTable`: the requests of clients that the group has carried out, so that a repeated one counts once.
 //!
 //! All members remember the same requests, since they forget the one with the smallest id whenever there are too many. No clock is asked. Every id
 //! up to the greatest forgotten one, the *horizon*, is refused for ever: nobody knows any more whether it was carried out.
@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use jraft_spi::{LogIndex, RaftError, Status};
 
-use super::command_result::Ending;
+use super::command_result::CommandResult;
 use super::request_id::RequestId;
 
 /// So many requests. It belongs to the format, like the layout of the envelope: members that remember another number would forget other requests.
 ///
 /// Simulated groups and tests forget sooner: what happens then is the same with any number, and no run is long enough for the real one.
-fn most_requests() -> usize {
+fn max_requests() -> usize {
     if is_simulated() || cfg!(test) { 200 } else { 262_144 }
 }
 
 /// What their replies may take. Each member may decide that for itself.
-fn most_reply_bytes() -> usize {
+fn max_reply_bytes() -> usize {
     if is_simulated() || cfg!(test) { 4 << 20 } else { 32 << 20 }
 }
 
@@ -35,13 +35,13 @@ const fn is_simulated() -> bool {
 }
 
 /// A longer reply is not kept.
-const LONGEST_REPLY: usize = 64 << 10;
+const MAX_REPLY_LEN: usize = 64 << 10;
 
 /// See the [module](self).
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Remembered {
+pub(super) struct DedupTable {
     horizon: Option<RequestId>,
-    requests: BTreeMap<RequestId, Kept>,
+    requests: BTreeMap<RequestId, DedupEntry>,
     /// The length of all kept replies.
     reply_bytes: usize,
     /// No reply of this request or an earlier one is kept.
@@ -49,71 +49,71 @@ pub(super) struct Remembered {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-struct Kept {
+struct DedupEntry {
     at: LogIndex,
     /// Of the command; nothing if it came with a snapshot.
-    mark: Option<u32>,
+    checksum: Option<u32>,
     reply: Option<Box<[u8]>>,
 }
 
 /// Tells two commands from each other, but not the same one with its map in another order: that is a repetition.
-pub(super) fn mark_of(command: &[u8]) -> u32 {
+pub(super) fn fingerprint(command: &[u8]) -> u32 {
     let mix = |byte: &u8| (u32::from(*byte) + 1).wrapping_mul(0x9e37_79b1).rotate_left(13);
     let mix = |byte: &u8| mix(byte).wrapping_mul(mix(byte) | 1);
     command.iter().map(mix).fold(0, u32::wrapping_add)
 }
 
-impl Remembered {
+impl DedupTable {
     /// How a request ended that is not to be carried out: it was carried out before, or may have been. `mark` is that of its command.
-    pub(super) fn ending(&self, id: RequestId, mark: u32) -> Option<Ending> {
+    pub(super) fn lookup(&self, id: RequestId, checksum: u32) -> Option<CommandResult> {
         if let Some(horizon) = self.horizon.filter(|horizon| id <= *horizon) {
-            return Some(Ending::Unknown(forgotten(id, horizon)));
+            return Some(CommandResult::Unknown(evicted_error(id, horizon)));
         }
-        let Kept { at, mark: known, reply } = self.requests.get(&id)?;
-        if known.is_some_and(|known| known != mark) {
-            return Some(Ending::IdReused(*at));
+        let DedupEntry { at, checksum: known, reply } = self.requests.get(&id)?;
+        if known.is_some_and(|known| known != checksum) {
+            return Some(CommandResult::IdReused(*at));
         }
         Some(match reply {
-            Some(reply) => Ending::Committed(*at, Bytes::copy_from_slice(reply)),
-            None => Ending::ReplyEvicted(*at),
+            Some(reply) => CommandResult::Committed(*at, Bytes::copy_from_slice(reply)),
+            None => CommandResult::ReplyEvicted(*at),
         })
     }
 
     /// A request is carried out at this entry.
-    pub(super) fn keep(&mut self, id: RequestId, at: LogIndex, mark: Option<u32>) {
-        self.requests.insert(id, Kept { at, mark, reply: None });
-        if self.requests.len() > most_requests()
-            && let Some((oldest, kept)) = self.requests.pop_first()
+    pub(super) fn insert(&mut self, id: RequestId, at: LogIndex, checksum: Option<u32>) {
+        self.requests.insert(id, DedupEntry { at, checksum, reply: None });
+        if self.requests.len() > max_requests()
+            && let Some((oldest, entry)) = self.requests.pop_first()
         {
-            self.reply_bytes -= kept.reply.map_or(0, |reply| reply.len());
+            self.reply_bytes -= entry.reply.map_or(0, |reply| reply.len());
             self.horizon = Some(oldest);
         }
     }
 
     /// What the state machine has answered to a request.
-    pub(super) fn keep_reply(&mut self, id: RequestId, reply: &[u8]) {
+    pub(super) fn store_reply(&mut self, id: RequestId, reply: &[u8]) {
         let is_late = self.last_without_reply.is_some_and(|last| id <= last);
-        if is_late || reply.len() > LONGEST_REPLY {
+        if is_late || reply.len() > MAX_REPLY_LEN {
             return;
         }
-        let Some(kept) = self.requests.get_mut(&id) else { return };
-        kept.reply = Some(reply.into());
+        let Some(entry) = self.requests.get_mut(&id) else { return };
+        entry.reply = Some(reply.into());
         self.reply_bytes += reply.len();
-        if self.reply_bytes > most_reply_bytes() {
-            self.drop_replies();
+        if self.reply_bytes > max_reply_bytes() {
+            self.evict_replies();
         }
     }
 
     /// Drops the replies of the oldest requests.
-    fn drop_replies(&mut self) {
+    fn evict_replies(&mut self) {
         use std::ops::Bound::{Excluded, Unbounded};
         let after = self.last_without_reply.map_or(Unbounded, Excluded);
-        for (id, kept) in self.requests.range_mut((after, Unbounded)) {
-            if self.reply_bytes <= most_reply_bytes() {
+        for (id, entry) in self.requests.range_mut((after, Unbounded)) {
+            if self.reply_bytes <= max_reply_bytes() {
                 return;
             }
             self.last_without_reply = Some(*id);
-            self.reply_bytes -= kept.reply.take().map_or(0, |reply| reply.len());
+            self.reply_bytes -= entry.reply.take().map_or(0, |reply| reply.len());
         }
     }
 
@@ -122,10 +122,10 @@ impl Remembered {
     ///
     /// Members may differ in their replies, and in nothing else.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, with_replies: bool) {
-        const EACH: usize = 16 + 8 + 4;
-        bytes.reserve(16 + self.requests.len() * EACH + self.reply_bytes);
+        const ENTRY_HEADER_LEN: usize = 16 + 8 + 4;
+        bytes.reserve(16 + self.requests.len() * ENTRY_HEADER_LEN + self.reply_bytes);
         bytes.extend_from_slice(&self.horizon.map_or([0; 16], RequestId::to_bytes));
-        for (id, Kept { at, reply, .. }) in &self.requests {
+        for (id, DedupEntry { at, reply, .. }) in &self.requests {
             bytes.extend_from_slice(&id.to_bytes());
             bytes.extend_from_slice(&at.0.to_be_bytes());
             let reply = reply.as_ref().filter(|_| with_replies);
@@ -144,23 +144,23 @@ impl Remembered {
         }
         let horizon = take(&mut bytes)?;
         let horizon = (horizon != [0; 16]).then(|| RequestId::from_bytes(horizon));
-        let mut remembered = Self { horizon, ..Self::default() };
+        let mut dedup = Self { horizon, ..Self::default() };
         while !bytes.is_empty() {
             let id = RequestId::from_bytes(take(&mut bytes)?);
             let at = LogIndex(u64::from_be_bytes(take(&mut bytes)?));
             let len = u32::from_be_bytes(take(&mut bytes)?);
-            remembered.keep(id, at, None);
+            dedup.insert(id, at, None);
             if len != u32::MAX {
                 let (reply, rest) = bytes.split_at_checked(usize::try_from(len).ok()?)?;
-                remembered.keep_reply(id, reply);
+                dedup.store_reply(id, reply);
                 bytes = rest;
             }
         }
-        Some(remembered)
+        Some(dedup)
     }
 }
 
-fn forgotten(id: RequestId, horizon: RequestId) -> Status {
+fn evicted_error(id: RequestId, horizon: RequestId) -> Status {
     let age = horizon.later_than(id);
     let text = format!(
         "request {id} is {age:?} older than the oldest one that the group remembers: nobody knows whether it was carried out"
@@ -177,79 +177,79 @@ mod tests {
         RequestId::new(GroupTime(number), 1, 0)
     }
 
-    fn with(ids: impl Iterator<Item = u64>, reply: &[u8]) -> Remembered {
-        let mut remembered = Remembered::default();
+    fn with(ids: impl Iterator<Item = u64>, reply: &[u8]) -> DedupTable {
+        let mut dedup = DedupTable::default();
         for number in ids {
-            remembered.keep(id(number), LogIndex(number), Some(0));
-            remembered.keep_reply(id(number), reply);
+            dedup.insert(id(number), LogIndex(number), Some(0));
+            dedup.store_reply(id(number), reply);
         }
-        remembered
+        dedup
     }
 
-    fn is_forgotten(remembered: &Remembered, number: u64) -> bool {
-        matches!(remembered.ending(id(number), 0), Some(Ending::Unknown(why)) if why.is(RaftError::ESTALE))
+    fn is_evicted(dedup: &DedupTable, number: u64) -> bool {
+        matches!(dedup.lookup(id(number), 0), Some(CommandResult::Unknown(error)) if error.is(RaftError::ESTALE))
     }
 
     #[test]
-    fn a_forgotten_request_is_never_new_again() {
-        let most = most_requests() as u64;
-        let mut remembered = with(1..=most, b"");
+    fn evicted_request_is_never_accepted_again() {
+        let max = max_requests() as u64;
+        let mut dedup = with(1..=max, b"");
         assert_eq!(
-            remembered.ending(id(0), 0),
+            dedup.lookup(id(0), 0),
             None,
             "a late one is new as long as nothing is forgotten"
         );
-        remembered.keep(id(most + 1), LogIndex(1), Some(0));
-        assert!(is_forgotten(&remembered, 1) && is_forgotten(&remembered, 0));
-        let second = Ending::Committed(LogIndex(2), Bytes::new());
-        assert_eq!(remembered.ending(id(2), 0), Some(second));
+        dedup.insert(id(max + 1), LogIndex(1), Some(0));
+        assert!(is_evicted(&dedup, 1) && is_evicted(&dedup, 0));
+        let second = CommandResult::Committed(LogIndex(2), Bytes::new());
+        assert_eq!(dedup.lookup(id(2), 0), Some(second));
         // Whatever comes, what was forgotten stays forgotten.
         let mut back = Vec::new();
-        remembered.encode(&mut back, true);
-        assert!(is_forgotten(&Remembered::decode(&back).unwrap(), 1));
+        dedup.encode(&mut back, true);
+        assert!(is_evicted(&DedupTable::decode(&back).unwrap(), 1));
     }
 
     #[test]
-    fn the_oldest_replies_go_first_and_long_ones_are_not_kept() {
-        let reply = vec![7; LONGEST_REPLY];
-        let fit = (most_reply_bytes() / LONGEST_REPLY) as u64;
-        let mut remembered = with(1..=fit + 3, &reply);
+    fn evicts_oldest_replies_and_skips_large_ones() {
+        let reply = vec![7; MAX_REPLY_LEN];
+        let fit = (max_reply_bytes() / MAX_REPLY_LEN) as u64;
+        let mut dedup = with(1..=fit + 3, &reply);
         for number in 1..=3 {
             assert_eq!(
-                remembered.ending(id(number), 0),
-                Some(Ending::ReplyEvicted(LogIndex(number)))
+                dedup.lookup(id(number), 0),
+                Some(CommandResult::ReplyEvicted(LogIndex(number)))
             );
         }
-        let fourth = Ending::Committed(LogIndex(4), reply.clone().into());
-        assert_eq!(remembered.ending(id(4), 0), Some(fourth));
-        assert!(remembered.reply_bytes <= most_reply_bytes());
-        remembered.keep(id(1000), LogIndex(1000), Some(0));
-        remembered.keep_reply(id(1000), &[reply, vec![7]].concat());
-        assert_eq!(remembered.ending(id(1000), 0), Some(Ending::ReplyEvicted(LogIndex(1000))));
+        let fourth = CommandResult::Committed(LogIndex(4), reply.clone().into());
+        assert_eq!(dedup.lookup(id(4), 0), Some(fourth));
+        assert!(dedup.reply_bytes <= max_reply_bytes());
+        dedup.insert(id(1000), LogIndex(1000), Some(0));
+        dedup.store_reply(id(1000), &[reply, vec![7]].concat());
+        assert_eq!(dedup.lookup(id(1000), 0), Some(CommandResult::ReplyEvicted(LogIndex(1000))));
     }
 
     #[test]
-    fn a_snapshot_keeps_all_of_it() {
-        let mut remembered = with([5, 3, 9].into_iter(), b"reply");
-        remembered.keep(id(10), LogIndex(10), Some(0));
-        remembered.horizon = Some(id(2));
-        remembered.requests.values_mut().for_each(|kept| kept.mark = None);
+    fn dedup_table_round_trips() {
+        let mut dedup = with([5, 3, 9].into_iter(), b"reply");
+        dedup.insert(id(10), LogIndex(10), Some(0));
+        dedup.horizon = Some(id(2));
+        dedup.requests.values_mut().for_each(|entry| entry.checksum = None);
         let mut bytes = Vec::new();
-        remembered.encode(&mut bytes, true);
-        assert_eq!(Remembered::decode(&bytes), Some(remembered));
-        assert_eq!(Remembered::decode(&bytes[..bytes.len() - 1]), None);
+        dedup.encode(&mut bytes, true);
+        assert_eq!(DedupTable::decode(&bytes), Some(dedup));
+        assert_eq!(DedupTable::decode(&bytes[..bytes.len() - 1]), None);
     }
 
     #[test]
-    fn an_id_is_for_one_command() {
-        let mut remembered = Remembered::default();
-        let mark = mark_of(b"reserve seat 12 for ann");
-        remembered.keep(id(1), LogIndex(1), Some(mark));
-        let other = remembered.ending(id(1), mark_of(b"pay seat 12 for ann"));
-        assert_eq!(other, Some(Ending::IdReused(LogIndex(1))));
+    fn detects_reused_request_id() {
+        let mut dedup = DedupTable::default();
+        let checksum = fingerprint(b"reserve seat 12 for ann");
+        dedup.insert(id(1), LogIndex(1), Some(checksum));
+        let other = dedup.lookup(id(1), fingerprint(b"pay seat 12 for ann"));
+        assert_eq!(other, Some(CommandResult::IdReused(LogIndex(1))));
         for same in ["reserve seat 12 for ann", "for ann reserve seat 12"] {
-            let ending = remembered.ending(id(1), mark_of(same.as_bytes()));
-            assert_eq!(ending, Some(Ending::ReplyEvicted(LogIndex(1))));
+            let outcome = dedup.lookup(id(1), fingerprint(same.as_bytes()));
+            assert_eq!(outcome, Some(CommandResult::ReplyEvicted(LogIndex(1))));
         }
     }
 }

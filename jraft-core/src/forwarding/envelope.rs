@@ -16,16 +16,16 @@ use crate::fsm::GroupTime;
 /// The first byte of everything: the version of this encoding.
 pub(super) const VERSION: u8 = 1;
 /// Members of this level read all of it, and older ones only commands and fences without a request id and a time.
-pub(super) const LEVEL: u32 = 2;
-const FROM: u8 = 0x01;
-const ONCE: u8 = 0x02;
+pub(super) const PROTOCOL_VERSION: u32 = 2;
+const FORWARDED: u8 = 0x01;
+const REQUEST_ID: u8 = 0x02;
 const TIME: u8 = 0x04;
 const FENCE: u8 = 0x40;
-const ORDER: u8 = 0x80;
+const CONTROL: u8 = 0x80;
 /// The order that does nothing: it is there for its time.
-const NOTHING: u8 = 0;
-const COMPARE: u8 = 3;
-const RAISE: u8 = 4;
+const TICK: u8 = 0;
+const HASH_CHECK: u8 = 3;
+const RAISE_VERSION: u8 = 4;
 
 /// Why bytes make no sense.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,7 @@ pub(crate) enum EnvelopeError {
 
 /// The member that has sent a command or a fence, and which of its own this is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stamp {
+pub(super) struct ForwardId {
     /// A random number for each life of a member.
     pub(super) origin: u64,
     /// Counts commands, and fences.
@@ -51,7 +51,7 @@ pub(super) struct Stamp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Envelope {
     pub(super) time: Option<GroupTime>,
-    pub(super) stamp: Option<Stamp>,
+    pub(super) forward_id: Option<ForwardId>,
     pub(super) request: Option<RequestId>,
     pub(super) content: Content,
 }
@@ -61,12 +61,12 @@ pub(super) enum Content {
     /// For the state machine: the rest from this byte on.
     Command(usize),
     /// See [`Fences`](super::fences::Fences).
-    Fence(Stamp),
-    Nothing,
+    Fence(ForwardId),
+    Tick,
     /// Every member looks at its state, so that they can be compared.
-    Compare,
+    HashCheck,
     /// All members run this version of the application from here on.
-    Raise(u32),
+    RaiseVersion(u32),
 }
 
 impl Envelope {
@@ -78,33 +78,33 @@ impl Envelope {
         };
         let length = EnvelopeError::Length(bytes.len());
         if flags == FENCE {
-            let stamp = take_stamp(&mut rest).ok_or(length)?;
-            return Ok(Self::around(Content::Fence(stamp)));
+            let forward_id = take_forward_id(&mut rest).ok_or(length)?;
+            return Ok(Self::bare(Content::Fence(forward_id)));
         }
-        if flags & !(FROM | ONCE | TIME | ORDER) != 0 {
+        if flags & !(FORWARDED | REQUEST_ID | TIME | CONTROL) != 0 {
             return Err(EnvelopeError::Kind(flags));
         }
         let has = |flag| flags & flag != 0;
         let mut read = || {
             let time = if has(TIME) { Some(GroupTime(take_number(&mut rest)?)) } else { None };
-            let stamp = if has(FROM) { Some(take_stamp(&mut rest)?) } else { None };
-            let request = if has(ONCE) { Some(take(&mut rest)?) } else { None };
-            Some((time, stamp, request.map(RequestId::from_bytes)))
+            let forward_id = if has(FORWARDED) { Some(take_forward_id(&mut rest)?) } else { None };
+            let request = if has(REQUEST_ID) { Some(take(&mut rest)?) } else { None };
+            Some((time, forward_id, request.map(RequestId::from_bytes)))
         };
-        let (time, stamp, request) = read().ok_or_else(|| length.clone())?;
+        let (time, forward_id, request) = read().ok_or_else(|| length.clone())?;
         let content = match rest {
-            body if !has(ORDER) => Content::Command(bytes.len() - body.len()),
-            [NOTHING] => Content::Nothing,
-            [COMPARE] => Content::Compare,
-            [RAISE, a, b, c, d] => Content::Raise(u32::from_be_bytes([*a, *b, *c, *d])),
+            body if !has(CONTROL) => Content::Command(bytes.len() - body.len()),
+            [TICK] => Content::Tick,
+            [HASH_CHECK] => Content::HashCheck,
+            [RAISE_VERSION, a, b, c, d] => Content::RaiseVersion(u32::from_be_bytes([*a, *b, *c, *d])),
             [kind, ..] => return Err(EnvelopeError::Kind(*kind)),
             [] => return Err(length),
         };
-        Ok(Self { time, stamp, request, content })
+        Ok(Self { time, forward_id, request, content })
     }
 
-    const fn around(content: Content) -> Self {
-        Self { time: None, stamp: None, request: None, content }
+    const fn bare(content: Content) -> Self {
+        Self { time: None, forward_id: None, request: None, content }
     }
 }
 
@@ -112,7 +112,7 @@ impl Envelope {
 pub(super) fn command_of(payload: Bytes) -> Result<Option<Bytes>, String> {
     match Envelope::read(&payload).map_err(|error| error.to_string())?.content {
         Content::Command(start) => Ok(Some(payload.slice(start..))),
-        Content::Fence(_) | Content::Nothing | Content::Compare | Content::Raise(_) => Ok(None),
+        Content::Fence(_) | Content::Tick | Content::HashCheck | Content::RaiseVersion(_) => Ok(None),
     }
 }
 
@@ -126,41 +126,41 @@ fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     take(bytes).map(u64::from_be_bytes)
 }
 
-fn take_stamp(bytes: &mut &[u8]) -> Option<Stamp> {
+fn take_forward_id(bytes: &mut &[u8]) -> Option<ForwardId> {
     let origin = take_number(bytes)?;
-    Some(Stamp { origin, number: take_number(bytes)? })
+    Some(ForwardId { origin, number: take_number(bytes)? })
 }
 
 /// Where a command begins that is to be written behind its envelope.
 pub(crate) fn begin(request: Option<RequestId>) -> Vec<u8> {
     match request {
         None => vec![VERSION, 0],
-        Some(request) => [&[VERSION, ONCE][..], &request.to_bytes()].concat(),
+        Some(request) => [&[VERSION, REQUEST_ID][..], &request.to_bytes()].concat(),
     }
 }
 
 /// The order that only tells the time.
-pub(super) fn nothing(time: GroupTime) -> Vec<u8> {
-    with_time(&[VERSION, ORDER, NOTHING], time)
+pub(super) fn tick(time: GroupTime) -> Vec<u8> {
+    with_time(&[VERSION, CONTROL, TICK], time)
 }
 
 pub(super) fn raise(version: u32, time: GroupTime) -> Vec<u8> {
     let [a, b, c, d] = version.to_be_bytes();
-    with_time(&[VERSION, ORDER, RAISE, a, b, c, d], time)
+    with_time(&[VERSION, CONTROL, RAISE_VERSION, a, b, c, d], time)
 }
 
 /// The order to look at the state. A member that applies it much later, after a restart, needs not do it.
-pub(super) fn compare(time: GroupTime) -> Vec<u8> {
-    with_time(&[VERSION, ORDER, COMPARE], time)
+pub(super) fn hash_check(time: GroupTime) -> Vec<u8> {
+    with_time(&[VERSION, CONTROL, HASH_CHECK], time)
 }
 
-pub(super) fn fence(fence: Stamp) -> Vec<u8> {
-    insert(&[VERSION, 0], FENCE, &stamp_bytes(fence))
+pub(super) fn fence(fence: ForwardId) -> Vec<u8> {
+    insert(&[VERSION, 0], FENCE, &forward_id_bytes(fence))
 }
 
 /// A command as it is sent to the leader.
-pub(super) fn with_stamp(command: &[u8], stamp: Stamp) -> Vec<u8> {
-    insert(command, FROM, &stamp_bytes(stamp))
+pub(super) fn with_forward_id(command: &[u8], forward_id: ForwardId) -> Vec<u8> {
+    insert(command, FORWARDED, &forward_id_bytes(forward_id))
 }
 
 /// A command as the leader writes it from time to time. The time comes first, so this is the last thing that is added.
@@ -168,8 +168,8 @@ pub(super) fn with_time(command: &[u8], time: GroupTime) -> Vec<u8> {
     insert(command, TIME, &time.0.to_be_bytes())
 }
 
-fn stamp_bytes(stamp: Stamp) -> [u8; 16] {
-    (u128::from(stamp.origin) << 64 | u128::from(stamp.number)).to_be_bytes()
+fn forward_id_bytes(forward_id: ForwardId) -> [u8; 16] {
+    (u128::from(forward_id.origin) << 64 | u128::from(forward_id.number)).to_be_bytes()
 }
 
 fn insert(command: &[u8], flag: u8, bytes: &[u8]) -> Vec<u8> {
@@ -178,7 +178,7 @@ fn insert(command: &[u8], flag: u8, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// What a member asks the leader to put into the log.
-pub(super) struct Call {
+pub(super) struct ForwardRequest {
     /// The term of the leader that it is for. It enters the log in this term, or never.
     pub(super) term: Term,
     /// How many fences the sender has put before it.
@@ -186,7 +186,7 @@ pub(super) struct Call {
     pub(super) payload: Bytes,
 }
 
-impl Call {
+impl ForwardRequest {
     pub(super) fn encode(&self) -> Vec<u8> {
         [&self.term.0.to_be_bytes()[..], &self.epoch.to_be_bytes(), &self.payload].concat()
     }
@@ -204,36 +204,36 @@ impl Call {
 mod tests {
     use super::*;
 
-    const STAMP: Stamp = Stamp { origin: 0x0102, number: 7 };
+    const FORWARD_ID: ForwardId = ForwardId { origin: 0x0102, number: 7 };
 
     fn request() -> RequestId {
         RequestId::new(GroupTime(1_700_000_000_000), 42, 3)
     }
 
     #[test]
-    fn a_plain_command_costs_two_bytes_and_is_what_it_was_in_older_logs() {
+    fn envelope_encoding_is_stable() {
         let command = [begin(None), b"body".to_vec()].concat();
         assert_eq!(command, b"\x01\x00body");
-        assert_eq!(Envelope::read(&command), Ok(Envelope::around(Content::Command(2))));
-        let sent = with_stamp(&command, STAMP);
+        assert_eq!(Envelope::read(&command), Ok(Envelope::bare(Content::Command(2))));
+        let sent = with_forward_id(&command, FORWARD_ID);
         assert_eq!(sent, b"\x01\x01\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x07body");
-        let fence = fence(STAMP);
+        let fence = fence(FORWARD_ID);
         assert_eq!(fence, b"\x01\x40\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x07");
-        assert_eq!(Envelope::read(&fence), Ok(Envelope::around(Content::Fence(STAMP))));
+        assert_eq!(Envelope::read(&fence), Ok(Envelope::bare(Content::Fence(FORWARD_ID))));
     }
 
     #[test]
-    fn everything_in_an_envelope_is_read_back() {
+    fn all_envelope_fields_round_trip() {
         let command = [begin(Some(request())), b"body".to_vec()].concat();
-        let full = with_time(&with_stamp(&command, STAMP), GroupTime(9));
+        let full = with_time(&with_forward_id(&command, FORWARD_ID), GroupTime(9));
         let envelope = Envelope::read(&full).unwrap();
         let Content::Command(start) = envelope.content else { panic!() };
         assert_eq!(&full[start..], b"body");
         assert_eq!(envelope.time, Some(GroupTime(9)));
-        assert_eq!(envelope.stamp, Some(STAMP));
+        assert_eq!(envelope.forward_id, Some(FORWARD_ID));
         assert_eq!(envelope.request, Some(request()));
-        let nothing = Envelope::read(&nothing(GroupTime(3))).unwrap();
-        assert_eq!((nothing.content, nothing.time), (Content::Nothing, Some(GroupTime(3))));
+        let tick = Envelope::read(&tick(GroupTime(3))).unwrap();
+        assert_eq!((tick.content, tick.time), (Content::Tick, Some(GroupTime(3))));
         for len in 0..18 + 8 + 16 {
             assert!(Envelope::read(&full[..len]).is_err(), "{len}");
         }
@@ -244,15 +244,15 @@ mod tests {
         let extract = |payload: Vec<u8>| command_of(payload.into());
         let command = [begin(Some(request())), b"body".to_vec()].concat();
         let time = GroupTime(9);
-        assert_eq!(extract(with_time(&with_stamp(&command, STAMP), time)), Ok(Some("body".into())));
-        for internal in [fence(STAMP), nothing(time), compare(time), raise(2, time)] {
+        assert_eq!(extract(with_time(&with_forward_id(&command, FORWARD_ID), time)), Ok(Some("body".into())));
+        for internal in [fence(FORWARD_ID), tick(time), hash_check(time), raise(2, time)] {
             assert_eq!(extract(internal), Ok(None));
         }
         assert_eq!(extract(vec![2, 0]), Err(EnvelopeError::Version(2).to_string()));
     }
 
     #[test]
-    fn what_a_newer_program_writes_is_refused() {
+    fn rejects_unknown_version_and_kind() {
         assert_eq!(Envelope::read(&[2, 0]), Err(EnvelopeError::Version(2)));
         assert_eq!(Envelope::read(&[1, 0x08]), Err(EnvelopeError::Kind(8)));
         assert_eq!(Envelope::read(&[1, 0x41]), Err(EnvelopeError::Kind(0x41)));

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 
 use jraft_spi::{RaftError, Status, Term};
 
-use super::envelope::Stamp;
+use super::envelope::ForwardId;
 use crate::sync::{Mutex, MutexGuard};
 
 /// So many members may have fences at a time. Each life of a member counts.
-const MOST_ORIGINS: usize = 4096;
+const MAX_ORIGINS: usize = 4096;
 
 /// See the [module](self).
 #[derive(Default)]
-pub(super) struct Fences(Mutex<Known>);
+pub(super) struct Fences(Mutex<FenceTable>);
 
 #[derive(Default)]
-struct Known {
+struct FenceTable {
     /// Commands name the term of the leader that they are for, so fences of older ones can be forgotten.
     term: Term,
     /// The epoch that began behind the last fence of each member.
@@ -27,11 +27,11 @@ struct Known {
 
 /// A command or a fence that may be queued, by [`Self::through`]. Until this is dropped, no other one can be: no command slips in behind its fence.
 #[must_use = "the lock must be held until the command is queued"]
-pub(super) struct Passage<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, Known>);
+pub(super) struct Permit<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, FenceTable>);
 
-impl Passage<'_> {
+impl Permit<'_> {
     /// Queues it.
-    pub(super) fn through<R>(self, queue: impl FnOnce() -> R) -> R {
+    pub(super) fn run<R>(self, queue: impl FnOnce() -> R) -> R {
         queue()
     }
 }
@@ -41,28 +41,28 @@ impl Fences {
     ///
     /// # Errors
     /// The sender has given the command up.
-    pub(super) fn pass(
+    pub(super) fn admit(
         &self,
         term: Term,
-        sender: Stamp,
+        sender: ForwardId,
         is_fence: bool,
-    ) -> Result<Passage<'_>, Status> {
-        let Stamp { origin, number: epoch } = sender;
-        let mut known = self.0.lock();
-        if term > known.term {
-            *known = Known { term, epochs: BTreeMap::new() };
+    ) -> Result<Permit<'_>, Status> {
+        let ForwardId { origin, number: epoch } = sender;
+        let mut table = self.0.lock();
+        if term > table.term {
+            *table = FenceTable { term, epochs: BTreeMap::new() };
         }
-        let fence = known.epochs.get(&origin).copied().unwrap_or_default();
-        if term < known.term || epoch < fence {
+        let fence = table.epochs.get(&origin).copied().unwrap_or_default();
+        if term < table.term || epoch < fence {
             return Err(Status::new(RaftError::EPERM, "its sender has given it up"));
         }
         if is_fence {
-            if known.epochs.len() >= MOST_ORIGINS && !known.epochs.contains_key(&origin) {
+            if table.epochs.len() >= MAX_ORIGINS && !table.epochs.contains_key(&origin) {
                 let text = "too many members have lost their connections";
                 return Err(Status::new(RaftError::EBUSY, text));
             }
-            known.epochs.insert(origin, epoch);
+            table.epochs.insert(origin, epoch);
         }
-        Ok(Passage(known))
+        Ok(Permit(table))
     }
 }

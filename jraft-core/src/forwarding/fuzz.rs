@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::dedup::Remembered;
-use super::envelope::{self, Call, Content, Envelope};
+use super::dedup::DedupTable;
+use super::envelope::{self, ForwardRequest, Content, Envelope};
 
 /// Decodes `input` as an envelope, as a forwarded request and as a dedup table.
 ///
@@ -16,24 +16,24 @@ pub fn fuzz_forwarding(input: &[u8]) {
     {
         let mut encoded = envelope::begin(decoded.request);
         encoded.extend_from_slice(&input[start..]);
-        if let Some(stamp) = decoded.stamp {
-            encoded = envelope::with_stamp(&encoded, stamp);
+        if let Some(forward_id) = decoded.forward_id {
+            encoded = envelope::with_forward_id(&encoded, forward_id);
         }
         if let Some(time) = decoded.time {
             encoded = envelope::with_time(&encoded, time);
         }
         assert_eq!(encoded, input);
     }
-    if let Ok(request) = Call::decode(&Bytes::copy_from_slice(input)) {
+    if let Ok(request) = ForwardRequest::decode(&Bytes::copy_from_slice(input)) {
         assert_eq!(request.encode(), input);
     }
-    if let Some(table) = Remembered::decode(input) {
-        let encode = |table: &Remembered| {
+    if let Some(table) = DedupTable::decode(input) {
+        let encode = |table: &DedupTable| {
             let mut encoded = Vec::new();
             table.encode(&mut encoded, true);
             encoded
         };
         let encoded = encode(&table);
-        assert_eq!(Remembered::decode(&encoded).as_ref().map(encode), Some(encoded));
+        assert_eq!(DedupTable::decode(&encoded).as_ref().map(encode), Some(encoded));
     }
 }

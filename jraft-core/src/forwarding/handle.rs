@@ -13,7 +13,7 @@ use super::interceptor::ClientInterceptor;
 use super::member::Member;
 use super::proposal::{Delivery, RawProposal};
 use super::request_id::RequestId;
-use super::versions::Needs;
+use super::versions::Requirements;
 #[cfg(feature = "app")]
 use crate::closure::Rejection;
 use crate::node::Node;
@@ -23,7 +23,7 @@ use crate::node::Node;
 pub struct RawHandle {
     member: Member,
     #[cfg(feature = "sim")]
-    escort: Option<Arc<dyn ClientInterceptor>>,
+    interceptor: Option<Arc<dyn ClientInterceptor>>,
 }
 
 impl fmt::Debug for RawHandle {
@@ -37,7 +37,7 @@ impl RawHandle {
         Self {
             member,
             #[cfg(feature = "sim")]
-            escort: None,
+            interceptor: None,
         }
     }
 
@@ -82,13 +82,13 @@ impl RawHandle {
 
     /// The newest entry whose reply a caller of this member has. This member may apply it later.
     #[cfg(feature = "app")]
-    pub(crate) fn answered(&self) -> LogIndex {
-        self.member.routing.answered()
+    pub(crate) fn last_replied(&self) -> LogIndex {
+        self.member.forwarding.last_replied()
     }
 
     #[cfg(feature = "app")]
     pub(crate) fn common_version(&self) -> u32 {
-        self.member.routing.version()
+        self.member.forwarding.version()
     }
 
     /// Sends a command in its envelope, which has this id, if any. It needs this version of the application.
@@ -99,19 +99,19 @@ impl RawHandle {
         version: u32,
     ) -> Delivery {
         #[cfg(feature = "sim")]
-        if let Some(escort) = &self.escort {
-            let (delivery, tell) = Delivery::escorted(self.member.clone());
-            escort.propose(id, &command[envelope::begin(id).len()..], version, tell);
+        if let Some(interceptor) = &self.interceptor {
+            let (delivery, callback) = Delivery::intercepted(self.member.clone());
+            interceptor.propose(id, &command[envelope::begin(id).len()..], version, callback);
             return delivery;
         }
-        Delivery::start(self.member.clone(), command.into(), Needs::new(version, id))
+        Delivery::start(self.member.clone(), command.into(), Requirements::new(version, id))
     }
 
     #[cfg(feature = "app")]
-    pub(crate) fn refuse(&self, why: Rejection) -> Delivery {
+    pub(crate) fn reject(&self, error: Rejection) -> Delivery {
         #[cfg(feature = "sim")]
-        self.escort.iter().for_each(|escort| escort.refused(&why));
-        Delivery::refused(self.member.clone(), why)
+        self.interceptor.iter().for_each(|interceptor| interceptor.rejected(&error));
+        Delivery::rejected(self.member.clone(), error)
     }
 }
 
@@ -120,8 +120,8 @@ impl RawHandle {
 impl RawHandle {
     /// The same handle for a client with an escort.
     #[must_use]
-    pub fn with_interceptor(&self, escort: Arc<dyn ClientInterceptor>) -> Self {
-        Self { member: self.member.clone(), escort: Some(escort) }
+    pub fn with_interceptor(&self, interceptor: Arc<dyn ClientInterceptor>) -> Self {
+        Self { member: self.member.clone(), interceptor: Some(interceptor) }
     }
 
     /// As [`propose`](Self::propose), or as [`propose_once`](Self::propose_once) if there is an id, for a command that needs this version of the
@@ -138,7 +138,7 @@ impl RawHandle {
     /// What to call when the read sees the state that begins now.
     #[cfg(feature = "app")]
     pub(crate) fn begin_read(&self) -> impl FnOnce() + Send + use<> {
-        let seen = self.escort.as_ref().map(|escort| escort.read());
+        let seen = self.interceptor.as_ref().map(|interceptor| interceptor.read());
         move || seen.into_iter().for_each(|seen| seen())
     }
 }

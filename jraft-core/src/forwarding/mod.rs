@@ -31,17 +31,17 @@ mod tracker;
 mod versions;
 
 #[cfg(feature = "app")]
-pub(crate) use self::command_result::Answer;
+pub(crate) use self::command_result::AppliedReply;
 #[cfg(feature = "app")]
 pub(crate) use self::envelope::begin;
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
-pub use self::interceptor::{ClientInterceptor, Tell};
+pub use self::interceptor::{ClientInterceptor, ProposalCallback};
 #[cfg(feature = "app")]
-pub(crate) use self::member::Program;
+pub(crate) use self::member::AppInfo;
 #[cfg(feature = "app")]
 pub(crate) use self::proposal::Delivery;
 pub use self::proposal::RawProposal;
 pub use self::request_id::{ParseRequestIdError, RequestId};
 #[cfg(feature = "sim")]
-pub use self::standalone::{apply_alone, state_alone};
+pub use self::standalone::{apply_standalone, state_hash};

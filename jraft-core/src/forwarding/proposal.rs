@@ -10,12 +10,12 @@ use bytes::Bytes;
 use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::command_result::{Answer, Ending};
-use super::forward::route;
+use super::command_result::{AppliedReply, CommandResult};
+use super::forward::forward_with_retry;
 #[cfg(feature = "sim")]
-use super::interceptor::Tell;
+use super::interceptor::ProposalCallback;
 use super::member::Member;
-use super::versions::Needs;
+use super::versions::Requirements;
 use crate::closure::{Outcome, Rejection};
 use crate::node::{ProposeError, Submitted};
 use crate::sync::atomic::{AtomicBool, Ordering};
@@ -35,7 +35,7 @@ impl RawProposal {
     /// # Errors
     /// See [`ProposeError`].
     pub async fn with_index(self) -> Result<(Bytes, LogIndex), ProposeError> {
-        self.0.await.map(|Answer { at, reply }| (reply, at))
+        self.0.await.map(|AppliedReply { at, reply }| (reply, at))
     }
 }
 
@@ -43,27 +43,27 @@ impl Future for RawProposal {
     type Output = Result<Bytes, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context).map(|answer| answer.map(|Answer { reply, .. }| reply))
+        Pin::new(&mut self.0).poll(context).map(|response| response.map(|AppliedReply { reply, .. }| reply))
     }
 }
 
 /// A command in its envelope, on its way into the log and back.
 pub(crate) struct Delivery {
     state: State,
-    needs: Needs,
+    requirements: Requirements,
     member: Member,
 }
 
 enum State {
     /// Proposed here. Refused, it goes to the leader.
-    Here(Submitted, Bytes),
-    There(Routed),
-    Refused(Rejection),
+    Local(Submitted, Bytes),
+    Remote(Forwarded),
+    Rejected(Rejection),
 }
 
 /// On its way to the leader.
-struct Routed {
-    answer: oneshot::Receiver<Result<Answer, ProposeError>>,
+struct Forwarded {
+    response: oneshot::Receiver<Result<AppliedReply, ProposeError>>,
     /// Whether somebody may be about to write it.
     sent: Arc<AtomicBool>,
 }
@@ -75,34 +75,34 @@ impl fmt::Debug for Delivery {
 }
 
 impl Delivery {
-    pub(super) fn start(member: Member, command: Bytes, needs: Needs) -> Self {
+    pub(super) fn start(member: Member, command: Bytes, requirements: Requirements) -> Self {
         let node = &member.node;
-        let state = if let Err(why) = node.inner().check_size(&command) {
-            State::Refused(why)
-        } else if node.is_leader() && needs.check(&member).is_ok() {
-            let told = member.routing.clock.tell(node, command.clone());
-            State::Here(node.submit(told), command)
+        let state = if let Err(error) = node.inner().check_size(&command) {
+            State::Rejected(error)
+        } else if node.is_leader() && requirements.check(&member).is_ok() {
+            let timestamped = member.forwarding.clock.callback(node, command.clone());
+            State::Local(node.submit(timestamped), command)
         } else {
-            State::There(forward(&member, command, needs))
+            State::Remote(forward(&member, command, requirements))
         };
-        Self { state, needs, member }
+        Self { state, requirements, member }
     }
 
     #[cfg(feature = "app")]
-    pub(super) const fn refused(member: Member, why: Rejection) -> Self {
-        Self { state: State::Refused(why), needs: Needs::new(1, None), member }
+    pub(super) const fn rejected(member: Member, error: Rejection) -> Self {
+        Self { state: State::Rejected(error), requirements: Requirements::new(1, None), member }
     }
 
     /// An escort has the command, and tells what became of it.
     #[cfg(feature = "sim")]
-    pub(super) fn escorted(member: Member) -> (Self, Tell) {
-        let (sender, answer) = oneshot::channel();
-        let state = State::There(Routed { answer, sent: Arc::new(AtomicBool::new(true)) });
-        let tell: Tell = Box::new(move |told| {
+    pub(super) fn intercepted(member: Member) -> (Self, ProposalCallback) {
+        let (sender, response) = oneshot::channel();
+        let state = State::Remote(Forwarded { response, sent: Arc::new(AtomicBool::new(true)) });
+        let callback: ProposalCallback = Box::new(move |result| {
             // The client may have dropped its future.
-            drop(sender.send(told.map(|(reply, at)| Answer { at, reply })));
+            drop(sender.send(result.map(|(reply, at)| AppliedReply { at, reply })));
         });
-        (Self { state, needs: Needs::new(1, None), member }, tell)
+        (Self { state, requirements: Requirements::new(1, None), member }, callback)
     }
 
     /// The task that had the command is gone.
@@ -116,57 +116,57 @@ impl Delivery {
     }
 }
 
-fn forward(member: &Member, command: Bytes, needs: Needs) -> Routed {
-    let (sender, answer) = oneshot::channel();
+fn forward(member: &Member, command: Bytes, requirements: Requirements) -> Forwarded {
+    let (sender, response) = oneshot::channel();
     let sent = Arc::new(AtomicBool::new(false));
-    let routed = Routed { answer, sent: Arc::clone(&sent) };
+    let forwarded = Forwarded { response, sent: Arc::clone(&sent) };
     let env = member.node.inner().env.clone();
     let member = member.clone();
     env.spawn_on_loop("routed proposal", async move {
         // The caller may have dropped its future; the command goes on.
-        drop(sender.send(route(member, command, needs, sent).await));
+        drop(sender.send(forward_with_retry(member, command, requirements, sent).await));
     });
-    routed
+    forwarded
 }
 
 impl Future for Delivery {
-    type Output = Result<Answer, ProposeError>;
+    type Output = Result<AppliedReply, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = ready!(self.poll_answer(context));
-        if let Ok(Answer { at, .. }) = answer {
-            self.member.routing.answer(at);
+        let response = ready!(self.poll_response(context));
+        if let Ok(AppliedReply { at, .. }) = response {
+            self.member.forwarding.record_reply(at);
         }
-        Poll::Ready(answer)
+        Poll::Ready(response)
     }
 }
 
 impl Delivery {
-    fn poll_answer(&mut self, context: &mut Context<'_>) -> Poll<Result<Answer, ProposeError>> {
+    fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Result<AppliedReply, ProposeError>> {
         loop {
             match &mut self.state {
-                State::Here(submitted, command) => {
+                State::Local(submitted, command) => {
                     match ready!(Pin::new(submitted).poll(context)) {
-                        Outcome::Rejected(why) if is_final(&why) => {
-                            return Poll::Ready(Err(ProposeError::Rejected(why)));
+                        Outcome::Rejected(error) if is_final(&error) => {
+                            return Poll::Ready(Err(ProposeError::Rejected(error)));
                         }
                         Outcome::Rejected(_) => {
                             let command = command.clone();
-                            self.state = State::There(forward(&self.member, command, self.needs));
+                            self.state = State::Remote(forward(&self.member, command, self.requirements));
                         }
                         outcome => {
-                            let refused = |status| self.member.node.inner().refusal(status);
-                            return Poll::Ready(Ending::of(outcome).into_result(refused));
+                            let rejected = |status| self.member.node.inner().refusal(status);
+                            return Poll::Ready(CommandResult::of(outcome).into_result(rejected));
                         }
                     }
                 }
-                State::There(Routed { answer, sent }) => {
-                    let answer = ready!(Pin::new(answer).poll(context));
+                State::Remote(Forwarded { response, sent }) => {
+                    let response = ready!(Pin::new(response).poll(context));
                     let sent = sent.load(Ordering::Acquire);
-                    return Poll::Ready(answer.unwrap_or_else(|_| Err(self.loop_ended(sent))));
+                    return Poll::Ready(response.unwrap_or_else(|_| Err(self.loop_ended(sent))));
                 }
-                State::Refused(why) => {
-                    return Poll::Ready(Err(ProposeError::Rejected(why.clone())));
+                State::Rejected(error) => {
+                    return Poll::Ready(Err(ProposeError::Rejected(error.clone())));
                 }
             }
         }
@@ -174,6 +174,6 @@ impl Delivery {
 }
 
 /// Refused for a reason that another member would name, too.
-const fn is_final(why: &Rejection) -> bool {
-    matches!(why, Rejection::TooLarge(_) | Rejection::Invalid(_) | Rejection::ShuttingDown(_))
+const fn is_final(error: &Rejection) -> bool {
+    matches!(error, Rejection::TooLarge(_) | Rejection::Invalid(_) | Rejection::ShuttingDown(_))
 }

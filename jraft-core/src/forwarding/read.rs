@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::node_status::NodeStatus;
 use jraft_spi::LogIndex;
 
-use super::forward::{FIRST_PAUSE, LONGEST_PAUSE};
+use super::forward::{INITIAL_BACKOFF, MAX_BACKOFF};
 use super::handle::RawHandle;
 use crate::closure::Rejection;
 use crate::node::Node;
@@ -53,10 +53,10 @@ async fn retry(node: &Node) -> Result<LogIndex, Rejection> {
     let shared = node.inner();
     let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
     let deadline = shared.env.clock.now() + timeout;
-    let mut backoff = FIRST_PAUSE;
+    let mut backoff = INITIAL_BACKOFF;
     loop {
         shared.env.sleep(backoff).await;
-        backoff = (backoff * 2).min(LONGEST_PAUSE);
+        backoff = (backoff * 2).min(MAX_BACKOFF);
         match try_read_index(node).await {
             ControlFlow::Break(result) => return result,
             ControlFlow::Continue(error) if shared.env.clock.now() >= deadline => {

@@ -28,12 +28,12 @@ pub struct RequestId(u128);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseRequestIdError {
     /// It is no UUID at all.
-    #[error("{text:?} is no UUID: {why}")]
-    NoUuid {
+    #[error("{text:?} is no UUID: {reason}")]
+    InvalidUuid {
         /// What was given, or its beginning.
         text: String,
         /// Why.
-        why: String,
+        reason: String,
     },
     /// It is a UUID without a time in front.
     #[error(
@@ -49,21 +49,21 @@ pub enum ParseRequestIdError {
 
 impl RequestId {
     /// Made at this time by a maker with this random number, which counts its ids.
-    pub(super) fn new(at: GroupTime, maker: u64, number: u16) -> Self {
+    pub(super) fn new(at: GroupTime, origin: u64, number: u16) -> Self {
         let mut random = [0; 10];
-        random[..8].copy_from_slice(&maker.to_be_bytes());
+        random[..8].copy_from_slice(&origin.to_be_bytes());
         random[8..].copy_from_slice(&number.to_be_bytes());
         Self(uuid::Builder::from_unix_timestamp_millis(at.0, &random).into_uuid().as_u128())
     }
 
     /// When it was made, by the clock of its maker.
-    pub fn made_at(self) -> GroupTime {
+    pub fn created_at(self) -> GroupTime {
         GroupTime((self.0 >> 80) as u64)
     }
 
     /// How much later than another one it was made.
     pub(super) fn later_than(self, other: Self) -> Duration {
-        self.made_at() - other.made_at()
+        self.created_at() - other.created_at()
     }
 
     pub(super) const fn to_bytes(self) -> [u8; 16] {
@@ -112,9 +112,9 @@ impl FromStr for RequestId {
     type Err = ParseRequestIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseRequestIdError> {
-        let id = Uuid::try_parse(text).map_err(|why| ParseRequestIdError::NoUuid {
+        let id = Uuid::try_parse(text).map_err(|reason| ParseRequestIdError::InvalidUuid {
             text: text.chars().take(50).collect(),
-            why: why.to_string(),
+            reason: reason.to_string(),
         })?;
         id.as_u128().try_into()
     }

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use jraft_spi::LogEntry;
 
-use super::command_result::bytes_of;
+use super::command_result::reply_bytes;
 use super::handle::RawHandle;
 use super::hash_check::digests::digest;
-use super::member::Program;
+use super::member::AppInfo;
 use crate::cli::StateHash;
 use crate::closure::Reply;
 use crate::fsm::{
@@ -18,7 +18,7 @@ use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 ///
 /// # Errors
 /// The state machine fails, or replies with something else than [`Bytes`].
-pub fn apply_alone(
+pub fn apply_standalone(
     machine: &mut dyn StateMachine,
     now: ApplyContext,
     command: Bytes,
@@ -29,11 +29,11 @@ pub fn apply_alone(
     machine.on_apply(
         &mut Entries::new(&entry, &mut slots, &mut |_| {}, &|| false).unwrapped(commands),
     )?;
-    Ok(bytes_of(Reply::new(slots[0].reply.take()))?)
+    Ok(reply_bytes(Reply::new(slots[0].reply.take()))?)
 }
 
 /// What tells the state from others; nothing if the state machine has no snapshots.
-pub fn state_alone(machine: &mut dyn StateMachine) -> Option<StateHash> {
+pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
     Some(digest(machine.on_snapshot_save()?, 1, &[]))
 }
 
@@ -42,12 +42,12 @@ impl RaftGroupBuilder {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn start_version(
+    pub async fn start_with_version(
         self,
         machine: impl ForwardingStateMachine,
         version: u32,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        let program = Program { check: |_| Ok(1), version, is_compared: true };
-        self.start_around(Box::new(machine), program).await
+        let app_info = AppInfo { check: |_| Ok(1), version, periodic_hash_check: true };
+        self.start_enveloped(Box::new(machine), app_info).await
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::envelope::command_of;
-use super::forward::Processor;
+use super::forward::ForwardProcessor;
 use super::handle::RawHandle;
-use super::hash_check::processor::Compare;
-use super::machine::RoutedMachine;
-use super::member::{Member, Program, Routing};
+use super::hash_check::processor::HashCheckProcessor;
+use super::machine::EnvelopeMachine;
+use super::member::{Member, AppInfo, ForwardingState};
 use crate::fsm::ForwardingStateMachine;
 use crate::node::Node;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
@@ -25,29 +25,29 @@ impl RaftGroupBuilder {
         self,
         machine: impl ForwardingStateMachine,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        let program = Program { check: |_| Ok(1), version: 1, is_compared: false };
-        self.start_around(Box::new(machine), program).await
+        let app_info = AppInfo { check: |_| Ok(1), version: 1, periodic_hash_check: false };
+        self.start_enveloped(Box::new(machine), app_info).await
     }
 
     /// The same for an application of which the library knows more. It knows no type of it, so that programs need not compile this again.
-    pub(crate) async fn start_around(
+    pub(crate) async fn start_enveloped(
         self,
         machine: Box<dyn ForwardingStateMachine>,
-        program: Program,
+        app_info: AppInfo,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        let routing = Routing::new(program);
-        let machine = RoutedMachine::new(machine, Arc::clone(&routing));
-        let member = |node: &Node, routing| Member { node: node.clone(), routing };
-        let begun = Arc::clone(&routing);
-        let builder = self.app_version(program.version).enveloped(command_of).user_processor(
+        let forwarding = ForwardingState::new(app_info);
+        let machine = EnvelopeMachine::new(machine, Arc::clone(&forwarding));
+        let member = |node: &Node, forwarding| Member { node: node.clone(), forwarding };
+        let for_forwarding = Arc::clone(&forwarding);
+        let builder = self.app_version(app_info.version).enveloped(command_of).user_processor(
             move |node: &Node| {
-                begun.begin(node);
-                Processor::new(member(node, begun))
+                for_forwarding.begin(node);
+                ForwardProcessor::new(member(node, for_forwarding))
             },
         );
-        let shown = Arc::clone(&routing);
-        let builder = builder.user_processor(move |node| Compare::new(member(node, shown)));
+        let for_hash_check = Arc::clone(&forwarding);
+        let builder = builder.user_processor(move |node| HashCheckProcessor::new(member(node, for_hash_check)));
         let service = builder.start_boxed(Box::new(machine)).await?;
-        Ok(service.map(|node| RawHandle::new(Member { node, routing })))
+        Ok(service.map(|node| RawHandle::new(Member { node, forwarding })))
     }
 }

@@ -18,9 +18,9 @@ impl Runtime {
     /// `text/plain; version=0.0.4`.
     pub fn prometheus_text(&self) -> String {
         let mut text = render(&self.reports());
-        traffic::ports(&mut text, &self.port_traffic());
+        traffic::ports(&mut text, &self.port_stats());
         traffic::calls(&mut text, &self.node_manager().all());
-        let timers = self.late_timers();
+        let timers = self.event_loop_lag();
         head(
             &mut text,
             "loop_late_seconds",

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::engine::SharedLogEngine;
 use super::error::StartError;
 use super::group_service::RaftGroupService;
-use super::plan::{MakeProcessor, Plan, Unclaimed};
+use super::plan::{MakeProcessor, StartPlan, Unclaimed};
 use super::processors::FnProcessor;
 use super::runtime::Runtime;
 use super::runtime::listeners::Transport;
@@ -316,41 +316,41 @@ impl RaftGroupBuilder {
         let (sender, started) = oneshot::channel();
         let env = plan.env.clone();
         env.spawn_on_loop("start", async move {
-            let started = plan.carry_out(machine).await.map(|member| Unclaimed(Some(member)));
+            let started = plan.execute(machine).await.map(|member| Unclaimed(Some(member)));
             // A caller that gave up: what comes back is dropped, and stops.
             drop(sender.send(started));
         });
-        let gone = || StartError::Threads(std::io::Error::other("the loop has ended"));
-        let started = started.await.map_err(|_| gone())?;
+        let stopped = || StartError::Threads(std::io::Error::other("the loop has ended"));
+        let started = started.await.map_err(|_| stopped())?;
         if started.is_err() {
             // A program may end now, and its lines say more than the error.
-            runtime.log_lines_written().await;
+            runtime.flush_log().await;
         }
-        started?.claim().map(RaftGroupService::new).ok_or_else(gone)
+        started?.claim().map(RaftGroupService::new).ok_or_else(stopped)
     }
 
     /// Everything that can be wrong without a disk or a port.
-    fn plan(self, runtime: Runtime) -> Result<Plan, StartError> {
+    fn plan(self, runtime: Runtime) -> Result<StartPlan, StartError> {
         let id = NodeId::new(self.group?, self.me?);
         let initial_conf = self.initial_conf?;
-        if let Err(why) = check_identity(&id.peer, &initial_conf) {
-            return Err(StartError::Identity { node: id, why });
+        if let Err(reason) = check_identity(&id.peer, &initial_conf) {
+            return Err(StartError::Identity { node: id, reason });
         }
         let listen = self.listen.transpose()?;
         let mut options = self.options;
         self.changes.into_iter().for_each(|change| change(&mut options));
         options.validate()?;
-        let one = runtime.next_loop();
-        let mut env = one.env.clone();
-        let timer = one.timer.clone();
+        let event_loop = runtime.next_loop();
+        let mut env = event_loop.env.clone();
+        let timer = event_loop.timer.clone();
         if let Some(logger) = self.logger {
-            env.log = runtime.tame(logger);
+            env.log = runtime.isolate_logger(logger);
         }
         let missing = |missing, call| StartError::Missing { missing, call };
         let mut storages = self.storages;
         let mut rpc = self.rpc;
         let transport = match (&rpc, &self.network) {
-            (Some(given), _) => Transport::Given(Arc::clone(given)),
+            (Some(given), _) => Transport::Custom(Arc::clone(given)),
             (None, Some(network)) => Transport::Memory(network.clone()),
             (None, None) => Transport::BuiltIn,
         };
@@ -369,7 +369,7 @@ impl RaftGroupBuilder {
         if let Some(path) = &self.data_dir {
             storages = storages.or_in_directory(path, &id.group, &options.raft, &runtime, &env.log);
         }
-        Ok(Plan {
+        Ok(StartPlan {
             engine: storages.engine.ok_or_else(|| missing("a log", "data_dir"))?,
             meta: storages.meta.ok_or_else(|| missing("a place for term and vote", "data_dir"))?,
             snapshots: storages.snapshots,
@@ -378,7 +378,7 @@ impl RaftGroupBuilder {
                 .ok_or_else(|| missing("a transport", "rpc"))?,
             listen: match transport {
                 Transport::Memory(_) => None,
-                Transport::BuiltIn | Transport::Given(_) => listen,
+                Transport::BuiltIn | Transport::Custom(_) => listen,
             },
             transport,
             id,
@@ -391,7 +391,7 @@ impl RaftGroupBuilder {
             timer,
             processors: self.processors,
             #[cfg(feature = "wal")]
-            recovers: self.data_dir.zip(self.recover_from),
+            recovery: self.data_dir.zip(self.recover_from),
         })
     }
 }
@@ -408,8 +408,8 @@ fn check_identity(me: &PeerId, initial_conf: &Configuration) -> Result<(), Strin
     if initial_conf.peers().is_empty() {
         return Ok(());
     }
-    let of_conf = |why| format!("its initial configuration is {initial_conf}: {why}");
-    initial_conf.check().map_err(of_conf)?;
+    let invalid_conf = |reason| format!("its initial configuration is {initial_conf}: {reason}");
+    initial_conf.check().map_err(invalid_conf)?;
     if initial_conf.contains(me) || initial_conf.is_learner(me) {
         return Ok(());
     }
@@ -431,7 +431,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_of_options_come_after_the_options_whatever_the_order_of_the_calls() {
+    fn configure_runs_after_options_in_any_call_order() {
         let mut given = NodeOptions::default();
         given.snapshot_interval_secs = 5;
         let builder = RaftGroupService::builder("g", "a:1")

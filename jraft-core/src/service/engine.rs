@@ -19,11 +19,11 @@ pub struct SharedLogEngine(Arc<Inner>);
 
 struct Inner {
     engine: Mutex<Option<Box<dyn LogEngine>>>,
-    lanes: OnceLock<Lanes>,
+    workers: OnceLock<Workers>,
 }
 
 #[derive(Clone)]
-pub(crate) struct Lanes {
+pub(crate) struct Workers {
     pub(crate) log: Arc<LogThread>,
     pub(crate) read: Arc<ReadThread>,
 }
@@ -32,15 +32,15 @@ impl SharedLogEngine {
     /// Shares an engine. Its thread starts with the first group.
     pub fn new(engine: impl LogEngine) -> Self {
         let engine: Box<dyn LogEngine> = Box::new(engine);
-        Self(Arc::new(Inner { engine: Mutex::new(Some(engine)), lanes: OnceLock::new() }))
+        Self(Arc::new(Inner { engine: Mutex::new(Some(engine)), workers: OnceLock::new() }))
     }
 
     /// The lanes, started on `env`, a loop of `runtime`, if nobody did so before.
-    pub(super) fn lanes<R>(&self, env: &Env, name: &str, runtime: &R) -> Lanes
+    pub(super) fn workers<R>(&self, env: &Env, name: &str, runtime: &R) -> Workers
     where
         R: Clone + Send + 'static,
     {
-        let lanes = self.0.lanes.get_or_init(|| {
+        let workers = self.0.workers.get_or_init(|| {
             let engine = self.0.engine.lock().take();
             let mut engine = engine.expect("the engine is taken once, when its lanes start");
             let blocks = engine.may_block();
@@ -49,20 +49,20 @@ impl SharedLogEngine {
             }
             let log = LogThread::start(env, name, engine);
             let read = reader::start(env, name, blocks.then(|| Arc::clone(&log)));
-            Lanes { log, read }
+            Workers { log, read }
         });
-        lanes.clone()
+        workers.clone()
     }
 
     /// Gives a clone back. If it was the last one, resolves when the engine is closed and its directory unlocked.
     pub(super) async fn release(self) {
-        let lanes = self.0.lanes.get().cloned();
+        let workers = self.0.workers.get().cloned();
         let last = Arc::into_inner(self.0);
         let was_last = last.is_some();
         // Closes the lanes.
         drop(last);
-        if let Some(lanes) = lanes.filter(|_| was_last) {
-            lanes.log.lane.ended().await;
+        if let Some(workers) = workers.filter(|_| was_last) {
+            workers.log.lane.ended().await;
         }
     }
 
@@ -121,9 +121,9 @@ impl WeakEngine {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if let Some(lanes) = self.lanes.get() {
-            lanes.log.lane.close();
-            lanes.read.close();
+        if let Some(workers) = self.workers.get() {
+            workers.log.lane.close();
+            workers.read.close();
         }
     }
 }

@@ -42,12 +42,12 @@ pub enum StartError {
         call: &'static str,
     },
     /// This address cannot be a member.
-    #[error("{node} cannot take part: {why}")]
+    #[error("{node} cannot take part: {reason}")]
     Identity {
         /// The node.
         node: NodeId,
         /// Why.
-        why: String,
+        reason: String,
     },
 }
 

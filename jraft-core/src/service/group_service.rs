@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::engine::SharedLogEngine;
 use super::runtime::Runtime;
-use super::runtime::listeners::PortShare;
+use super::runtime::listeners::ListenerLease;
 use crate::node::Node;
 use crate::sync::Mutex;
 
@@ -39,10 +39,10 @@ pub(super) struct Member {
     pub(super) runtime: Runtime,
     /// Keeps the lanes alive until the group is closed.
     pub(super) engine: Mutex<Option<SharedLogEngine>>,
-    pub(super) port: Mutex<Option<PortShare>>,
+    pub(super) port: Mutex<Option<ListenerLease>>,
     /// Whether everything is given back. Held meanwhile, so that all who stop it wait for the same end, and only the first
     /// one acts: a node of the same name may have started since.
-    pub(super) given_back: tokio::sync::Mutex<bool>,
+    pub(super) released: tokio::sync::Mutex<bool>,
 }
 
 impl<H> RaftGroupService<H> {
@@ -86,9 +86,9 @@ impl<H> RaftGroupService<H> {
     /// # }
     /// ```
     pub async fn stopped(&self) -> Status {
-        let why = self.member.0.node.inner().stopped().await;
-        self.member.0.runtime.log_lines_written().await;
-        why
+        let reason = self.member.0.node.inner().stopped().await;
+        self.member.0.runtime.flush_log().await;
+        reason
     }
 }
 
@@ -117,7 +117,7 @@ impl Member {
         let member = Arc::clone(self);
         let env = self.node.inner().env.clone();
         env.spawn_on_loop("stop", async move {
-            member.give_back().await;
+            member.release().await;
             // Nobody waits: then nobody needs to know.
             let _ = sender.send(());
         });
@@ -144,9 +144,9 @@ impl Member {
         }
     }
 
-    async fn give_back(&self) {
-        let mut given_back = self.given_back.lock().await;
-        if std::mem::replace(&mut *given_back, true) {
+    async fn release(&self) {
+        let mut released = self.released.lock().await;
+        if std::mem::replace(&mut *released, true) {
             return;
         }
         let inner = self.runtime.inner();
@@ -160,6 +160,6 @@ impl Member {
         }
         self.release_engine().await;
         inner.members.lock().retain(|(at, _)| *at != std::ptr::from_ref(self).addr());
-        self.runtime.log_lines_written().await;
+        self.runtime.flush_log().await;
     }
 }

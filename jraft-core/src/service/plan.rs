@@ -1,4 +1,4 @@
-//! `Plan`: a start of a member with nothing left to ask for.
+//! `StartPlan`: a start of a member with nothing left to ask for.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 #[cfg(feature = "wal")]
@@ -41,7 +41,7 @@ impl Drop for Unclaimed {
 }
 
 /// A start with nothing left to ask for.
-pub(super) struct Plan {
+pub(super) struct StartPlan {
     pub(super) id: NodeId,
     pub(super) initial_conf: Configuration,
     /// Where the port opens, if not at the address of the member.
@@ -60,20 +60,20 @@ pub(super) struct Plan {
     pub(super) processors: Vec<MakeProcessor>,
     /// The data directory, and a copied snapshot from which it starts if it is new.
     #[cfg(feature = "wal")]
-    pub(super) recovers: Option<(PathBuf, PathBuf)>,
+    pub(super) recovery: Option<(PathBuf, PathBuf)>,
 }
 
-impl Plan {
-    pub(super) async fn carry_out(
+impl StartPlan {
+    pub(super) async fn execute(
         self,
         machine: Box<dyn StateMachine>,
     ) -> Result<Arc<Member>, StartError> {
         #[cfg(feature = "wal")]
-        if let Some((path, from)) = self.recovers {
+        if let Some((path, from)) = self.recovery {
             let group = (self.id.group.clone(), self.initial_conf.clone());
             super::storages::Storages::recover(path, from, group, &self.env).await?;
         }
-        let lanes = self.engine.lanes(&self.env, self.id.group.as_str(), &self.runtime);
+        let workers = self.engine.workers(&self.env, self.id.group.as_str(), &self.runtime);
         let id = self.id.clone();
         let at = self.listen.unwrap_or_else(|| id.peer.endpoint().clone());
         let parts = NodeParts {
@@ -85,8 +85,8 @@ impl Plan {
             env: self.env,
             timer: self.timer,
             client: self.rpc.client(),
-            lane: lanes.log,
-            reader: lanes.read,
+            lane: workers.log,
+            reader: workers.read,
             meta: self.meta,
             snapshots: self.snapshots,
             files: Arc::clone(&self.runtime.inner().manager.files),
@@ -113,7 +113,7 @@ impl Plan {
             runtime: self.runtime,
             engine: Mutex::new(Some(self.engine)),
             port: Mutex::new(None),
-            given_back: tokio::sync::Mutex::new(false),
+            released: tokio::sync::Mutex::new(false),
         });
         let inner = Arc::clone(member.runtime.inner());
         if !inner.manager.add(&node) {

@@ -60,7 +60,7 @@ pub(super) struct FnProcessor<F> {
 }
 
 /// A handler that keeps the loop busy for so long at a time is worth a line: heartbeats wait for it.
-const TOO_LONG: Duration = Duration::from_secs(1);
+const SLOW_POLL_THRESHOLD: Duration = Duration::from_secs(1);
 
 impl<F> FnProcessor<F> {
     pub(super) fn new(name: String, access: Access, env: Env, call: F) -> Self {
@@ -85,17 +85,17 @@ where
         let call = Arc::clone(&self.call);
         let name = Arc::clone(&self.name);
         let env = self.env.clone();
-        let mut answer = Box::pin(async move { reply.send(call(request).await) });
+        let mut response = Box::pin(async move { reply.send(call(request).await) });
         let watched = poll_fn(move |context| {
             let start = env.clock.now();
-            let polled = answer.as_mut().poll(context);
-            let lasted = env.clock.now().since(start);
-            if lasted >= TOO_LONG {
+            let polled = response.as_mut().poll(context);
+            let elapsed = env.clock.now().since(start);
+            if elapsed >= SLOW_POLL_THRESHOLD {
                 slog::warn!(
                     env.log,
                     "the handler of the request {:?} has blocked the loop for {:?}, and all nodes with it",
                     name,
-                    lasted
+                    elapsed
                 );
             }
             polled
@@ -119,9 +119,9 @@ mod tests {
 
     /// Each look at it takes two seconds.
     #[derive(Default)]
-    struct Jumps(AtomicU64);
+    struct JumpingClock(AtomicU64);
 
-    impl Clock for Jumps {
+    impl Clock for JumpingClock {
         fn now(&self) -> MonoTime {
             MonoTime::from_nanos(self.0.fetch_add(2_000_000_000, Ordering::Relaxed))
         }
@@ -136,19 +136,19 @@ mod tests {
     }
 
     #[test]
-    fn a_handler_that_blocks_the_loop_is_named() {
+    fn logs_handler_that_blocks_event_loop() {
         let (sender, lines) = channel();
         let sender = Mutex::new(sender);
         let log = calling(move |line| sender.lock().send(line).unwrap_or_default());
         let thread = LoopThread::start(0, &log).unwrap();
         let mut env = thread.env.clone();
-        env.clock = Arc::new(Jumps::default());
+        env.clock = Arc::new(JumpingClock::default());
         let slow = |_| ready(Ok(UserMessage::new("slow", "")));
         let processor = FnProcessor::new("slow".to_owned(), Access::Anyone, env, slow);
-        let (sender, answer) = channel();
-        let reply = Replier::new(move |answer| sender.send(answer).unwrap());
+        let (sender, response) = channel();
+        let reply = Replier::new(move |response| sender.send(response).unwrap());
         processor.handle(UserRequest::new("".into()), reply);
-        answer.recv().unwrap().unwrap();
+        response.recv().unwrap().unwrap();
         let line = lines.recv().unwrap();
         assert!(line.contains("\"slow\" has blocked the loop for 2s"), "{line}");
     }

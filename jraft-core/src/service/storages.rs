@@ -43,8 +43,8 @@ impl Storages {
             drop(sender.send(jraft_storage::DataDir::recover(&disk, &path, group, &from, &log)));
         };
         env.spawn_on_thread("recover", "recover", task);
-        let gone = |_| Err(StorageError::Other("the thread that copies has ended".into()));
-        done.await.unwrap_or_else(gone)
+        let stopped = |_| Err(StorageError::Other("the thread that copies has ended".into()));
+        done.await.unwrap_or_else(stopped)
     }
 
     /// What is missing is kept in a data directory.
@@ -66,13 +66,13 @@ impl Storages {
             let grown = options.snapshot_log_bytes.saturating_mul(2);
             wal.target_bytes = grown.saturating_add(options.log_retention_bytes);
         }
-        let kept = options.max_snapshots as usize;
+        let max_snapshots = options.max_snapshots as usize;
         let Self { engine, meta, snapshots } = self;
         Self {
             engine: engine.or_else(|| Some(runtime.directory(path, wal, log))),
             meta: meta.or_else(|| Some(Box::new(DataDir::meta(disk.clone(), path, group)))),
             snapshots: snapshots.or_else(|| {
-                Some(Box::new(DataDir::snapshots(disk, path, group, kept, log.clone())))
+                Some(Box::new(DataDir::snapshots(disk, path, group, max_snapshots, log.clone())))
             }),
         }
     }
@@ -88,7 +88,7 @@ mod tests {
     use jraft_storage::{DataDir, RealDisk};
 
     #[test]
-    fn members_that_start_from_a_copy_are_named_by_hand() {
+    fn recovery_from_snapshot_forces_configuration() {
         let dirs = tempfile::tempdir().unwrap();
         let old = dirs.path().join("old");
         let new = dirs.path().join("new");
@@ -118,7 +118,7 @@ mod tests {
         std::fs::create_dir(&newer).unwrap();
         std::fs::copy(copy.join(TABLE_NAME), newer.join(TABLE_NAME)).unwrap();
         let third = dirs.path().join("third");
-        let refused = DataDir::recover(&any, &third, (&group, &members), &copy, &log).unwrap_err();
-        assert!(refused.to_string().ends_with("snapshot_5/snapshot_9"), "{refused}");
+        let rejected = DataDir::recover(&any, &third, (&group, &members), &copy, &log).unwrap_err();
+        assert!(rejected.to_string().ends_with("snapshot_5/snapshot_9"), "{rejected}");
     }
 }

@@ -63,7 +63,7 @@ impl App for Locks {
     }
 }
 
-async fn three<A: App + Default>(host: &Host) -> Vec<RaftGroupService<AppHandle<A>>> {
+async fn start_three<A: App + Default>(host: &Host) -> Vec<RaftGroupService<AppHandle<A>>> {
     let mut members = Vec::new();
     for me in ["a:1", "b:1", "c:1"] {
         let builder = host.builder(me, "a:1,b:1,c:1");
@@ -119,7 +119,7 @@ impl App for Newer {
 }
 
 #[test]
-fn an_older_program_does_not_drop_a_part_of_a_newer_state() {
+fn older_version_halts_on_newer_snapshot() {
     within(async {
         let host = Host::new();
         let builder = without_old_entries(host.builder("a:1", "a:1"));
@@ -131,25 +131,25 @@ fn an_older_program_does_not_drop_a_part_of_a_newer_state() {
         let older = host.builder("b:1", "").start_app(Older::default()).await.unwrap();
         newer.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         let status = older.node().watch().until(|status| status.halted.is_some()).await;
-        let why = status.halted.unwrap().reason.to_string();
-        assert!(why.contains("the group runs version 2 of the application"), "{why}");
+        let error = status.halted.unwrap().reason.to_string();
+        assert!(error.contains("the group runs version 2 of the application"), "{error}");
         host.runtime.shutdown().await;
     });
 }
 
 #[test]
-fn a_lock_ends_by_itself_though_nobody_sends_a_command() {
+fn lock_expires_without_further_commands() {
     within(async {
         let host = Host::new();
-        let members = three::<Locks>(&host).await;
+        let members = start_three::<Locks>(&host).await;
         let lock = || Acquire("lock".to_owned(), 1000);
         let clock = host.runtime.env().clock;
-        let begun = clock.now();
+        let started = clock.now();
         let token = members[0].handle().propose(lock()).await.unwrap().unwrap();
         assert_eq!(members[1].handle().propose(lock()).await.unwrap(), None);
         for member in &members {
             member.handle().wait_for(|locks| locks.held.is_empty().then_some(())).await.unwrap();
-            let after = clock.now().since(begun);
+            let after = clock.now().since(started);
             assert!(after >= Duration::from_millis(900), "{after:?}");
         }
         let next = members[2].handle().propose(lock()).await.unwrap().unwrap();
@@ -159,7 +159,7 @@ fn a_lock_ends_by_itself_though_nobody_sends_a_command() {
 }
 
 #[test]
-fn a_snapshot_is_taken_of_a_fork_and_what_belongs_to_the_process_survives_it() {
+fn snapshot_uses_fork_and_restore_keeps_local_fields() {
     within(async {
         let host = Host::new();
         let builder = without_old_entries(host.builder("a:1", "a:1"));
@@ -175,23 +175,23 @@ fn a_snapshot_is_taken_of_a_fork_and_what_belongs_to_the_process_survives_it() {
         let own = Arc::new(AtomicU64::new(77));
         // Not in the snapshot.
         let state = Locks { forks: Arc::clone(&own), token: 99, ..Locks::default() };
-        let young = host.builder("b:1", "").start_app(state).await.unwrap();
+        let joiner = host.builder("b:1", "").start_app(state).await.unwrap();
         let watch =
-            young.handle().wait_for(|locks| locks.held.get("lock").map(|(_, token)| *token));
+            joiner.handle().wait_for(|locks| locks.held.get("lock").map(|(_, token)| *token));
         old.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         assert_eq!(watch.await.unwrap(), at.0);
-        let kept = young.handle().read_after(at, |locks| Arc::clone(&locks.forks)).await.unwrap();
-        assert!(Arc::ptr_eq(&kept, &own));
-        assert_eq!(young.node().status().snapshot.index, old.node().status().snapshot.index);
+        let retained = joiner.handle().read_after(at, |locks| Arc::clone(&locks.forks)).await.unwrap();
+        assert!(Arc::ptr_eq(&retained, &own));
+        assert_eq!(joiner.node().status().snapshot.index, old.node().status().snapshot.index);
         host.runtime.shutdown().await;
     });
 }
 
 #[test]
-fn a_client_reads_its_own_writes_on_any_member() {
+fn read_after_sees_own_writes_on_any_member() {
     within(async {
         let host = Host::new();
-        let members = three::<Count>(&host).await;
+        let members = start_three::<Count>(&host).await;
         for number in 1..30 {
             let (sum, at) = members[number % 3].handle().propose(1).with_index().await.unwrap();
             let reader = members[(number + 1) % 3].handle();
@@ -204,10 +204,10 @@ fn a_client_reads_its_own_writes_on_any_member() {
 }
 
 #[test]
-fn who_waits_for_a_state_sees_its_own_commands_on_any_member() {
+fn wait_for_sees_own_writes_on_any_member() {
     within(async {
         let host = Host::new();
-        let members = three::<Count>(&host).await;
+        let members = start_three::<Count>(&host).await;
         for number in 1..30 {
             let member = members[number % 3].handle();
             let sum = member.propose(1).await.unwrap();
@@ -218,10 +218,10 @@ fn who_waits_for_a_state_sees_its_own_commands_on_any_member() {
 }
 
 #[test]
-fn only_the_leader_runs_what_is_for_one_member() {
+fn while_leading_runs_only_on_leader() {
     within(async {
         let host = Host::new();
-        let members = three::<Count>(&host).await;
+        let members = start_three::<Count>(&host).await;
         let runs = Arc::new(Mutex::new(Vec::<(String, Term)>::new()));
         let running = Arc::new(AtomicU64::new(0));
         for member in &members {
@@ -286,10 +286,10 @@ impl App for Unordered {
 }
 
 #[test]
-fn a_state_without_an_order_is_not_called_different() {
+fn unordered_state_is_not_reported_as_diverged() {
     within(async {
         let host = Host::new();
-        let members = three::<Unordered>(&host).await;
+        let members = start_three::<Unordered>(&host).await;
         for key in 0..20 {
             members[0].handle().propose(key).await.unwrap();
         }
@@ -305,7 +305,7 @@ fn a_state_without_an_order_is_not_called_different() {
 }
 
 #[test]
-fn callers_hear_that_the_service_of_their_handle_was_dropped() {
+fn errors_mention_dropped_service() {
     within(async {
         let host = Host::new();
         let dropped = host.builder("a:1", "a:1").start_app(Count(0)).await.unwrap();
@@ -314,8 +314,8 @@ fn callers_hear_that_the_service_of_their_handle_was_dropped() {
         handle.node().shutdown().await;
         let proposed = handle.propose(1).await.unwrap_err().to_string();
         let read = handle.read(|count| count.0).await.unwrap_err().to_string();
-        for why in [proposed, read] {
-            assert!(why.contains("was its `RaftGroupService` dropped?"), "{why}");
+        for error in [proposed, read] {
+            assert!(error.contains("was its `RaftGroupService` dropped?"), "{error}");
         }
         host.runtime.shutdown().await;
     });

@@ -71,17 +71,17 @@ impl StateMachine for Bare {
     }
 }
 
-async fn follows<H>(service: &RaftGroupService<H>, leader: &Node) {
+async fn wait_for_leader<H>(service: &RaftGroupService<H>, leader: &Node) {
     service.node().watch().until(|status| status.leader.as_ref() == Some(leader.id())).await;
 }
 
-async fn leads<H>(service: &RaftGroupService<H>) {
+async fn wait_for_leadership<H>(service: &RaftGroupService<H>) {
     service.node().watch().until(|status| status.role == Role::Leader).await;
 }
 
-fn refusal(error: &ProposeError) -> &Status {
-    let ProposeError::Rejected(why) = error else { panic!("{error}") };
-    why.status()
+fn rejection_status(error: &ProposeError) -> &Status {
+    let ProposeError::Rejected(error) = error else { panic!("{error}") };
+    error.status()
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -98,11 +98,11 @@ impl App for Count {
 }
 
 #[test]
-fn a_command_of_somebody_else_that_nobody_can_read_is_refused() {
+fn rejects_undecodable_forwarded_command() {
     within(async {
         let host = Host::new();
         let service = host.builder("a:1", "a:1").start_app(Count::default()).await.unwrap();
-        leads(&service).await;
+        wait_for_leadership(&service).await;
         for body in [vec![], vec![1, 0, 0xc1], vec![9, 9], b"\x01\x00\xa4text".to_vec()] {
             let status = host.send(&service, body.clone()).await.expect_err(&format!("{body:?}"));
             assert!(status.is(RaftError::EINVAL), "{status}");
@@ -142,14 +142,14 @@ impl App for Nests {
 }
 
 #[test]
-fn a_command_that_can_be_written_and_not_read_is_refused() {
+fn rejects_too_deeply_nested_command() {
     within(async {
         let host = Host::new();
         let service = host.builder("a:1", "a:1").start_app(Nests::default()).await.unwrap();
-        leads(&service).await;
+        wait_for_leadership(&service).await;
         let propose = |depth| service.handle().propose(vec![Nest::of_depth(depth)]);
         let error = propose(MAX_DEPTH).await.unwrap_err();
-        let status = refusal(&error);
+        let status = rejection_status(&error);
         assert!(status.is(RaftError::EINVAL), "{status}");
         assert!(status.message().contains("cannot be read back"), "{status}");
         // So deep that reading it would end the process.
@@ -163,14 +163,14 @@ fn a_command_that_can_be_written_and_not_read_is_refused() {
 }
 
 #[test]
-fn a_leader_that_does_not_serve_the_app_has_certainly_not_taken_the_command() {
+fn rejects_command_if_leader_has_no_app() {
     within(async {
         let host = Host::new();
         let bare = host.builder("a:1", "a:1,b:1").start(Bare).await.unwrap();
         let service = host.follower("b:1", "a:1,b:1").start_app(Count::default()).await.unwrap();
-        follows(&service, bare.node()).await;
+        wait_for_leader(&service, bare.node()).await;
         let error = service.handle().propose(1).await.unwrap_err();
-        let status = refusal(&error);
+        let status = rejection_status(&error);
         assert!(status.is(RaftError::ENOENT), "{status}");
         host.runtime.shutdown().await;
     });
@@ -190,7 +190,7 @@ impl App for Text {
 }
 
 #[test]
-fn a_command_that_no_leader_could_take_is_refused_at_once() {
+fn rejects_invalid_command_without_retry() {
     within(async {
         let host = Host::new();
         let count = host.builder("a:1", "a:1,b:1").start_app(Count::default()).await.unwrap();
@@ -203,15 +203,15 @@ fn a_command_that_no_leader_could_take_is_refused_at_once() {
         let text = text.start_app(Text::default()).await.unwrap();
         // Any of the three may lead.
         let error = text.handle().propose("x".repeat(3000)).await.unwrap_err();
-        let status = refusal(&error);
+        let status = rejection_status(&error);
         assert!(
             status.is(RaftError::EINVAL) && status.message().contains("`max_frame_bytes`"),
             "{status}"
         );
         // The leader's program knows no such command.
-        follows(&text, count.node()).await;
+        wait_for_leader(&text, count.node()).await;
         let error = text.handle().propose("x".to_owned()).await.unwrap_err();
-        let status = refusal(&error);
+        let status = rejection_status(&error);
         assert!(status.is(RaftError::EINVAL), "{status}");
         assert!(status.message().starts_with("a:1 cannot read"), "{status}");
         host.runtime.shutdown().await;
@@ -219,13 +219,13 @@ fn a_command_that_no_leader_could_take_is_refused_at_once() {
 }
 
 #[test]
-fn what_was_not_sent_before_the_end_of_the_node_is_refused() {
+fn rejects_unsent_commands_on_shutdown() {
     // Dropping the runtime ends its loop thread.
     in_real_time(async {
         let host = Host::new();
-        let lonely = host.follower("b:1", "a:1,b:1");
-        let lonely = lonely.configure(|options| options.rpc.rpc_default_timeout = 600_000);
-        let service = lonely.start_app(Count::default()).await.unwrap();
+        let isolated = host.follower("b:1", "a:1,b:1");
+        let isolated = isolated.configure(|options| options.rpc.rpc_default_timeout = 600_000);
+        let service = isolated.start_app(Count::default()).await.unwrap();
         let handle = service.handle().clone();
         let waits_for_a_leader = handle.propose(1);
         service.shutdown().await;
@@ -234,11 +234,11 @@ fn what_was_not_sent_before_the_end_of_the_node_is_refused() {
         drop(host.runtime);
         errors.push(handle.propose(3).await.unwrap_err());
         for error in errors {
-            let status = refusal(&error);
+            let status = rejection_status(&error);
             assert!(status.is(RaftError::ENODESHUTDOWN), "{status}");
         }
-        let why = handle.read(|count| count.0).await.unwrap_err();
-        assert!(matches!(why, Rejection::ShuttingDown(_)), "{why}");
+        let error = handle.read(|count| count.0).await.unwrap_err();
+        assert!(matches!(error, Rejection::ShuttingDown(_)), "{error}");
     });
 }
 
@@ -249,16 +249,16 @@ struct Lossy;
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Reply {
     some: Option<()>,
-    kept: i32,
+    retained: i32,
     #[serde(skip)]
     skipped: i32,
-    refuses: Refuses,
+    fails: FailingField,
 }
 
 #[derive(Debug, PartialEq, Deserialize)]
-struct Refuses(bool);
+struct FailingField(bool);
 
-impl Serialize for Refuses {
+impl Serialize for FailingField {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.0 { Err(S::Error::custom("told to refuse")) } else { self.0.serialize(serializer) }
     }
@@ -268,24 +268,24 @@ impl App for Lossy {
     type Cmd = bool;
     type Out = Reply;
 
-    fn apply(&mut self, refuses: bool) -> Reply {
-        Reply { some: Some(()), kept: 1, skipped: 2, refuses: Refuses(refuses) }
+    fn apply(&mut self, fails: bool) -> Reply {
+        Reply { some: Some(()), retained: 1, skipped: 2, fails: FailingField(fails) }
     }
 }
 
 #[test]
-fn a_reply_is_the_same_on_every_member() {
+fn reply_is_identical_on_every_member() {
     within(async {
         let host = Host::new();
         let leader = host.builder("a:1", "a:1,b:1").start_app(Lossy).await.unwrap();
         // Proposed before it leads: it finds itself as the leader on the way.
         let early = leader.handle().propose(false);
         let follower = host.follower("b:1", "a:1,b:1").start_app(Lossy).await.unwrap();
-        follows(&follower, leader.node()).await;
-        let kept = Reply { some: None, kept: 1, skipped: 0, refuses: Refuses(false) };
-        assert_eq!(early.await.unwrap(), kept);
+        wait_for_leader(&follower, leader.node()).await;
+        let retained = Reply { some: None, retained: 1, skipped: 0, fails: FailingField(false) };
+        assert_eq!(early.await.unwrap(), retained);
         for service in [&leader, &follower] {
-            assert_eq!(service.handle().propose(false).await.unwrap(), kept, "{service:?}");
+            assert_eq!(service.handle().propose(false).await.unwrap(), retained, "{service:?}");
             let error = service.handle().propose(true).await.unwrap_err();
             let ProposeError::InvalidReply { status, .. } = error else { panic!("{error}") };
             assert!(status.is(RaftError::EINTERNAL), "{status}");
@@ -323,7 +323,7 @@ impl App for Halves {
 }
 
 #[test]
-fn what_comes_beside_apply_or_from_it_neither_blocks_nor_sees_a_part_of_a_command() {
+fn reads_during_apply_neither_block_nor_see_partial_state() {
     within(async {
         let host = Host { runtime: blocking_runtime(), network: Network::new() };
         let service = host.builder("a:1", "a:1").start_app(Halves::default()).await.unwrap();
@@ -331,8 +331,8 @@ fn what_comes_beside_apply_or_from_it_neither_blocks_nor_sees_a_part_of_a_comman
         handle.propose(3).await.unwrap();
         assert_eq!(handle.read_local(|halves| (halves.0, halves.1)).await.unwrap(), (3, 3));
 
-        let (gate, waits_for_it) = oneshot::channel();
-        *GATE.lock() = Some(waits_for_it);
+        let (gate, gate_receiver) = oneshot::channel();
+        *GATE.lock() = Some(gate_receiver);
         let waits = handle.propose(0);
         // As soon as the lane applies the command, a read waits, and this thread goes on.
         let read = loop {
@@ -349,16 +349,16 @@ fn what_comes_beside_apply_or_from_it_neither_blocks_nor_sees_a_part_of_a_comman
         assert_eq!(read.await.unwrap(), 3);
 
         *HANDLE.lock() = Some(handle.clone());
-        let said = handle.propose(1).await.unwrap();
-        assert_eq!(said.matches("not possible from within `apply`").count(), 3, "{said}");
+        let errors = handle.propose(1).await.unwrap();
+        assert_eq!(errors.matches("not possible from within `apply`").count(), 3, "{errors}");
         *HANDLE.lock() = None;
 
         assert!(handle.propose(-1).await.is_err());
         for read in
             [handle.read_local(|halves| halves.0).await, handle.read(|halves| halves.0).await]
         {
-            let why = read.unwrap_err();
-            assert!(matches!(&why, Rejection::Failed(_)), "{why:?}");
+            let error = read.unwrap_err();
+            assert!(matches!(&error, Rejection::Failed(_)), "{error:?}");
         }
         host.runtime.shutdown().await;
     });

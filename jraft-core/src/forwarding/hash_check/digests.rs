@@ -12,17 +12,17 @@ use crate::fsm::{SaveSnapshot, SnapshotWriter};
 use crate::sync::Mutex;
 
 /// So many comparisons are remembered.
-const MOST: usize = 16;
+const MAX_HASHES: usize = 16;
 
 /// The states of this member at the entries at which the group was compared.
 #[derive(Debug, Default)]
-pub(in crate::forwarding) struct OwnDigests(Mutex<StateHashes>);
+pub(in crate::forwarding) struct LocalHashes(Mutex<StateHashes>);
 
-impl OwnDigests {
+impl LocalHashes {
     pub(in crate::forwarding) fn put(&self, at: LogIndex, digest: StateHash) {
         let mut digests = self.0.lock();
         digests.insert(at, digest);
-        if digests.len() > MOST {
+        if digests.len() > MAX_HASHES {
             digests.pop_first();
         }
     }
@@ -33,12 +33,12 @@ impl OwnDigests {
 }
 
 /// Writes a state down, and keeps only what tells it from others. `more` is what the library knows beside it.
-pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, more: &[u8]) -> StateHash {
-    let mut nowhere = Nowhere;
+pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, metadata: &[u8]) -> StateHash {
+    let mut draft = NullDraft;
     let account = |_: usize| Ok(());
-    let mut writer = SnapshotWriter::for_hash_check(&mut nowhere, &account);
+    let mut writer = SnapshotWriter::for_hash_check(&mut draft, &account);
     let saved = save.run(&mut writer).map_err(|error| error.to_string());
-    let saved = saved.and_then(|()| writer.write("jraft", more).map_err(|error| error.to_string()));
+    let saved = saved.and_then(|()| writer.write("jraft", metadata).map_err(|error| error.to_string()));
     match saved.and_then(|()| writer.finish().map_err(|error| error.to_string())) {
         Ok(files) => {
             let each = files.iter().map(|file| match file.size_and_crc {
@@ -47,14 +47,14 @@ pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, more: &[u8
             });
             StateHash::Computed { app_version: version, hash: each.collect::<Vec<_>>().join(",") }
         }
-        Err(why) => StateHash::Unavailable(why),
+        Err(error) => StateHash::Unavailable(error),
     }
 }
 
 /// Where the files go.
-struct Nowhere;
+struct NullDraft;
 
-impl SnapshotDraft for Nowhere {
+impl SnapshotDraft for NullDraft {
     fn create(&mut self, _: &str) -> io::Result<Box<dyn io::Write + Send>> {
         Ok(Box::new(io::sink()))
     }

@@ -11,22 +11,22 @@ use crate::cli::{HashCheckRequest, HashChecker, HashProgress, hash_check_rpc_nam
 use crate::closure::Outcome;
 use crate::forwarding::envelope;
 use crate::forwarding::member::Member;
-use crate::forwarding::versions::Needs;
+use crate::forwarding::versions::Requirements;
 use crate::service::admin::codec::{decode, encode};
 
 /// A leader does not compare by itself if commands wait longer for the encoding of the state.
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+const MAX_ENCODING_TIME: Duration = Duration::from_millis(200);
 /// A new leader, and one that has found no equal states, does not wait longer than this. Some groups elect a leader every day. And during an upgrade,
 /// states differ by new fields.
-const SOON: Duration = Duration::from_secs(3600);
+const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
 /// See the [module](self).
-pub(in crate::forwarding) struct Compare {
+pub(in crate::forwarding) struct HashCheckProcessor {
     name: String,
     member: Member,
 }
 
-impl Compare {
+impl HashCheckProcessor {
     pub(in crate::forwarding) fn new(member: Member) -> Self {
         Self { name: hash_check_rpc_name(member.node.group(), member.node.id()), member }
     }
@@ -34,12 +34,12 @@ impl Compare {
 
 /// Gives the order, as a leader. Returns its place in the log.
 fn begin(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Send + use<> {
-    let begun = Needs::order().check(leader).map(|()| {
-        let time = leader.routing.clock.time(&leader.node).unwrap_or_default();
-        leader.node.submit(envelope::compare(time).into())
+    let started = Requirements::control().check(leader).map(|()| {
+        let time = leader.forwarding.clock.time(&leader.node).unwrap_or_default();
+        leader.node.submit(envelope::hash_check(time).into())
     });
     async move {
-        match begun?.await {
+        match started?.await {
             Outcome::Committed(committed) => Ok(committed.id.index),
             other => Err(other.status().clone()),
         }
@@ -47,7 +47,7 @@ fn begin(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Se
 }
 
 /// Compares the group from time to time, as long as this node leads the term.
-pub(in crate::forwarding) fn compare_regularly(member: Member, term: Term) {
+pub(in crate::forwarding) fn spawn_periodic_check(member: Member, term: Term) {
     let env = member.node.inner().env.clone();
     let interval = Duration::from_secs(member.node.inner().options.hash_check_interval_secs);
     if interval.is_zero() {
@@ -55,24 +55,24 @@ pub(in crate::forwarding) fn compare_regularly(member: Member, term: Term) {
     }
     env.clone().spawn_on_loop("regular comparison", async move {
         let mut watch = member.node.watch();
-        let mut pause = interval.min(SOON);
+        let mut delay = interval.min(MAX_RECHECK_DELAY);
         loop {
             let ended = watch.until(|node| !node.role.is_leader_like() || node.term != term);
             tokio::select! {
                 biased;
                 _ = ended => return,
-                () = env.sleep(pause) => {}
+                () = env.sleep(delay) => {}
             }
             // Commands would wait too long.
-            let is_short = member.routing.encoding_time() < LONGEST_PAUSE;
-            let is_equal = is_short && compare(&member).await;
-            pause = if is_equal { interval } else { interval.min(SOON) };
+            let is_short = member.forwarding.encoding_time() < MAX_ENCODING_TIME;
+            let is_equal = is_short && hash_check(&member).await;
+            delay = if is_equal { interval } else { interval.min(MAX_RECHECK_DELAY) };
         }
     });
 }
 
 /// Returns whether all members have the same state.
-async fn compare(leader: &Member) -> bool {
+async fn hash_check(leader: &Member) -> bool {
     match begin(leader).await {
         Ok(at) => report(leader, at).await,
         Err(_) => false,
@@ -83,13 +83,13 @@ async fn compare(leader: &Member) -> bool {
 async fn report(leader: &Member, at: LogIndex) -> bool {
     let node = &leader.node;
     let shared = node.inner();
-    let comparer = HashChecker { env: &shared.env, client: &*shared.client, group: node.group() };
+    let checker = HashChecker { env: &shared.env, client: &*shared.client, group: node.group() };
     let members = node.status().conf;
-    let found = comparer.collect(&members, at).await;
+    let found = checker.collect(&members, at).await;
     if found.has_diverged() {
         slog::error!(shared.env.log, "{}", found);
         shared.record_hash_check(Some((at, found.to_string())));
-        comparer.broadcast_divergence(&members, &found).await;
+        checker.broadcast_divergence(&members, &found).await;
     } else if found.is_consistent() {
         shared.record_hash_check(None);
     } else {
@@ -98,7 +98,7 @@ async fn report(leader: &Member, at: LogIndex) -> bool {
     found.is_consistent()
 }
 
-impl UserProcessor for Compare {
+impl UserProcessor for HashCheckProcessor {
     fn request_name(&self) -> &str {
         &self.name
     }
@@ -112,7 +112,7 @@ impl UserProcessor for Compare {
         match node.check_cli_enabled().and_then(|()| decode(&request.body)) {
             Ok(HashCheckRequest::Poll) => {
                 let status = node.status();
-                let hashes = self.member.routing.digests.all();
+                let hashes = self.member.forwarding.digests.all();
                 let progress =
                     HashProgress { applied: status.applied, halted: status.halted, hashes };
                 reply.send(encode(&self.name, &progress));
@@ -120,9 +120,9 @@ impl UserProcessor for Compare {
             Ok(HashCheckRequest::Start) => {
                 let (leader, name) = (self.member.clone(), self.name.clone());
                 node.inner().env.spawn_on_loop("comparison", async move {
-                    let begun = begin(&leader).await;
-                    reply.send(begun.clone().and_then(|at| encode(&name, &at)));
-                    if let Ok(at) = begun {
+                    let started = begin(&leader).await;
+                    reply.send(started.clone().and_then(|at| encode(&name, &at)));
+                    if let Ok(at) = started {
                         report(&leader, at).await;
                     }
                 });

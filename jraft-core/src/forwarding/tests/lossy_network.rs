@@ -13,12 +13,12 @@ use jraft_spi::{Endpoint, Term};
 use parking_lot::Mutex;
 
 use crate::app::tests::{Count, Host, within};
-use crate::forwarding::envelope::Stamp;
+use crate::forwarding::envelope::ForwardId;
 use crate::forwarding::fences::Fences;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
 /// Loses some answers to commands, and delivers some commands when their callers have given up.
-struct Careless {
+struct LossyFactory {
     inner: Arc<dyn RaftRpcFactory>,
     env: Env,
     commands: Arc<AtomicU64>,
@@ -30,7 +30,7 @@ struct Client {
     commands: Arc<AtomicU64>,
 }
 
-impl RaftRpcFactory for Careless {
+impl RaftRpcFactory for LossyFactory {
     fn client(&self) -> Arc<dyn RaftClientService> {
         let (env, commands) = (self.env.clone(), Arc::clone(&self.commands));
         Arc::new(Client { inner: self.inner.client(), env, commands })
@@ -75,8 +75,8 @@ impl RaftClientService for Client {
                 ready(lost)
             }
             3 => {
-                let answer = inner.invoke(&to, request, timeout);
-                self.env.spawn_on_loop("lost", async move { drop(answer.await) });
+                let response = inner.invoke(&to, request, timeout);
+                self.env.spawn_on_loop("lost", async move { drop(response.await) });
                 ready(lost)
             }
             _ => inner.invoke(&to, request, timeout),
@@ -85,17 +85,17 @@ impl RaftClientService for Client {
 }
 
 #[test]
-fn a_command_counts_once_whatever_happens_to_its_messages() {
+fn applies_command_once_despite_lost_and_late_messages() {
     const CALLERS: i64 = 16;
     const EACH: i64 = 40;
     within(async {
         let host = Host::new();
         let env = host.runtime.env();
         let (inner, commands) = (host.network.factory(&env), Arc::default());
-        let careless = Arc::new(Careless { inner, env: env.clone(), commands });
+        let lossy = Arc::new(LossyFactory { inner, env: env.clone(), commands });
         let mut members = Vec::new();
         for me in ["a:1", "b:1", "c:1"] {
-            let builder = host.builder(me, "a:1,b:1,c:1").rpc(Arc::clone(&careless) as _);
+            let builder = host.builder(me, "a:1,b:1,c:1").rpc(Arc::clone(&lossy) as _);
             members.push(builder.start_app(Count::default()).await.unwrap());
         }
         let wrong = Arc::new(Mutex::new(Vec::new()));
@@ -147,26 +147,26 @@ fn a_command_counts_once_whatever_happens_to_its_messages() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the other caller needs a thread of its own")]
-fn no_command_slips_in_behind_its_fence() {
+fn no_command_is_admitted_after_its_fence() {
     let fences = Arc::new(Fences::default());
     let (passed, has_passed) = std::sync::mpsc::channel();
     let other = Arc::clone(&fences);
-    let put_fence = move || {
+    let send_fence = move || {
         std::thread::spawn(move || {
-            drop(other.pass(Term(1), Stamp { origin: 7, number: 1 }, true).unwrap());
+            drop(other.admit(Term(1), ForwardId { origin: 7, number: 1 }, true).unwrap());
             passed.send(()).unwrap();
         })
     };
-    let sender = |origin, epoch| Stamp { origin, number: epoch };
-    let command = fences.pass(Term(1), sender(7, 0), false).unwrap();
-    let fence = command.through(|| {
-        let fence = put_fence();
+    let sender = |origin, epoch| ForwardId { origin, number: epoch };
+    let command = fences.admit(Term(1), sender(7, 0), false).unwrap();
+    let fence = command.run(|| {
+        let fence = send_fence();
         has_passed.recv_timeout(Duration::from_millis(100)).unwrap_err();
         fence
     });
     fence.join().unwrap();
-    let is_taken = |term, sender| fences.pass(Term(term), sender, false).is_ok();
-    assert!(!is_taken(1, sender(7, 0)), "its sender has given it up");
-    assert!(is_taken(1, sender(7, 1)) && is_taken(1, sender(8, 0)), "a later one, and another's");
-    assert!(is_taken(2, sender(7, 0)) && !is_taken(1, sender(8, 0)), "each term has its own");
+    let is_admitted = |term, sender| fences.admit(Term(term), sender, false).is_ok();
+    assert!(!is_admitted(1, sender(7, 0)), "its sender has given it up");
+    assert!(is_admitted(1, sender(7, 1)) && is_admitted(1, sender(8, 0)), "a later one, and another's");
+    assert!(is_admitted(2, sender(7, 0)) && !is_admitted(1, sender(8, 0)), "each term has its own");
 }

@@ -12,8 +12,8 @@ use jraft_spi::rpc::{RaftClientService, UserMessage};
 use jraft_spi::{LogIndex, Status};
 use parking_lot::Mutex;
 
-use super::command_result::Ending;
-use super::envelope::Call;
+use super::command_result::CommandResult;
+use super::envelope::ForwardRequest;
 use super::forward::request_name;
 use super::{RawHandle, RequestId};
 use crate::app::tests::{Count, Host, within};
@@ -32,13 +32,13 @@ pub(crate) async fn send_call(
     payload: Vec<u8>,
 ) -> Result<Bytes, Status> {
     let term = to.status().term;
-    let body = Call { term, epoch: 0, payload: payload.into() }.encode();
+    let body = ForwardRequest { term, epoch: 0, payload: payload.into() }.encode();
     let name = request_name(to.group(), to.id());
-    let patience = Duration::from_secs(30);
-    let answer = client.invoke(to.id().endpoint(), UserMessage::new(name, body), patience);
-    match Ending::decode(&answer.await.unwrap().body).unwrap() {
-        Ending::Committed(_, reply) => Ok(reply),
-        Ending::Refused(why) => Err(why),
+    let timeout = Duration::from_secs(30);
+    let response = client.invoke(to.id().endpoint(), UserMessage::new(name, body), timeout);
+    match CommandResult::decode(&response.await.unwrap().body).unwrap() {
+        CommandResult::Committed(_, reply) => Ok(reply),
+        CommandResult::Rejected(error) => Err(error),
         other => panic!("{other:?}"),
     }
 }
@@ -71,7 +71,7 @@ impl StateMachine for Journal {
 
 impl ForwardingStateMachine for Journal {}
 
-async fn three(host: &Host) -> Vec<RaftGroupService<RawHandle>> {
+async fn start_three(host: &Host) -> Vec<RaftGroupService<RawHandle>> {
     let mut members = Vec::new();
     for me in ["a:1", "b:1", "c:1"] {
         let builder = host.builder(me, "a:1,b:1,c:1");
@@ -81,10 +81,10 @@ async fn three(host: &Host) -> Vec<RaftGroupService<RawHandle>> {
 }
 
 #[test]
-fn a_repeated_request_counts_once_at_whatever_member() {
+fn retried_request_is_applied_once_on_any_member() {
     within(async {
         let host = Host::new();
-        let members = three(&host).await;
+        let members = start_three(&host).await;
         let id = members[0].handle().new_request_id();
         let mut replies = Vec::new();
         // The first two are under way at the same time.
@@ -113,7 +113,7 @@ fn a_repeated_request_counts_once_at_whatever_member() {
 }
 
 #[test]
-fn a_member_that_began_with_a_snapshot_remembers_the_requests_before_it() {
+fn snapshot_restores_dedup_table() {
     within(async {
         let host = Host::new();
         let builder = host.builder("a:1", "a:1");
@@ -125,17 +125,17 @@ fn a_member_that_began_with_a_snapshot_remembers_the_requests_before_it() {
         // Then the first entries of the log are gone.
         host.runtime.env().sleep(Duration::from_millis(300)).await;
         assert_eq!(old.handle().propose("sell").await.unwrap(), "2 sell");
-        let young = host.builder("b:1", "").start_forwarding(Journal::default()).await.unwrap();
+        let joiner = host.builder("b:1", "").start_forwarding(Journal::default()).await.unwrap();
         old.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         old.node().transfer_leadership(None, Duration::from_secs(10)).await.unwrap();
-        young.node().watch().until(|status| status.role == Role::Leader).await;
-        assert_eq!(young.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
+        joiner.node().watch().until(|status| status.role == Role::Leader).await;
+        assert_eq!(joiner.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
         host.runtime.shutdown().await;
     });
 }
 
 #[test]
-fn requests_from_the_future_are_refused() {
+fn rejects_request_id_from_the_future() {
     within(async {
         let host = Host::new();
         let member = host.builder("a:1", "a:1").start_forwarding(Journal::default()).await.unwrap();
@@ -147,7 +147,7 @@ fn requests_from_the_future_are_refused() {
 }
 
 /// A group of three, in which the last member has this state machine.
-async fn three_with(host: &Host, last: Journal) -> Vec<RaftGroupService<RawHandle>> {
+async fn start_three_with(host: &Host, last: Journal) -> Vec<RaftGroupService<RawHandle>> {
     let mut members = Vec::new();
     for (me, machine) in [("a:1", Journal::default()), ("b:1", Journal::default()), ("c:1", last)] {
         let builder = host.builder(me, "a:1,b:1,c:1");
@@ -157,12 +157,12 @@ async fn three_with(host: &Host, last: Journal) -> Vec<RaftGroupService<RawHandl
 }
 
 #[test]
-fn a_member_whose_state_differs_is_named() {
+fn hash_check_names_diverged_member() {
     within(async {
         let host = Host::new();
-        let odd = Journal::default();
-        let lines = Arc::clone(&odd.0);
-        let members = three_with(&host, odd).await;
+        let divergent = Journal::default();
+        let lines = Arc::clone(&divergent.0);
+        let members = start_three_with(&host, divergent).await;
         members[0].handle().propose("one").await.unwrap();
         let tool = CliService::in_memory(&host.runtime, &host.network);
         let group = "g".parse().unwrap();
@@ -170,23 +170,23 @@ fn a_member_whose_state_differs_is_named() {
         let equal = tool.check_hash(&group, &conf).await.unwrap();
         assert!(equal.is_consistent(), "{equal}");
         lines.lock().push("by chance".to_owned());
-        let odd = tool.check_hash(&group, &conf).await.unwrap();
-        let (at, before) = (odd.index, equal.index);
+        let divergent = tool.check_hash(&group, &conf).await.unwrap();
+        let (at, before) = (divergent.index, equal.index);
         let text = format!(
             "c:1 diverged from a:1 and b:1 at entry {at}; all were equal at entry {before}."
         );
-        assert!(odd.to_string().starts_with(&text), "{odd}");
+        assert!(divergent.to_string().starts_with(&text), "{divergent}");
         host.runtime.shutdown().await;
     });
 }
 
 #[test]
-fn a_difference_is_reported_until_a_comparison_finds_none() {
+fn divergence_is_reported_until_check_passes() {
     within(async {
         let host = Host::new();
-        let odd = Journal::default();
-        let lines = Arc::clone(&odd.0);
-        let members = three_with(&host, odd).await;
+        let divergent = Journal::default();
+        let lines = Arc::clone(&divergent.0);
+        let members = start_three_with(&host, divergent).await;
         members[0].handle().propose("one").await.unwrap();
         let tool = CliService::in_memory(&host.runtime, &host.network);
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
@@ -223,12 +223,12 @@ fn a_difference_is_reported_until_a_comparison_finds_none() {
 
 /// Its log may have the command that did something else on each member.
 #[test]
-fn a_member_without_data_gets_the_state_of_the_leader_if_states_differ() {
+fn empty_member_receives_snapshot_after_divergence() {
     within(async {
         let host = Host::new();
-        let odd = Journal::default();
-        let lines = Arc::clone(&odd.0);
-        let mut members = three_with(&host, odd).await;
+        let divergent = Journal::default();
+        let lines = Arc::clone(&divergent.0);
+        let mut members = start_three_with(&host, divergent).await;
         members[0].handle().propose("one").await.unwrap();
         lines.lock().push("by chance".to_owned());
         let tool = CliService::in_memory(&host.runtime, &host.network);
@@ -245,21 +245,21 @@ fn a_member_without_data_gets_the_state_of_the_leader_if_states_differ() {
     });
 }
 
-fn compares_soon(builder: RaftGroupBuilder) -> RaftGroupBuilder {
+fn with_frequent_hash_check(builder: RaftGroupBuilder) -> RaftGroupBuilder {
     builder.configure(|options| options.hash_check_interval_secs = 1)
 }
 
 /// Their snapshots may differ though they hold the same, and be large.
 #[test]
-fn states_on_disks_are_compared_only_when_somebody_asks() {
+fn raw_state_machine_has_no_periodic_hash_check() {
     within(async {
         let host = Host::new();
-        let other = compares_soon(host.builder("b:1", "b:1"));
+        let other = with_frequent_hash_check(host.builder("b:1", "b:1"));
         let other = other.start_forwarding(Journal::default()).await.unwrap();
         other.handle().propose("one").await.unwrap();
         let before = other.node().status().last_log.index;
         // It leads later. Its third entry, after the members and the level, is an order to compare.
-        let app = compares_soon(host.builder("a:1", "a:1")).start_app(Count(0)).await.unwrap();
+        let app = with_frequent_hash_check(host.builder("a:1", "a:1")).start_app(Count(0)).await.unwrap();
         app.node().watch().until(|status| status.applied > LogIndex(2)).await;
         assert_eq!(other.node().status().last_log.index, before);
         host.runtime.shutdown().await;
@@ -267,27 +267,27 @@ fn states_on_disks_are_compared_only_when_somebody_asks() {
 }
 
 #[test]
-fn a_leader_compares_by_itself_and_reports_a_difference() {
+fn periodic_hash_check_reports_divergence() {
     within(async {
         let host = Host::new();
         let (lines, seen) = std::sync::mpsc::channel();
         let mut members = Vec::new();
         for (me, count) in [("a:1", 0), ("b:1", 0), ("c:1", 7)] {
             let log = slog::Logger::root(Lines(lines.clone()), slog::o!());
-            let builder = compares_soon(host.builder(me, "a:1,b:1,c:1")).logger(log);
+            let builder = with_frequent_hash_check(host.builder(me, "a:1,b:1,c:1")).logger(log);
             members.push(builder.start_app(Count(count)).await.unwrap());
         }
         loop {
-            let said: Vec<String> = seen.try_iter().collect();
-            if said.iter().any(|line| line.starts_with("c:1 diverged from a:1 and b:1 at")) {
+            let logged: Vec<String> = seen.try_iter().collect();
+            if logged.iter().any(|line| line.starts_with("c:1 diverged from a:1 and b:1 at")) {
                 break;
             }
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }
         let mut reports = members.iter().map(|member| member.node().report());
-        let told =
+        let diverged =
             reports.find(|report| report.state_divergence.is_some()).expect("the leader tells");
-        assert!(told.warnings.contains(told.state_divergence.as_ref().unwrap()), "{told:?}");
+        assert!(diverged.warnings.contains(diverged.state_divergence.as_ref().unwrap()), "{diverged:?}");
         host.runtime.shutdown().await;
     });
 }
@@ -326,7 +326,7 @@ impl Clock for YearsAhead {
 }
 
 #[test]
-fn one_wrong_clock_names_no_requests_of_the_future() {
+fn rejects_request_id_from_skewed_member() {
     within(async {
         let host = Host::new();
         let conf = "a:1,b:1/learner";

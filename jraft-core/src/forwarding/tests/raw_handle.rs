@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Journal, three_with};
+use super::{Journal, start_three_with};
 use crate::app::tests::{Host, within};
 use crate::closure::Rejection;
 use crate::fsm::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
@@ -14,7 +14,7 @@ fn read_barrier_waits_for_a_leader_and_for_acknowledged_writes() {
         let host = Host::new();
         let journal = Journal::default();
         let lines = Arc::clone(&journal.0);
-        let members = three_with(&host, journal).await;
+        let members = start_three_with(&host, journal).await;
         let reader = members[2].handle();
         // The first election is still in progress.
         reader.read_barrier().await.unwrap();

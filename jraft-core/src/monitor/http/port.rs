@@ -72,7 +72,7 @@ impl Runtime {
     /// As for [`Self::serve_status`], or the runtime has no certificates.
     #[cfg(feature = "tls")]
     pub async fn serve_status_with_tls(&self, at: &str) -> Result<StatusPort, StartError> {
-        self.serve_status_on(self.tls_net_for_all()?, at, true).await
+        self.serve_status_on(self.anonymous_tls_net()?, at, true).await
     }
 
     async fn serve_status_on(

@@ -70,10 +70,10 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_its_level_and_all_values() {
-        let (lines, said) = channel();
+    fn line_includes_level_and_fields() {
+        let (lines, logged) = channel();
         let log = Logger::root(Lines(lines), o!("node" => "a:1"));
         slog::warn!(log, "nobody leads"; "for" => 5);
-        assert_eq!(said.recv().unwrap(), "jraft WARN: nobody leads, for: 5, node: a:1\n");
+        assert_eq!(logged.recv().unwrap(), "jraft WARN: nobody leads, for: 5, node: a:1\n");
     }
 }

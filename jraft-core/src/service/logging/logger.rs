@@ -13,7 +13,7 @@ use crate::sync::WorkQueue;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
 /// So many lines wait for the logger; later ones are dropped until it has taken these.
-const MOST_LINES: usize = 4096;
+const MAX_QUEUED_LINES: usize = 4096;
 
 struct Guarded(Logger);
 
@@ -33,16 +33,16 @@ impl Drain for Guarded {
     }
 }
 
-enum Work {
+enum LogTask {
     Line(Logger, AsyncRecord),
     /// So many lines found no room here.
     Dropped(Logger, usize),
     /// Tells that all lines before this are written.
-    Tell(oneshot::Sender<()>),
+    Flush(oneshot::Sender<()>),
 }
 
-impl Work {
-    fn carry_out(self) {
+impl LogTask {
+    fn execute(self) {
         match self {
             Self::Line(logger, record) => drop(record.log_to(&logger)),
             Self::Dropped(logger, lines) => {
@@ -53,7 +53,7 @@ impl Work {
                 );
             }
             // The caller may wait no longer.
-            Self::Tell(sender) => drop(sender.send(())),
+            Self::Flush(sender) => drop(sender.send(())),
         }
     }
 }
@@ -61,21 +61,21 @@ impl Work {
 /// What waits for the thread.
 #[derive(Default)]
 struct Inbox {
-    queue: WorkQueue<Work>,
+    queue: WorkQueue<LogTask>,
     lines: AtomicUsize,
 }
 
 impl Inbox {
     fn add(&self, logger: &Logger, record: &Record<'_>, values: &OwnedKVList) {
-        if self.lines.fetch_add(1, Ordering::Relaxed) < MOST_LINES {
-            let line = Work::Line(logger.clone(), AsyncRecord::from(record, values));
+        if self.lines.fetch_add(1, Ordering::Relaxed) < MAX_QUEUED_LINES {
+            let line = LogTask::Line(logger.clone(), AsyncRecord::from(record, values));
             return self.push(line);
         }
         self.lines.fetch_sub(1, Ordering::Relaxed);
         // The first of several loggers hears of the lines of all.
-        let dropped = Work::Dropped(logger.clone(), 1);
+        let dropped = LogTask::Dropped(logger.clone(), 1);
         let joined = self.queue.push_or_join(dropped, |last, dropped| match last {
-            Work::Dropped(_, lines) => {
+            LogTask::Dropped(_, lines) => {
                 *lines += 1;
                 None
             }
@@ -85,16 +85,16 @@ impl Inbox {
         drop(joined);
     }
 
-    fn push(&self, work: Work) {
+    fn push(&self, work: LogTask) {
         drop(self.queue.push(work));
     }
 
     async fn write_all(self: Arc<Self>) {
         let mut work = Vec::new();
         while self.queue.take(&mut work).await {
-            let lines = work.iter().filter(|work| matches!(work, Work::Line(..))).count();
+            let lines = work.iter().filter(|work| matches!(work, LogTask::Line(..))).count();
             self.lines.fetch_sub(lines, Ordering::Relaxed);
-            work.drain(..).for_each(Work::carry_out);
+            work.drain(..).for_each(LogTask::execute);
         }
     }
 }
@@ -118,9 +118,9 @@ impl LogThread {
     }
 
     /// Resolves when everything that was logged before is written.
-    pub(in crate::service) fn written(&self) -> oneshot::Receiver<()> {
+    pub(in crate::service) fn flush(&self) -> oneshot::Receiver<()> {
         let (sender, written) = oneshot::channel();
-        self.inbox.push(Work::Tell(sender));
+        self.inbox.push(LogTask::Flush(sender));
         written
     }
 }

@@ -24,8 +24,8 @@ impl Drain for Events {
         macro_rules! emit {
             ($level:ident) => {
                 if enabled!(target: "jraft", tracing::Level::$level) {
-                    let Fields { node, why, error, more } = Fields::of(record, values);
-                    event!(target: "jraft", tracing::Level::$level, node, why, error, more, "{}", record.msg());
+                    let Fields { node, reason, error, more } = Fields::of(record, values);
+                    event!(target: "jraft", tracing::Level::$level, node, reason, error, more, "{}", record.msg());
                 }
             };
         }
@@ -44,7 +44,7 @@ impl Drain for Events {
 #[derive(Default)]
 struct Fields {
     node: Option<String>,
-    why: Option<String>,
+    reason: Option<String>,
     error: Option<String>,
     more: Option<String>,
 }
@@ -63,7 +63,7 @@ impl Serializer for Fields {
     fn emit_arguments(&mut self, key: Key, value: &fmt::Arguments<'_>) -> slog::Result {
         match key {
             "node" => self.node = Some(value.to_string()),
-            "why" => self.why = Some(value.to_string()),
+            "why" => self.reason = Some(value.to_string()),
             "error" => self.error = Some(value.to_string()),
             _ => {
                 let more = self.more.get_or_insert_default();

@@ -26,7 +26,7 @@ struct Port {
     transport: Transport,
     users: usize,
     registry: Arc<Registry>,
-    listening: Box<dyn RpcListener>,
+    listener: Box<dyn RpcListener>,
 }
 
 /// Which transport a node uses: those of one address share a port, which can only be a port of one.
@@ -36,7 +36,7 @@ pub(in crate::service) enum Transport {
     /// The one that is built in.
     BuiltIn,
     Memory(Network),
-    Given(Arc<dyn RaftRpcFactory>),
+    Custom(Arc<dyn RaftRpcFactory>),
 }
 
 impl Transport {
@@ -44,14 +44,14 @@ impl Transport {
         match (self, other) {
             (Self::BuiltIn, Self::BuiltIn) => true,
             (Self::Memory(one), Self::Memory(other)) => one.is(other),
-            (Self::Given(one), Self::Given(other)) => Arc::ptr_eq(one, other),
+            (Self::Custom(one), Self::Custom(other)) => Arc::ptr_eq(one, other),
             _ => false,
         }
     }
 }
 
 /// A node's share in a port.
-pub(in crate::service) struct PortShare {
+pub(in crate::service) struct ListenerLease {
     pub(in crate::service) at: Endpoint,
     names: Vec<String>,
 }
@@ -67,14 +67,14 @@ impl Listeners {
         (transport, factory): (Transport, &dyn RaftRpcFactory),
         at: &Endpoint,
         processors: &[Arc<dyn UserProcessor>],
-    ) -> Result<PortShare, StartError> {
+    ) -> Result<ListenerLease, StartError> {
         let names = processors.iter().map(|one| one.request_name().to_owned()).collect();
         let duplicate = |name| StartError::Duplicate(format!("the request name {name}"));
         let mut ports = self.ports.lock().await;
         if let Some(port) = ports.get_mut(at) {
             if !port.transport.is(&transport) {
-                let why = "a node of this runtime listens there, with another transport".to_owned();
-                return Err(RpcError::Listen { endpoint: at.clone(), reason: why }.into());
+                let reason = "a node of this runtime listens there, with another transport".to_owned();
+                return Err(RpcError::Listen { endpoint: at.clone(), reason: reason }.into());
             }
             port.registry.add(processors).map_err(duplicate)?;
             port.users += 1;
@@ -84,20 +84,20 @@ impl Listeners {
             registry.add(&[&admin, processors].concat()).map_err(duplicate)?;
             let raft = Arc::clone(&self.manager) as Arc<dyn RaftServerService>;
             let users = Arc::clone(&registry) as Arc<dyn UserProcessors>;
-            let listening = factory.listen(at, raft, users).await?;
-            ports.insert(at.clone(), Port { transport, users: 1, registry, listening });
+            let listener = factory.listen(at, raft, users).await?;
+            ports.insert(at.clone(), Port { transport, users: 1, registry, listener });
         }
-        Ok(PortShare { at: at.clone(), names })
+        Ok(ListenerLease { at: at.clone(), names })
     }
 
     /// What each port has counted. Nothing while one is being opened or closed.
-    pub(super) fn traffic(&self) -> Vec<(Endpoint, PortStats)> {
+    pub(super) fn stats(&self) -> Vec<(Endpoint, PortStats)> {
         let Ok(ports) = self.ports.try_lock() else { return Vec::new() };
-        ports.iter().map(|(at, port)| (at.clone(), port.listening.stats())).collect()
+        ports.iter().map(|(at, port)| (at.clone(), port.listener.stats())).collect()
     }
 
     /// Gives a share back; the last one closes the port.
-    pub(in crate::service) async fn leave(&self, share: PortShare) {
+    pub(in crate::service) async fn leave(&self, share: ListenerLease) {
         let mut ports = self.ports.lock().await;
         let Some(port) = ports.get_mut(&share.at) else { return };
         port.registry.remove(&share.names);
@@ -105,7 +105,7 @@ impl Listeners {
         if port.users == 0
             && let Some(port) = ports.remove(&share.at)
         {
-            port.listening.close().await;
+            port.listener.close().await;
         }
     }
 }

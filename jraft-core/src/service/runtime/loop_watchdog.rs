@@ -9,15 +9,15 @@ use jraft_spi::env::Env;
 use super::os_env::start_thread;
 
 /// Asks the loop again and again whether it turns, until `ended` closes. Tells when it has not for `patience`, then ever more rarely.
-pub(super) fn watch_loop(env: Env, patience: Duration, ended: Receiver<()>) -> io::Result<()> {
+pub(super) fn start_loop_watchdog(env: Env, timeout: Duration, ended: Receiver<()>) -> io::Result<()> {
     start_thread("jraft-watch", async move {
-        while ended.recv_timeout(patience) == Err(RecvTimeoutError::Timeout) {
-            let (sender, turned) = channel();
+        while ended.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
+            let (sender, pong) = channel();
             // The watch may have ended.
             env.spawn_on_loop("watch", async move { sender.send(()).unwrap_or_default() });
-            let mut wait = patience;
-            let mut waited = patience;
-            while turned.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
+            let mut wait = timeout;
+            let mut waited = timeout;
+            while pong.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
                 slog::warn!(
                     env.log,
                     "the loop has stood still for {:?}, and all its nodes with it: something blocks there, such as a handler of `on_request`, \
@@ -38,7 +38,7 @@ mod tests {
     use crate::sync::Mutex;
 
     #[test]
-    fn a_loop_that_something_blocks_is_told_of_ever_more_rarely() {
+    fn warns_about_stalled_loop_with_backoff() {
         let (sender, lines) = channel();
         let sender = Mutex::new(sender);
         // The test may have ended.
@@ -48,7 +48,7 @@ mod tests {
         let (go, waits) = channel::<()>();
         // Before the watch starts: a loop that is merely slow would cause an extra first line.
         thread.env.spawn_on_loop("blocks", async move { waits.recv().unwrap_or_default() });
-        watch_loop(thread.env.clone(), Duration::from_millis(50), ended).unwrap();
+        start_loop_watchdog(thread.env.clone(), Duration::from_millis(50), ended).unwrap();
         for part in ["for 50ms,", "for 100ms,", "for 200ms,"] {
             let line = lines.recv().unwrap();
             assert!(line.contains(part), "{line}");

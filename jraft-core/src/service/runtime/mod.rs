@@ -17,7 +17,7 @@ use super::error::StartError;
 use super::logging::default_logger::default_logger;
 use super::logging::logger::{LogThread, guarded};
 use super::runtime::listeners::Listeners;
-use super::runtime::loop_watchdog::watch_loop;
+use super::runtime::loop_watchdog::start_loop_watchdog;
 use super::runtime::net::{NetSettings, SharedNet};
 use super::runtime::os_env::LoopThread;
 use crate::memory::Network;
@@ -65,7 +65,7 @@ pub(super) struct Inner {
 pub(super) type Stop = Arc<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
 
 /// So long a node that ends waits until its last log lines are written.
-const LOG_PATIENCE: Duration = Duration::from_secs(1);
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One loop, as groups use it.
 pub(super) struct Loop {
@@ -76,7 +76,7 @@ pub(super) struct Loop {
 }
 
 /// A loop that stands still for so long is worth a line.
-const LOOP_PATIENCE: Duration = Duration::from_secs(5);
+const LOOP_STALL_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// Makes a [`Runtime`].
 #[derive(Default)]
@@ -157,9 +157,9 @@ impl Loop {
     fn start(number: usize, log: &slog::Logger) -> std::io::Result<Self> {
         let thread = LoopThread::start(number, log)?;
         let (running, ended) = channel();
-        watch_loop(thread.env.clone(), LOOP_PATIENCE, ended)?;
-        let one = Self::new(thread.env.clone());
-        Ok(Self { _thread: Some((thread, running)), ..one })
+        start_loop_watchdog(thread.env.clone(), LOOP_STALL_THRESHOLD, ended)?;
+        let event_loop = Self::new(thread.env.clone());
+        Ok(Self { _thread: Some((thread, running)), ..event_loop })
     }
 }
 
@@ -190,17 +190,17 @@ impl Runtime {
     /// What runs on each loop.
     #[cfg(feature = "http")]
     pub(crate) fn loops(&self) -> Vec<Env> {
-        self.inner.loops.iter().map(|one| one.env.clone()).collect()
+        self.inner.loops.iter().map(|event_loop| event_loop.env.clone()).collect()
     }
 
     /// What each port has counted.
-    pub(crate) fn port_traffic(&self) -> Vec<(Endpoint, PortStats)> {
-        self.inner.listeners.traffic()
+    pub(crate) fn port_stats(&self) -> Vec<(Endpoint, PortStats)> {
+        self.inner.listeners.stats()
     }
 
     /// How late each loop was when it should have woken.
-    pub(crate) fn late_timers(&self) -> Vec<HistogramSnapshot> {
-        self.inner.loops.iter().map(|one| one.timer.late()).collect()
+    pub(crate) fn event_loop_lag(&self) -> Vec<HistogramSnapshot> {
+        self.inner.loops.iter().map(|event_loop| event_loop.timer.late()).collect()
     }
 
     /// Sends requests of the application to any port.
@@ -232,7 +232,7 @@ impl Runtime {
     }
 
     /// The same logger, which can harm no node.
-    pub(super) fn tame(&self, logger: slog::Logger) -> slog::Logger {
+    pub(super) fn isolate_logger(&self, logger: slog::Logger) -> slog::Logger {
         match &self.inner.log {
             Some(thread) => thread.relay(logger),
             None => guarded(logger),
@@ -240,17 +240,17 @@ impl Runtime {
     }
 
     /// Waits until what was logged so far is written, since the process may end next. Not for long: the logger may hang.
-    pub(super) async fn log_lines_written(&self) {
+    pub(super) async fn flush_log(&self) {
         let Some(thread) = &self.inner.log else { return };
         let env = self.env();
-        let written = thread.written();
+        let written = thread.flush();
         let (sender, done) = oneshot::channel::<()>();
-        let patience = env.clone();
+        let timer_env = env.clone();
         env.spawn_on_loop("log lines", async move {
             tokio::select! {
                 biased;
                 _ = written => {}
-                () = patience.sleep(LOG_PATIENCE) => {}
+                () = timer_env.sleep(LOG_FLUSH_TIMEOUT) => {}
             }
             drop(sender);
         });
@@ -259,8 +259,8 @@ impl Runtime {
 
     /// The loop of the next group.
     pub(super) fn next_loop(&self) -> &Loop {
-        let turn = self.inner.next.fetch_add(1, Ordering::Relaxed);
-        &self.inner.loops[turn % self.inner.loops.len()]
+        let next = self.inner.next.fetch_add(1, Ordering::Relaxed);
+        &self.inner.loops[next % self.inner.loops.len()]
     }
 
     pub(super) fn inner(&self) -> &Arc<Inner> {
@@ -351,8 +351,8 @@ struct NoTransport;
 
 impl NoTransport {
     fn error(to: &Endpoint) -> RpcError {
-        let why = "no transport is built in (feature `bolt`)".to_owned();
-        RpcError::NotConnected { to: to.clone(), reason: why }
+        let reason = "no transport is built in (feature `bolt`)".to_owned();
+        RpcError::NotConnected { to: to.clone(), reason: reason }
     }
 }
 

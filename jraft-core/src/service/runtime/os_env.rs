@@ -124,9 +124,9 @@ impl Spawner for OsSpawner {
         let task = log_panic(task, name, self.log.clone());
         match place {
             Place::Loop => drop(self.handle.spawn(task)),
-            Place::Thread(lane) => {
-                if let Err(error) = start_thread(lane, task) {
-                    slog::error!(self.log, "no thread for a lane"; "lane" => lane, "error" => %error);
+            Place::Thread(thread_name) => {
+                if let Err(error) = start_thread(thread_name, task) {
+                    slog::error!(self.log, "no thread for a lane"; "lane" => thread_name, "error" => %error);
                 }
             }
         }

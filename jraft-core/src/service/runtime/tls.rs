@@ -31,7 +31,7 @@ impl Runtime {
 
     /// For ports that show something to clients without a certificate, too.
     #[cfg(feature = "http")]
-    pub(crate) fn tls_net_for_all(&self) -> Result<Arc<dyn Net>, StartError> {
+    pub(crate) fn anonymous_tls_net(&self) -> Result<Arc<dyn Net>, StartError> {
         Ok(Arc::new(self.tls()?.allow_anonymous()))
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use jraft_core::sim::apply_alone;
+use jraft_core::sim::apply_standalone;
 use jraft_core::storage::LogIndex;
 use jraft_core::{ApplyContext, ForwardingStateMachine, GroupTime};
 use parking_lot::Mutex;
@@ -300,7 +300,7 @@ pub fn hash_of(reply: &[u8]) -> u64 {
 fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
     let alarm = app.wake_at();
     let applied = catch_unwind(AssertUnwindSafe(|| match step {
-        Step::Command(now, command) => apply_alone(app.machine(), *now, command.clone()),
+        Step::Command(now, command) => apply_standalone(app.machine(), *now, command.clone()),
         Step::Time(now) => {
             app.machine().on_time(now);
             Ok(Bytes::new())

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use jraft_core::sim::{ClientInterceptor, Tell};
+use jraft_core::sim::{ClientInterceptor, ProposalCallback};
 use jraft_core::task::{RawHandle, RawProposal};
 use jraft_core::{ProposeError, Rejection, RequestId};
 use parking_lot::Mutex;
@@ -47,7 +47,7 @@ impl Interceptor {
     }
 
     /// Waits for the result of a proposal, passes it to the client, and checks it.
-    async fn await_result(self, proposal: RawProposal, proposed: Proposed, tell: Tell) {
+    async fn await_result(self, proposal: RawProposal, proposed: Proposed, tell: ProposalCallback) {
         let Self { observer, history, pid, client, member, .. } = self;
         let Proposed { number, attempt, has_id } = proposed;
         let result = proposal.with_index().await;
@@ -88,7 +88,7 @@ struct Proposed {
 }
 
 impl ClientInterceptor for Interceptor {
-    fn propose(&self, id: Option<RequestId>, command: &[u8], version: u32, tell: Tell) {
+    fn propose(&self, id: Option<RequestId>, command: &[u8], version: u32, tell: ProposalCallback) {
         let (executor, Some(requests)) = (&self.observer.executor, &self.observer.requests) else {
             return;
         };
@@ -107,7 +107,7 @@ impl ClientInterceptor for Interceptor {
     }
 
     /// Panics: an invalid command is a bug in the client, which might otherwise retry forever.
-    fn refused(&self, error: &Rejection) {
+    fn rejected(&self, error: &Rejection) {
         panic!("invalid command: {error}");
     }
 

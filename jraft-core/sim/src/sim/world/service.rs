@@ -28,7 +28,7 @@ impl Service {
     ) -> Result<Self, StartError> {
         if is_forwarding {
             let (version, session) = (machine.version(), machine.session());
-            let service = builder.start_version(machine, version).await?;
+            let service = builder.start_with_version(machine, version).await?;
             return Ok(Self::Forwarding(service, session));
         }
         builder.start(machine).await.map(Self::Plain)

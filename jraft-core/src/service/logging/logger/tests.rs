@@ -31,18 +31,18 @@ pub(in crate::service) fn calling(call: impl Fn(String) + Send + Sync + 'static)
 
 /// A logger that takes a line whenever it is told to, and the lines that it took.
 fn waiting() -> (Logger, Sender<()>, Receiver<String>) {
-    let ((go, told), (sender, lines)) = (channel(), channel());
-    let (told, sender) = (Mutex::new(told), Mutex::new(sender));
+    let ((go, gate), (sender, lines)) = (channel(), channel());
+    let (gate, sender) = (Mutex::new(gate), Mutex::new(sender));
     let logger = calling(move |line| {
         // Nobody to wait for: then it goes on.
-        let _ = told.lock().recv();
+        let _ = gate.lock().recv();
         let _ = sender.lock().send(line);
     });
     (logger, go, lines)
 }
 
 #[test]
-fn a_logger_that_panics_loses_its_line_and_nothing_else() {
+fn panicking_logger_loses_only_that_line() {
     let (sender, lines) = channel();
     let sender = Mutex::new(sender);
     let logger = calling(move |line| {
@@ -58,7 +58,7 @@ fn a_logger_that_panics_loses_its_line_and_nothing_else() {
 }
 
 #[test]
-fn a_logger_that_blocks_loses_lines_holds_nobody_up_and_tells_how_many() {
+fn blocked_logger_drops_and_counts_lines() {
     let (logger, go, lines) = waiting();
     let thread = LogThread::start().unwrap();
     let log = thread.relay(logger);
@@ -66,26 +66,26 @@ fn a_logger_that_blocks_loses_lines_holds_nobody_up_and_tells_how_many() {
     while thread.inbox.lines.load(Ordering::Relaxed) > 0 {
         std::thread::yield_now();
     }
-    (1..3 * MOST_LINES).for_each(|number| info!(log, "{}", number));
+    (1..3 * MAX_QUEUED_LINES).for_each(|number| info!(log, "{}", number));
     drop(go);
-    block_on(thread.written()).unwrap();
+    block_on(thread.flush()).unwrap();
     info!(log, "the last one");
     drop((log, thread));
     let lines: Vec<String> = lines.iter().collect();
-    let (kept, rest) = lines.split_at(MOST_LINES + 1);
+    let (kept, rest) = lines.split_at(MAX_QUEUED_LINES + 1);
     assert!(kept.iter().enumerate().all(|(at, line)| *line == at.to_string()), "{kept:?}");
-    let dropped = format!("{} log lines were dropped here", 2 * MOST_LINES - 1);
+    let dropped = format!("{} log lines were dropped here", 2 * MAX_QUEUED_LINES - 1);
     assert!(rest[0].starts_with(&dropped), "{}", rest[0]);
     assert_eq!(rest[1..], ["the last one"]);
 }
 
 #[test]
-fn what_was_logged_is_written_before_the_thread_says_so() {
+fn flush_waits_for_queued_lines() {
     let (logger, go, lines) = waiting();
     let thread = LogThread::start().unwrap();
     let log = thread.relay(logger);
     info!(log, "one");
-    let mut written = thread.written();
+    let mut written = thread.flush();
     assert!(written.try_recv().is_err(), "the logger has not taken it yet");
     go.send(()).unwrap();
     block_on(written).unwrap();

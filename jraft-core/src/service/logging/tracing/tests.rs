@@ -15,9 +15,9 @@ use crate::sync::Mutex;
 type Seen = Arc<Mutex<Vec<BTreeMap<&'static str, String>>>>;
 
 /// Takes events of the level INFO and above.
-struct Keep(Seen);
+struct Collector(Seen);
 
-impl Subscriber for Keep {
+impl Subscriber for Collector {
     fn enabled(&self, about: &Metadata<'_>) -> bool {
         about.target() == "jraft" && *about.level() <= tracing::Level::INFO
     }
@@ -50,17 +50,17 @@ impl Visit for Line {
 }
 
 /// What arrives of the lines that `say` writes.
-fn arrives(say: impl FnOnce(&Logger)) -> Vec<BTreeMap<&'static str, String>> {
+fn capture_events(emit: impl FnOnce(&Logger)) -> Vec<BTreeMap<&'static str, String>> {
     let seen = Seen::default();
-    tracing::subscriber::with_default(Keep(Arc::clone(&seen)), || {
-        say(&tracing_logger().new(o!("node" => "<orders/a:1>")));
+    tracing::subscriber::with_default(Collector(Arc::clone(&seen)), || {
+        emit(&tracing_logger().new(o!("node" => "<orders/a:1>")));
     });
     seen.lock().clone()
 }
 
 #[test]
-fn a_line_is_an_event_with_fields() {
-    let lines = arrives(|log| {
+fn line_becomes_event_with_fields() {
+    let lines = capture_events(|log| {
         info!(log, "leader of term {}", 3; "why" => "silence", "to" => "b:1", "tries" => 2);
         warn!(log, "cannot connect"; "error" => %"refused");
     });
@@ -80,12 +80,12 @@ fn a_line_is_an_event_with_fields() {
 }
 
 #[test]
-fn nothing_is_formatted_that_nobody_wants() {
+fn disabled_events_are_not_formatted() {
     struct Costly;
     impl fmt::Display for Costly {
         fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
             panic!("it was formatted")
         }
     }
-    assert!(arrives(|log| debug!(log, "{}", Costly; "why" => %Costly)).is_empty());
+    assert!(capture_events(|log| debug!(log, "{}", Costly; "why" => %Costly)).is_empty());
 }
