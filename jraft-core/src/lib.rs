@@ -203,7 +203,9 @@ pub mod task {
 pub mod sim {
     #[cfg(feature = "app")]
     pub use crate::app::{StandaloneApp, encode_command};
-    pub use crate::forwarding::{ClientInterceptor, ProposalCallback, apply_standalone, state_hash};
+    pub use crate::forwarding::{
+        ClientInterceptor, ProposalCallback, apply_standalone, state_hash,
+    };
     pub use crate::node::{Inspector, PeerProgress};
     #[doc(inline)]
     pub use jraft_spi::sim::*;

@@ -262,7 +262,7 @@ async fn locks_end_by_themselves_and_a_repeated_request_counts_once() {
     let token = |answer: &str| answer[6..].trim().parse::<u64>().unwrap();
     assert!(carol.0 == 200 && token(&carol.1) > token(&alice.1), "{carol:?}");
     let wrong = stores[0].ask_with("Idempotency-Key: 7\r\n", "PUT /locks/a/b/1", "").await;
-    assert!(wrong.0 == 400 && wrong.1.contains("no UUID"), "{wrong:?}");
+    assert!(wrong.0 == 400 && wrong.1.contains("not a UUID"), "{wrong:?}");
     let other = stores[0].ask_with(key, "PUT /locks/printer/dora/600", "").await;
     assert!(other.0 == 400 && other.1.contains("needs an id of its own"), "{other:?}");
 }

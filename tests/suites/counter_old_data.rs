@@ -60,7 +60,7 @@ fn an_old_addition_halts_the_counter() {
         let service = builder(&world, folder.path()).start_app(Counter::default()).await.unwrap();
         let status = service.node().watch().until(|status| status.halted.is_some()).await;
         let why = status.halted.expect("it halts").reason.to_string();
-        assert!(why.contains("22 bytes follow the value"), "{why}");
+        assert!(why.contains("22 trailing bytes after the value"), "{why}");
         service.shutdown().await;
     });
 }

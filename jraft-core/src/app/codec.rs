@@ -1,4 +1,4 @@
-//! How an `App` looks as bytes: MessagePack with the names of fields.
+//! Encodes the commands, replies and state of an `App` as MessagePack with named fields.
 
 use bytes::Bytes;
 use jraft_spi::{RaftError, Status};
@@ -7,17 +7,18 @@ use serde::de::DeserializeOwned;
 
 use super::shape::{ShapeError, check_shape};
 
-/// The first byte of a state: the version of this encoding.
+/// The encoding version: the first byte of an encoded state.
 const VERSION: u8 = 1;
-/// The first byte of a reply that has no encoding. MessagePack never uses it. The reason follows.
+/// Marks a reply that could not be encoded; the error message follows. MessagePack never uses this
+/// byte.
 const UNENCODABLE_REPLY: u8 = 0xc1;
 
-/// Why bytes make no sense.
+/// An error from decoding a command, reply or state.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CodecError {
-    #[error("version {0} of the encoding is not known; is a newer program in the group?")]
+    #[error("unknown encoding version {0}; does the group contain a newer binary?")]
     Version(u8),
-    #[error("no bytes")]
+    #[error("empty input")]
     Empty,
     #[error("{0}")]
     Shape(#[from] ShapeError),
@@ -25,23 +26,25 @@ pub(super) enum CodecError {
     Body(#[from] rmp_serde::decode::Error),
 }
 
-/// A command, or a reply.
+/// Decodes a command or a reply.
 pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     check_shape(bytes)?;
     Ok(rmp_serde::from_slice(bytes)?)
 }
 
-/// Why a command cannot be proposed.
+/// The reason why a command cannot be proposed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidCommand {
-    #[error("the command has no encoding: {0}")]
+    #[error("cannot encode the command: {0}")]
     Encoding(#[from] rmp_serde::encode::Error),
-    #[error("the command cannot be read back from its encoding: {0}")]
+    #[error("cannot decode the encoded command: {0}")]
     Decoding(#[from] CodecError),
 }
 
-/// Writes a command that all members will be able to read. Read back here, since a decoder refuses some of what
-/// its encoder takes, deep nesting for example, and a committed command that no member can read halts the state machines of all.
+/// Appends the encoded command to `bytes` and verifies that it can be decoded.
+///
+/// The decoder rejects some values that the encoder accepts, such as deep nesting. Once committed,
+/// such a command would halt the state machine of every member.
 pub(super) fn write_command<C: Serialize + DeserializeOwned>(
     bytes: &mut Vec<u8>,
     cmd: &C,
@@ -52,7 +55,7 @@ pub(super) fn write_command<C: Serialize + DeserializeOwned>(
     Ok(())
 }
 
-/// A reply as it reaches the caller, on this member as on all others.
+/// Encodes a reply. Local and remote callers both receive it in this form.
 pub(super) fn write_reply(out: &impl Serialize) -> Bytes {
     match rmp_serde::to_vec_named(out) {
         Ok(bytes) => bytes.into(),
@@ -60,22 +63,21 @@ pub(super) fn write_reply(out: &impl Serialize) -> Bytes {
     }
 }
 
-/// # Errors
-/// The command is applied, but its reply did not survive the way.
+/// Decodes a reply. Fails with `EINTERNAL` if it could not be encoded or cannot be decoded.
 pub(super) fn read_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Status> {
     let text = match bytes.split_first() {
         Some((&UNENCODABLE_REPLY, error)) => {
-            format!("the reply has no encoding: {}", String::from_utf8_lossy(error))
+            format!("cannot encode the reply: {}", String::from_utf8_lossy(error))
         }
         _ => match read(bytes) {
             Ok(out) => return Ok(out),
-            Err(error) => format!("the reply cannot be read back from its encoding: {error}"),
+            Err(error) => format!("cannot decode the reply: {error}"),
         },
     };
     Err(Status::new(RaftError::EINTERNAL, text))
 }
 
-/// The state of an app, as it stands in a snapshot.
+/// Encodes the state for a snapshot.
 pub(super) fn encode_state(state: &impl Serialize) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     let mut bytes = vec![VERSION];
     rmp_serde::encode::write_named(&mut bytes, state)?;

@@ -1,4 +1,4 @@
-//! `AppHandle`: proposes to an `App` and reads it, on any member.
+//! The typed handle that proposes commands to an `App`.
 
 use std::fmt;
 use std::future::Future;
@@ -15,13 +15,15 @@ use crate::closure::Rejection;
 use crate::forwarding::{AppliedReply, Delivery, RawHandle, RequestId, begin};
 use crate::node::{Node, ProposeError};
 
-/// A typed handle. Cheap to clone; dropping it stops nothing.
+/// Proposes commands to an [`App`] and reads its state, on any member.
+///
+/// Cloning is cheap. Dropping a handle does not stop the node.
 ///
 /// ```
 #[doc = include_str!("example.txt")]
-/// assert_eq!(counter.propose(5).await?, 5);                       // what `apply` returns
-/// assert_eq!(counter.read(|counter| counter.0).await?, 5);        // sees everything that was acknowledged before
-/// println!("{} leads", counter.node().status().leader.expect("it has just answered"));
+/// assert_eq!(counter.propose(5).await?, 5); // the result of `apply`
+/// assert_eq!(counter.read(|counter| counter.0).await?, 5); // linearizable
+/// println!("leader: {:?}", counter.node().status().leader);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// # }).unwrap();
 /// ```
@@ -52,24 +54,41 @@ impl<A: App> AppHandle<A> {
         self.raw.node()
     }
 
-    /// Proposes a command through the leader, from any member. Queued when this returns, with the exception that
-    /// [`Node::propose`] names.
+    /// Proposes a command from any member. The returned future resolves to the result of
+    /// [`App::apply`].
     ///
-    /// A *refused* command is sent again until `rpc_default_timeout` is over, unless it is the command that is wrong
-    /// (EINVAL: too large, unreadable, or newer than the program of a member), this node is shut down (ENODESHUTDOWN), or it is no member of the
-    /// group ([`Rejection::NotMember`]). If the leader dies with a command, this member finds out whether anybody will apply it, and sends it again if
-    /// not. The outcome is *unknown* only if this node ends, its state has [halted](crate::status::NodeStatus::halted), it has loaded a snapshot that may hold
-    /// the command, or for so long it hears of no majority, or is not heard.
+    /// The command is queued before this method returns, with the exception described at
+    /// [`Node::propose`]. A follower forwards it to the leader. Rejected commands are retried for
+    /// up to `rpc_default_timeout`. If the leader fails, this member determines from the log
+    /// whether the command can still commit, and retries only if it cannot, so the command is
+    /// applied at most once.
     ///
-    /// The command is encoded here, and decoded once to see that it can be read: on the caller's thread, at about the
-    /// price of a second encoding. What cannot be read, more than 128 lists and maps within each
-    /// other for example, is refused with EINVAL, for it would halt every member that has to apply it. So is a proposal from within
-    /// [`App::apply`] or a read, which could wait for itself.
+    /// The command is encoded and test-decoded on the calling thread, because a committed command
+    /// that cannot be decoded would halt every member. The check costs about as much as the
+    /// encoding.
+    ///
+    /// # Errors
+    /// - [`ProposeError::Rejected`]: the command was not applied. Either the timeout expired, or a
+    ///   retry cannot help: the node is shut down (`ENODESHUTDOWN`), has failed or is [not a
+    ///   member](Rejection::NotMember), or the command is invalid (`EINVAL`). A command is invalid
+    ///   if it is too large, cannot be decoded (for example, more than 128 levels of nesting),
+    ///   requires a newer version than a member runs, or is proposed from within [`App::apply`] or
+    ///   a read, which could deadlock.
+    /// - [`ProposeError::Unknown`]: the command may have been applied. This node stopped, its state
+    ///   machine [halted](crate::status::NodeStatus::halted), it installed a snapshot that may
+    ///   include the command, or it could not reach a quorum before the timeout.
+    /// - [`ProposeError::InvalidReply`]: the command was applied, but its reply could not be
+    ///   encoded or decoded.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not withdraw the command. It may still be applied.
+    ///
+    /// # Examples
     ///
     /// ```
     #[doc = include_str!("example.txt")]
     /// assert_eq!(counter.propose(5).await?, 5);
-    /// let (first, second) = (counter.propose(1), counter.propose(2));    // both are under way
+    /// let (first, second) = (counter.propose(1), counter.propose(2)); // both are in flight
     /// assert_eq!((first.await?, second.await?), (6, 8));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
@@ -78,19 +97,27 @@ impl<A: App> AppHandle<A> {
         self.send(None, &cmd)
     }
 
-    /// The same for a request that its sender may repeat: with the same `id`, at any member, after any restart. It counts once, and each attempt
-    /// gets the reply of the first one.
+    /// Proposes a command with an idempotency key.
     ///
-    /// The group remembers the last 262,144 ids, and no reply above 64 KiB. A repetition whose reply is gone ends with
-    /// [`ReplyEvicted`](ProposeError::ReplyEvicted), one that is older than all remembered ids with `Unknown` (ESTALE).
+    /// The command is applied at most once. A retry with the same `id`, on any member and after any
+    /// restart, returns the original reply. The group keeps the last 262,144 IDs, and replies of up
+    /// to 64 KiB.
     ///
-    /// Each command needs an id of its own: a second one with the same id is not applied, and ends as [`ProposeError::RequestIdReused`].
+    /// # Errors
+    /// In addition to the errors of [`propose`](Self::propose):
+    /// - [`ProposeError::ReplyEvicted`]: the command was applied earlier, but its reply is no
+    ///   longer stored.
+    /// - [`ProposeError::RequestIdReused`]: a different command has used `id`. This one is not
+    ///   applied.
+    /// - [`ProposeError::Unknown`] with `ESTALE`: `id` is older than every ID that the group keeps.
+    ///
+    /// # Examples
     ///
     /// ```
     #[doc = include_str!("example.txt")]
-    /// let id = counter.new_request_id();        // or the id that a client has sent: "..".parse()?
+    /// let id = counter.new_request_id(); // or parse the ID that a client sent
     /// assert_eq!(counter.propose_once(id, 5).await?, 5);
-    /// assert_eq!(counter.propose_once(id, 5).await?, 5);    // a repetition changes nothing
+    /// assert_eq!(counter.propose_once(id, 5).await?, 5); // the retry is not applied
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
@@ -105,12 +132,14 @@ impl<A: App> AppHandle<A> {
         })
     }
 
-    /// An id for a request, from the clock of this member.
+    /// Generates a request ID from this member's wall clock.
     pub fn new_request_id(&self) -> RequestId {
         self.raw.new_request_id()
     }
 
-    /// The [`App::VERSION`] that all members run, as far as this member has applied the log. Commands that need a higher one are refused. It never falls.
+    /// Returns the [`App::VERSION`] that all members run, according to this member's applied log.
+    ///
+    /// Commands that require a higher version are rejected. The value never decreases.
     pub fn common_version(&self) -> u32 {
         self.raw.common_version()
     }
@@ -125,7 +154,7 @@ impl<A: App> AppHandle<A> {
     }
 }
 
-/// A command under way.
+/// The future of a proposed command. See [`AppHandle::propose`].
 #[must_use = "dropping it loses the result of the command"]
 pub struct AppProposal<A: App> {
     delivery: Delivery,
@@ -143,7 +172,10 @@ impl<A: App> AppProposal<A> {
         Self { delivery, app: PhantomData }
     }
 
-    /// The reply, and the index of the entry: give it to [`AppHandle::read_after`] on any member, and that read sees the command.
+    /// Waits for the reply and also returns the command's log index.
+    ///
+    /// Pass the index to [`AppHandle::read_after`] on any member to read a state that includes the
+    /// command.
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -154,7 +186,7 @@ impl<A: App> AppProposal<A> {
     /// ```
     ///
     /// # Errors
-    /// See [`ProposeError`].
+    /// Returns the [`ProposeError`] described at [`AppHandle::propose`].
     pub async fn with_index(self) -> Result<(A::Out, LogIndex), ProposeError> {
         let AppliedReply { at, reply } = self.delivery.await?;
         Ok((decode_reply::<A>(&reply, at)?, at))

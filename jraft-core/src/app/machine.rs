@@ -1,4 +1,4 @@
-//! `AppMachine`: the state machine behind an `App`.
+//! Adapts an `App` to the `StateMachine` trait.
 
 use std::sync::Arc;
 
@@ -13,12 +13,13 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) struct AppMachine<A: App> {
     state: State<A>,
-    /// Whether a snapshot was read back once: some types cannot read what they write.
+    /// Whether a snapshot has been decoded successfully. Some types cannot deserialize their own
+    /// output.
     is_verified: Arc<AtomicBool>,
 }
 
 impl<A: App> AppMachine<A> {
-    /// The machine, and the state for those who read it.
+    /// Returns the state machine and a reference to its state for readers.
     pub(super) fn new(app: A) -> (Self, State<A>) {
         let state = State::new(app);
         (Self { state: state.clone(), is_verified: Arc::default() }, state)
@@ -30,7 +31,7 @@ impl<A: App> StateMachine for AppMachine<A> {
         let mut app = self.state.lock();
         for entry in entries {
             let cmd = read::<A::Cmd>(entry.data())
-                .map_err(|error| ApplyError::new(format!("the command cannot be read: {error}")))?;
+                .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
             let out = app.apply(&entry.apply_context(), cmd);
             if entry.needs_reply() {
                 entry.reply(write_reply(&out));
@@ -39,8 +40,8 @@ impl<A: App> StateMachine for AppMachine<A> {
         Ok(())
     }
 
-    /// The next commands wait while the state is encoded, unless it has a [`fork`](App::fork). The first snapshot is read back before it
-    /// counts.
+    /// Blocks further commands while the state is encoded, unless the app provides a
+    /// [`fork`](App::fork). The first snapshot is test-decoded before it is written.
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let app = self.state.lock();
         let is_verified = Arc::clone(&self.is_verified);
@@ -52,7 +53,7 @@ impl<A: App> StateMachine for AppMachine<A> {
                 }
                 if !is_verified.load(Ordering::Relaxed) {
                     decode_state::<A>(&bytes).map_err(|error| {
-                        ApplyError::new(format!("the state cannot be read back: {error}"))
+                        ApplyError::new(format!("cannot decode the encoded state: {error}"))
                     })?;
                     is_verified.store(true, Ordering::Relaxed);
                 }
@@ -66,11 +67,11 @@ impl<A: App> StateMachine for AppMachine<A> {
         Some(save(Box::new(move || Ok(encoded??))))
     }
 
-    /// Readers see the old state or the new one.
+    /// Replaces the state atomically with respect to readers.
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let state = decode_state(&snapshot.read(STATE_FILE)?).map_err(|error| {
             ApplyError::new(format!(
-                "{error}. A field that is new in this program needs `#[serde(default)]`"
+                "{error}; a field added in this version needs `#[serde(default)]`"
             ))
         })?;
         self.state.lock().restore(state);
@@ -88,16 +89,19 @@ impl<A: App> ForwardingStateMachine for AppMachine<A> {
     }
 }
 
-/// Why a state cannot be compared.
-const UNSTABLE_ENCODING: &str = "the state has another encoding each time, as a `HashMap` or `HashSet` in it has another order on each member. If `apply` \
-    depends on that order, the members become different without an error: use `BTreeMap` and `BTreeSet`";
+/// The reason why a state cannot be hashed.
+const UNSTABLE_ENCODING: &str = "the encoding of the state is not deterministic, probably because it contains a `HashMap` \
+ or `HashSet`. If `apply` depends on their iteration order, the members diverge silently: \
+ use `BTreeMap` and `BTreeSet`";
 
-/// A small `HashMap` may have the same order twice by chance, so a small state is encoded several times.
+/// Returns whether decoding and re-encoding reproduces `bytes`. A small state is tried several
+/// times, because a small `HashMap` may repeat its order by chance.
 fn has_stable_encoding<A: App>(bytes: &[u8]) -> Result<bool, ApplyError> {
     let times = ((16 << 20) / bytes.len().max(1)).clamp(1, 8);
     for _ in 0..times {
-        let state = decode_state::<A>(bytes)
-            .map_err(|error| ApplyError::new(format!("the state cannot be read back: {error}")))?;
+        let state = decode_state::<A>(bytes).map_err(|error| {
+            ApplyError::new(format!("cannot decode the encoded state: {error}"))
+        })?;
         if encode_state(&state)? != bytes {
             return Ok(false);
         }
@@ -105,5 +109,5 @@ fn has_stable_encoding<A: App>(bytes: &[u8]) -> Result<bool, ApplyError> {
     Ok(true)
 }
 
-/// The file of a snapshot that holds the state.
+/// The snapshot file that holds the state.
 const STATE_FILE: &str = "state";

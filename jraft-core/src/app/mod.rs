@@ -1,4 +1,6 @@
-//! `App`: a replicated value of one serde type. Routing and encoding come with it.
+//! The high-level API: a replicated serde value with automatic encoding, snapshots and forwarding.
+//!
+//! An `App` runs as the state machine of a forwarding group. SOFAJRaft has no equivalent.
 
 mod codec;
 #[cfg(feature = "sim")]
@@ -22,7 +24,10 @@ pub use self::handle::{AppHandle, AppProposal};
 pub use self::standalone::{StandaloneApp, encode_command};
 use crate::fsm::{ApplyContext, GroupTime};
 
-/// A replicated application in one method.
+/// A replicated state machine whose state, commands and replies are serde types.
+///
+/// Only [`apply`](Self::apply) is required. Start a group with
+/// [`start_app`](crate::RaftGroupBuilder::start_app).
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -45,8 +50,8 @@ use crate::fsm::{ApplyContext, GroupTime};
 ///
 ///     fn apply(&mut self, order: Order) -> bool {
 ///         match order {
-///             Order::Bring(what, count) => *self.0.entry(what).or_default() += count,
-///             Order::Take(what) => match self.0.get_mut(&what) {
+///             Order::Bring(item, count) => *self.0.entry(item).or_default() += count,
+///             Order::Take(item) => match self.0.get_mut(&item) {
 ///                 Some(count) if *count > 0 => *count -= 1,
 ///                 _ => return false,
 ///             },
@@ -56,23 +61,32 @@ use crate::fsm::{ApplyContext, GroupTime};
 /// }
 /// ```
 ///
-/// Deterministic: only `self` and `cmd` count; no clock, randomness, environment, hash order. Every replica, the leader
-/// too, applies the *decoded* command. Commands and replies are MessagePack with field names: a field with
-/// `#[serde(default)]` may be added in a rolling upgrade.
+/// `apply` must be deterministic. It may depend only on `self` and `cmd`, not on clocks,
+/// randomness, the environment or hash order. Every replica, including the leader, applies the
+/// *decoded* command.
+///
+/// Commands and replies are encoded as MessagePack with field names, so a rolling upgrade can add a
+/// field marked `#[serde(default)]`.
 pub trait App: Serialize + DeserializeOwned + Send + 'static {
-    /// What is proposed. Up to 128 lists and maps within each other.
+    /// The command type. Lists and maps can be nested up to 128 levels deep.
     type Cmd: Serialize + DeserializeOwned + Send + 'static;
-    /// What the proposer gets back: what MessagePack keeps of it, and the same on every member. The leader's own proposers
-    /// get the decoded reply, too, so that `Some(())` and `Some(None)` become `None` and skipped fields their defaults
-    /// wherever one asks. A reply without an encoding, or one that cannot be read back, leaves the proposer with
-    /// [`InvalidReply`](crate::ProposeError::InvalidReply), although the command is applied. It is encoded only where somebody waits for it.
+    /// The reply type.
+    ///
+    /// The proposer always receives the reply after a MessagePack round trip, even on the leader.
+    /// `Some(())` and `Some(None)` therefore become `None`, and skipped fields get their defaults.
+    /// If the round trip fails, the command is still applied and the proposer gets
+    /// [`InvalidReply`](crate::ProposeError::InvalidReply). A reply is encoded only on members that
+    /// need it.
     type Out: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Applies a committed command.
+    /// Applies a committed command and returns its reply.
     fn apply(&mut self, cmd: Self::Cmd) -> Self::Out;
 
-    /// Called before each command, and when the time of [`Self::wake_at`] has come: keep here what `apply` wants to know of the time or of its place
-    /// in the log. It is the same on every member, so it may change the state:
+    /// Receives the group time and log position before each command, and when the time from
+    /// [`Self::wake_at`] is reached.
+    ///
+    /// Store here whatever `apply` needs from the context. The calls are identical on every member,
+    /// so this method may modify the state.
     ///
     /// ```
     /// # use jraft_core::{App, GroupTime, ApplyContext};
@@ -106,26 +120,34 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// ```
     fn on_time(&mut self, _now: &ApplyContext) {}
 
-    /// When the state changes by itself next: something in it ends. Asked after each batch of commands. The leader sees to it that
-    /// [`Self::on_time`] is called then, some 100 ms later at most, also if nobody sends a command.
+    /// Returns the next time at which the state must change without a command, such as the earliest
+    /// expiry.
+    ///
+    /// Called after each batch of commands. The leader ensures that [`Self::on_time`] runs at that
+    /// time, up to about 100 ms late, even if the group is idle. Default: `None`.
     fn wake_at(&self) -> Option<GroupTime> {
         None
     }
 
-    /// A snapshot has replaced the state `old`, also when the node starts. Take over from it what belongs to the process and not to the state:
-    /// channels, caches.
+    /// Called after a snapshot has replaced the previous state, including at startup.
+    ///
+    /// Move process-local fields, such as channels and caches, over from the previous state.
     fn on_restored(&mut self, _old: Self) {}
 
-    /// A cheap copy of the state, if there is one. Then commands do not wait while a snapshot is encoded.
+    /// Returns a cheap copy of the state, so that snapshots are encoded without blocking commands.
+    /// Default: `None`.
     fn fork(&self) -> Option<Self> {
         None
     }
 
-    /// The version of this program. Raise it when you add a command, and say so in [`Self::required_version`]: until every member runs that version, the group
-    /// refuses the new command, and names the member that is to be upgraded.
+    /// The application version of this binary. Default: 1.
+    ///
+    /// Increase it when you add a command, and return it from [`Self::required_version`] for that
+    /// command. Until every member runs the new version, the group rejects the command with an
+    /// error that names a member to upgrade.
     const VERSION: u32 = 1;
 
-    /// The version that a member needs to apply this command.
+    /// Returns the lowest [`VERSION`](Self::VERSION) that can apply the command. Default: 1.
     fn required_version(_cmd: &Self::Cmd) -> u32 {
         1
     }

@@ -1,4 +1,4 @@
-//! Reads of an `App` on any member.
+//! Linearizable, read-your-writes and stale reads of an `App`.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use super::{App, AppHandle};
 use crate::closure::Rejection;
 
 impl<A: App> AppHandle<A> {
-    /// Reads the state as it is after everything that was acknowledged before the call: linearizable, on any member. Nothing is
-    /// written to the log ([`Node::read_index`](crate::Node::read_index)).
+    /// Runs `f` on the state as a linearizable read, on any member.
     ///
-    /// A short `f` is best: commands wait for it.
+    /// The state includes every command acknowledged before the call. The read uses
+    /// [`Node::read_index`](crate::Node::read_index) and does not write to the log. Keep `f` short,
+    /// because it blocks commands.
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -24,8 +25,13 @@ impl<A: App> AppHandle<A> {
     /// ```
     ///
     /// # Errors
-    /// No leader was found in time, this node has failed, is going down or is no member, its state has [halted](crate::status::NodeStatus::halted), or the
-    /// caller is [`App::apply`] or another read.
+    /// Returns a [`Rejection`] if no leader is found within `rpc_default_timeout`; if this node has
+    /// failed, is shutting down or is not a member; if its state machine has
+    /// [halted](crate::status::NodeStatus::halted); or if called from within [`App::apply`] or
+    /// another read.
+    ///
+    /// # Cancel safety
+    /// Cancel safe, but `f` may still run after the future is dropped.
     pub async fn read<T: Send + 'static>(
         &self,
         f: impl FnOnce(&A) -> T + Send + 'static,
@@ -43,8 +49,10 @@ impl<A: App> AppHandle<A> {
         self.read_applied(at, f).await
     }
 
-    /// Reads the state as soon as this node has applied the entry `seen`: what [`with_index`](super::AppProposal::with_index) gave, here or on another
-    /// member. So a client reads its own writes wherever it asks, and no other member is asked.
+    /// Runs `f` on the state once this node has applied the entry at `index`.
+    ///
+    /// With an index from [`with_index`](super::AppProposal::with_index), obtained on any member,
+    /// this provides read-your-writes consistency without contacting other members.
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -55,7 +63,11 @@ impl<A: App> AppHandle<A> {
     /// ```
     ///
     /// # Errors
-    /// The entry did not come within `rpc_default_timeout`, or what [`Self::read_local`] names.
+    /// Returns [`Rejection::Timeout`] if the entry is not applied within `rpc_default_timeout`, or
+    /// an error of [`Self::read_local`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe, but `f` may still run after the future is dropped.
     pub async fn read_after<T: Send + 'static>(
         &self,
         index: LogIndex,
@@ -73,26 +85,33 @@ impl<A: App> AppHandle<A> {
             read = self.read_on_worker(index, f) => read.map_err(|error| self.rejection(error)),
             () = deadline => {
                 let applied = self.node().applied();
-                let text = format!("{} has applied entry {applied}, and not {index} yet", self.node().id());
+                let text = format!("{} has not applied entry {index} yet (applied index {applied})", self.node().id());
                 Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, text)))
             }
         }
     }
 
-    /// Reads what this node has applied so far, possibly stale: no other member is asked. Waits for the commands that are being applied,
-    /// and never blocks a thread.
+    /// Runs `f` on this node's current state, which may be stale.
+    ///
+    /// Contacts no other member. If commands are being applied, waits for them without blocking the
+    /// thread.
     ///
     /// ```
     #[doc = include_str!("example.txt")]
     /// counter.propose(5).await?;
-    /// let about = counter.read_local(|counter| counter.0).await?;
-    /// # assert_eq!(about, 5);
+    /// let total = counter.read_local(|counter| counter.0).await?;
+    /// # assert_eq!(total, 5);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
     ///
     /// # Errors
-    /// The state has [halted](crate::status::NodeStatus::halted), or the caller is [`App::apply`] or another read.
+    /// Returns a [`Rejection`] if the state machine has
+    /// [halted](crate::status::NodeStatus::halted), or if called from within [`App::apply`] or
+    /// another read.
+    ///
+    /// # Cancel safety
+    /// Cancel safe, but `f` may still run after the future is dropped.
     pub async fn read_local<T: Send + 'static>(
         &self,
         f: impl FnOnce(&A) -> T + Send + 'static,
@@ -100,7 +119,8 @@ impl<A: App> AppHandle<A> {
         self.read_applied(LogIndex::ZERO, f).await
     }
 
-    /// Reads on the thread of the caller if the state is free, and on the lane if not: there it may take long.
+    /// Reads on the calling thread if the state is unlocked. Otherwise reads on the FSM worker,
+    /// which is allowed to block.
     async fn read_applied<T: Send + 'static>(
         &self,
         at: LogIndex,
@@ -132,8 +152,12 @@ impl<A: App> AppHandle<A> {
             // The caller may have dropped its future.
             drop(sender.send(applied.and_then(|()| state.lock().read(f))));
         });
-        let dropped =
-            |_| Err(Status::new(RaftError::ESHUTDOWN, "the node is gone, or the closure panicked"));
+        let dropped = |_| {
+            Err(Status::new(
+                RaftError::ESHUTDOWN,
+                "the node has stopped, or the read closure panicked",
+            ))
+        };
         result.await.unwrap_or_else(dropped)
     }
 }

@@ -1,24 +1,25 @@
-//! How long a MessagePack value is and how deep it nests, told without recursion.
+//! Checks the length and nesting depth of a MessagePack value without recursion.
 
-/// Lists and maps within each other that a decoder is let into: each takes some KiB of a stack while it is read, and no
-/// stack may end there, for that ends the process. `serde_json` has the same limit.
+/// The maximum nesting depth of lists and maps. Decoding uses a few KiB of stack per level, and a
+/// stack overflow aborts the process. `serde_json` has the same limit.
 pub(super) const MAX_DEPTH: usize = 128;
 
-/// What is wrong with the shape of some bytes.
+/// A structural problem in a MessagePack value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ShapeError {
-    #[error("it nests more than {MAX_DEPTH} lists and maps")]
+    #[error("lists and maps are nested more than {MAX_DEPTH} levels deep")]
     TooDeep,
-    #[error("{0} bytes follow the value")]
+    #[error("{0} trailing bytes after the value")]
     TrailingBytes(usize),
 }
 
-/// Checks that there is one value, and that it does not nest deeper than [`MAX_DEPTH`]. rmp-serde counts too, but to 1,024, and not the levels of an
-/// enum; and it ignores what follows the value, so it would take bytes of another kind for a number.
+/// Checks that `bytes` holds exactly one value, nested at most [`MAX_DEPTH`] levels deep.
 ///
-/// Bytes that are no MessagePack are left to the decoder.
+/// rmp-serde's own limit is 1,024 and does not count enum levels. It also ignores trailing bytes,
+/// so it would decode unrelated data as a number. Malformed input is left for the decoder to
+/// reject.
 pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
-    // Values that are still to come, level by level.
+    // The number of values remaining at each nesting level.
     let mut pending = vec![1u64];
     while let Some(left) = pending.last_mut() {
         if *left == 0 {
@@ -38,7 +39,7 @@ pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
     if bytes.is_empty() { Ok(()) } else { Err(ShapeError::TrailingBytes(bytes.len())) }
 }
 
-/// The length of the next value without what is in it, and how many values are in it.
+/// Returns the length of the next value, excluding its children, and the number of children.
 fn next_value(bytes: &[u8]) -> Option<(usize, u64)> {
     let (&marker, rest) = bytes.split_first()?;
     let number = |width: usize| {
@@ -85,7 +86,7 @@ mod tests {
     fn enforces_depth_limit() {
         assert_eq!(check_shape(&lists(MAX_DEPTH)), Ok(()));
         assert_eq!(check_shape(&lists(MAX_DEPTH + 1)), Err(ShapeError::TooDeep));
-        assert_eq!(check_shape(&lists(1_000_000)), Err(ShapeError::TooDeep), "without a stack");
+        assert_eq!(check_shape(&lists(1_000_000)), Err(ShapeError::TooDeep), "must not recurse");
     }
 
     #[test]
@@ -105,7 +106,7 @@ mod tests {
             (Kind::Unit, Kind::Tuple(1, 2.0), Kind::Named { text: wide(1), other: Some(0.5) }),
         );
         let mut bytes = rmp_serde::to_vec_named(&values).unwrap();
-        // What serde's own types do not make: bytes and extensions.
+        // Binary and extension types, which serde's built-in types do not produce.
         let raw_values: [&[u8]; 9] = [
             &[0xc4, 1, 0x91],
             &[0xc5, 0, 1, 0x91],
@@ -118,7 +119,7 @@ mod tests {
             &[0xde, 0, 0],
         ];
         bytes[0] = 0x9f;
-        // The tuple of four has become one of fifteen: nine strange values, a byte, and what is asked for.
+        // Extends the 4-tuple to 15 elements: nine raw values, one byte, and the value under test.
         raw_values.iter().for_each(|value| bytes.extend_from_slice(value));
         bytes.push(7);
         let with = |last: &[u8]| [&bytes, last].concat();
@@ -126,13 +127,13 @@ mod tests {
         assert_eq!(
             check_shape(&with(&lists(MAX_DEPTH))),
             Err(ShapeError::TooDeep),
-            "one more is around"
+            "the tuple adds one level"
         );
     }
 
     #[test]
     fn rejects_trailing_bytes() {
-        // An old entry of the counter: a number would be read from its first byte.
+        // An entry in the counter's old format. Its first byte alone would decode as a number.
         assert_eq!(check_shape(&[0, 0, 0, 5]), Err(ShapeError::TrailingBytes(3)));
         assert_eq!(check_shape(&[0x92, 1, 2, 3]), Err(ShapeError::TrailingBytes(1)));
     }

@@ -1,4 +1,4 @@
-//! An `App` without a node, for a simulator.
+//! Runs an `App` without a node, for the simulator.
 
 use jraft_spi::{RaftError, Status};
 
@@ -9,48 +9,48 @@ use super::{App, AppHandle};
 use crate::forwarding::RawHandle;
 use crate::fsm::{ForwardingStateMachine, GroupTime};
 
-/// An app without a node.
+/// An app and its state machine, not attached to a node.
 pub struct StandaloneApp<A: App> {
     machine: AppMachine<A>,
     state: State<A>,
 }
 
 impl<A: App> StandaloneApp<A> {
-    /// Makes its state machine.
+    /// Wraps `app` in a state machine.
     pub fn new(app: A) -> Self {
         let (machine, state) = AppMachine::new(app);
         Self { machine, state }
     }
 
-    /// The state machine.
+    /// Returns the state machine.
     pub const fn machine(&mut self) -> &mut impl ForwardingStateMachine {
         &mut self.machine
     }
 
-    /// Makes handles for a node that runs this state machine.
+    /// Returns a function that creates handles for a node running this state machine.
     pub fn handles(&self) -> impl Fn(RawHandle) -> AppHandle<A> + Send + Sync + use<A> {
         let state = self.state.clone();
         move |machine| AppHandle::new(machine, state.clone())
     }
 
-    /// See [`App::wake_at`].
+    /// Returns the result of [`App::wake_at`].
     pub fn wake_at(&self) -> Option<GroupTime> {
         self.machine.wake_at()
     }
 
-    /// Looks at the value.
+    /// Runs `query` on the state.
     ///
     /// # Errors
-    /// `apply` has panicked.
+    /// Returns `ESTATEMACHINE` if `apply` has panicked.
     pub fn read<T>(&self, query: impl FnOnce(&A) -> T) -> Result<T, Status> {
         self.state.lock().read(query)
     }
 }
 
-/// A command as it stands in the log.
+/// Encodes a command as it is stored in the log, without the envelope.
 ///
 /// # Errors
-/// It has no encoding, or none that can be read back.
+/// Returns `EINVAL` if the command cannot be encoded, or cannot be decoded again.
 pub fn encode_command<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
     write_command(&mut bytes, cmd)

@@ -1,4 +1,4 @@
-//! Starting a group around an `App`.
+//! Starts a group that replicates an `App`.
 
 use super::codec::read;
 use super::machine::AppMachine;
@@ -7,9 +7,10 @@ use crate::forwarding::AppInfo;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {
-    /// Starts a group whose state is `app`. The handle is typed and works on any member.
+    /// Starts a node that replicates `app`. The service's [`AppHandle`] works on any member.
     ///
-    /// The first state must be the same on all members. So it cannot hold settings that differ between them.
+    /// The initial state must be identical on all members, so it must not contain per-node
+    /// settings.
     ///
     /// ```no_run
     /// # use jraft_core::{App, RaftGroupBuilder};
@@ -21,19 +22,23 @@ impl RaftGroupBuilder {
     /// ```
     ///
     /// # Errors
-    /// See [`StartError`].
+    /// Returns a [`StartError`] in the same cases as [`start`](Self::start).
     pub async fn start_app<A: App>(
         self,
         app: A,
     ) -> Result<RaftGroupService<AppHandle<A>>, StartError> {
         let (machine, state) = AppMachine::new(app);
-        let app_info = AppInfo { check: required_version::<A>, version: A::VERSION, periodic_hash_check: true };
+        let app_info = AppInfo {
+            check: required_version::<A>,
+            version: A::VERSION,
+            periodic_hash_check: true,
+        };
         let service = self.start_enveloped(Box::new(machine), app_info).await?;
         Ok(service.map(|machine| AppHandle::new(machine, state)))
     }
 }
 
-/// The version that a command needs.
+/// Decodes a command and returns the application version that it requires.
 fn required_version<A: App>(command: &[u8]) -> Result<u32, String> {
     let cmd = read::<A::Cmd>(command).map_err(|error| error.to_string())?;
     Ok(A::required_version(&cmd))

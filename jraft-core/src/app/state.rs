@@ -1,4 +1,4 @@
-//! `State`: the value of an `App`, which its lane changes and callers read.
+//! The state of an `App`, shared between the FSM worker and readers.
 
 use std::sync::Arc;
 
@@ -9,24 +9,25 @@ use crate::fsm::ApplyContext;
 use crate::sync::thread::{ThreadId, current};
 use crate::sync::{Mutex, MutexGuard};
 
-/// Clones are the same value.
+/// A shared reference to the state.
 pub(super) struct State<A>(Arc<Shared<A>>);
 
 struct Shared<A> {
     value: Mutex<Value<A>>,
-    /// Who has the lock of `value`: that thread must never wait for it.
+    /// The thread that has locked `value`. Used to detect reentrant calls, which would deadlock.
     holder: Mutex<Option<ThreadId>>,
 }
 
 struct Value<A> {
     app: A,
-    /// A command is being applied. If this stays, `apply` has panicked, and the value may be half changed.
+    /// Set while the application modifies the state. Stays set after a panic, when the state may be
+    /// partly updated.
     in_apply: bool,
 }
 
-/// Why a closure was not run.
+/// The reason why [`State::try_read`] did not run its closure.
 pub(super) enum TryReadError<F> {
-    /// The lane or another reader has the value. The closure comes back.
+    /// The FSM worker or another reader holds the lock. Returns the closure to the caller.
     Locked(F),
     Rejected(Status),
 }
@@ -43,12 +44,12 @@ impl<A: App> State<A> {
         Self(Arc::new(Shared { value, holder: Mutex::new(None) }))
     }
 
-    /// Waits for the value: for the lane only.
+    /// Locks the state. This blocks, so only the FSM worker may call it.
     pub(super) fn lock(&self) -> StateGuard<'_, A> {
         StateGuard::new(self.0.value.lock(), &self.0.holder)
     }
 
-    /// Reads the value if that needs no waiting.
+    /// Runs `f` on the state if the lock is free.
     pub(super) fn try_read<T, F: FnOnce(&A) -> T>(&self, f: F) -> Result<T, TryReadError<F>> {
         if let Some(value) = self.0.value.try_lock() {
             return StateGuard::new(value, &self.0.holder).read(f).map_err(TryReadError::Rejected);
@@ -57,19 +58,17 @@ impl<A: App> State<A> {
         Err(TryReadError::Locked(f))
     }
 
-    /// # Errors
-    /// The caller has the value itself, and would wait for ever.
+    /// Fails with `EINVAL` if the calling thread holds the lock and would deadlock.
     pub(super) fn check_caller(&self) -> Result<(), Status> {
         if *self.0.holder.lock() != Some(current().id()) {
             return Ok(());
         }
-        let text =
-            "not possible from within `apply`, nor from within a read: it would wait for itself";
+        let text = "not allowed from within `apply` or a read: the call would deadlock";
         Err(Status::new(RaftError::EINVAL, text))
     }
 }
 
-/// The value, locked.
+/// The locked state.
 pub(super) struct StateGuard<'a, A> {
     value: MutexGuard<'a, Value<A>>,
     holder: &'a Mutex<Option<ThreadId>>,
@@ -88,7 +87,7 @@ impl<'a, A: App> StateGuard<'a, A> {
         })
     }
 
-    /// Calls the application, which may panic.
+    /// Runs application code that modifies the state. If it panics, later reads fail.
     pub(super) fn mutate<T>(&mut self, call: impl FnOnce(&mut A) -> T) -> T {
         self.value.in_apply = true;
         let result = call(&mut self.value.app);
@@ -96,17 +95,16 @@ impl<'a, A: App> StateGuard<'a, A> {
         result
     }
 
-    /// Puts another value in its place.
+    /// Replaces the state and calls [`App::on_restored`].
     pub(super) fn restore(&mut self, app: A) {
         let old = std::mem::replace(&mut self.value.app, app);
         self.mutate(|app| app.on_restored(old));
     }
 
-    /// # Errors
-    /// `apply` has panicked.
+    /// Runs `f` on the state. Fails with `ESTATEMACHINE` if `apply` has panicked.
     pub(super) fn read<T>(&self, f: impl FnOnce(&A) -> T) -> Result<T, Status> {
         if self.value.in_apply {
-            let text = "`apply` has panicked: the state may hold a part of a command";
+            let text = "`apply` panicked: the state may contain a partly applied command";
             return Err(Status::new(RaftError::ESTATEMACHINE, text));
         }
         Ok(f(&self.value.app))

@@ -1,4 +1,4 @@
-//! Waiting for a state, and for leadership.
+//! Waits for a condition on the state, or for leadership.
 
 use std::future::Future;
 
@@ -9,10 +9,14 @@ use crate::closure::Rejection;
 use crate::node_status::{NodeStatus, Role};
 
 impl<A: App> AppHandle<A> {
-    /// Resolves as soon as `f` finds something in the state of this node. It looks now, and again after each batch of commands: for long polls and
-    /// watches. It sees all commands whose replies this node has given before. A snapshot that replaces the state does not disturb it.
+    /// Waits until `f` returns `Some` for this node's state, and returns that value.
     ///
-    /// Commands wait for `f`, so it should be short. For thousands of watchers use one `when`, and tell the others.
+    /// `f` runs once at the start and again after each batch of commands, which suits long polls
+    /// and watches. It sees every command whose reply this node has already returned. The wait
+    /// continues across snapshot installation.
+    ///
+    /// Keep `f` short, because it blocks commands. To serve thousands of watchers, use one
+    /// `wait_for` and fan out the result.
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -25,12 +29,16 @@ impl<A: App> AppHandle<A> {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::read_local`].
+    /// Returns a [`Rejection`] if the node stops, its state machine has halted, or the call is made
+    /// from within [`App::apply`] or a read.
+    ///
+    /// # Cancel safety
+    /// Cancel safe, but `f` may run once more after the future is dropped.
     pub async fn wait_for<T: Send + 'static>(
         &self,
         mut f: impl FnMut(&A) -> Option<T> + Send + 'static,
     ) -> Result<T, Rejection> {
-        // A follower may hear the leader's reply before it applies the command.
+        // A follower may receive the leader's reply before it applies the command.
         let mut next = self.raw.last_replied();
         self.state.check_caller().map_err(|error| self.rejection(error))?;
         loop {
@@ -46,14 +54,23 @@ impl<A: App> AppHandle<A> {
         }
     }
 
-    /// Runs a future whenever this node leads, for what only one member should do: send mail, pay, start jobs. It begins when everything that was
-    /// committed before is applied here, and is dropped when the leadership ends, or the state [halts](crate::status::NodeStatus::halted). One that has
-    /// finished runs again with the next leadership.
+    /// Runs a future each time this node becomes leader.
     ///
-    /// An effect may happen twice: a leader that has been replaced learns of it a little later. So give the other side something by which it knows
-    /// a repetition, such as the index of an entry.
+    /// Use it for side effects that only one member should perform, such as sending mail or
+    /// starting jobs. The future starts once all previously committed commands are applied here. It
+    /// is dropped when leadership ends or the state machine
+    /// [halts](crate::status::NodeStatus::halted). If it completes, it is started again only in
+    /// this node's next term as leader.
     ///
-    /// Resolves when this node ends, and says why.
+    /// An effect can happen twice, because a deposed leader learns of its replacement with a delay.
+    /// Give the receiver an idempotency key, such as a log index.
+    ///
+    /// Resolves when the node stops, and returns the reason.
+    ///
+    /// # Cancel safety
+    /// Dropping the returned future also drops the running one.
+    ///
+    /// # Examples
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -73,7 +90,7 @@ impl<A: App> AppHandle<A> {
                 let shut_down = || Status::new(RaftError::ESHUTDOWN, "the node has shut down");
                 return status.error.unwrap_or_else(shut_down);
             }
-            // A new leader may not have applied yet what the one before it did.
+            // A new leader may not yet have applied its predecessor's commands.
             if self.read(|_| ()).await.is_err() {
                 continue;
             }
@@ -88,7 +105,7 @@ impl<A: App> AppHandle<A> {
     }
 }
 
-/// A halted state does not tell what there is to do.
+/// Returns whether the node is leader and its state is usable. A halted state is out of date.
 fn is_active_leader(node: &NodeStatus) -> bool {
     node.role == Role::Leader && node.halted.is_none()
 }

@@ -1,4 +1,8 @@
-//! `LeaderClock`: how the time gets into the log, and who is woken by it.
+//! Writes the group time to the log and wakes the state machine at its `wake_at` time.
+//!
+//! State machines cannot read a clock, so the leader adds a timestamp to a command at most once per
+//! [`TICK_INTERVAL`]. If an alarm is due and no command carries the time, the leader appends a tick
+//! entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,25 +16,27 @@ use crate::fsm::GroupTime;
 use crate::node::Node;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// A leader adds the time to a command if the last time is as old as this. An alarm that is set to an earlier time is noticed as late as this.
+/// The minimum interval between timestamps. Also the maximum delay before the leader notices that
+/// the alarm has moved earlier.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
-/// A state machine that does not react is told the time as rarely as this. Each time is an entry of the log.
+/// The interval between ticks if the state machine does not clear its alarm. Each tick is a log
+/// entry.
 const STUCK_ALARM_INTERVAL: Duration = Duration::from_secs(1);
-/// No alarm is set.
+/// The value of `alarm` when no alarm is set.
 const NEVER: u64 = u64::MAX;
 
-/// See the [module](self).
+/// The leader's timestamp and alarm state.
 #[derive(Debug)]
 pub(super) struct LeaderClock {
-    /// When this leader told the time last, in nanoseconds of its own clock.
+    /// When this leader last added a timestamp, in nanoseconds of its monotonic clock.
     last_timestamp: AtomicU64,
-    /// When the state machine wants to hear the time.
+    /// The group time at which the state machine wants to be woken.
     alarm: AtomicU64,
-    /// Whether a task waits for the alarm.
+    /// Whether a task is waiting for the alarm.
     is_watched: AtomicBool,
-    /// Whether the log holds what only members of [`envelope::PROTOCOL_VERSION`] can read.
+    /// Whether the applied log contains an entry that requires [`envelope::PROTOCOL_VERSION`].
     is_protocol_recorded: AtomicBool,
-    /// Whether the log has a line about an alarm that stays.
+    /// Whether the warning about a stuck alarm has been logged.
     has_warned: AtomicBool,
 }
 
@@ -45,7 +51,8 @@ impl LeaderClock {
         }
     }
 
-    /// The log holds what older members cannot read. So nobody needs to ask again whether there are some.
+    /// Notes that the log contains an entry that older members cannot decode. Their versions need
+    /// no further checks.
     pub(super) fn mark_protocol_recorded(&self) {
         self.is_protocol_recorded.store(true, Ordering::Relaxed);
     }
@@ -55,18 +62,19 @@ impl LeaderClock {
         self.is_protocol_recorded.load(Ordering::Relaxed)
     }
 
-    /// Whether all members read everything in an envelope.
+    /// Returns whether all members support every envelope field.
     pub(super) fn has_full_protocol(&self, node: &Node) -> bool {
         self.is_protocol_recorded() || node.inner().common_level() >= envelope::PROTOCOL_VERSION
     }
 
-    /// The time, if this node leads, has heard the clocks of a majority, and all members can read it.
+    /// Returns the group time if this node is leader, has clock readings from a quorum, and all
+    /// members support timestamps.
     pub(super) fn time(&self, node: &Node) -> Option<GroupTime> {
         let time = GroupTime(node.inner().group_clock());
         (time != GroupTime(0) && self.has_full_protocol(node)).then_some(time)
     }
 
-    /// The command, with the time from time to time. For a leader.
+    /// Adds a timestamp to `command` if one is due. Called on the leader.
     pub(super) fn add_time(&self, node: &Node, command: Bytes) -> Bytes {
         let now = node.inner().env.clock.now();
         if self.is_fresh(now) {
@@ -82,20 +90,21 @@ impl LeaderClock {
         last_timestamp != MonoTime::ZERO && now.since(last_timestamp) < TICK_INTERVAL
     }
 
-    /// Whether a command would be applied at an old time. Asked for each command, so it looks first whether the time was told just now.
+    /// Returns whether a command would be applied with a stale time. Runs for every command, so the
+    /// cheapest check comes first.
     pub(super) fn is_time_unknown(&self, node: &Node) -> bool {
         !self.is_fresh(node.inner().env.clock.now())
             && self.has_full_protocol(node)
             && self.time(node).is_none()
     }
 
-    /// Sets or ends the alarm. Returns whether there is one that nobody watches yet.
+    /// Sets or clears the alarm. Returns `true` if it is set and no task is waiting for it.
     pub(super) fn set_alarm(&self, at: Option<GroupTime>) -> bool {
         self.alarm.store(at.map_or(NEVER, |at| at.0), Ordering::Release);
         at.is_some() && !self.is_watched.load(Ordering::Acquire)
     }
 
-    /// If this node leads, it sees to it that the state machine hears the time when the alarm is due.
+    /// On the leader, spawns a task that ticks when the alarm is due, unless one is running.
     pub(super) fn watch(self: &Arc<Self>, node: &Node) {
         if !node.is_leader() || self.is_watched.swap(true, Ordering::AcqRel) {
             return;
@@ -110,18 +119,18 @@ impl LeaderClock {
         });
     }
 
-    /// Whether there is an alarm for this node to watch. If not, the next one needs another task.
+    /// Returns whether the alarm task should continue. If not, the next alarm spawns a new task.
     fn is_set(&self, node: &Node) -> bool {
         let is_set = || self.alarm.load(Ordering::Acquire) != NEVER && node.is_leader();
         if is_set() {
             return true;
         }
         self.is_watched.store(false, Ordering::Release);
-        // It may have been set just before.
+        // The alarm may have been set concurrently.
         is_set() && !self.is_watched.swap(true, Ordering::AcqRel)
     }
 
-    /// Waits for the alarm, and tells the time if no command did.
+    /// Waits for the alarm for up to one interval, or appends a tick if it is due.
     async fn wait(&self, node: &Node) {
         let env = &node.inner().env;
         let Some(now) = self.time(node) else { return env.sleep(TICK_INTERVAL).await };
@@ -130,14 +139,15 @@ impl LeaderClock {
         if !left.is_zero() {
             return env.sleep(left.min(TICK_INTERVAL)).await;
         }
-        // Refused or lost, it is told again: the alarm is still set then.
+        // If the tick is rejected or lost, the alarm stays set and the next call retries.
         let outcome = node.submit(envelope::tick(now).into()).await;
         let is_stuck =
             matches!(outcome, Outcome::Committed(_)) && self.alarm.load(Ordering::Acquire) == alarm;
         if is_stuck && !self.has_warned.swap(true, Ordering::Relaxed) {
             slog::warn!(
                 env.log,
-                "`wake_at` is still in the past after the state machine was woken, so it is woken again and again: let `on_time` remove what has ended"
+                "`wake_at` is still in the past after a wake-up, so wake-ups will repeat: \
+                 remove expired items in `on_time`"
             );
         }
         env.sleep(if is_stuck { STUCK_ALARM_INTERVAL } else { TICK_INTERVAL }).await;

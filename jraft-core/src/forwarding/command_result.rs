@@ -1,4 +1,4 @@
-//! How a command ended: what its sender is told.
+//! The result of a command, and its encoding in the response to a forwarded request.
 
 use bytes::Bytes;
 use jraft_spi::{LogIndex, RaftError, Status};
@@ -14,12 +14,12 @@ const REPLY_EVICTED: u8 = 3;
 const ID_REUSED: u8 = 4;
 const INVALID_REPLY: u8 = 5;
 
-/// How a command ended.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum CommandResult {
-    /// Where it stands in the log, and what the state machine answered.
+    /// The command's log index and the state machine's reply.
     Committed(LogIndex, Bytes),
-    /// It was committed before, there, and the answer is not kept any more.
+    /// Applied earlier at this index, but the reply is no longer stored.
     ReplyEvicted(LogIndex),
     /// Not applied, because a different command used the request ID at this index.
     IdReused(LogIndex),
@@ -87,7 +87,7 @@ impl CommandResult {
     }
 }
 
-/// A state machine of a routed group replies with `Bytes`, or not at all.
+/// Extracts the reply, which in a forwarding group must be `Bytes` or absent.
 pub(super) fn reply_bytes(mut reply: Reply) -> Result<Bytes, Status> {
     match reply.take::<Bytes>() {
         Some(bytes) => Ok(bytes),
@@ -101,7 +101,7 @@ fn not_bytes() -> Status {
     Status::new(RaftError::EINTERNAL, text)
 }
 
-/// Where a command stands in the log, and what the state machine answered.
+/// The log index and reply of an applied command.
 #[derive(Clone, Debug)]
 pub(crate) struct AppliedReply {
     pub(crate) at: LogIndex,
@@ -109,7 +109,7 @@ pub(crate) struct AppliedReply {
 }
 
 impl CommandResult {
-    /// What the caller gets. A refusal becomes one of this node with `refused`.
+    /// Converts to the caller's result. `rejected` turns a status into this node's `Rejection`.
     pub(super) fn into_result(
         self,
         rejected: impl FnOnce(Status) -> crate::closure::Rejection,

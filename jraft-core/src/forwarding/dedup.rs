@@ -1,7 +1,9 @@
-//! `DedupTable`: the requests of clients that the group has carried out, so that a repeated one counts once.
+//! The dedup table, which makes requests with a [`RequestId`] idempotent.
 //!
-//! All members remember the same requests, since they forget the one with the smallest id whenever there are too many. No clock is asked. Every id
-//! up to the greatest forgotten one, the *horizon*, is refused for ever: nobody knows any more whether it was carried out.
+//! The table is part of the replicated state. When it is full, every member evicts the smallest ID,
+//! without consulting a clock, so all members hold the same IDs. The greatest evicted ID is the
+//! *horizon*. A request at or below the horizon is never applied, because it may have been applied
+//! before.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +13,20 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use super::command_result::CommandResult;
 use super::request_id::RequestId;
 
-/// So many requests. It belongs to the format, like the layout of the envelope: members that remember another number would forget other requests.
+/// Returns the capacity of the table. It is part of the log format: members with different
+/// capacities would evict different requests and diverge.
 ///
-/// Simulated groups and tests forget sooner: what happens then is the same with any number, and no run is long enough for the real one.
+/// Simulations and tests use a small table, because no run is long enough to fill the real one.
 fn max_requests() -> usize {
     if is_simulated() || cfg!(test) { 200 } else { 262_144 }
 }
 
-/// What their replies may take. Each member may decide that for itself.
+/// Returns the maximum total size of stored replies. It may differ between members.
 fn max_reply_bytes() -> usize {
     if is_simulated() || cfg!(test) { 4 << 20 } else { 32 << 20 }
 }
 
-/// Real groups may run in the same program, in other threads.
+/// Checked per thread, because real groups may run in the same process.
 #[cfg(feature = "sim")]
 fn is_simulated() -> bool {
     jraft_spi::sim::is_strict()
@@ -34,29 +37,30 @@ const fn is_simulated() -> bool {
     false
 }
 
-/// A longer reply is not kept.
+/// Longer replies are not stored.
 const MAX_REPLY_LEN: usize = 64 << 10;
 
-/// See the [module](self).
+/// The recently applied requests and their replies.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct DedupTable {
     horizon: Option<RequestId>,
     requests: BTreeMap<RequestId, DedupEntry>,
-    /// The length of all kept replies.
+    /// The total size of the stored replies.
     reply_bytes: usize,
-    /// No reply of this request or an earlier one is kept.
+    /// Replies up to and including this request have been evicted.
     last_without_reply: Option<RequestId>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 struct DedupEntry {
     at: LogIndex,
-    /// Of the command; nothing if it came with a snapshot.
+    /// The command's [`fingerprint`]. `None` if the entry was loaded from a snapshot.
     checksum: Option<u32>,
     reply: Option<Box<[u8]>>,
 }
 
-/// Tells two commands from each other, but not the same one with its map in another order: that is a repetition.
+/// Returns a hash of a command that ignores byte order, so a retry still matches if its maps are
+/// encoded in a different order.
 pub(super) fn fingerprint(command: &[u8]) -> u32 {
     let mix = |byte: &u8| (u32::from(*byte) + 1).wrapping_mul(0x9e37_79b1).rotate_left(13);
     let mix = |byte: &u8| mix(byte).wrapping_mul(mix(byte) | 1);
@@ -64,7 +68,8 @@ pub(super) fn fingerprint(command: &[u8]) -> u32 {
 }
 
 impl DedupTable {
-    /// How a request ended that is not to be carried out: it was carried out before, or may have been. `mark` is that of its command.
+    /// Returns the result for a request that was or may have been applied, or `None` if it is new.
+    /// `checksum` is the command's [`fingerprint`].
     pub(super) fn lookup(&self, id: RequestId, checksum: u32) -> Option<CommandResult> {
         if let Some(horizon) = self.horizon.filter(|horizon| id <= *horizon) {
             return Some(CommandResult::Unknown(evicted_error(id, horizon)));
@@ -79,7 +84,8 @@ impl DedupTable {
         })
     }
 
-    /// A request is carried out at this entry.
+    /// Records that a request is applied at index `at`, and evicts the oldest one if the table is
+    /// full.
     pub(super) fn insert(&mut self, id: RequestId, at: LogIndex, checksum: Option<u32>) {
         self.requests.insert(id, DedupEntry { at, checksum, reply: None });
         if self.requests.len() > max_requests()
@@ -90,7 +96,7 @@ impl DedupTable {
         }
     }
 
-    /// What the state machine has answered to a request.
+    /// Stores the reply to a request, within the size limits.
     pub(super) fn store_reply(&mut self, id: RequestId, reply: &[u8]) {
         let is_late = self.last_without_reply.is_some_and(|last| id <= last);
         if is_late || reply.len() > MAX_REPLY_LEN {
@@ -104,7 +110,7 @@ impl DedupTable {
         }
     }
 
-    /// Drops the replies of the oldest requests.
+    /// Evicts the oldest replies until the rest fit.
     fn evict_replies(&mut self) {
         use std::ops::Bound::{Excluded, Unbounded};
         let after = self.last_without_reply.map_or(Unbounded, Excluded);
@@ -117,10 +123,11 @@ impl DedupTable {
         }
     }
 
-    /// What a snapshot keeps: the horizon (16 bytes, zero if there is none), then for each request `id, at u64, length u32, reply`. The length
-    /// `ffffffff` stands for a reply that is not kept.
+    /// Appends the snapshot encoding: the horizon (16 bytes, zero if none), then
+    /// `id, index u64, length u32, reply` for each request. A length of `ffffffff` marks a reply
+    /// that is not stored.
     ///
-    /// Members may differ in their replies, and in nothing else.
+    /// Only the replies may differ between members, so the state hash check omits them.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, with_replies: bool) {
         const ENTRY_HEADER_LEN: usize = 16 + 8 + 4;
         bytes.reserve(16 + self.requests.len() * ENTRY_HEADER_LEN + self.reply_bytes);
@@ -135,7 +142,7 @@ impl DedupTable {
         }
     }
 
-    /// Nothing if the bytes end in the middle of something.
+    /// Decodes a table. Returns `None` if `bytes` is truncated.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
             let (first, rest) = bytes.split_first_chunk()?;
@@ -163,7 +170,8 @@ impl DedupTable {
 fn evicted_error(id: RequestId, horizon: RequestId) -> Status {
     let age = horizon.later_than(id);
     let text = format!(
-        "request {id} is {age:?} older than the oldest one that the group remembers: nobody knows whether it was carried out"
+        "request {id} is {age:?} older than the oldest request in the dedup table: it may \
+         or may not have been applied"
     );
     Status::new(RaftError::ESTALE, text)
 }
@@ -197,13 +205,13 @@ mod tests {
         assert_eq!(
             dedup.lookup(id(0), 0),
             None,
-            "a late one is new as long as nothing is forgotten"
+            "an old ID is accepted until something is evicted"
         );
         dedup.insert(id(max + 1), LogIndex(1), Some(0));
         assert!(is_evicted(&dedup, 1) && is_evicted(&dedup, 0));
         let second = CommandResult::Committed(LogIndex(2), Bytes::new());
         assert_eq!(dedup.lookup(id(2), 0), Some(second));
-        // Whatever comes, what was forgotten stays forgotten.
+        // The horizon survives a snapshot.
         let mut back = Vec::new();
         dedup.encode(&mut back, true);
         assert!(is_evicted(&DedupTable::decode(&back).unwrap(), 1));

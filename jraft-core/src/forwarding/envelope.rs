@@ -1,10 +1,15 @@
-//! What a command of a routed group looks like in the log, and on its way to the leader.
+//! The format of log entries and forwarded requests in a forwarding group.
 //!
 //! ```text
-//! 01 flags [time u64] [origin u64, number u64] [request id, 16 bytes] body        numbers are big-endian
-//!    0x01 from: a member has sent it to the leader    0x02 once: it has a request id    0x04 time: the time of the group
-//!    0x40 a fence: the two numbers follow, and nothing else
-//!    0x80 an order of the library: one byte says which one
+//! 01 flags [time u64] [origin u64, number u64] [request ID, 16 bytes] body
+//!
+//! flags: 0x01 forwarded: origin and number are present
+//!        0x02 a request ID is present
+//!        0x04 the group time is present
+//!        0x40 fence: only origin and number follow
+//!        0x80 control entry: the first byte of the body is its kind
+//!
+//! Integers are big-endian.
 //! ```
 
 use bytes::Bytes;
@@ -13,41 +18,42 @@ use jraft_spi::Term;
 use super::request_id::RequestId;
 use crate::fsm::GroupTime;
 
-/// The first byte of everything: the version of this encoding.
+/// The encoding version: the first byte of every envelope, result and metadata file.
 pub(super) const VERSION: u8 = 1;
-/// Members of this level read all of it, and older ones only commands and fences without a request id and a time.
+/// The protocol version that supports all fields. Older members decode only fences and commands
+/// that have no request ID and no time.
 pub(super) const PROTOCOL_VERSION: u32 = 2;
 const FORWARDED: u8 = 0x01;
 const REQUEST_ID: u8 = 0x02;
 const TIME: u8 = 0x04;
 const FENCE: u8 = 0x40;
 const CONTROL: u8 = 0x80;
-/// The order that does nothing: it is there for its time.
+/// A control entry that only carries the time.
 const TICK: u8 = 0;
 const HASH_CHECK: u8 = 3;
 const RAISE_VERSION: u8 = 4;
 
-/// Why bytes make no sense.
+/// An error from decoding an envelope, request or result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EnvelopeError {
-    #[error("version {0} of the encoding is not known; is a newer program in the group?")]
+    #[error("unknown encoding version {0}; does the group contain a newer binary?")]
     Version(u8),
-    #[error("{0} bytes are no message")]
+    #[error("truncated message ({0} bytes)")]
     Length(usize),
-    #[error("kind {0} is not known; is a newer program in the group?")]
+    #[error("unknown message kind {0}; does the group contain a newer binary?")]
     Kind(u8),
 }
 
-/// The member that has sent a command or a fence, and which of its own this is.
+/// Identifies a forwarded command or a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ForwardId {
-    /// A random number for each life of a member.
+    /// Identifies the sender. Generated at random each time a member starts.
     pub(super) origin: u64,
-    /// Counts commands, and fences.
+    /// The sequence number of a command, or the epoch that a fence starts.
     pub(super) number: u64,
 }
 
-/// What is around a command.
+/// The decoded header of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Envelope {
     pub(super) time: Option<GroupTime>,
@@ -58,14 +64,14 @@ pub(super) struct Envelope {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Content {
-    /// For the state machine: the rest from this byte on.
+    /// An application command that starts at this byte offset.
     Command(usize),
     /// See [`Fences`](super::fences::Fences).
     Fence(ForwardId),
     Tick,
-    /// Every member looks at its state, so that they can be compared.
+    /// Makes every member hash its state at this index.
     HashCheck,
-    /// All members run this version of the application from here on.
+    /// Records that all members run this application version.
     RaiseVersion(u32),
 }
 
@@ -96,7 +102,9 @@ impl Envelope {
             body if !has(CONTROL) => Content::Command(bytes.len() - body.len()),
             [TICK] => Content::Tick,
             [HASH_CHECK] => Content::HashCheck,
-            [RAISE_VERSION, a, b, c, d] => Content::RaiseVersion(u32::from_be_bytes([*a, *b, *c, *d])),
+            [RAISE_VERSION, a, b, c, d] => {
+                Content::RaiseVersion(u32::from_be_bytes([*a, *b, *c, *d]))
+            }
             [kind, ..] => return Err(EnvelopeError::Kind(*kind)),
             [] => return Err(length),
         };
@@ -112,7 +120,9 @@ impl Envelope {
 pub(super) fn command_of(payload: Bytes) -> Result<Option<Bytes>, String> {
     match Envelope::read(&payload).map_err(|error| error.to_string())?.content {
         Content::Command(start) => Ok(Some(payload.slice(start..))),
-        Content::Fence(_) | Content::Tick | Content::HashCheck | Content::RaiseVersion(_) => Ok(None),
+        Content::Fence(_) | Content::Tick | Content::HashCheck | Content::RaiseVersion(_) => {
+            Ok(None)
+        }
     }
 }
 
@@ -131,7 +141,7 @@ fn take_forward_id(bytes: &mut &[u8]) -> Option<ForwardId> {
     Some(ForwardId { origin, number: take_number(bytes)? })
 }
 
-/// Where a command begins that is to be written behind its envelope.
+/// Returns an envelope header, to which the caller appends the command.
 pub(crate) fn begin(request: Option<RequestId>) -> Vec<u8> {
     match request {
         None => vec![VERSION, 0],
@@ -139,7 +149,7 @@ pub(crate) fn begin(request: Option<RequestId>) -> Vec<u8> {
     }
 }
 
-/// The order that only tells the time.
+/// Returns a control entry that only carries the time.
 pub(super) fn tick(time: GroupTime) -> Vec<u8> {
     with_time(&[VERSION, CONTROL, TICK], time)
 }
@@ -149,7 +159,8 @@ pub(super) fn raise(version: u32, time: GroupTime) -> Vec<u8> {
     with_time(&[VERSION, CONTROL, RAISE_VERSION, a, b, c, d], time)
 }
 
-/// The order to look at the state. A member that applies it much later, after a restart, needs not do it.
+/// Returns a control entry that starts a state hash check. Its time lets a member skip the check
+/// when it replays the entry much later.
 pub(super) fn hash_check(time: GroupTime) -> Vec<u8> {
     with_time(&[VERSION, CONTROL, HASH_CHECK], time)
 }
@@ -158,12 +169,12 @@ pub(super) fn fence(fence: ForwardId) -> Vec<u8> {
     insert(&[VERSION, 0], FENCE, &forward_id_bytes(fence))
 }
 
-/// A command as it is sent to the leader.
+/// Adds a forward ID to a command that is sent to the leader.
 pub(super) fn with_forward_id(command: &[u8], forward_id: ForwardId) -> Vec<u8> {
     insert(command, FORWARDED, &forward_id_bytes(forward_id))
 }
 
-/// A command as the leader writes it from time to time. The time comes first, so this is the last thing that is added.
+/// Adds a timestamp. It is the first field, so it must be added last.
 pub(super) fn with_time(command: &[u8], time: GroupTime) -> Vec<u8> {
     insert(command, TIME, &time.0.to_be_bytes())
 }
@@ -177,11 +188,11 @@ fn insert(command: &[u8], flag: u8, bytes: &[u8]) -> Vec<u8> {
     [&[head[0], head[1] | flag][..], bytes, rest].concat()
 }
 
-/// What a member asks the leader to put into the log.
+/// A request to the leader to append a payload to the log.
 pub(super) struct ForwardRequest {
-    /// The term of the leader that it is for. It enters the log in this term, or never.
+    /// The leader's term. The payload is appended in this term or not at all.
     pub(super) term: Term,
-    /// How many fences the sender has put before it.
+    /// The number of fences that the sender has issued.
     pub(super) epoch: u64,
     pub(super) payload: Bytes,
 }
@@ -244,7 +255,10 @@ mod tests {
         let extract = |payload: Vec<u8>| command_of(payload.into());
         let command = [begin(Some(request())), b"body".to_vec()].concat();
         let time = GroupTime(9);
-        assert_eq!(extract(with_time(&with_forward_id(&command, FORWARD_ID), time)), Ok(Some("body".into())));
+        assert_eq!(
+            extract(with_time(&with_forward_id(&command, FORWARD_ID), time)),
+            Ok(Some("body".into()))
+        );
         for internal in [fence(FORWARD_ID), tick(time), hash_check(time), raise(2, time)] {
             assert_eq!(extract(internal), Ok(None));
         }

@@ -1,7 +1,8 @@
-//! `Fences`: which commands of other members a leader takes no more.
+//! The leader's record of fences, which invalidate forwarded commands that are still in flight.
 //!
-//! A member whose connection ends does not know whether its last commands have arrived, or will. So it puts a fence behind them: an entry in the log,
-//! after which the leader takes no command that was sent before.
+//! After a lost connection, a member cannot know whether its last commands have arrived or still
+//! will. It therefore sends a fence: a log entry after which the leader rejects all commands that
+//! the member sent earlier. A command that does not precede the fence in the log is safe to retry.
 
 use std::collections::BTreeMap;
 
@@ -10,37 +11,40 @@ use jraft_spi::{RaftError, Status, Term};
 use super::envelope::ForwardId;
 use crate::sync::{Mutex, MutexGuard};
 
-/// So many members may have fences at a time. Each life of a member counts.
+/// The maximum number of origins with a fence in one term. Each restart of a member is a new
+/// origin.
 const MAX_ORIGINS: usize = 4096;
 
-/// See the [module](self).
+/// The fences that the leader has accepted in the current term.
 #[derive(Default)]
 pub(super) struct Fences(Mutex<FenceTable>);
 
 #[derive(Default)]
 struct FenceTable {
-    /// Commands name the term of the leader that they are for, so fences of older ones can be forgotten.
+    /// Requests name the leader's term, so fences of earlier terms can be discarded.
     term: Term,
-    /// The epoch that began behind the last fence of each member.
+    /// The epoch started by the latest fence of each origin.
     epochs: BTreeMap<u64, u64>,
 }
 
-/// A command or a fence that may be queued, by [`Self::through`]. Until this is dropped, no other one can be: no command slips in behind its fence.
+/// Permission to queue one command or fence. Holds the lock, so an admitted command cannot be
+/// overtaken by its fence.
 #[must_use = "the lock must be held until the command is queued"]
 pub(super) struct Permit<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, FenceTable>);
 
 impl Permit<'_> {
-    /// Queues it.
+    /// Calls `queue` and then releases the lock.
     pub(super) fn run<R>(self, queue: impl FnOnce() -> R) -> R {
         queue()
     }
 }
 
 impl Fences {
-    /// Lets a command or a fence pass that its sender has sent in this epoch.
+    /// Admits a command or fence. `sender` holds its origin and epoch.
     ///
     /// # Errors
-    /// The sender has given the command up.
+    /// Returns `EPERM` if a fence or a later term has invalidated the request, and `EBUSY` if there
+    /// are too many origins.
     pub(super) fn admit(
         &self,
         term: Term,
@@ -54,11 +58,14 @@ impl Fences {
         }
         let fence = table.epochs.get(&origin).copied().unwrap_or_default();
         if term < table.term || epoch < fence {
-            return Err(Status::new(RaftError::EPERM, "its sender has given it up"));
+            return Err(Status::new(
+                RaftError::EPERM,
+                "the request was invalidated by a fence or a later term",
+            ));
         }
         if is_fence {
             if table.epochs.len() >= MAX_ORIGINS && !table.epochs.contains_key(&origin) {
-                let text = "too many members have lost their connections";
+                let text = "too many members have sent fences in this term";
                 return Err(Status::new(RaftError::EBUSY, text));
             }
             table.epochs.insert(origin, epoch);

@@ -1,4 +1,5 @@
-//! Commands of members that do not lead: on the same port, to the leader.
+//! Forwards commands to the leader over the Raft port: the leader's request processor and the
+//! sender's retry loop.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -12,41 +13,42 @@ use jraft_spi::{GroupId, PeerId, RaftError, Status, Term};
 use tokio::sync::oneshot;
 
 use super::command_result::{AppliedReply, CommandResult};
-use super::envelope::{self, ForwardRequest, Content, Envelope, ForwardId};
+use super::envelope::{self, Content, Envelope, ForwardId, ForwardRequest};
 use super::fences::Fences;
 use super::member::Member;
-use super::tracker::{FENCE_INTERVAL, Resolution, InFlight};
+use super::tracker::{FENCE_INTERVAL, InFlight, Resolution};
 use super::versions::Requirements;
 use crate::closure::{Done, Rejection, Task};
 use crate::node::{Node, ProposeError};
 use crate::node_status::Role;
 use crate::sync::atomic::{AtomicBool, Ordering};
 
-/// How long to wait before a refused command is sent again. A new leader is found soon: the pause is short at first, and
-/// doubles.
+/// The delay before the first retry of a rejected command. It doubles with each retry. Elections
+/// are short, so it starts small.
 pub(crate) const INITIAL_BACKOFF: Duration = Duration::from_millis(1);
 
-/// See [`INITIAL_BACKOFF`].
+/// The maximum delay between retries.
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_millis(50);
 
-/// So long a leader may take to response. Then this member finds out by itself what became of the command.
+/// Timeout for one forwarded request. Afterwards, the sender determines the result from its own
+/// log.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn request_name(group: &GroupId, peer: &PeerId) -> String {
     format!("jraft.Call/{group}/{peer}")
 }
 
-/// The leader's end.
+/// Serves forwarded requests on the leader.
 pub(super) struct ForwardProcessor {
     name: String,
     member: Member,
     fences: Fences,
 }
 
-/// A command or a fence that another member has sent, and that may be put into the log.
+/// A forwarded command or fence that has passed validation.
 struct ValidatedRequest {
     term: Term,
-    /// The member, and how many fences it has put before.
+    /// The sender's origin and epoch.
     sender: ForwardId,
     is_fence: bool,
     payload: Bytes,
@@ -58,10 +60,10 @@ impl ForwardProcessor {
         Self { name, member, fences: Fences::default() }
     }
 
-    /// Decodes and validates a call. An entry that no member could apply must not enter the log.
+    /// Decodes and validates a request. An entry that no member could apply must not enter the log.
     fn read(&self, request: &Bytes) -> Result<ValidatedRequest, Status> {
         let unreadable = |error: &dyn std::fmt::Display| {
-            let text = format!("{} cannot read the command: {error}", self.member.node.id());
+            let text = format!("{} cannot decode the command: {error}", self.member.node.id());
             Status::new(RaftError::EINVAL, text)
         };
         let call = ForwardRequest::decode(request).map_err(|error| unreadable(&error))?;
@@ -74,23 +76,28 @@ impl ForwardProcessor {
                 let needed = (self.member.forwarding.app_info.check)(&payload[start..]);
                 let needed = needed.map_err(|error| {
                     let me = self.member.node.id();
-                    unreadable(&format!(
-                        "{error}. If a newer program has sent it, upgrade {me} first"
-                    ))
+                    unreadable(&format!("{error}; if a newer version sent it, upgrade {me} first"))
                 })?;
                 Requirements::new(needed, envelope.request).check(&self.member)?;
                 (envelope.forward_id, false)
             }
             Content::Command(_) | Content::Tick | Content::HashCheck | Content::RaiseVersion(_) => {
-                return Err(unreadable(&"only the leader tells the time and gives orders"));
+                return Err(unreadable(
+                    &"only the leader may write timestamps and control entries",
+                ));
             }
         };
         let origin = forward_id.map_or(0, |forward_id| forward_id.origin);
-        Ok(ValidatedRequest { term, sender: ForwardId { origin, number: epoch }, is_fence, payload })
+        Ok(ValidatedRequest {
+            term,
+            sender: ForwardId { origin, number: epoch },
+            is_fence,
+            payload,
+        })
     }
 
-    /// Rejects a call for another term. [`Fences`] keeps the highest term that it has seen, so one
-    /// call from the future would block all forwarding.
+    /// Rejects a request for another term. [`Fences`] keeps the highest term that it has seen, so
+    /// one request from a future term would block all forwarding.
     fn check_term(&self, term: Term) -> Result<(), Status> {
         let node = &self.member.node;
         let current = node.inner().view.term();
@@ -101,7 +108,7 @@ impl ForwardProcessor {
         Err(Status::new(RaftError::EPERM, text))
     }
 
-    /// Puts it into the log, unless its sender has given it up.
+    /// Queues the request for the log, unless a fence has invalidated it.
     fn enqueue(&self, validated: ValidatedRequest, reply: Replier) {
         let ValidatedRequest { term, sender, is_fence, payload } = validated;
         let permit = match self.fences.admit(term, sender, is_fence) {
@@ -144,9 +151,11 @@ fn respond(name: &str, reply: Replier, outcome: &CommandResult) {
     reply.send(Ok(UserMessage::new(name, outcome.encode())));
 }
 
-/// Brings a command to the leader, and finds out what became of it. One that nobody will apply is sent again until the time is over.
+/// Sends a command to the leader and returns its result. Retries until `rpc_default_timeout` as
+/// long as the command is known not to be applied.
 ///
-/// `sent` is true as long as somebody may be about to write it: who finds this task dropped knows what that means.
+/// `sent` is true while the command may enter the log. If this task is dropped, the caller uses it
+/// to distinguish an unknown outcome from a rejection.
 pub(super) async fn forward_with_retry(
     member: Member,
     command: Bytes,
@@ -157,7 +166,7 @@ pub(super) async fn forward_with_retry(
     let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
     let started = shared.env.clock.now();
     let deadline = started + timeout;
-    // An attempt without the time to hear of its end would only make a refusal uncertain.
+    // An attempt with no time left for its response would turn a rejection into an unknown outcome.
     let last_attempt = started + timeout / 10 * 9;
     let forwarder = Forwarder { member: &member, command: &command, requirements, deadline };
     let mut backoff = INITIAL_BACKOFF;
@@ -182,7 +191,7 @@ pub(super) async fn forward_with_retry(
             }
         };
         sent.store(false, Ordering::Release);
-        // What is wrong with the command itself is wrong with any leader.
+        // Every leader would reject an invalid command.
         if rejected.is(RaftError::EINVAL) || shared.env.clock.now() + backoff >= last_attempt {
             return Err(ProposeError::Rejected(shared.refusal(rejected)));
         }
@@ -191,7 +200,7 @@ pub(super) async fn forward_with_retry(
     }
 }
 
-/// One command on its way.
+/// Makes the attempts for one command.
 struct Forwarder<'a> {
     member: &'a Member,
     command: &'a Bytes,
@@ -224,31 +233,40 @@ impl Forwarder<'_> {
             outcome = &mut response => outcome,
         };
         let outcome = match outcome {
-            CommandResult::Unknown(unknown) => self.await_resolution(&mut sent, leader, term, unknown).await,
+            CommandResult::Unknown(unknown) => {
+                self.await_resolution(&mut sent, leader, term, unknown).await
+            }
             known => known,
         };
         forwarding.tracker.close(sent.forward_id);
         outcome
     }
 
-    /// Puts a fence behind the commands of this epoch, unless there is one.
+    /// Sends a fence for the commands of `epoch`, unless one was already sent.
     fn send_fence(&self, leader: &PeerId, term: Term, epoch: u64) {
         let Member { node, forwarding } = self.member;
         let env = &node.inner().env;
-        let Some(fence) = forwarding.tracker.next_fence(term, epoch, env.clock.now()) else { return };
-        let call = ForwardRequest { term, epoch: fence.number, payload: envelope::fence(fence).into() };
+        let Some(fence) = forwarding.tracker.next_fence(term, epoch, env.clock.now()) else {
+            return;
+        };
+        let call =
+            ForwardRequest { term, epoch: fence.number, payload: envelope::fence(fence).into() };
         let response = send_request(node, leader, &call, ATTEMPT_TIMEOUT);
         let forwarding = Arc::clone(forwarding);
         env.spawn_on_loop("fence", async move {
-            // If the leader has taken it, this member will see it in the log.
+            // If the fence committed, this member will see it in the log. Otherwise allow another
+            // one.
             if !matches!(response.await, CommandResult::Committed(..)) {
                 forwarding.tracker.forget_fence(fence);
             }
         });
     }
 
-    /// The leader did not say what became of the command. This member will see it in the log, or something that proves that it never will be there:
-    /// an entry of the next leader, or a fence if this one goes on.
+    /// Determines the result of a command that got no definite response.
+    ///
+    /// Waits until the local log contains either the command or proof that it will never commit: an
+    /// entry of a later term, or a fence if the leader is unchanged. Returns `unknown` at the
+    /// deadline.
     async fn await_resolution(
         &self,
         sent: &mut InFlight,
@@ -268,7 +286,7 @@ impl Forwarder<'_> {
                 resolution = &mut sent.resolution => return to_result(resolution).unwrap_or(CommandResult::Unknown(unknown)),
                 () = env.sleep(FENCE_INTERVAL) => {}
             }
-            // This member applies nothing more, so it will not learn it.
+            // A halted member applies no more entries, so it cannot learn the result.
             if let Some(halted) = status.halted {
                 return CommandResult::Unknown(halted.reason);
             }
@@ -277,19 +295,19 @@ impl Forwarder<'_> {
     }
 }
 
-/// Nothing if only the leader knows.
+/// Converts a resolution to a result. Returns `None` if the result cannot be determined locally.
 fn to_result(resolution: Result<Resolution, oneshot::error::RecvError>) -> Option<CommandResult> {
     match resolution {
         Ok(Resolution::Applied(outcome)) => Some(outcome),
         Ok(Resolution::Dropped) => {
-            let text = "the leader fell before a majority had the command";
+            let text = "the command was dropped before it committed: the leader changed or did not respond";
             Some(CommandResult::Rejected(Status::new(RaftError::EPERM, text)))
         }
         Ok(Resolution::Unknown) | Err(_) => None,
     }
 }
 
-/// Asks the leader to put a payload into the log.
+/// Sends a request to the leader and classifies transport errors as rejected or unknown.
 fn send_request(
     node: &Node,
     leader: &PeerId,
@@ -302,7 +320,7 @@ fn send_request(
     async move {
         match response.await {
             Ok(response) => CommandResult::decode(&response.body).unwrap_or_else(|error| {
-                let text = format!("{leader} answered with bytes that are no response: {error}");
+                let text = format!("malformed response from {leader}: {error}");
                 CommandResult::Unknown(Status::new(RaftError::EINTERNAL, text))
             }),
             Err(error) if error.is_not_sent() => {
@@ -315,7 +333,9 @@ fn send_request(
                 CommandResult::Rejected(status)
             }
             Err(RpcError::Remote(status)) => CommandResult::Unknown(status),
-            Err(error) => CommandResult::Unknown(Status::new(RaftError::ETIMEDOUT, error.to_string())),
+            Err(error) => {
+                CommandResult::Unknown(Status::new(RaftError::ETIMEDOUT, error.to_string()))
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::dedup::DedupTable;
-use super::envelope::{self, ForwardRequest, Content, Envelope};
+use super::envelope::{self, Content, Envelope, ForwardRequest};
 
 /// Decodes `input` as an envelope, as a forwarded request and as a dedup table.
 ///

@@ -1,4 +1,4 @@
-//! `RawHandle`: commands for a routed `StateMachine`, on any member.
+//! The handle that proposes byte commands in a forwarding group.
 
 use std::fmt;
 #[cfg(feature = "sim")]
@@ -18,7 +18,9 @@ use super::versions::Requirements;
 use crate::closure::Rejection;
 use crate::node::Node;
 
-/// Proposes to a [`StateMachine`](crate::StateMachine) on any member. Cheap to clone; dropping it stops nothing.
+/// Proposes commands to a [`ForwardingStateMachine`](crate::ForwardingStateMachine), on any member.
+///
+/// Cloning is cheap. Dropping a handle does not stop the node.
 #[derive(Clone)]
 pub struct RawHandle {
     member: Member,
@@ -46,25 +48,46 @@ impl RawHandle {
         &self.member.node
     }
 
-    /// Proposes a command through the leader, from any member, and returns what the state machine replied. Queued when this returns, with the
-    /// exception that [`Node::propose`] names.
+    /// Proposes a command from any member. The returned future resolves to the state machine's
+    /// reply.
     ///
-    /// A *refused* command is sent again until `rpc_default_timeout` is over, unless it is the command that is wrong
-    /// (EINVAL: too large, or unreadable), this node is shut down (ENODESHUTDOWN), or it is no member of the group
-    /// ([`Rejection::NotMember`](crate::Refusal::NotMember)). If the leader dies with a command, this member finds out whether anybody will apply it, and sends it again if not.
-    /// The outcome is *unknown* only if this node ends, its state machine has [halted](crate::status::NodeStatus::halted), it has loaded a snapshot that may
-    /// hold the command, or for so long it hears of no majority, or is not heard.
+    /// The command is queued before this method returns, with the exception described at
+    /// [`Node::propose`]. A follower forwards it to the leader. Rejected commands are retried for
+    /// up to `rpc_default_timeout`. If the leader fails, this member determines from the log
+    /// whether the command can still commit, and retries only if it cannot, so the command is
+    /// applied at most once.
+    ///
+    /// # Errors
+    /// - [`Rejected`](crate::ProposeError::Rejected): the command was not applied. Either the
+    ///   timeout expired, or a retry cannot help: the command is too large or malformed (`EINVAL`),
+    ///   or the node is shut down (`ENODESHUTDOWN`), has failed or is [not a
+    ///   member](crate::Rejection::NotMember).
+    /// - [`Unknown`](crate::ProposeError::Unknown): the command may have been applied. This node
+    ///   stopped, its state machine [halted](crate::status::NodeStatus::halted), it installed a
+    ///   snapshot that may include the command, or it could not reach a quorum before the timeout.
+    /// - [`InvalidReply`](crate::ProposeError::InvalidReply): the command was applied, but its
+    ///   reply is not of type `Bytes`.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not withdraw the command. It may still be applied.
     pub fn propose(&self, command: impl AsRef<[u8]>) -> RawProposal {
         self.send(None, command.as_ref(), 1)
     }
 
-    /// The same for a request that its sender may repeat: with the same `id`, at any member, after any restart. It counts once, and each attempt
-    /// gets the reply of the first one.
+    /// Proposes a command with an idempotency key.
     ///
-    /// The group remembers the last 262,144 ids, and no reply above 64 KiB. A repetition whose reply is gone ends with
-    /// [`ReplyEvicted`](crate::ProposeError::ReplyEvicted), one that is older than all remembered ids with `Unknown` (ESTALE).
+    /// The command is applied at most once. A retry with the same `id`, on any member and after any
+    /// restart, returns the original reply. The group keeps the last 262,144 IDs, and replies of up
+    /// to 64 KiB.
     ///
-    /// The id alone decides: if two different commands have the same one, the second is not applied.
+    /// # Errors
+    /// In addition to the errors of [`propose`](Self::propose):
+    /// - [`ReplyEvicted`](crate::ProposeError::ReplyEvicted): the command was applied earlier, but
+    ///   its reply is no longer stored.
+    /// - [`RequestIdReused`](crate::ProposeError::RequestIdReused): a different command has used
+    ///   `id`. This one is not applied.
+    /// - [`Unknown`](crate::ProposeError::Unknown) with `ESTALE`: `id` is older than every ID that
+    ///   the group keeps.
     pub fn propose_once(&self, id: RequestId, command: impl AsRef<[u8]>) -> RawProposal {
         self.send(Some(id), command.as_ref(), 1)
     }
@@ -75,12 +98,13 @@ impl RawHandle {
         RawProposal::new(self.deliver(id, bytes, version))
     }
 
-    /// An id for a request, from the clock of this member.
+    /// Generates a request ID from this member's wall clock.
     pub fn new_request_id(&self) -> RequestId {
         self.member.new_request_id()
     }
 
-    /// The newest entry whose reply a caller of this member has. This member may apply it later.
+    /// Returns the highest index whose reply was returned to a caller on this member. The member
+    /// may not have applied it yet.
     #[cfg(feature = "app")]
     pub(crate) fn last_replied(&self) -> LogIndex {
         self.member.forwarding.last_replied()
@@ -91,7 +115,8 @@ impl RawHandle {
         self.member.forwarding.version()
     }
 
-    /// Sends a command in its envelope, which has this id, if any. It needs this version of the application.
+    /// Submits a command that is already in its envelope. `id` is the envelope's request ID, and
+    /// `version` the required application version.
     pub(crate) fn deliver(
         &self,
         id: Option<RequestId>,
@@ -115,17 +140,18 @@ impl RawHandle {
     }
 }
 
-/// What a simulator needs.
+/// Hooks for the simulator.
 #[cfg(feature = "sim")]
 impl RawHandle {
-    /// The same handle for a client with an escort.
+    /// Returns a handle whose calls go through `interceptor`.
     #[must_use]
     pub fn with_interceptor(&self, interceptor: Arc<dyn ClientInterceptor>) -> Self {
         Self { member: self.member.clone(), interceptor: Some(interceptor) }
     }
 
-    /// As [`propose`](Self::propose), or as [`propose_once`](Self::propose_once) if there is an id, for a command that needs this version of the
-    /// application.
+    /// Proposes a command that requires application version `version`. Behaves like
+    /// [`propose_once`](Self::propose_once) if `id` is set, and like [`propose`](Self::propose)
+    /// otherwise.
     pub fn propose_version(
         &self,
         id: Option<RequestId>,
@@ -135,7 +161,8 @@ impl RawHandle {
         self.send(id, command, version)
     }
 
-    /// What to call when the read sees the state that begins now.
+    /// Reports the start of a read to the interceptor. Returns a callback to run when the read
+    /// observes the state.
     #[cfg(feature = "app")]
     pub(crate) fn begin_read(&self) -> impl FnOnce() + Send + use<> {
         let seen = self.interceptor.as_ref().map(|interceptor| interceptor.read());

@@ -1,4 +1,4 @@
-//! `ClientInterceptor`: what a simulator puts between a client and its member.
+//! The simulator's hook between a client and its member.
 
 use bytes::Bytes;
 use jraft_spi::LogIndex;
@@ -7,17 +7,25 @@ use super::request_id::RequestId;
 use crate::closure::Rejection;
 use crate::node::ProposeError;
 
-/// Tells a client what became of its command. If it is dropped, the outcome is *unknown*.
+/// Delivers the result of a command to the client. Dropping it makes the outcome unknown.
 pub type ProposalCallback = Box<dyn FnOnce(Result<(Bytes, LogIndex), ProposeError>) + Send>;
 
-/// Sees what a client does with its handle, and brings its commands to the member.
+/// Observes a client's calls on its handle and delivers its commands to the member.
 pub trait ClientInterceptor: Send + Sync {
-    /// The client proposes a command, which needs this version of the application.
-    fn propose(&self, id: Option<RequestId>, command: &[u8], version: u32, callback: ProposalCallback);
+    /// Called when the client proposes a command that requires application version `version`.
+    fn propose(
+        &self,
+        id: Option<RequestId>,
+        command: &[u8],
+        version: u32,
+        callback: ProposalCallback,
+    );
 
-    /// The command of a client cannot be proposed: its encoding is wrong, or the client stands within the state machine.
+    /// Called when a command is rejected before it is sent: it cannot be encoded, or was proposed
+    /// from within the state machine.
     fn rejected(&self, reason: &Rejection);
 
-    /// The client begins a linearizable read. What is returned is called when it sees the state.
+    /// Called when a linearizable read starts. The returned callback runs when the read observes
+    /// the state.
     fn read(&self) -> Box<dyn FnOnce() + Send>;
 }

@@ -1,4 +1,8 @@
-//! `EnvelopeMachine`: the state machine of a routed group, around that of the application.
+//! The state machine that wraps the application's in a forwarding group.
+//!
+//! It removes envelopes, executes control entries, filters duplicate requests and resolves this
+//! member's forwarded commands. It owns the library's part of the replicated state: the group time,
+//! the application version and the dedup table.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -19,25 +23,29 @@ use crate::fsm::{
 };
 use crate::node_status::LeaderChange;
 
-/// The file of a snapshot that holds what this machine knows, beside the files of the application. Left out if that is nothing.
+/// The snapshot file for the library's part of the state: `VERSION, time u64, application version
+/// u32, dedup table`. Omitted while all of these have their initial values.
 const METADATA_FILE: &str = "jraft.state";
 
-/// See the [module](self).
+/// Wraps the application's state machine.
 pub(super) struct EnvelopeMachine {
     inner: Box<dyn ForwardingStateMachine>,
     forwarding: Arc<ForwardingState>,
     time: GroupTime,
-    /// The version of the application that all members run.
+    /// The application version that all members run.
     version: u32,
     dedup: DedupTable,
-    /// The envelopes of the entries that `inner` is about to see.
+    /// The envelopes of the batch that is passed to `inner` next.
     envelopes: Vec<Envelope>,
     /// See [`Commands`].
     starts: Vec<(usize, bool)>,
 }
 
 impl EnvelopeMachine {
-    pub(super) fn new(inner: Box<dyn ForwardingStateMachine>, forwarding: Arc<ForwardingState>) -> Self {
+    pub(super) fn new(
+        inner: Box<dyn ForwardingStateMachine>,
+        forwarding: Arc<ForwardingState>,
+    ) -> Self {
         Self {
             inner,
             forwarding,
@@ -49,7 +57,8 @@ impl EnvelopeMachine {
         }
     }
 
-    /// What `inner` does not see: an order of the library, a fence, a request that was carried out before. False if the entry is none of these.
+    /// Handles an entry that `inner` must not see: a control entry, a fence or a duplicate request.
+    /// Returns `false` for any other entry.
     fn handle_internal(&mut self, entry: &LogEntry, envelope: &Envelope, slot: &mut Slot) -> bool {
         let previous_result = self.previous_result(entry, envelope);
         if matches!(envelope.content, Content::Command(_)) && previous_result.is_none() {
@@ -69,30 +78,31 @@ impl EnvelopeMachine {
         true
     }
 
-    /// How the request of a client ended before.
+    /// Looks the entry's request up in the dedup table.
     fn previous_result(&self, entry: &LogEntry, envelope: &Envelope) -> Option<CommandResult> {
         let Content::Command(start) = envelope.content else { return None };
         self.dedup.lookup(envelope.request?, fingerprint(&entry.data[start..]))
     }
 
-    /// Writes the state down as for a snapshot, and keeps only what tells it from others.
+    /// Starts hashing the state at index `at`.
     fn hash_check(&mut self, at: LogIndex) {
         let missing = |reason: &str| {
             self.forwarding.digests.put(at, StateHash::Unavailable(reason.to_owned()));
         };
         if !self.forwarding.is_recent(self.time) {
-            return missing("it has applied the entry much later, or its clock is wrong");
+            return missing("it applied the entry too late, or its clock is wrong");
         }
         let encode = || self.inner.on_snapshot_save();
         let Some(save) = self.forwarding.time_encoding(encode) else {
-            return missing("its state machine has no snapshots");
+            return missing("its state machine does not support snapshots");
         };
         let mut metadata = self.time.0.to_be_bytes().to_vec();
         self.dedup.encode(&mut metadata, false);
         self.forwarding.hash_check(at, save, metadata);
     }
 
-    /// Takes commands up to the next entry that has to be looked at by itself.
+    /// Batches commands up to the next entry that needs separate handling, and adds their request
+    /// IDs to the dedup table.
     fn gather(&mut self, entries: &[LogEntry]) {
         self.envelopes.clear();
         self.starts.clear();
@@ -123,15 +133,17 @@ impl EnvelopeMachine {
     ) -> Result<(), ApplyError> {
         let first = &run[0];
         let envelope = Envelope::read(&first.data)
-            .map_err(|error| ApplyError::new(format!("the command cannot be read: {error}")))?;
+            .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
         if let Some(time) = envelope.time {
             guard("the time callback", || self.advance_time(time, first.id))?;
         }
         if let Content::RaiseVersion(version) = envelope.content {
             self.raise(version)?;
         }
-        // A comparison calls the state machine.
-        if guard("on_snapshot_save", || self.handle_internal(first, &envelope, &mut entries.slots()[0]))? {
+        // A hash check calls the state machine.
+        if guard("on_snapshot_save", || {
+            self.handle_internal(first, &envelope, &mut entries.slots()[0])
+        })? {
             entries.skip(1);
             return Ok(());
         }
@@ -139,7 +151,7 @@ impl EnvelopeMachine {
         self.apply(run, entries)
     }
 
-    /// Gives `inner` what was gathered.
+    /// Passes the gathered batch to `inner`.
     fn apply(&mut self, run: &[LogEntry], entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let commands = Commands { starts: &self.starts, time: self.time, version: self.version };
         let mut unwrapped = entries.unwrapped(commands);
@@ -153,7 +165,8 @@ impl EnvelopeMachine {
         result
     }
 
-    /// Tells the callers on this node what became of commands, and remembers requests of clients.
+    /// Delivers the results of applied commands to local callers and stores replies in the dedup
+    /// table.
     fn complete(&mut self, applied: &[LogEntry], slots: &mut [Slot]) {
         let envelopes = std::mem::take(&mut self.envelopes);
         for ((entry, slot), envelope) in applied.iter().zip(slots).zip(&envelopes) {
@@ -184,7 +197,7 @@ impl EnvelopeMachine {
         }
     }
 
-    /// The time of the group moves on, and never back.
+    /// Advances the group time. It never moves backwards.
     fn advance_time(&mut self, time: GroupTime, id: LogId) {
         self.forwarding.clock.mark_protocol_recorded();
         if time > self.time {
@@ -193,15 +206,16 @@ impl EnvelopeMachine {
         }
     }
 
-    /// All members run this version now.
+    /// Records that all members run application version `version`.
     ///
     /// # Errors
-    /// This one does not: it went back to an older program, or its disk is that of another one.
+    /// Fails if this binary is older, because it was downgraded or given another node's data.
     fn raise(&mut self, version: u32) -> Result<(), ApplyError> {
         let own = self.forwarding.app_info.version;
         if version > own {
             let text = format!(
-                "the group runs version {version} of the application, and this program is version {own}: upgrade it"
+                "the group runs version {version} of the application, but this binary is \
+                 version {own}: upgrade it"
             );
             return Err(ApplyError::new(text));
         }
@@ -220,7 +234,7 @@ impl StateMachine for EnvelopeMachine {
         while let run @ [_, ..] = entries.remaining() {
             self.apply_next(run, entries).map_err(|error| error.roll_back(0))?;
         }
-        // It sees the state after the whole batch, so the halt names the last entry.
+        // `wake_at` sees the state after the whole batch, so a halt names the last entry.
         guard("wake_at", || self.set_alarm())
     }
 
@@ -248,7 +262,8 @@ impl StateMachine for EnvelopeMachine {
         self.inner.on_stop_following(change);
     }
 
-    /// Each leader begins with such an entry.
+    /// Every term starts with a configuration entry, so this resolves commands sent in earlier
+    /// terms.
     fn on_configuration_committed(&mut self, conf: &Configuration, at: LogId) {
         self.forwarding.tracker.observe_term(at.term);
         self.inner.on_configuration_committed(conf, at);
@@ -256,10 +271,7 @@ impl StateMachine for EnvelopeMachine {
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let save = self.forwarding.time_encoding(|| self.inner.on_snapshot_save())?;
-        if self.time == GroupTime(0)
-            && self.version == 1
-            && self.dedup == DedupTable::default()
-        {
+        if self.time == GroupTime(0) && self.version == 1 && self.dedup == DedupTable::default() {
             return Some(save);
         }
         let mut metadata = vec![VERSION];
@@ -275,7 +287,8 @@ impl StateMachine for EnvelopeMachine {
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let (time, version, dedup) = if snapshot.names().any(|name| name == METADATA_FILE) {
             let metadata = snapshot.read(METADATA_FILE)?;
-            decode_metadata(&metadata).ok_or_else(|| ApplyError::new(format!("{METADATA_FILE} is damaged")))?
+            decode_metadata(&metadata)
+                .ok_or_else(|| ApplyError::new(format!("{METADATA_FILE} is corrupt")))?
         } else {
             (GroupTime(0), 1, DedupTable::default())
         };

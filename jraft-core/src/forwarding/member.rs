@@ -1,4 +1,4 @@
-//! `Member`: a node of a routed group, with what its lane shares with those who send it commands.
+//! The state that a member's FSM worker shares with its handles and request processors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,36 +16,37 @@ use crate::node::Node;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-/// The version of the application that a command needs, or why this program cannot read it.
+/// Returns the application version that an encoded command requires, or a decoding error.
 pub(crate) type CommandCheck = fn(&[u8]) -> Result<u32, String>;
 
-/// What the library knows of the application.
+/// Describes the application to the forwarding layer.
 #[derive(Clone, Copy)]
 pub(crate) struct AppInfo {
     pub(crate) check: CommandCheck,
-    /// The version of the application that this program is.
+    /// The application version of this binary.
     pub(crate) version: u32,
-    /// Whether the leader compares the states of all members without being asked. Only those of an `App` are encoded alike, and need no disk.
+    /// Whether the leader runs the state hash check periodically. Set only for an `App`, whose
+    /// state has a canonical encoding and is hashed without disk I/O.
     pub(crate) periodic_hash_check: bool,
 }
 
-/// What the lane of a routed group shares with those who send it commands.
+/// State shared between the FSM worker, the handles and the request processors.
 pub(crate) struct ForwardingState {
     pub(super) tracker: ForwardTracker,
     pub(super) clock: Arc<LeaderClock>,
     pub(super) app_info: AppInfo,
-    /// The version that all members run, as the log says.
+    /// The application version that all members run, according to the applied log.
     version: AtomicU32,
-    /// Whether this member has applied the log that it had at its start, as far as it ever will.
+    /// Whether this member has finished replaying the log that it had at startup, or has failed.
     has_replayed: AtomicBool,
     pub(super) digests: Arc<LocalHashes>,
-    /// Known as soon as the port opens.
+    /// Set just before the listener opens.
     node: Mutex<Option<Node>>,
-    /// Numbers the ids of requests that this member makes.
+    /// The counter for generated request IDs.
     requests: AtomicU64,
-    /// How long commands have waited for the last snapshot, in nanoseconds.
+    /// How long the last snapshot blocked commands, in nanoseconds.
     encoding: AtomicU64,
-    /// The newest entry whose reply a caller of this member has.
+    /// The highest index whose reply was returned to a caller on this member.
     last_replied: AtomicU64,
 }
 
@@ -65,7 +66,7 @@ impl ForwardingState {
         })
     }
 
-    /// The member begins a life.
+    /// Attaches the node and generates the origin for this run.
     pub(super) fn begin(&self, node: &Node) {
         let env = &node.inner().env;
         let purpose = format!("origin of {} at {}", node.inner().id, env.clock.now().as_nanos());
@@ -73,7 +74,7 @@ impl ForwardingState {
         *self.node.lock() = Some(node.clone());
     }
 
-    /// The version of the application that all members run, as far as this member has applied the log.
+    /// Returns the application version that all members run, according to the applied log.
     pub(super) fn version(&self) -> u32 {
         self.version.load(Ordering::Relaxed)
     }
@@ -103,7 +104,7 @@ impl ForwardingState {
         Duration::from_nanos(self.encoding.load(Ordering::Relaxed))
     }
 
-    /// Calls the state machine for a snapshot, and measures how long commands wait for that.
+    /// Runs a snapshot call of the state machine and records how long it blocks commands.
     pub(super) fn time_encoding<T>(&self, call: impl FnOnce() -> T) -> T {
         let node = self.node.lock().clone();
         let now = || node.as_ref().map_or(MonoTime::ZERO, |node| node.inner().env.clock.now());
@@ -114,13 +115,14 @@ impl ForwardingState {
         result
     }
 
-    /// The member that this is shared by, once its port is open.
+    /// Returns the member, or `None` before the node is attached.
     pub(super) fn member(self: &Arc<Self>) -> Option<Member> {
         let node = self.node.lock().clone();
         node.map(|node| Member { node, forwarding: Arc::clone(self) })
     }
 
-    /// Whether the group has this time now. If not, this member applies its log again after a restart.
+    /// Returns whether `time` is close to the wall clock. If not, this member is probably replaying
+    /// old entries.
     pub(super) fn is_recent(&self, time: GroupTime) -> bool {
         let node = self.node.lock().clone();
         node.is_some_and(|node| {
@@ -129,7 +131,8 @@ impl ForwardingState {
         })
     }
 
-    /// The group is compared again, and its leader will report what that finds. What this member found when it led counts no longer.
+    /// Clears a recorded divergence on a follower when a new check starts. The leader reports the
+    /// new result.
     pub(super) fn clear_divergence(&self) {
         let node = self.node.lock().clone();
         if let Some(node) = node.filter(|node| !node.status().role.is_leader_like()) {
@@ -137,7 +140,8 @@ impl ForwardingState {
         }
     }
 
-    /// Finds out, on a thread of its own, what tells this state from those of other members. `known` is what the library knows beside it.
+    /// Hashes the state on a separate thread. `metadata` is the library's part of the replicated
+    /// state.
     pub(super) fn hash_check(&self, at: LogIndex, save: SaveSnapshot, metadata: Vec<u8>) {
         let node = self.node.lock().clone();
         let Some(node) = node else { return };
@@ -150,7 +154,7 @@ impl ForwardingState {
         });
     }
 
-    /// The state machine wants to hear this time.
+    /// Sets the time at which the state machine is woken.
     pub(super) fn set_alarm(&self, at: Option<GroupTime>) {
         if self.clock.set_alarm(at) {
             let node = self.node.lock().clone();
@@ -159,10 +163,10 @@ impl ForwardingState {
     }
 }
 
-/// A comparison that is older is over.
+/// Members skip hash check entries that are older than this.
 const MAX_HASH_CHECK_AGE: Duration = Duration::from_secs(600);
 
-/// See the [module](self).
+/// A node of a forwarding group and its shared state.
 #[derive(Clone)]
 pub(super) struct Member {
     pub(super) node: Node,
@@ -174,7 +178,7 @@ impl Member {
         self.node.inner().env.clock.wall().into()
     }
 
-    /// An id for a request, from the clock of this member.
+    /// Generates a request ID from this member's wall clock.
     pub(super) fn new_request_id(&self) -> RequestId {
         let number = self.forwarding.requests.fetch_add(1, Ordering::Relaxed);
         RequestId::new(self.wall(), self.forwarding.tracker.origin(), number as u16)

@@ -1,8 +1,20 @@
-//! Routed groups: every member takes commands, and brings them to the leader.
+//! Forwarding groups, in which every member accepts commands and forwards them to the leader.
 //!
-//! Their commands are in an envelope ([`envelope`]), which tells the members what became of a command ([`fates`]), which request of a client it
-//! answers ([`remembered`]), and what time it is ([`clock`]). The state machine sees what is in the envelope only. An [`App`](crate::App) is
-//! such a state machine.
+//! Each log entry has an [`envelope`]. It lets the sender find its command in the log ([`tracker`],
+//! [`fences`]), identifies client retries ([`dedup`]) and carries the group time ([`clock`]). The
+//! application's state machine sees only the command inside. An [`App`](crate::App) is such a state
+//! machine. SOFAJRaft has no equivalent.
+//!
+//! # Exactly-once forwarding
+//!
+//! A forwarded request names the leader's term and the sender's epoch, and the leader appends it
+//! only if both are current. If the response is lost, the sender watches its own applied log for
+//! one of:
+//!
+//! - the command, which yields the reply;
+//! - an entry of a later term, or the sender's own fence, which proves that the command will never
+//!   commit, so it is retried;
+//! - a snapshot, which may include the command, so only the leader's response can give the result.
 
 mod clock;
 mod command_result;

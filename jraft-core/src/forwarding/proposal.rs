@@ -1,4 +1,4 @@
-//! A command under way, from any member.
+//! The futures of commands proposed in a forwarding group.
 
 use std::fmt;
 use std::future::Future;
@@ -20,7 +20,7 @@ use crate::closure::{Outcome, Rejection};
 use crate::node::{ProposeError, Submitted};
 use crate::sync::atomic::{AtomicBool, Ordering};
 
-/// A command under way. See [`RawHandle::propose`](super::RawHandle::propose).
+/// The future of a proposed command. See [`RawHandle::propose`](super::RawHandle::propose).
 #[must_use = "dropping it loses the result of the command"]
 #[derive(Debug)]
 pub struct RawProposal(Delivery);
@@ -30,10 +30,11 @@ impl RawProposal {
         Self(delivery)
     }
 
-    /// The reply, and the index of the entry: who has read that far sees the command.
+    /// Waits for the reply and also returns the command's log index. A member that has applied this
+    /// index sees the command.
     ///
     /// # Errors
-    /// See [`ProposeError`].
+    /// Returns the [`ProposeError`] described at [`RawHandle::propose`](super::RawHandle::propose).
     pub async fn with_index(self) -> Result<(Bytes, LogIndex), ProposeError> {
         self.0.await.map(|AppliedReply { at, reply }| (reply, at))
     }
@@ -43,11 +44,13 @@ impl Future for RawProposal {
     type Output = Result<Bytes, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context).map(|response| response.map(|AppliedReply { reply, .. }| reply))
+        Pin::new(&mut self.0)
+            .poll(context)
+            .map(|response| response.map(|AppliedReply { reply, .. }| reply))
     }
 }
 
-/// A command in its envelope, on its way into the log and back.
+/// The future of an enveloped command, whether it is submitted locally or forwarded.
 pub(crate) struct Delivery {
     state: State,
     requirements: Requirements,
@@ -55,16 +58,17 @@ pub(crate) struct Delivery {
 }
 
 enum State {
-    /// Proposed here. Refused, it goes to the leader.
+    /// Submitted to the local node. The command is kept so that it can be forwarded if it is
+    /// rejected.
     Local(Submitted, Bytes),
     Remote(Forwarded),
     Rejected(Rejection),
 }
 
-/// On its way to the leader.
+/// A command that a background task is forwarding.
 struct Forwarded {
     response: oneshot::Receiver<Result<AppliedReply, ProposeError>>,
-    /// Whether somebody may be about to write it.
+    /// Whether the command may enter the log.
     sent: Arc<AtomicBool>,
 }
 
@@ -80,7 +84,7 @@ impl Delivery {
         let state = if let Err(error) = node.inner().check_size(&command) {
             State::Rejected(error)
         } else if node.is_leader() && requirements.check(&member).is_ok() {
-            let timestamped = member.forwarding.clock.callback(node, command.clone());
+            let timestamped = member.forwarding.clock.add_time(node, command.clone());
             State::Local(node.submit(timestamped), command)
         } else {
             State::Remote(forward(&member, command, requirements))
@@ -93,7 +97,7 @@ impl Delivery {
         Self { state: State::Rejected(error), requirements: Requirements::new(1, None), member }
     }
 
-    /// An escort has the command, and tells what became of it.
+    /// Returns a delivery that an interceptor completes through the callback.
     #[cfg(feature = "sim")]
     pub(super) fn intercepted(member: Member) -> (Self, ProposalCallback) {
         let (sender, response) = oneshot::channel();
@@ -105,9 +109,9 @@ impl Delivery {
         (Self { state, requirements: Requirements::new(1, None), member }, callback)
     }
 
-    /// The task that had the command is gone.
+    /// Returns the error for a command whose forwarding task was dropped.
     fn loop_ended(&self, sent: bool) -> ProposeError {
-        let text = "the node's loop has ended";
+        let text = "the node's event loop has stopped";
         if sent {
             return ProposeError::Unknown { status: Status::new(RaftError::ESHUTDOWN, text) };
         }
@@ -123,7 +127,7 @@ fn forward(member: &Member, command: Bytes, requirements: Requirements) -> Forwa
     let env = member.node.inner().env.clone();
     let member = member.clone();
     env.spawn_on_loop("routed proposal", async move {
-        // The caller may have dropped its future; the command goes on.
+        // The command proceeds even if the caller has dropped its future.
         drop(sender.send(forward_with_retry(member, command, requirements, sent).await));
     });
     forwarded
@@ -142,7 +146,10 @@ impl Future for Delivery {
 }
 
 impl Delivery {
-    fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Result<AppliedReply, ProposeError>> {
+    fn poll_response(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<AppliedReply, ProposeError>> {
         loop {
             match &mut self.state {
                 State::Local(submitted, command) => {
@@ -152,7 +159,8 @@ impl Delivery {
                         }
                         Outcome::Rejected(_) => {
                             let command = command.clone();
-                            self.state = State::Remote(forward(&self.member, command, self.requirements));
+                            self.state =
+                                State::Remote(forward(&self.member, command, self.requirements));
                         }
                         outcome => {
                             let rejected = |status| self.member.node.inner().refusal(status);
@@ -173,7 +181,7 @@ impl Delivery {
     }
 }
 
-/// Refused for a reason that another member would name, too.
+/// Returns whether forwarding the command to another member cannot help.
 const fn is_final(error: &Rejection) -> bool {
     matches!(error, Rejection::TooLarge(_) | Rejection::Invalid(_) | Rejection::ShuttingDown(_))
 }

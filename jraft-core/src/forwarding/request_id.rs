@@ -1,4 +1,4 @@
-//! `RequestId`: the name that a client gives to a request, so that it can repeat it.
+//! The idempotency key of a client request.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,10 +9,11 @@ use uuid::Uuid;
 
 use crate::fsm::GroupTime;
 
-/// The name of a request: a UUID of version 7, which begins with the time at which it was made.
+/// The idempotency key of a request: a version 7 UUID, which starts with its creation time.
 ///
-/// A client makes one for each request, and repeats the request with the same one. An HTTP service takes it from the header `Idempotency-Key`.
-/// UUIDs of version 4 are refused: the group forgets old names in their own order, and those have none.
+/// A client generates one ID per request and reuses it for retries. An HTTP service can take it
+/// from the `Idempotency-Key` header. Other UUID versions are rejected, because the group evicts
+/// IDs in sort order and relies on that order being chronological.
 ///
 /// ```
 /// let id: jraft_core::RequestId = "01939c3e-6b00-7abc-8def-0123456789ab".parse()?;
@@ -24,21 +25,19 @@ use crate::fsm::GroupTime;
 #[serde(try_from = "String", into = "String")]
 pub struct RequestId(u128);
 
-/// Why a text or a number is no [`RequestId`].
+/// An error from converting a string or number to a [`RequestId`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseRequestIdError {
-    /// It is no UUID at all.
-    #[error("{text:?} is no UUID: {reason}")]
+    /// The input is not a UUID.
+    #[error("{text:?} is not a UUID: {reason}")]
     InvalidUuid {
-        /// What was given, or its beginning.
+        /// The input, truncated to 50 characters.
         text: String,
-        /// Why.
+        /// The parser's error message.
         reason: String,
     },
-    /// It is a UUID without a time in front.
-    #[error(
-        "{id} is a UUID of version {version}; a request needs one of version 7, which begins with the time"
-    )]
+    /// The input is a UUID, but not of version 7.
+    #[error("{id} is a version {version} UUID; a request ID must be version 7 (time-ordered)")]
     Version {
         /// The UUID.
         id: String,
@@ -48,7 +47,7 @@ pub enum ParseRequestIdError {
 }
 
 impl RequestId {
-    /// Made at this time by a maker with this random number, which counts its ids.
+    /// Builds an ID from a timestamp, a member's random origin and a counter.
     pub(super) fn new(at: GroupTime, origin: u64, number: u16) -> Self {
         let mut random = [0; 10];
         random[..8].copy_from_slice(&origin.to_be_bytes());
@@ -56,12 +55,12 @@ impl RequestId {
         Self(uuid::Builder::from_unix_timestamp_millis(at.0, &random).into_uuid().as_u128())
     }
 
-    /// When it was made, by the clock of its maker.
+    /// Returns the creation time, according to the clock that generated the ID.
     pub fn created_at(self) -> GroupTime {
         GroupTime((self.0 >> 80) as u64)
     }
 
-    /// How much later than another one it was made.
+    /// Returns how much later than `other` this ID was created.
     pub(super) fn later_than(self, other: Self) -> Duration {
         self.created_at() - other.created_at()
     }
@@ -70,7 +69,7 @@ impl RequestId {
         self.0.to_be_bytes()
     }
 
-    /// As it stands in the log: it was checked before it got there.
+    /// Decodes an ID from the log. It was validated before it was appended.
     pub(super) const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(u128::from_be_bytes(bytes))
     }

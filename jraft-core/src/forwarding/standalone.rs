@@ -1,4 +1,4 @@
-//! A state machine without a node: a simulator gives it commands by hand, as a routed group would.
+//! Drives a forwarding state machine without a node, for the simulator.
 
 use bytes::Bytes;
 use jraft_spi::LogEntry;
@@ -14,10 +14,10 @@ use crate::fsm::{
 };
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
-/// Applies one command, and returns the reply.
+/// Applies one command and returns its reply.
 ///
 /// # Errors
-/// The state machine fails, or replies with something else than [`Bytes`].
+/// Returns an [`ApplyError`] if the state machine fails or its reply is not [`Bytes`].
 pub fn apply_standalone(
     machine: &mut dyn StateMachine,
     now: ApplyContext,
@@ -32,16 +32,17 @@ pub fn apply_standalone(
     Ok(reply_bytes(Reply::new(slots[0].reply.take()))?)
 }
 
-/// What tells the state from others; nothing if the state machine has no snapshots.
+/// Returns the hash of the state, or `None` if the state machine does not support snapshots.
 pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
     Some(digest(machine.on_snapshot_save()?, 1, &[]))
 }
 
 impl RaftGroupBuilder {
-    /// As [`start_forwarding`](Self::start_forwarding), for this version of the application ([`App::VERSION`](crate::App::VERSION)).
+    /// Starts a node like [`start_forwarding`](Self::start_forwarding), with the given [application
+    /// version](crate::App::VERSION).
     ///
     /// # Errors
-    /// See [`StartError`].
+    /// Returns a [`StartError`] in the same cases as [`start`](Self::start).
     pub async fn start_with_version(
         self,
         machine: impl ForwardingStateMachine,

@@ -1,4 +1,4 @@
-//! Starting a routed group.
+//! Starts a node of a forwarding group.
 
 use std::sync::Arc;
 
@@ -7,20 +7,23 @@ use super::forward::ForwardProcessor;
 use super::handle::RawHandle;
 use super::hash_check::processor::HashCheckProcessor;
 use super::machine::EnvelopeMachine;
-use super::member::{Member, AppInfo, ForwardingState};
+use super::member::{AppInfo, ForwardingState, Member};
 use crate::fsm::ForwardingStateMachine;
 use crate::node::Node;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {
-    /// Starts a group whose members take commands for each other, as those of an `App` do: every member takes them, a command counts once even
-    /// if the leader dies with it, a client may repeat a request ([`RawHandle::propose_once`]), and the log tells the time.
+    /// Starts a node of a forwarding group, which accepts byte commands on every member.
     ///
-    /// The log holds each command in an envelope. So all members must be started with this method, and SOFAJRaft cannot be one of them. The state
-    /// machine sees the command only, and replies with [`Bytes`](bytes::Bytes) or not at all.
+    /// As with an `App`, a command is applied at most once even if the leader fails, clients can
+    /// retry safely with [`RawHandle::propose_once`], and the log carries the group time.
+    ///
+    /// Each command is stored in an envelope, so all members must be started with this method and
+    /// none can run SOFAJRaft. The state machine sees only the command. Its reply, if any, must be
+    /// [`Bytes`](bytes::Bytes).
     ///
     /// # Errors
-    /// See [`StartError`].
+    /// Returns a [`StartError`] in the same cases as [`start`](Self::start).
     pub async fn start_forwarding(
         self,
         machine: impl ForwardingStateMachine,
@@ -29,7 +32,8 @@ impl RaftGroupBuilder {
         self.start_enveloped(Box::new(machine), app_info).await
     }
 
-    /// The same for an application of which the library knows more. It knows no type of it, so that programs need not compile this again.
+    /// Starts a node of a forwarding group. Not generic, so it is compiled once rather than per
+    /// application type.
     pub(crate) async fn start_enveloped(
         self,
         machine: Box<dyn ForwardingStateMachine>,
@@ -46,7 +50,8 @@ impl RaftGroupBuilder {
             },
         );
         let for_hash_check = Arc::clone(&forwarding);
-        let builder = builder.user_processor(move |node| HashCheckProcessor::new(member(node, for_hash_check)));
+        let builder = builder
+            .user_processor(move |node| HashCheckProcessor::new(member(node, for_hash_check)));
         let service = builder.start_boxed(Box::new(machine)).await?;
         Ok(service.map(|node| RawHandle::new(Member { node, forwarding })))
     }

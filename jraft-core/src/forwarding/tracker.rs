@@ -1,7 +1,8 @@
-//! `ForwardTracker`: what became of the commands that this member has sent to a leader.
+//! Tracks the commands that this member has forwarded until their result is known.
 //!
-//! A member applies the whole log. So it finds its command there, or something that says that the command never will be there. Then it may be
-//! sent again. No leader is needed for that, so a leader may die with the command, or stay silent.
+//! Every member applies the whole log, so it eventually sees either its command or proof that the
+//! command will never commit, after which a retry is safe. This does not depend on a response, so
+//! it works even if the leader crashes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,31 +16,32 @@ use super::envelope::ForwardId;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
-/// A member sends no fence sooner after the last one.
+/// The minimum interval between a member's fences.
 pub(super) const FENCE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What became of a command.
+/// What the local log shows about a forwarded command.
 pub(super) enum Resolution {
     Applied(CommandResult),
-    /// Nobody will ever apply it.
+    /// The command will never be applied.
     Dropped,
-    /// A snapshot took the place of entries that this member has not seen. Only the leader knows.
+    /// A snapshot replaced entries that this member never saw, or its state machine failed. Only
+    /// the leader's response can give the result.
     Unknown,
 }
 
-/// A command under way, as it is sent.
+/// The sender's view of a tracked command.
 pub(super) struct InFlight {
     pub(super) forward_id: ForwardId,
-    /// The leader takes none of this epoch after a fence of a later one.
+    /// The leader rejects the command once it has accepted a fence with a later epoch.
     pub(super) epoch: u64,
     pub(super) resolution: oneshot::Receiver<Resolution>,
 }
 
-/// See the [module](self).
+/// This member's unresolved forwarded commands.
 pub(super) struct ForwardTracker {
-    /// The random number of this life of the member; 0 before it begins. Entries name it.
+    /// The random ID of this run of the member, as written to its entries. 0 until the node starts.
     origin: AtomicU64,
-    /// The highest term of an applied entry. It is in the book, too: most entries need no lock.
+    /// A copy of `TrackerState::applied_term`, so that most entries need no lock.
     term: AtomicU64,
     state: Mutex<TrackerState>,
 }
@@ -50,13 +52,13 @@ struct TrackerState {
     last_number: u64,
     epoch: u64,
     last_fence_at: Option<MonoTime>,
-    /// The last fence, and the term of the leader that it was sent to; nothing if that has not taken it.
+    /// The latest fence and the term that it was sent in. `None` if it may not have committed.
     fence: Option<(Term, ForwardId)>,
     open: BTreeMap<u64, Waiter>,
 }
 
 struct Waiter {
-    /// It enters the log in this term, or never.
+    /// The command enters the log in this term or not at all.
     term: Term,
     epoch: u64,
     sender: oneshot::Sender<Resolution>,
@@ -66,11 +68,19 @@ impl ForwardTracker {
     pub(super) fn new() -> Self {
         let applied_term = Term::ZERO;
         let open = BTreeMap::new();
-        let state = TrackerState { applied_term, last_number: 0, epoch: 0, last_fence_at: None, fence: None, open };
+        let state = TrackerState {
+            applied_term,
+            last_number: 0,
+            epoch: 0,
+            last_fence_at: None,
+            fence: None,
+            open,
+        };
         Self { origin: AtomicU64::new(0), term: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
-    /// The member begins a life under this random number. Entries of an earlier one must not be taken for its own.
+    /// Sets the origin. It is random, so entries from before a restart are not mistaken for current
+    /// ones.
     pub(super) fn begin(&self, origin: u64) {
         self.origin.store(origin | 1, Ordering::Relaxed);
     }
@@ -79,7 +89,7 @@ impl ForwardTracker {
         self.origin.load(Ordering::Relaxed)
     }
 
-    /// A command is about to be sent to the leader of this term.
+    /// Registers a command that is about to be sent to the leader of `term`.
     pub(super) fn open(&self, term: Term) -> InFlight {
         let (sender, resolution) = oneshot::channel();
         let mut state = self.state.lock();
@@ -94,14 +104,16 @@ impl ForwardTracker {
         InFlight { forward_id: ForwardId { origin: self.origin(), number }, epoch, resolution }
     }
 
-    /// Nobody waits for this command any more.
+    /// Stops tracking a command.
     pub(super) fn close(&self, forward_id: ForwardId) {
         let closed = self.state.lock().open.remove(&forward_id.number);
         drop(closed);
     }
 
-    /// Begins a new epoch, and returns the fence before it, for the leader of this term. Nothing if the last one is too young, or is behind all
-    /// commands of `epoch` already: one settles them all. On a slow line more of them would hold up the commands.
+    /// Starts a new epoch and returns its fence, to be sent to the leader of `term`.
+    ///
+    /// Returns `None` if the previous fence is too recent or already covers `epoch`. One fence
+    /// resolves all earlier commands, and more would delay commands on a slow link.
     pub(super) fn next_fence(&self, term: Term, epoch: u64, now: MonoTime) -> Option<ForwardId> {
         let mut state = self.state.lock();
         let covers_epoch = |(to, fence): (Term, ForwardId)| to == term && fence.number > epoch;
@@ -115,41 +127,46 @@ impl ForwardTracker {
         Some(fence)
     }
 
-    /// The leader has not taken this fence, or nobody knows whether it has.
+    /// Forgets a fence that was rejected or whose outcome is unknown, so that another can be sent.
     pub(super) fn forget_fence(&self, lost: ForwardId) {
         let mut state = self.state.lock();
         state.fence = state.fence.filter(|(_, fence)| *fence != lost);
     }
 
-    /// An entry of this term is applied. The terms of committed entries never fall, so no command of an older one can follow.
+    /// Notes that an entry of `term` was applied. Terms in the log never decrease, so pending
+    /// commands of earlier terms are dropped.
     pub(super) fn observe_term(&self, term: Term) {
         if self.term.load(Ordering::Relaxed) == term.0 {
             return;
         }
         self.term.store(term.0, Ordering::Relaxed);
-        self.resolve_matching(|state| state.applied_term = term, |open| open.term < term, || Resolution::Dropped);
+        self.resolve_matching(
+            |state| state.applied_term = term,
+            |open| open.term < term,
+            || Resolution::Dropped,
+        );
     }
 
-    /// A fence is applied. The leader has taken no older command after it.
+    /// Drops the commands of earlier epochs if the applied fence is this member's.
     pub(super) fn fence_applied(&self, fence: ForwardId) {
         if fence.origin == self.origin() {
             self.resolve_matching(|_| (), |open| open.epoch < fence.number, || Resolution::Dropped);
         }
     }
 
-    /// A snapshot has taken the place of entries.
+    /// Resolves all pending commands as unknown.
     pub(super) fn mark_all_unknown(&self) {
         self.resolve_matching(|_| (), |_| true, || Resolution::Unknown);
     }
 
-    /// A command is applied.
+    /// Resolves an applied command if this member forwarded it.
     pub(super) fn applied(&self, forward_id: ForwardId, outcome: CommandResult) {
         if forward_id.origin != self.origin() {
             return;
         }
         let open = self.state.lock().open.remove(&forward_id.number);
         if let Some(open) = open {
-            // The caller may have given up.
+            // The caller may have timed out.
             drop(open.sender.send(Resolution::Applied(outcome)));
         }
     }
@@ -179,14 +196,18 @@ mod tests {
         let at = |millis: u64| MonoTime::from_nanos(1_000_000 * millis);
         let (first, second) = (tracker.open(TERM), tracker.open(TERM));
         let fence = tracker.next_fence(TERM, first.epoch, at(1)).unwrap();
-        assert_eq!(tracker.next_fence(TERM, second.epoch, at(500)), None, "it is behind both");
+        assert_eq!(tracker.next_fence(TERM, second.epoch, at(500)), None, "the fence covers both");
         assert!(tracker.next_fence(Term(4), second.epoch, at(500)).is_some(), "another leader");
         let third = tracker.open(TERM);
         let last = tracker.next_fence(TERM, third.epoch, at(600)).unwrap();
         tracker.forget_fence(fence);
-        assert_eq!(tracker.next_fence(TERM, second.epoch, at(700)), None, "a later one is as good");
+        assert_eq!(
+            tracker.next_fence(TERM, second.epoch, at(700)),
+            None,
+            "a later fence covers it"
+        );
         tracker.forget_fence(last);
         assert_eq!(tracker.next_fence(TERM, second.epoch, at(610)), None, "too soon");
-        assert!(tracker.next_fence(TERM, second.epoch, at(620)).is_some(), "it may be lost");
+        assert!(tracker.next_fence(TERM, second.epoch, at(620)).is_some(), "the fence may be lost");
     }
 }

@@ -1,4 +1,6 @@
-//! What all members can read, and remember: the leader takes nothing else into the log.
+//! The leader's admission checks for commands, and the recording of versions in the log.
+//!
+//! The leader appends a command only if every member can decode and apply it.
 
 use std::time::Duration;
 
@@ -8,36 +10,42 @@ use super::envelope;
 use super::member::Member;
 use super::request_id::RequestId;
 
-/// The id of a request may be ahead of the time of the group by so much. A group forgets the smallest ids, so with many of the year 3000 it would
-/// forget all others at once. One member whose clock is wrong makes such ids.
+/// How far a request ID may be ahead of the group time. The dedup table evicts the smallest IDs, so
+/// far-future IDs from one wrong clock could fill it and evict all others immediately.
 const MAX_ID_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
-/// What a member needs to apply a command.
+/// What a member must support to apply a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Requirements {
-    /// Of this library.
+    /// The library's protocol version.
     protocol_version: u32,
-    /// Of the application.
+    /// The application version.
     version: u32,
     request: Option<RequestId>,
 }
 
 impl Requirements {
-    /// A command that needs this version of the application. With a request id, it needs more than a plain envelope.
+    /// Returns the requirements of a command. A request ID requires the full envelope protocol.
     pub(super) const fn new(version: u32, request: Option<RequestId>) -> Self {
-        Self { protocol_version: if request.is_none() { 1 } else { envelope::PROTOCOL_VERSION }, version, request }
+        Self {
+            protocol_version: if request.is_none() { 1 } else { envelope::PROTOCOL_VERSION },
+            version,
+            request,
+        }
     }
 
-    /// An order of the library.
+    /// Returns the requirements of a control entry.
     pub(super) const fn control() -> Self {
         Self { protocol_version: envelope::PROTOCOL_VERSION, version: 1, request: None }
     }
 
-    /// Asks the leader.
+    /// Checks on the leader that the command may be appended.
     ///
     /// # Errors
-    /// EINVAL: a member cannot read it, and is named, or its id is from the future. EBUSY: a member has not said yet what it can read, or the leader
-    /// does not know yet what time it is. A command that is applied at an old time would make things end too early.
+    /// - `EINVAL`: the named member is too old for the command, or the request ID is from the
+    ///   future.
+    /// - `EBUSY`: a member has not reported its version, or the leader does not know the group time
+    ///   yet. Applying a command with a stale time would make its leases expire early.
     pub(super) fn check(self, leader: &Member) -> Result<(), Status> {
         let shared = leader.node.inner();
         let clock = &leader.forwarding.clock;
@@ -45,17 +53,18 @@ impl Requirements {
             && id.created_at() - now > MAX_ID_CLOCK_SKEW
         {
             let ahead = id.created_at() - now;
-            let text = format!("request {id} is {ahead:?} ahead of the time of the group");
+            let text = format!("request {id} is {ahead:?} ahead of the group time");
             return Err(Status::new(RaftError::EINVAL, text));
         }
         if !clock.has_full_protocol(&leader.node) {
             check_protocol_is_known(leader)?;
         }
-        if (self.protocol_version < envelope::PROTOCOL_VERSION || clock.has_full_protocol(&leader.node))
+        if (self.protocol_version < envelope::PROTOCOL_VERSION
+            || clock.has_full_protocol(&leader.node))
             && self.version <= leader.forwarding.version()
         {
             if clock.is_time_unknown(&leader.node) {
-                let text = "the leader has not heard yet what time it is for the group";
+                let text = "the leader does not know the group time yet";
                 return Err(Status::new(RaftError::EBUSY, text));
             }
             return Ok(());
@@ -78,17 +87,18 @@ impl Requirements {
             )
         } else {
             format!(
-                "the command needs a newer version of jraft than {last} has: upgrade {last} first, or remove it"
+                "the command needs a newer version of jraft than {last} runs: upgrade \
+                 {last} first, or remove it"
             )
         };
         Err(Status::new(RaftError::EINVAL, text))
     }
 }
 
-/// Rejects commands while the leader cannot determine the group's protocol level.
+/// Rejects commands while the leader cannot determine the group's protocol version.
 ///
-/// Below [`envelope::PROTOCOL_VERSION`] commands carry no time. If the level then turned out to be higher, the
-/// time would jump, and every lease granted meanwhile would expire at once.
+/// Below [`envelope::PROTOCOL_VERSION`], commands carry no time. If the version then turned out to
+/// be higher, the time would jump, and every lease granted meanwhile would expire at once.
 fn check_protocol_is_known(leader: &Member) -> Result<(), Status> {
     if !leader.forwarding.has_replayed() {
         return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
@@ -101,8 +111,8 @@ fn not_reported(peer: &PeerId) -> Status {
     Status::new(RaftError::EBUSY, text)
 }
 
-/// Returns the application version to record now. It rises only while all members respond: one that
-/// is down may be on its way back to the old binary.
+/// Returns the application version to record now. It increases only while all members respond,
+/// because one that is down may be rolling back to the old binary.
 fn version_to_record(leader: &Member) -> u32 {
     let node = &leader.node;
     let recorded = leader.forwarding.version();
@@ -112,18 +122,21 @@ fn version_to_record(leader: &Member) -> u32 {
     if common > recorded && all_respond() { common } else { recorded }
 }
 
-/// How often a leader looks whether the last member is upgraded.
+/// How often the leader checks whether all members are upgraded.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Records the protocol level and the application version in the log, once all members have them.
+/// Records the protocol and application versions in the log once all members support them.
 ///
-/// They then stay in force while members are down, even if all the others restart. Any entry with
-/// a time records the level. Runs while this node leads `term` and has something to record.
+/// They then stay in force while members are down, even if all the others restart. Any entry with a
+/// time records the protocol version. Runs while this node is leader in `term` and has something to
+/// record.
 pub(super) fn raise_version(leader: Member, term: Term) {
     let env = leader.node.inner().env.clone();
     env.clone().spawn_on_loop("versions", async move {
         let forwarding = &leader.forwarding;
-        while !forwarding.clock.is_protocol_recorded() || forwarding.version() < forwarding.app_info.version {
+        while !forwarding.clock.is_protocol_recorded()
+            || forwarding.version() < forwarding.app_info.version
+        {
             let status = leader.node.status();
             if !status.role.is_leader_like() || status.term != term {
                 return;
@@ -132,7 +145,7 @@ pub(super) fn raise_version(leader: Member, term: Term) {
             if let Some(time) = forwarding.clock.time(&leader.node)
                 && (version > forwarding.version() || !forwarding.clock.is_protocol_recorded())
             {
-                // Refused or lost, it is written again after the pause.
+                // If the entry is rejected or lost, the next iteration retries.
                 drop(leader.node.submit(envelope::raise(version, time).into()).await);
             }
             env.sleep(POLL_INTERVAL).await;

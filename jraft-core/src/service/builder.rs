@@ -1,4 +1,4 @@
-//! `RaftGroupBuilder`: everything that can be said of a membership before it starts.
+//! The builder that configures and starts a node.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -27,9 +27,10 @@ use crate::node::{CommandOf, Node};
 type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
 
 impl RaftGroupService {
-    /// A membership of `me` in `group`. Errors in the texts come out of `start`.
+    /// Returns a builder for the node `me` in `group`.
     ///
-    /// The other members find this one as `me`: an address or a name, and a port.
+    /// `me` is the `host:port` at which the other members reach this node. Parse errors are
+    /// returned by the start method.
     ///
     /// ```
     /// # use jraft_core::RaftGroupService;
@@ -121,9 +122,14 @@ impl RaftGroupBuilder {
         }
     }
 
-    /// The members of a new group. Used only while the log is empty. Keep it up to date when the members change: if all members in an old list
-    /// lose their disks, they may begin an empty group beside a newer member that has the data. Left out, or with the texts `""` and `"-"`, the node waits until
-    /// the leader of a group adds it ([`Node::add_peer`]).
+    /// Sets the members of a new group. Used only while the log is empty.
+    ///
+    /// Keep this list up to date after membership changes. If all members of an outdated list lose
+    /// their disks, they can bootstrap an empty group alongside a newer member that still has the
+    /// data.
+    ///
+    /// If it is unset, `""` or `"-"`, the node waits until a leader adds it with
+    /// [`Node::add_peer`].
     pub fn initial_conf<C>(mut self, conf: C) -> Self
     where
         C: TryInto<Configuration>,
@@ -136,10 +142,10 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Opens the port at this address of the machine, such as `0.0.0.0:8081` for all of them. Left out, where the name or address of the
-    /// member leads. Needed behind NAT and in containers, where others know the machine by an address that it does not have.
+    /// Sets the local address to bind, such as `0.0.0.0:8081`. Default: the member's own address.
     ///
-    /// A network in memory has no such addresses, and ignores this.
+    /// Needed behind NAT and in containers, where the advertised address is not a local one.
+    /// In-memory networks ignore it.
     pub fn listen<E>(mut self, at: E) -> Self
     where
         E: TryInto<Endpoint>,
@@ -149,44 +155,51 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Runs on the threads of this runtime. Left out, the service has a runtime of its own.
+    /// Runs the node on `runtime`. By default, the service creates its own runtime.
     pub fn runtime(mut self, runtime: &Runtime) -> Self {
         self.runtime = Some(runtime.clone());
         self
     }
 
-    /// Keeps log, term and vote in this directory. Each group, and each node, needs a directory of its own.
+    /// Stores the log, Raft metadata and snapshots in this directory. Each node of each group needs
+    /// its own directory.
     #[cfg(feature = "wal")]
     pub fn data_dir(mut self, path: impl Into<std::path::PathBuf>) -> Self {
         self.data_dir = Some(path.into());
         self
     }
 
-    /// Starts a new group from a copy of a snapshot, after the old group was lost: `snapshot` is a directory like
-    /// `<data directory>/snapshot/snapshot_4711`. Every member must be given the same copy and the same [`Self::initial_conf`], and an empty
-    /// data directory. The group begins when all members are up.
+    /// Bootstraps a new group from a snapshot copy, after the old group was lost.
     ///
-    /// Leave it out at later starts. It does nothing then, unless a member has lost its disk: that one would begin with old data.
+    /// `snapshot` is a directory such as `<data directory>/snapshot/snapshot_4711`. Every member
+    /// needs the same copy, the same [`Self::initial_conf`] and an empty data directory. The group
+    /// starts once all members are up.
+    ///
+    /// Remove this call for later starts. It normally has no effect then, but a member that has
+    /// lost its disk would start from the old data.
     #[cfg(feature = "wal")]
     pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
         self.recover_from = Some(snapshot.into());
         self
     }
 
-    /// Keeps log, term and vote in memory, and calls the other nodes of this network without bytes.
+    /// Uses in-memory storage, and connects to the other nodes of `network` without sockets or
+    /// serialization.
     pub fn in_memory(mut self, network: &Network) -> Self {
         self.network = Some(network.clone());
         self
     }
 
-    /// The options, all of them.
+    /// Replaces all options.
     pub fn options(mut self, options: NodeOptions) -> Self {
         self.options = options;
         self
     }
 
-    /// Changes options. Runs when the service starts, after everything that [`Self::options`] was given, whichever was
-    /// called first; several changes run in their order.
+    /// Modifies the options with a closure.
+    ///
+    /// The closures run when the service starts, in the order they were added, and always after
+    /// [`Self::options`].
     ///
     /// ```
     /// # let builder = jraft_core::RaftGroupService::builder("counter", "a:1");
@@ -201,7 +214,7 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Up to which version this member knows the commands of the application. The other members hear it.
+    /// Sets the application version that this member announces to the others.
     pub(crate) fn app_version(mut self, version: u32) -> Self {
         self.app_version = version;
         self
@@ -213,38 +226,41 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Where the log lines of this node go. Left out, where the runtime's go. It may be as slow as that one.
+    /// Sets the logger for this node. Default: the runtime's logger. It is called on the runtime's
+    /// logging thread, so it may block.
     pub fn logger(mut self, logger: slog::Logger) -> Self {
         self.logger = Some(logger);
         self
     }
 
-    /// Keeps the log here, instead of in the data directory.
+    /// Stores the log in `engine` instead of the data directory.
     pub fn log_engine(mut self, engine: &SharedLogEngine) -> Self {
         self.storages.engine = Some(engine.clone());
         self
     }
 
-    /// Keeps term and vote here, instead of in the data directory.
+    /// Stores the Raft metadata (term, vote and related fields) in `storage` instead of the data
+    /// directory.
     pub fn meta_storage(mut self, storage: impl RaftMetaStorage) -> Self {
         self.storages.meta = Some(Box::new(storage));
         self
     }
 
-    /// Keeps snapshots here, instead of in the data directory.
+    /// Stores snapshots in `storage` instead of the data directory.
     pub fn snapshot_storage(mut self, storage: impl SnapshotStorage) -> Self {
         self.storages.snapshots = Some(Box::new(storage));
         self
     }
 
-    /// Uses this transport, instead of bolt. Groups of one address in one runtime share a port, and so have to be given
-    /// the same one.
+    /// Uses a custom transport instead of bolt. Groups with the same address in one runtime share a
+    /// listener, so they must be given the same factory.
     pub fn rpc(mut self, factory: Arc<dyn RaftRpcFactory>) -> Self {
         self.rpc = Some(factory);
         self
     }
 
-    /// Answers requests of the application, from the moment on when the port opens.
+    /// Registers a processor for application requests. `make` runs before the listener opens, so no
+    /// request is missed.
     pub fn user_processor<P: UserProcessor>(
         mut self,
         make: impl FnOnce(&Node) -> P + Send + 'static,
@@ -271,7 +287,7 @@ impl RaftGroupBuilder {
         })
     }
 
-    /// Opens the storage, opens the port, takes part. Does not wait for a leader.
+    /// Opens the storage and the listener and starts the node. Does not wait for a leader.
     ///
     /// ```
     /// # use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine, block_on, memory::Network};
@@ -295,12 +311,23 @@ impl RaftGroupBuilder {
     /// ```
     ///
     /// # Errors
-    /// See [`StartError`]. A failed start leaves nothing behind.
+    /// - [`StartError::Parse`], [`StartError::Options`], [`StartError::Missing`] or
+    ///   [`StartError::Identity`] if the settings are invalid.
+    /// - [`StartError::Storage`] or [`StartError::Listen`] if the storage or the listener cannot be
+    ///   opened.
+    /// - [`StartError::Duplicate`] if the node or a request name is already registered.
+    /// - [`StartError::Threads`] if a thread cannot be spawned.
+    ///
+    /// A failed start releases everything that it acquired.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the start completes in the background and the node is then shut
+    /// down.
     pub async fn start(self, machine: impl StateMachine) -> Result<RaftGroupService, StartError> {
         self.start_boxed(Box::new(machine)).await
     }
 
-    /// On the loop, to the end: a caller that gives up leaves no half-started node.
+    /// Starts the node in a task on the event loop, so cancellation cannot leave it half started.
     pub(crate) async fn start_boxed(
         self,
         machine: Box<dyn StateMachine>,
@@ -317,19 +344,19 @@ impl RaftGroupBuilder {
         let env = plan.env.clone();
         env.spawn_on_loop("start", async move {
             let started = plan.execute(machine).await.map(|member| Unclaimed(Some(member)));
-            // A caller that gave up: what comes back is dropped, and stops.
+            // If the caller has dropped its future, dropping the result stops the node.
             drop(sender.send(started));
         });
-        let stopped = || StartError::Threads(std::io::Error::other("the loop has ended"));
+        let stopped = || StartError::Threads(std::io::Error::other("the event loop has stopped"));
         let started = started.await.map_err(|_| stopped())?;
         if started.is_err() {
-            // A program may end now, and its lines say more than the error.
+            // The process may exit now, and the log has more detail than the error.
             runtime.flush_log().await;
         }
         started?.claim().map(RaftGroupService::new).ok_or_else(stopped)
     }
 
-    /// Everything that can be wrong without a disk or a port.
+    /// Validates everything that needs no I/O, and resolves the defaults.
     fn plan(self, runtime: Runtime) -> Result<StartPlan, StartError> {
         let id = NodeId::new(self.group?, self.me?);
         let initial_conf = self.initial_conf?;
@@ -363,15 +390,15 @@ impl RaftGroupBuilder {
         }
         #[cfg(feature = "wal")]
         if self.data_dir.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
-            return Err(missing("the path of the data directory", "data_dir"));
+            return Err(missing("the data directory path", "data_dir"));
         }
         #[cfg(feature = "wal")]
         if let Some(path) = &self.data_dir {
             storages = storages.or_in_directory(path, &id.group, &options.raft, &runtime, &env.log);
         }
         Ok(StartPlan {
-            engine: storages.engine.ok_or_else(|| missing("a log", "data_dir"))?,
-            meta: storages.meta.ok_or_else(|| missing("a place for term and vote", "data_dir"))?,
+            engine: storages.engine.ok_or_else(|| missing("log storage", "data_dir"))?,
+            meta: storages.meta.ok_or_else(|| missing("metadata storage", "data_dir"))?,
             snapshots: storages.snapshots,
             rpc: rpc
                 .or_else(|| runtime.inner().net.factory(&env, &options.rpc))
@@ -398,11 +425,11 @@ impl RaftGroupBuilder {
 
 const ANY_ADDRESS: [&str; 3] = ["", "0.0.0.0", "[::]"];
 
-/// Whether this can be a member of a group that begins like that.
+/// Checks that `me` is a usable address and is consistent with the initial configuration.
 fn check_identity(me: &PeerId, initial_conf: &Configuration) -> Result<(), String> {
     if ANY_ADDRESS.contains(&me.endpoint().host()) {
-        let text = "its address stands for all addresses of a machine. Take one under which the others find it, and \
-                    `.listen(..)` (`--listen`) if the port is to be open at all addresses";
+        let text = "its address is a wildcard. Use an address that the other members can reach, and \
+         `.listen(..)` (`--listen`) to bind to all interfaces";
         return Err(text.to_owned());
     }
     if initial_conf.peers().is_empty() {
@@ -414,8 +441,9 @@ fn check_identity(me: &PeerId, initial_conf: &Configuration) -> Result<(), Strin
         return Ok(());
     }
     Err(format!(
-        "it is not in its initial configuration {initial_conf}. Names count: localhost is not 127.0.0.1. A node that is to join a \
-         group later starts without an initial configuration"
+        "it is not in its initial configuration {initial_conf}. Addresses are compared \
+         literally: localhost is not 127.0.0.1. To join an existing group, start without an \
+         initial configuration"
     ))
 }
 

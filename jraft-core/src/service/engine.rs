@@ -1,4 +1,4 @@
-//! `SharedLogEngine`: one log engine, one lane, many groups.
+//! A log engine and its workers, shared by several groups.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,10 +10,13 @@ use crate::sync::Mutex;
 use crate::worker::log::LogThread;
 use crate::worker::log::reader::{self, ReadThread};
 
-/// An engine that several groups may use. Its lane ends when the last clone is gone and the last group closed.
+/// A log engine that several groups can share.
 ///
-/// One that never blocks has no thread: it runs on a loop of the runtime that first used it, and keeps that runtime
-/// going to its own end. (Unless that runtime was given an `Env`: then it ends with that.)
+/// Its workers stop when the last clone is dropped and the last group is closed.
+///
+/// An engine that never blocks has no thread. It runs on an event loop of the first runtime that
+/// uses it, and keeps that runtime alive. If the runtime was built with a custom `Env`, the engine
+/// stops with that `Env`.
 #[derive(Clone)]
 pub struct SharedLogEngine(Arc<Inner>);
 
@@ -29,20 +32,20 @@ pub(crate) struct Workers {
 }
 
 impl SharedLogEngine {
-    /// Shares an engine. Its thread starts with the first group.
+    /// Wraps `engine` for sharing. Its workers start with the first group.
     pub fn new(engine: impl LogEngine) -> Self {
         let engine: Box<dyn LogEngine> = Box::new(engine);
         Self(Arc::new(Inner { engine: Mutex::new(Some(engine)), workers: OnceLock::new() }))
     }
 
-    /// The lanes, started on `env`, a loop of `runtime`, if nobody did so before.
+    /// Returns the workers. The first call starts them on `env`, an event loop of `runtime`.
     pub(super) fn workers<R>(&self, env: &Env, name: &str, runtime: &R) -> Workers
     where
         R: Clone + Send + 'static,
     {
         let workers = self.0.workers.get_or_init(|| {
             let engine = self.0.engine.lock().take();
-            let mut engine = engine.expect("the engine is taken once, when its lanes start");
+            let mut engine = engine.expect("the engine is taken only once, when its workers start");
             let blocks = engine.may_block();
             if !blocks {
                 engine = Box::new(OnLoop { engine, _runtime: runtime.clone() });
@@ -54,12 +57,13 @@ impl SharedLogEngine {
         workers.clone()
     }
 
-    /// Gives a clone back. If it was the last one, resolves when the engine is closed and its directory unlocked.
+    /// Drops this clone. If it was the last, waits until the engine is closed and its directory
+    /// unlocked.
     pub(super) async fn release(self) {
         let workers = self.0.workers.get().cloned();
         let last = Arc::into_inner(self.0);
         let was_last = last.is_some();
-        // Closes the lanes.
+        // Closes the workers' queues.
         drop(last);
         if let Some(workers) = workers.filter(|_| was_last) {
             workers.log.lane.ended().await;
@@ -72,10 +76,11 @@ impl SharedLogEngine {
     }
 }
 
-/// An engine on a loop, with the runtime of that loop: the groups that share it may be of other runtimes, and come later.
+/// An engine that runs on an event loop. Keeps that loop's runtime alive, because groups of other
+/// runtimes may use the engine later.
 struct OnLoop<R> {
     engine: Box<dyn LogEngine>,
-    /// Goes last: with it the loop may end on which the engine was closed.
+    /// Dropped last, because this may stop the event loop on which the engine is closed.
     _runtime: R,
 }
 

@@ -1,4 +1,4 @@
-//! `StartError`: why a group did not start. Nothing stays behind: no thread, port, lock file or registration.
+//! The error of a failed start.
 
 use std::fmt;
 
@@ -6,47 +6,48 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::storage::StorageError;
 use jraft_spi::{NodeId, OptionError, ParseError};
 
-/// Why a group did not start.
+/// An error from starting a node or a runtime.
 ///
-/// `Debug` writes the same sentence as `Display`: a `main` that returns this error prints it so.
+/// A failed start leaves no thread, listener, lock file or registration. `Debug` prints the same
+/// text as `Display`, so the error is readable when `main` returns it.
 #[non_exhaustive]
 #[derive(thiserror::Error)]
 pub enum StartError {
-    /// A name, an address or a configuration could not be read.
+    /// A group name, address or configuration could not be parsed.
     #[error("{0}")]
     Parse(#[from] ParseError),
-    /// An option has a value that cannot work.
+    /// An option has an invalid value.
     #[error("{0}")]
     Options(#[from] OptionError),
-    /// The disk said no.
+    /// The storage could not be opened.
     #[error("{0}")]
     Storage(#[from] StorageError),
-    /// The port could not be opened.
+    /// The listener could not be opened.
     #[error("{0}")]
     Listen(#[from] RpcError),
-    /// The node, or a name of a request, is there already.
-    #[error("{0} is registered already")]
+    /// The node or a request name is already registered.
+    #[error("{0} is already registered")]
     Duplicate(String),
-    /// The certificates cannot be used.
+    /// The TLS settings are invalid.
     #[error("{0}")]
     Tls(String),
-    /// The operating system gave no thread.
+    /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Threads(#[from] std::io::Error),
-    /// Something was not said.
+    /// A required setting is missing.
     #[error("{missing} is missing: call `.{call}(..)` on the builder")]
     Missing {
-        /// What is missing.
+        /// The missing setting.
         missing: &'static str,
-        /// The method to call.
+        /// The builder method that sets it.
         call: &'static str,
     },
-    /// This address cannot be a member.
-    #[error("{node} cannot take part: {reason}")]
+    /// The node's address or initial configuration is invalid.
+    #[error("cannot start {node}: {reason}")]
     Identity {
         /// The node.
         node: NodeId,
-        /// Why.
+        /// What is wrong, and how to fix it.
         reason: String,
     },
 }

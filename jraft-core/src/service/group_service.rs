@@ -1,4 +1,4 @@
-//! `RaftGroupService`: owns this process's membership in one group.
+//! Owns a running node and shuts it down. Corresponds to SOFAJRaft's `RaftGroupService`.
 
 use std::sync::Arc;
 
@@ -11,7 +11,9 @@ use super::runtime::listeners::ListenerLease;
 use crate::node::Node;
 use crate::sync::Mutex;
 
-/// This process's membership in one group. Dropped, the node shuts down in the background.
+/// A running node of one Raft group.
+///
+/// Dropping the service shuts the node down in the background.
 ///
 /// ```no_run
 /// # use jraft_core::{App, RaftGroupService};
@@ -30,56 +32,66 @@ pub struct RaftGroupService<H = Node> {
     member: Owner,
 }
 
-/// Stops the member when it is dropped.
+/// Stops the member on drop.
 struct Owner(Arc<Member>);
 
-/// What has to be given back at the end.
+/// A node and the resources to release when it stops.
 pub(super) struct Member {
     pub(super) node: Node,
     pub(super) runtime: Runtime,
-    /// Keeps the lanes alive until the group is closed.
+    /// Keeps the log workers alive until the group is closed.
     pub(super) engine: Mutex<Option<SharedLogEngine>>,
     pub(super) port: Mutex<Option<ListenerLease>>,
-    /// Whether everything is given back. Held meanwhile, so that all who stop it wait for the same end, and only the first
-    /// one acts: a node of the same name may have started since.
+    /// Whether the resources have been released. Locked during the release, so concurrent callers
+    /// all wait for it. Only the first may act, because a node with the same ID may have started
+    /// since.
     pub(super) released: tokio::sync::Mutex<bool>,
 }
 
 impl<H> RaftGroupService<H> {
-    /// The same member with another handle.
+    /// Replaces the handle.
     pub(crate) fn map<J>(self, make: impl FnOnce(H) -> J) -> RaftGroupService<J> {
         RaftGroupService { handle: make(self.handle), member: self.member }
     }
 
-    /// The handle: of the node, or of the application.
+    /// Returns the handle, whose type depends on the start method.
     pub const fn handle(&self) -> &H {
         &self.handle
     }
 
-    /// The node.
+    /// Returns the node.
     pub fn node(&self) -> &Node {
         &self.member.0.node
     }
 
-    /// Syncs that reached the disk for this node's data directory since it was opened.
+    /// Returns the number of fsyncs in this node's data directory since it was opened.
     pub fn fsyncs(&self) -> u64 {
         self.member.0.node.fsyncs()
     }
 
-    /// Hands the leadership over, refuses new tasks, ends pending ones, syncs, closes, unlocks. Call it when the process is told to end: then the clients of
-    /// other members see no pause.
+    /// Shuts the node down gracefully.
+    ///
+    /// Transfers leadership, rejects new tasks, completes pending ones, then fsyncs, closes and
+    /// unlocks the storage. Call it on a termination signal, so that clients of other members do
+    /// not wait for an election.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the shutdown continues in the background.
     pub async fn shutdown(self) {
         self.member.0.stop().await;
     }
 
-    /// Resolves when the node takes no part any more: with OK after a shutdown, else with why it failed. Wait for it beside your server, so that the process
-    /// ends with its node, and a supervisor notices:
+    /// Waits until the node stops. Returns OK after a shutdown, and otherwise the error that
+    /// stopped it.
+    ///
+    /// Await this alongside your server, so that the process exits with its node and a supervisor
+    /// can restart it. It is cancel safe.
     ///
     /// ```no_run
     /// # async fn serve() {}
     /// # async fn example(service: jraft_core::RaftGroupService) {
     /// tokio::select! {
-    ///     why = service.stopped() => eprintln!("the node has ended: {why}"),
+    ///     status = service.stopped() => eprintln!("the node stopped: {status}"),
     ///     _ = tokio::signal::ctrl_c() => service.shutdown().await,
     ///     () = serve() => {}
     /// }
@@ -111,20 +123,20 @@ impl<H> std::fmt::Debug for RaftGroupService<H> {
 }
 
 impl Member {
-    /// Stops on the loop, not in the future of the caller: a dropped future must not leave a half-stopped node.
+    /// Stops the node in a task on the event loop, so cancellation cannot leave it half stopped.
     pub(super) fn start_stop(self: &Arc<Self>) -> oneshot::Receiver<()> {
         let (sender, done) = oneshot::channel();
         let member = Arc::clone(self);
         let env = self.node.inner().env.clone();
         env.spawn_on_loop("stop", async move {
             member.release().await;
-            // Nobody waits: then nobody needs to know.
+            // The caller may not be waiting.
             let _ = sender.send(());
         });
         done
     }
 
-    /// From now on it stops when the runtime does.
+    /// Registers the member to be stopped by [`Runtime::shutdown`].
     pub(super) fn stop_with_runtime(self: &Arc<Self>) {
         let member = Arc::clone(self);
         let stop = Arc::new(move || member.start_stop());
@@ -132,11 +144,11 @@ impl Member {
     }
 
     pub(super) async fn stop(self: &Arc<Self>) {
-        // An error means that the loop has ended, and the node with it.
+        // An error means that the event loop, and so the node, has already stopped.
         drop(self.start_stop().await);
     }
 
-    /// Lets go of the log, and waits until it is closed if nobody else uses it.
+    /// Releases the log engine, and waits for it to close if this was its last user.
     pub(super) async fn release_engine(&self) {
         let engine = self.engine.lock().take();
         if let Some(engine) = engine {
@@ -150,7 +162,7 @@ impl Member {
             return;
         }
         let inner = self.runtime.inner();
-        // As long as it takes part, others must find it.
+        // The node must stay reachable during the leadership transfer.
         self.node.inner().prepare_shutdown().await;
         inner.manager.remove(&self.node);
         self.node.inner().shutdown().await;

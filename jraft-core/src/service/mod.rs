@@ -1,4 +1,6 @@
-//! What an application starts: `Runtime`, `RaftGroupService` and its builder. The one place that names an adapter.
+//! The entry points of an application: `Runtime`, `RaftGroupService` and its builder.
+//!
+//! This is the only module that selects concrete storage and transport implementations.
 
 pub(crate) mod admin;
 mod block_on;

@@ -1,4 +1,4 @@
-//! `StartPlan`: a start of a member with nothing left to ask for.
+//! Starts a node from validated settings.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 #[cfg(feature = "wal")]
@@ -22,8 +22,8 @@ use crate::sync::Mutex;
 
 pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> + Send>;
 
-/// A member on its way to the caller of `start`. The caller may give up at any moment, also when the member was sent already.
-/// Then it is dropped, and stops.
+/// A started member that the caller of `start` has not received yet. The caller can cancel at any
+/// time, even after the member was sent. Dropping this then stops the member.
 pub(super) struct Unclaimed(pub(super) Option<Arc<Member>>);
 
 impl Unclaimed {
@@ -40,11 +40,11 @@ impl Drop for Unclaimed {
     }
 }
 
-/// A start with nothing left to ask for.
+/// Everything needed to start a node, validated and with defaults resolved.
 pub(super) struct StartPlan {
     pub(super) id: NodeId,
     pub(super) initial_conf: Configuration,
-    /// Where the port opens, if not at the address of the member.
+    /// The address to bind, if it differs from the member's address.
     pub(super) listen: Option<Endpoint>,
     pub(super) options: NodeOptions,
     pub(super) app_version: u32,
@@ -58,7 +58,7 @@ pub(super) struct StartPlan {
     pub(super) rpc: Arc<dyn RaftRpcFactory>,
     pub(super) transport: Transport,
     pub(super) processors: Vec<MakeProcessor>,
-    /// The data directory, and a copied snapshot from which it starts if it is new.
+    /// The data directory, and the snapshot copy that initializes it if it is new.
     #[cfg(feature = "wal")]
     pub(super) recovery: Option<(PathBuf, PathBuf)>,
 }
@@ -99,7 +99,8 @@ impl StartPlan {
                 return Err(error.into());
             }
         };
-        // This is code of the application. If it panics, the node is shut down before the panic goes on.
+        // The factories are application code. If one panics, shut the node down before resuming the
+        // panic.
         let processors = match make_processors(self.processors, &node) {
             Ok(processors) => processors,
             Err(panic) => {

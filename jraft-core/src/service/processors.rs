@@ -1,4 +1,4 @@
-//! Requests of the application: the registry of a port, and processors made of closures.
+//! Application requests: a listener's processor registry, and processors built from closures.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -12,12 +12,12 @@ use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserProcessors, UserRe
 
 use crate::sync::RwLock;
 
-/// The processors of one port, by name.
+/// The processors of one listener, by request name.
 #[derive(Default)]
 pub(super) struct Registry(RwLock<BTreeMap<String, Arc<dyn UserProcessor>>>);
 
 impl Registry {
-    /// Registers all or none; the name that is taken already otherwise.
+    /// Registers all processors or none. Fails with the first duplicate name.
     pub(super) fn add(&self, processors: &[Arc<dyn UserProcessor>]) -> Result<(), String> {
         let mut registered = self.0.write();
         let mut names: Vec<&str> = processors.iter().map(|one| one.request_name()).collect();
@@ -51,7 +51,7 @@ impl UserProcessors for Registry {
     }
 }
 
-/// A processor made of an async closure; its futures are polled on the loop.
+/// A processor that runs an async closure on the event loop.
 pub(super) struct FnProcessor<F> {
     name: Arc<str>,
     access: Access,
@@ -59,7 +59,7 @@ pub(super) struct FnProcessor<F> {
     call: Arc<F>,
 }
 
-/// A handler that keeps the loop busy for so long at a time is worth a line: heartbeats wait for it.
+/// A single poll of a handler that takes this long is logged, because it delays heartbeats.
 const SLOW_POLL_THRESHOLD: Duration = Duration::from_secs(1);
 
 impl<F> FnProcessor<F> {
@@ -93,7 +93,8 @@ where
             if elapsed >= SLOW_POLL_THRESHOLD {
                 slog::warn!(
                     env.log,
-                    "the handler of the request {:?} has blocked the loop for {:?}, and all nodes with it",
+                    "the handler of request {:?} blocked the event loop for {:?}, stalling \
+                     all its nodes",
                     name,
                     elapsed
                 );
@@ -117,7 +118,7 @@ mod tests {
     use crate::service::runtime::os_env::LoopThread;
     use crate::sync::Mutex;
 
-    /// Each look at it takes two seconds.
+    /// Advances by two seconds on every read.
     #[derive(Default)]
     struct JumpingClock(AtomicU64);
 
@@ -150,6 +151,6 @@ mod tests {
         processor.handle(UserRequest::new("".into()), reply);
         response.recv().unwrap().unwrap();
         let line = lines.recv().unwrap();
-        assert!(line.contains("\"slow\" has blocked the loop for 2s"), "{line}");
+        assert!(line.contains("\"slow\" blocked the event loop for 2s"), "{line}");
     }
 }

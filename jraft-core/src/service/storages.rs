@@ -1,4 +1,4 @@
-//! Where a node keeps its log, its term and vote, and its snapshots.
+//! Selects a node's log, metadata and snapshot storage.
 
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::RaftMetaStorage;
@@ -6,7 +6,7 @@ use jraft_spi::storage::RaftMetaStorage;
 use super::engine::SharedLogEngine;
 use crate::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
 
-/// What the user has given. The rest comes from the data directory, or from memory.
+/// The storage set on the builder. The rest defaults to the data directory or to memory.
 #[derive(Default)]
 pub(super) struct Storages {
     pub(super) engine: Option<SharedLogEngine>,
@@ -15,7 +15,7 @@ pub(super) struct Storages {
 }
 
 impl Storages {
-    /// What is missing is kept in memory.
+    /// Fills unset storage with in-memory implementations.
     pub(super) fn or_in_memory(self) -> Self {
         let Self { engine, meta, snapshots } = self;
         Self {
@@ -25,7 +25,8 @@ impl Storages {
         }
     }
 
-    /// Makes a data directory that starts from a copied snapshot. On a thread of its own: copying takes long.
+    /// Initializes a data directory from a snapshot copy. Runs on its own thread, because copying
+    /// is slow.
     #[cfg(feature = "wal")]
     pub(super) async fn recover(
         path: std::path::PathBuf,
@@ -39,15 +40,16 @@ impl Storages {
         let task = async move {
             let disk = std::sync::Arc::new(jraft_storage::RealDisk::new()) as _;
             let group = (&group, &members);
-            // The caller may have given up.
+            // The caller may have dropped its future.
             drop(sender.send(jraft_storage::DataDir::recover(&disk, &path, group, &from, &log)));
         };
         env.spawn_on_thread("recover", "recover", task);
-        let stopped = |_| Err(StorageError::Other("the thread that copies has ended".into()));
+        let stopped =
+            |_| Err(StorageError::Other("the snapshot recovery thread has stopped".into()));
         done.await.unwrap_or_else(stopped)
     }
 
-    /// What is missing is kept in a data directory.
+    /// Fills unset storage with implementations in the data directory.
     #[cfg(feature = "wal")]
     pub(super) fn or_in_directory(
         self,
@@ -62,7 +64,8 @@ impl Storages {
         let mut wal =
             WalOptions { segment_bytes: options.wal_segment_bytes, ..WalOptions::default() };
         if options.snapshot_log_bytes > 0 {
-            // The leader lets its log grow by twice as much as the first member.
+            // The leader lets its log grow twice as much as the first member before it takes a
+            // snapshot.
             let grown = options.snapshot_log_bytes.saturating_mul(2);
             wal.target_bytes = grown.saturating_add(options.log_retention_bytes);
         }
@@ -113,7 +116,7 @@ mod tests {
             Some(ForcedConfiguration { members: members.clone(), up_to_term: Term(2) })
         );
 
-        // An operator has copied a newer snapshot into the folder of the old one.
+        // An operator has copied a newer snapshot into the directory of the old one.
         let newer = copy.join("snapshot_9");
         std::fs::create_dir(&newer).unwrap();
         std::fs::copy(copy.join(TABLE_NAME), newer.join(TABLE_NAME)).unwrap();

@@ -1,4 +1,4 @@
-//! The hooks of an `App`, and who waits for its state.
+//! Tests of the optional `App` methods, `read_after`, `wait_for` and `while_leading`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::fsm::{ApplyContext, GroupTime};
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService};
 
-/// Locks that end by themselves.
+/// Locks that expire.
 #[derive(Default, Serialize, Deserialize)]
 struct Locks {
     now: GroupTime,
     token: u64,
     held: BTreeMap<String, (GroupTime, u64)>,
-    /// Belongs to the process.
+    /// Process-local, not replicated.
     #[serde(skip)]
     forks: Arc<AtomicU64>,
 }
@@ -72,15 +72,15 @@ async fn start_three<A: App + Default>(host: &Host) -> Vec<RaftGroupService<AppH
     members
 }
 
-/// A new member gets a snapshot then, and not the entries before it.
+/// Disables log retention, so a new member receives a snapshot instead of old entries.
 fn without_old_entries(builder: RaftGroupBuilder) -> RaftGroupBuilder {
     builder.configure(|options| options.raft.log_retention_bytes = 0)
 }
 
-/// Then the first entries of the log are gone.
+/// Time for compaction to finish after a snapshot.
 const COMPACTION: Duration = Duration::from_millis(300);
 
-/// An older program. It has no field for what the newer one counts.
+/// An older version that lacks a field of `Newer`.
 #[derive(Default, Serialize, Deserialize)]
 struct Older {
     sum: i64,
@@ -171,7 +171,7 @@ fn snapshot_uses_fork_and_restore_keeps_local_fields() {
         old.handle().propose(Acquire("other".to_owned(), 600_000)).await.unwrap();
         let forks = old.handle().read(|locks| Arc::clone(&locks.forks)).await.unwrap();
         assert_eq!(forks.load(Ordering::Relaxed), 1);
-        // The state of a new member is replaced by the snapshot. Who watches it, goes on watching.
+        // The snapshot replaces the new member's state. A pending `wait_for` must survive that.
         let own = Arc::new(AtomicU64::new(77));
         // Not in the snapshot.
         let state = Locks { forks: Arc::clone(&own), token: 99, ..Locks::default() };
@@ -180,7 +180,8 @@ fn snapshot_uses_fork_and_restore_keeps_local_fields() {
             joiner.handle().wait_for(|locks| locks.held.get("lock").map(|(_, token)| *token));
         old.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         assert_eq!(watch.await.unwrap(), at.0);
-        let retained = joiner.handle().read_after(at, |locks| Arc::clone(&locks.forks)).await.unwrap();
+        let retained =
+            joiner.handle().read_after(at, |locks| Arc::clone(&locks.forks)).await.unwrap();
         assert!(Arc::ptr_eq(&retained, &own));
         assert_eq!(joiner.node().status().snapshot.index, old.node().status().snapshot.index);
         host.runtime.shutdown().await;
@@ -240,7 +241,7 @@ fn while_leading_runs_only_on_leader() {
             });
         }
         for ended in 0..3 {
-            // The next one may have begun before the transfer returns.
+            // The next run may start before the transfer returns.
             while runs.lock().len() <= ended {
                 host.runtime.env().sleep(Duration::from_millis(5)).await;
             }
@@ -254,7 +255,7 @@ fn while_leading_runs_only_on_leader() {
     });
 }
 
-/// Counts futures that are not dropped.
+/// Counts live futures.
 struct Running(Arc<AtomicU64>);
 
 impl Running {
@@ -270,7 +271,7 @@ impl Drop for Running {
     }
 }
 
-#[expect(clippy::disallowed_types, reason = "an application may do that")]
+#[expect(clippy::disallowed_types, reason = "tests an application that uses a HashMap")]
 type HashMap = std::collections::HashMap<u64, u64>;
 
 #[derive(Default, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Members of an `App` in one process: what they refuse, and what callers hear.
+//! Tests of `App` groups in one process: rejections, replies and reentrant calls.
 
 mod hooks;
 
@@ -40,17 +40,17 @@ impl Host {
         builder.configure(|options| options.election_timeout_ms = 1000)
     }
 
-    /// One that stands for no election as long as a test lasts, and does not try long.
+    /// Returns a builder for a member that never campaigns and has a short request timeout.
     fn follower(&self, me: &str, conf: &str) -> RaftGroupBuilder {
         self.builder(me, conf).configure(|options| {
-            // With this priority it waits for an election timeout even in a new group.
+            // Without this priority, a member of a new group campaigns before its election timeout.
             options.election_priority = PeerId::PRIORITY_NEVER;
             options.election_timeout_ms = 600_000;
             options.rpc.rpc_default_timeout = 300;
         })
     }
 
-    /// Sends a payload to `service` as another member does, and as anybody could who reaches its port.
+    /// Sends a raw forwarded payload to `service`, as any peer that reaches its port could.
     async fn send<A: App>(
         &self,
         service: &RaftGroupService<AppHandle<A>>,
@@ -61,7 +61,7 @@ impl Host {
     }
 }
 
-/// No `App`: what is committed is passed over.
+/// A plain state machine that ignores all entries.
 struct Bare;
 
 impl StateMachine for Bare {
@@ -106,7 +106,7 @@ fn rejects_undecodable_forwarded_command() {
         for body in [vec![], vec![1, 0, 0xc1], vec![9, 9], b"\x01\x00\xa4text".to_vec()] {
             let status = host.send(&service, body.clone()).await.expect_err(&format!("{body:?}"));
             assert!(status.is(RaftError::EINVAL), "{status}");
-            assert!(status.message().starts_with("a:1 cannot read the command"), "{status}");
+            assert!(status.message().starts_with("a:1 cannot decode the command"), "{status}");
         }
         let body = vec![1, 0, 5];
         assert_eq!(host.send(&service, body).await.unwrap(), [5][..]);
@@ -115,7 +115,7 @@ fn rejects_undecodable_forwarded_command() {
     });
 }
 
-/// As deep as one likes. The decoder counts the levels of lists and maps, but not these.
+/// An arbitrarily deep value. rmp-serde's depth limit does not count enum levels.
 #[derive(Serialize, Deserialize)]
 enum Nest {
     Leaf,
@@ -151,12 +151,12 @@ fn rejects_too_deeply_nested_command() {
         let error = propose(MAX_DEPTH).await.unwrap_err();
         let status = rejection_status(&error);
         assert!(status.is(RaftError::EINVAL), "{status}");
-        assert!(status.message().contains("cannot be read back"), "{status}");
-        // So deep that reading it would end the process.
+        assert!(status.message().contains("cannot decode the encoded command"), "{status}");
+        // Decoding this would overflow the stack.
         let hostile = [&[1, 0, 0x91][..], &b"\x81\xa5Inner".repeat(100_000), b"\xa4Leaf"].concat();
         let status = host.send(&service, hostile).await.unwrap_err();
         assert!(status.is(RaftError::EINVAL), "{status}");
-        // Nothing was added, and what can be read is taken.
+        // Nothing was applied, and a command within the limit is accepted.
         assert_eq!(propose(MAX_DEPTH - 1).await.unwrap(), 1);
         service.shutdown().await;
     });
@@ -201,26 +201,26 @@ fn rejects_invalid_command_without_retry() {
             options.rpc.max_frame_bytes = 4096;
         });
         let text = text.start_app(Text::default()).await.unwrap();
-        // Any of the three may lead.
+        // The size check does not depend on which member is leader.
         let error = text.handle().propose("x".repeat(3000)).await.unwrap_err();
         let status = rejection_status(&error);
         assert!(
             status.is(RaftError::EINVAL) && status.message().contains("`max_frame_bytes`"),
             "{status}"
         );
-        // The leader's program knows no such command.
+        // The leader runs a different app and cannot decode the command.
         wait_for_leader(&text, count.node()).await;
         let error = text.handle().propose("x".to_owned()).await.unwrap_err();
         let status = rejection_status(&error);
         assert!(status.is(RaftError::EINVAL), "{status}");
-        assert!(status.message().starts_with("a:1 cannot read"), "{status}");
+        assert!(status.message().starts_with("a:1 cannot decode"), "{status}");
         host.runtime.shutdown().await;
     });
 }
 
 #[test]
 fn rejects_unsent_commands_on_shutdown() {
-    // Dropping the runtime ends its loop thread.
+    // Dropping the runtime stops its event loop thread.
     in_real_time(async {
         let host = Host::new();
         let isolated = host.follower("b:1", "a:1,b:1");
@@ -242,7 +242,7 @@ fn rejects_unsent_commands_on_shutdown() {
     });
 }
 
-/// Replies that do not come back as they were: an option of nothing, a field that is left out, no encoding at all.
+/// Returns replies that change in a round trip (`Some(())`, a skipped field) or fail to encode.
 #[derive(Default, Serialize, Deserialize)]
 struct Lossy;
 
@@ -260,7 +260,11 @@ struct FailingField(bool);
 
 impl Serialize for FailingField {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.0 { Err(S::Error::custom("told to refuse")) } else { self.0.serialize(serializer) }
+        if self.0 {
+            Err(S::Error::custom("injected failure"))
+        } else {
+            self.0.serialize(serializer)
+        }
     }
 }
 
@@ -278,7 +282,7 @@ fn reply_is_identical_on_every_member() {
     within(async {
         let host = Host::new();
         let leader = host.builder("a:1", "a:1,b:1").start_app(Lossy).await.unwrap();
-        // Proposed before it leads: it finds itself as the leader on the way.
+        // Proposed before the election, so the retry loop finds that this node is the leader.
         let early = leader.handle().propose(false);
         let follower = host.follower("b:1", "a:1,b:1").start_app(Lossy).await.unwrap();
         wait_for_leader(&follower, leader.node()).await;
@@ -289,13 +293,13 @@ fn reply_is_identical_on_every_member() {
             let error = service.handle().propose(true).await.unwrap_err();
             let ProposeError::InvalidReply { status, .. } = error else { panic!("{error}") };
             assert!(status.is(RaftError::EINTERNAL), "{status}");
-            assert!(status.message().ends_with("told to refuse"), "{status}");
+            assert!(status.message().ends_with("injected failure"), "{status}");
         }
         host.runtime.shutdown().await;
     });
 }
 
-/// Adds a number twice. A negative one panics in between.
+/// Adds a number to both fields. A negative number panics between the two updates.
 #[derive(Default, Serialize, Deserialize)]
 struct Halves(i64, i64);
 
@@ -308,7 +312,7 @@ impl App for Halves {
 
     fn apply(&mut self, number: i64) -> String {
         self.0 += number;
-        assert!(number >= 0, "told to panic");
+        assert!(number >= 0, "injected panic");
         self.1 += number;
         let gate = GATE.lock().take();
         if let Some(gate) = gate {
@@ -334,7 +338,7 @@ fn reads_during_apply_neither_block_nor_see_partial_state() {
         let (gate, gate_receiver) = oneshot::channel();
         *GATE.lock() = Some(gate_receiver);
         let waits = handle.propose(0);
-        // As soon as the lane applies the command, a read waits, and this thread goes on.
+        // Once the FSM worker is inside `apply`, a read returns `Pending` instead of blocking.
         let read = loop {
             let mut read = Box::pin(handle.read_local(|halves| halves.1));
             let polled = poll_fn(|context| Poll::Ready(read.as_mut().poll(context)));
@@ -350,7 +354,7 @@ fn reads_during_apply_neither_block_nor_see_partial_state() {
 
         *HANDLE.lock() = Some(handle.clone());
         let errors = handle.propose(1).await.unwrap();
-        assert_eq!(errors.matches("not possible from within `apply`").count(), 3, "{errors}");
+        assert_eq!(errors.matches("not allowed from within `apply`").count(), 3, "{errors}");
         *HANDLE.lock() = None;
 
         assert!(handle.propose(-1).await.is_err());

@@ -1,4 +1,4 @@
-//! What a member finds out about its state when the group compares its replicas.
+//! Computes and stores this member's state hashes.
 
 use std::io;
 use std::path::Path;
@@ -11,10 +11,10 @@ use crate::cli::{StateHash, StateHashes};
 use crate::fsm::{SaveSnapshot, SnapshotWriter};
 use crate::sync::Mutex;
 
-/// So many comparisons are remembered.
+/// The number of most recent hashes to keep.
 const MAX_HASHES: usize = 16;
 
-/// The states of this member at the entries at which the group was compared.
+/// This member's state hashes, by the index of the hash check entry.
 #[derive(Debug, Default)]
 pub(in crate::forwarding) struct LocalHashes(Mutex<StateHashes>);
 
@@ -32,13 +32,19 @@ impl LocalHashes {
     }
 }
 
-/// Writes a state down, and keeps only what tells it from others. `more` is what the library knows beside it.
-pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, metadata: &[u8]) -> StateHash {
+/// Hashes a state by running its snapshot writer and keeping only each file's name, size and CRC.
+/// `metadata` is the library's part of the replicated state.
+pub(in crate::forwarding) fn digest(
+    save: SaveSnapshot,
+    version: u32,
+    metadata: &[u8],
+) -> StateHash {
     let mut draft = NullDraft;
     let account = |_: usize| Ok(());
     let mut writer = SnapshotWriter::for_hash_check(&mut draft, &account);
     let saved = save.run(&mut writer).map_err(|error| error.to_string());
-    let saved = saved.and_then(|()| writer.write("jraft", metadata).map_err(|error| error.to_string()));
+    let saved =
+        saved.and_then(|()| writer.write("jraft", metadata).map_err(|error| error.to_string()));
     match saved.and_then(|()| writer.finish().map_err(|error| error.to_string())) {
         Ok(files) => {
             let each = files.iter().map(|file| match file.size_and_crc {
@@ -51,7 +57,7 @@ pub(in crate::forwarding) fn digest(save: SaveSnapshot, version: u32, metadata: 
     }
 }
 
-/// Where the files go.
+/// A snapshot draft that discards its files.
 struct NullDraft;
 
 impl SnapshotDraft for NullDraft {

@@ -1,4 +1,8 @@
-//! TODO
+//! The state hash check, which detects a nondeterministic state machine.
+//!
+//! The leader appends a control entry. Each member hashes its state when it applies that entry, so
+//! all hashes refer to the same index. The leader then collects and compares them, and reports any
+//! divergence to all members.
 
 pub(crate) mod digests;
 pub(crate) mod processor;

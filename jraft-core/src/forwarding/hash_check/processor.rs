@@ -1,4 +1,4 @@
-//! Answers those who compare the replicas of the group.
+//! Serves the hash check RPC and runs the leader's periodic check.
 
 use std::future::Future;
 use std::time::Duration;
@@ -14,13 +14,14 @@ use crate::forwarding::member::Member;
 use crate::forwarding::versions::Requirements;
 use crate::service::admin::codec::{decode, encode};
 
-/// A leader does not compare by itself if commands wait longer for the encoding of the state.
+/// The periodic check is skipped if encoding the state blocks commands for this long.
 const MAX_ENCODING_TIME: Duration = Duration::from_millis(200);
-/// A new leader, and one that has found no equal states, does not wait longer than this. Some groups elect a leader every day. And during an upgrade,
-/// states differ by new fields.
+/// The maximum delay before a new leader's first check, and after a check that did not pass. Some
+/// groups change leader every day, and states differ temporarily during an upgrade that adds
+/// fields.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
-/// See the [module](self).
+/// Serves the hash check RPC for one member.
 pub(in crate::forwarding) struct HashCheckProcessor {
     name: String,
     member: Member,
@@ -32,7 +33,7 @@ impl HashCheckProcessor {
     }
 }
 
-/// Gives the order, as a leader. Returns its place in the log.
+/// Appends a hash check entry on the leader and returns its index.
 fn begin(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Send + use<> {
     let started = Requirements::control().check(leader).map(|()| {
         let time = leader.forwarding.clock.time(&leader.node).unwrap_or_default();
@@ -46,7 +47,7 @@ fn begin(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Se
     }
 }
 
-/// Compares the group from time to time, as long as this node leads the term.
+/// Spawns a task that runs the check periodically while this node is leader in `term`.
 pub(in crate::forwarding) fn spawn_periodic_check(member: Member, term: Term) {
     let env = member.node.inner().env.clone();
     let interval = Duration::from_secs(member.node.inner().options.hash_check_interval_secs);
@@ -63,7 +64,7 @@ pub(in crate::forwarding) fn spawn_periodic_check(member: Member, term: Term) {
                 _ = ended => return,
                 () = env.sleep(delay) => {}
             }
-            // Commands would wait too long.
+            // Skip the check if it would block commands for too long.
             let is_short = member.forwarding.encoding_time() < MAX_ENCODING_TIME;
             let is_equal = is_short && hash_check(&member).await;
             delay = if is_equal { interval } else { interval.min(MAX_RECHECK_DELAY) };
@@ -71,7 +72,7 @@ pub(in crate::forwarding) fn spawn_periodic_check(member: Member, term: Term) {
     });
 }
 
-/// Returns whether all members have the same state.
+/// Runs one check. Returns whether all members have the same state.
 async fn hash_check(leader: &Member) -> bool {
     match begin(leader).await {
         Ok(at) => report(leader, at).await,
@@ -79,7 +80,8 @@ async fn hash_check(leader: &Member) -> bool {
     }
 }
 
-/// Collects what the members have found at this entry. The report of the leader tells if they differ. Returns whether all of them are equal.
+/// Collects the members' hashes for index `at` and records any divergence in the node report.
+/// Returns whether all hashes are equal.
 async fn report(leader: &Member, at: LogIndex) -> bool {
     let node = &leader.node;
     let shared = node.inner();

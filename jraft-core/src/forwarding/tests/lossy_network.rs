@@ -1,4 +1,4 @@
-//! Commands on a network that loses answers and delivers late: each counts once.
+//! Tests that commands are applied once when messages are lost or delayed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::forwarding::envelope::ForwardId;
 use crate::forwarding::fences::Fences;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
-/// Loses some answers to commands, and delivers some commands when their callers have given up.
+/// Drops some responses, and delivers some requests after reporting a lost connection.
 struct LossyFactory {
     inner: Arc<dyn RaftRpcFactory>,
     env: Env,
@@ -64,7 +64,7 @@ impl RaftClientService for Client {
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
         let number = self.commands.fetch_add(1, Ordering::Relaxed);
         let (inner, to) = (Arc::clone(&self.inner), to.clone());
-        let lost = Err(RpcError::ConnectionLost { to: to.clone(), reason: "told to".to_owned() });
+        let lost = Err(RpcError::ConnectionLost { to: to.clone(), reason: "injected".to_owned() });
         match number % 7 {
             0 => {
                 let late = self.env.sleep(Duration::from_millis(number % 60));
@@ -122,7 +122,7 @@ fn applies_command_once_despite_lost_and_late_messages() {
             .await;
             drop(done);
         });
-        // Meanwhile the leadership moves.
+        // Transfer leadership repeatedly while the callers run.
         tokio::pin!(all_done);
         let mut transfers = 0;
         loop {
@@ -166,7 +166,10 @@ fn no_command_is_admitted_after_its_fence() {
     });
     fence.join().unwrap();
     let is_admitted = |term, sender| fences.admit(Term(term), sender, false).is_ok();
-    assert!(!is_admitted(1, sender(7, 0)), "its sender has given it up");
-    assert!(is_admitted(1, sender(7, 1)) && is_admitted(1, sender(8, 0)), "a later one, and another's");
-    assert!(is_admitted(2, sender(7, 0)) && !is_admitted(1, sender(8, 0)), "each term has its own");
+    assert!(!is_admitted(1, sender(7, 0)), "fenced");
+    assert!(
+        is_admitted(1, sender(7, 1)) && is_admitted(1, sender(8, 0)),
+        "a later epoch and another origin"
+    );
+    assert!(is_admitted(2, sender(7, 0)) && !is_admitted(1, sender(8, 0)), "fences are per term");
 }

@@ -1,4 +1,4 @@
-//! Routed groups in one process: requests that clients repeat, and the time.
+//! Tests of forwarding groups in one process: idempotent requests, hash checks and clock skew.
 
 mod lossy_network;
 mod raw_handle;
@@ -25,7 +25,7 @@ use crate::node::{Node, ProposeError};
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
 
-/// Sends a payload to a node as another member does. Returns the reply, or why it was refused.
+/// Sends a payload as a forwarded request. Returns the reply or the rejection.
 pub(crate) async fn send_call(
     to: &Node,
     client: &dyn RaftClientService,
@@ -43,7 +43,7 @@ pub(crate) async fn send_call(
     }
 }
 
-/// Replies with the number of commands and what it was given, and notes the time.
+/// Records each command, and replies with the number of commands and the command itself.
 #[derive(Default)]
 struct Journal(Arc<Mutex<Vec<String>>>);
 
@@ -87,7 +87,7 @@ fn retried_request_is_applied_once_on_any_member() {
         let members = start_three(&host).await;
         let id = members[0].handle().new_request_id();
         let mut replies = Vec::new();
-        // The first two are under way at the same time.
+        // The first two attempts are concurrent.
         let first = members[0].handle().propose_once(id, "buy").with_index();
         let second = members[1].handle().propose_once(id, "buy").with_index();
         replies.push(first.await.unwrap());
@@ -122,7 +122,7 @@ fn snapshot_restores_dedup_table() {
         let id = old.handle().new_request_id();
         assert_eq!(old.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
         old.node().snapshot().await.unwrap();
-        // Then the first entries of the log are gone.
+        // Wait for compaction.
         host.runtime.env().sleep(Duration::from_millis(300)).await;
         assert_eq!(old.handle().propose("sell").await.unwrap(), "2 sell");
         let joiner = host.builder("b:1", "").start_forwarding(Journal::default()).await.unwrap();
@@ -141,12 +141,15 @@ fn rejects_request_id_from_the_future() {
         let member = host.builder("a:1", "a:1").start_forwarding(Journal::default()).await.unwrap();
         let far: RequestId = "7fffffff-ffff-7000-8000-000000000000".parse().unwrap();
         let error = member.handle().propose_once(far, "buy").await.unwrap_err();
-        assert!(error.is_rejected() && error.to_string().contains("ahead of the time"), "{error}");
+        assert!(
+            error.is_rejected() && error.to_string().contains("ahead of the group time"),
+            "{error}"
+        );
         member.shutdown().await;
     });
 }
 
-/// A group of three, in which the last member has this state machine.
+/// Starts three members. The third runs `last`.
 async fn start_three_with(host: &Host, last: Journal) -> Vec<RaftGroupService<RawHandle>> {
     let mut members = Vec::new();
     for (me, machine) in [("a:1", Journal::default()), ("b:1", Journal::default()), ("c:1", last)] {
@@ -169,7 +172,7 @@ fn hash_check_names_diverged_member() {
         let conf = "a:1,b:1,c:1".parse().unwrap();
         let equal = tool.check_hash(&group, &conf).await.unwrap();
         assert!(equal.is_consistent(), "{equal}");
-        lines.lock().push("by chance".to_owned());
+        lines.lock().push("injected".to_owned());
         let divergent = tool.check_hash(&group, &conf).await.unwrap();
         let (at, before) = (divergent.index, equal.index);
         let text = format!(
@@ -201,7 +204,7 @@ fn divergence_is_reported_until_check_passes() {
                 }
             }
         };
-        lines.lock().push("by chance".to_owned());
+        lines.lock().push("injected".to_owned());
         assert!(tool.check_hash(&group, &conf).await.unwrap().has_diverged());
         report(1).await;
         let leader = tool.get_leader(&group, &conf).await.unwrap();
@@ -211,9 +214,9 @@ fn divergence_is_reported_until_check_passes() {
             .watch()
             .until(|status| status.leader.as_ref().is_some_and(|now| *now != leader))
             .await;
-        // The next leader knows it, too.
+        // The new leader reports the divergence too.
         report(1).await;
-        lines.lock().retain(|line| line != "by chance");
+        lines.lock().retain(|line| line != "injected");
         let equal = tool.check_hash(&group, &conf).await.unwrap();
         assert!(equal.is_consistent(), "{equal}");
         report(0).await;
@@ -221,7 +224,7 @@ fn divergence_is_reported_until_check_passes() {
     });
 }
 
-/// Its log may have the command that did something else on each member.
+/// Replaying the log could repeat the nondeterministic command.
 #[test]
 fn empty_member_receives_snapshot_after_divergence() {
     within(async {
@@ -230,7 +233,7 @@ fn empty_member_receives_snapshot_after_divergence() {
         let lines = Arc::clone(&divergent.0);
         let mut members = start_three_with(&host, divergent).await;
         members[0].handle().propose("one").await.unwrap();
-        lines.lock().push("by chance".to_owned());
+        lines.lock().push("injected".to_owned());
         let tool = CliService::in_memory(&host.runtime, &host.network);
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
         let found = tool.check_hash(&group, &conf).await.unwrap();
@@ -249,7 +252,7 @@ fn with_frequent_hash_check(builder: RaftGroupBuilder) -> RaftGroupBuilder {
     builder.configure(|options| options.hash_check_interval_secs = 1)
 }
 
-/// Their snapshots may differ though they hold the same, and be large.
+/// Its snapshots may be large, and may differ for equal states.
 #[test]
 fn raw_state_machine_has_no_periodic_hash_check() {
     within(async {
@@ -258,8 +261,10 @@ fn raw_state_machine_has_no_periodic_hash_check() {
         let other = other.start_forwarding(Journal::default()).await.unwrap();
         other.handle().propose("one").await.unwrap();
         let before = other.node().status().last_log.index;
-        // It leads later. Its third entry, after the members and the level, is an order to compare.
-        let app = with_frequent_hash_check(host.builder("a:1", "a:1")).start_app(Count(0)).await.unwrap();
+        // This group starts later. Its third entry, after the configuration and the protocol
+        // version, is a hash check.
+        let app =
+            with_frequent_hash_check(host.builder("a:1", "a:1")).start_app(Count(0)).await.unwrap();
         app.node().watch().until(|status| status.applied > LogIndex(2)).await;
         assert_eq!(other.node().status().last_log.index, before);
         host.runtime.shutdown().await;
@@ -285,14 +290,18 @@ fn periodic_hash_check_reports_divergence() {
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }
         let mut reports = members.iter().map(|member| member.node().report());
-        let diverged =
-            reports.find(|report| report.state_divergence.is_some()).expect("the leader tells");
-        assert!(diverged.warnings.contains(diverged.state_divergence.as_ref().unwrap()), "{diverged:?}");
+        let diverged = reports
+            .find(|report| report.state_divergence.is_some())
+            .expect("the leader reports it");
+        assert!(
+            diverged.warnings.contains(diverged.state_divergence.as_ref().unwrap()),
+            "{diverged:?}"
+        );
         host.runtime.shutdown().await;
     });
 }
 
-/// Warnings and errors of the log.
+/// Collects logged warnings and errors.
 struct Lines(std::sync::mpsc::Sender<String>);
 
 impl slog::Drain for Lines {
@@ -308,7 +317,7 @@ impl slog::Drain for Lines {
     }
 }
 
-/// The clock of a machine that somebody has set wrong.
+/// A wall clock that is decades ahead.
 struct YearsAhead(Arc<dyn Clock>);
 
 impl Clock for YearsAhead {
@@ -340,7 +349,10 @@ fn rejects_request_id_from_skewed_member() {
         assert_eq!(learner.handle().propose_once(right, "buy").await.unwrap(), "1 buy");
         let future = learner.handle().new_request_id();
         let error = learner.handle().propose_once(future, "buy").await.unwrap_err();
-        assert!(error.is_rejected() && error.to_string().contains("ahead of the time"), "{error}");
+        assert!(
+            error.is_rejected() && error.to_string().contains("ahead of the group time"),
+            "{error}"
+        );
         learner.shutdown().await;
         host.runtime.shutdown().await;
     });

@@ -1,5 +1,7 @@
-//! Where log lines go if the application gives the runtime no logger: to the crate `log`. If that crate has no logger either, warnings and errors
-//! go to standard error, so that users read why a node waits or fails.
+//! The default logger, which forwards to the `log` crate.
+//!
+//! If `log` has no logger installed, warnings and errors go to standard error, so users still see
+//! why a node is stuck or has failed.
 
 use std::fmt::{Arguments, Write as _};
 use std::io::Write as _;
@@ -12,7 +14,7 @@ pub(in crate::service) fn default_logger() -> Logger {
     Logger::root(DefaultLogger, o!())
 }
 
-/// Beside a simulator, groups fail on purpose, hundreds of times.
+/// Simulations inject hundreds of failures, which would flood standard error.
 const IS_SIMULATED: bool = cfg!(feature = "sim");
 
 struct DefaultLogger;
@@ -22,18 +24,19 @@ impl Drain for DefaultLogger {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // A logger raises this level when it is installed. An application that wants silence installs one that drops everything.
+        // Installing a logger raises this level. To silence the library, install one that discards
+        // everything.
         if log::max_level() != LevelFilter::Off {
             drop(StdLog.log(record, values));
         } else if !IS_SIMULATED && record.level().is_at_least(Level::Warning) {
-            // Standard error may be closed, and there is no other place to tell of it.
+            // If standard error is closed, there is nowhere to report that.
             drop(std::io::stderr().write_all(line(record, values).as_bytes()));
         }
         Ok(())
     }
 }
 
-/// In the form of `StdLog`.
+/// Formats a record like `StdLog`.
 fn line(record: &Record<'_>, values: &OwnedKVList) -> String {
     let mut text = Text(format!("jraft {}: {}", record.level().as_short_str(), record.msg()));
     // Writing to a string never fails.
@@ -64,7 +67,7 @@ mod tests {
         type Err = Never;
 
         fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-            self.0.send(line(record, values)).expect("the test listens");
+            self.0.send(line(record, values)).expect("the receiver is alive");
             Ok(())
         }
     }
@@ -73,7 +76,7 @@ mod tests {
     fn line_includes_level_and_fields() {
         let (lines, logged) = channel();
         let log = Logger::root(Lines(lines), o!("node" => "a:1"));
-        slog::warn!(log, "nobody leads"; "for" => 5);
-        assert_eq!(logged.recv().unwrap(), "jraft WARN: nobody leads, for: 5, node: a:1\n");
+        slog::warn!(log, "no leader"; "term" => 5);
+        assert_eq!(logged.recv().unwrap(), "jraft WARN: no leader, term: 5, node: a:1\n");
     }
 }

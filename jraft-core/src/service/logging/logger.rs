@@ -1,5 +1,7 @@
-//! Loggers are code of the application. One that panics loses its line. One that blocks, since nothing reads its pipe or its disk
-//! hangs, holds up a thread that does nothing but log.
+//! Isolates nodes from the application's logger.
+//!
+//! A logger that panics loses only that line. One that blocks, for example on a full pipe or a
+//! stalled disk, blocks only a dedicated logging thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -12,12 +14,13 @@ use crate::service::runtime::os_env::start_thread;
 use crate::sync::WorkQueue;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
-/// So many lines wait for the logger; later ones are dropped until it has taken these.
+/// The maximum number of queued lines. Further lines are dropped and counted.
 const MAX_QUEUED_LINES: usize = 4096;
 
 struct Guarded(Logger);
 
-/// The same logger, which never panics. A full disk or a closed pipe behind it would otherwise end the loop of a node.
+/// Wraps `logger` to catch its panics. A full disk or closed pipe would otherwise stop a node's
+/// event loop.
 pub(in crate::service) fn guarded(logger: Logger) -> Logger {
     Logger::root(Guarded(logger), o!())
 }
@@ -27,7 +30,7 @@ impl Drain for Guarded {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // There is no other place to tell of it.
+        // There is nowhere to report the panic.
         drop(catch_unwind(AssertUnwindSafe(|| Drain::log(&self.0, record, values))));
         Ok(())
     }
@@ -35,9 +38,9 @@ impl Drain for Guarded {
 
 enum LogTask {
     Line(Logger, AsyncRecord),
-    /// So many lines found no room here.
+    /// The number of lines dropped at this position because the queue was full.
     Dropped(Logger, usize),
-    /// Tells that all lines before this are written.
+    /// Signals that all earlier lines are written.
     Flush(oneshot::Sender<()>),
 }
 
@@ -46,19 +49,15 @@ impl LogTask {
         match self {
             Self::Line(logger, record) => drop(record.log_to(&logger)),
             Self::Dropped(logger, lines) => {
-                slog::warn!(
-                    logger,
-                    "{} log lines were dropped here: the logger was too slow",
-                    lines
-                );
+                slog::warn!(logger, "{} log lines were dropped: the logger is too slow", lines);
             }
-            // The caller may wait no longer.
+            // The caller may have timed out.
             Self::Flush(sender) => drop(sender.send(())),
         }
     }
 }
 
-/// What waits for the thread.
+/// The logging thread's queue.
 #[derive(Default)]
 struct Inbox {
     queue: WorkQueue<LogTask>,
@@ -72,7 +71,7 @@ impl Inbox {
             return self.push(line);
         }
         self.lines.fetch_sub(1, Ordering::Relaxed);
-        // The first of several loggers hears of the lines of all.
+        // Consecutive drops are reported together, to the logger of the first.
         let dropped = LogTask::Dropped(logger.clone(), 1);
         let joined = self.queue.push_or_join(dropped, |last, dropped| match last {
             LogTask::Dropped(_, lines) => {
@@ -81,7 +80,7 @@ impl Inbox {
             }
             _ => Some(dropped),
         });
-        // The thread has ended, and with it everything that is worth a line.
+        // This fails only after the thread has stopped.
         drop(joined);
     }
 
@@ -99,7 +98,8 @@ impl Inbox {
     }
 }
 
-/// The thread that writes the lines of all loggers of a runtime. It ends when the last of them is gone and everything is written.
+/// The thread that calls all loggers of a runtime. It stops once the last logger is dropped and the
+/// queue is drained.
 pub(in crate::service) struct LogThread {
     inbox: Arc<Inbox>,
 }
@@ -111,13 +111,14 @@ impl LogThread {
         Ok(Arc::new(Self { inbox }))
     }
 
-    /// The same logger, which neither blocks nor panics.
+    /// Wraps `logger` so that it is called on this thread and can neither block nor panic the
+    /// caller.
     pub(in crate::service) fn relay(self: &Arc<Self>, logger: Logger) -> Logger {
         let thread = AssertUnwindSafe(Arc::clone(self));
         Logger::root(Relay { logger: guarded(logger), thread }, o!())
     }
 
-    /// Resolves when everything that was logged before is written.
+    /// Returns a receiver that completes when all lines logged so far are written.
     pub(in crate::service) fn flush(&self) -> oneshot::Receiver<()> {
         let (sender, written) = oneshot::channel();
         self.inbox.push(LogTask::Flush(sender));
@@ -141,7 +142,7 @@ impl Drain for Relay {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // Without a look at `is_enabled`, which waits for the lock of a logger that hangs.
+        // Do not call `is_enabled`: it may wait for the lock of a blocked logger.
         self.thread.inbox.add(&self.logger, record, values);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! TODO
+//! The logging thread and the adapters from `slog` to `log` and `tracing`.
 
 pub(crate) mod default_logger;
 pub(crate) mod logger;

@@ -1,14 +1,16 @@
-//! Log lines as events of the `tracing` crate.
+//! Emits log lines as `tracing` events.
 
 use std::fmt;
 
 use slog::{Drain, Key, Level, Logger, Never, OwnedKVList, Record, Serializer, o};
 use tracing::{enabled, event};
 
-/// A logger that makes each line an event of the `tracing` crate, for [`RuntimeBuilder::logger`](crate::RuntimeBuilder::logger).
+/// Returns a logger that emits `tracing` events, for
+/// [`RuntimeBuilder::logger`](crate::RuntimeBuilder::logger).
 ///
-/// The target is `jraft`. The fields `node`, `why` and `error` are events' own, all others are in `more`: `to: 10.0.0.2:8081, for: entries`. A thread of the
-/// runtime emits the events. So they are in no span, and reach the global subscriber only.
+/// The target is `jraft`. `node`, `reason` and `error` are separate fields. All other keys are
+/// joined in the field `more`, as in `to: 10.0.0.2:8081, kind: entries`. Events are emitted on the
+/// runtime's logging thread, so they have no span and reach only the global subscriber.
 pub fn tracing_logger() -> Logger {
     Logger::root(Events, o!())
 }
@@ -20,7 +22,7 @@ impl Drain for Events {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // The level of an event must be a constant. Nothing is formatted unless a subscriber wants the event.
+        // An event's level must be a constant. Nothing is formatted unless the event is enabled.
         macro_rules! emit {
             ($level:ident) => {
                 if enabled!(target: "jraft", tracing::Level::$level) {
@@ -40,7 +42,7 @@ impl Drain for Events {
     }
 }
 
-/// What a line says beside its text. A field without a value is no part of the event.
+/// The fields of an event. Those that are `None` are omitted.
 #[derive(Default)]
 struct Fields {
     node: Option<String>,
@@ -52,7 +54,7 @@ struct Fields {
 impl Fields {
     fn of(record: &Record<'_>, values: &OwnedKVList) -> Self {
         let mut fields = Self::default();
-        // A value that cannot be formatted is left out, and no reason to lose the line.
+        // Skip a value that fails to format, and keep the line.
         let _ = slog::KV::serialize(&record.kv(), record, &mut fields);
         let _ = slog::KV::serialize(values, record, &mut fields);
         fields
@@ -63,12 +65,12 @@ impl Serializer for Fields {
     fn emit_arguments(&mut self, key: Key, value: &fmt::Arguments<'_>) -> slog::Result {
         match key {
             "node" => self.node = Some(value.to_string()),
-            "why" => self.reason = Some(value.to_string()),
+            "reason" => self.reason = Some(value.to_string()),
             "error" => self.error = Some(value.to_string()),
             _ => {
                 let more = self.more.get_or_insert_default();
                 let comma = if more.is_empty() { "" } else { ", " };
-                // slog names the last value first.
+                // slog serializes the last key first.
                 *more = format!("{key}: {value}{comma}{more}");
             }
         }

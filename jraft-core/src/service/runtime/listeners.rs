@@ -1,4 +1,4 @@
-//! The ports of a runtime: nodes of one address share one.
+//! The listeners of a runtime. Nodes with the same address share one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::service::admin::processors::admin_processors;
 use crate::service::error::StartError;
 use crate::service::processors::Registry;
 
-/// Open ports, by address, and the nodes that answer there.
+/// The open listeners by address, and the nodes that they serve.
 pub(in crate::service) struct Listeners {
     ports: Mutex<BTreeMap<Endpoint, Port>>,
     manager: Arc<NodeManager>,
@@ -29,11 +29,11 @@ struct Port {
     listener: Box<dyn RpcListener>,
 }
 
-/// Which transport a node uses: those of one address share a port, which can only be a port of one.
+/// Identifies a node's transport. Nodes that share a listener must use the same one.
 ///
-/// Holds what it compares by its address in memory, so that nothing else comes to lie there.
+/// Transports are compared by pointer. Holding a reference prevents the address from being reused.
 pub(in crate::service) enum Transport {
-    /// The one that is built in.
+    /// The bolt transport.
     BuiltIn,
     Memory(Network),
     Custom(Arc<dyn RaftRpcFactory>),
@@ -50,7 +50,7 @@ impl Transport {
     }
 }
 
-/// A node's share in a port.
+/// A node's reference to a shared listener, with the request names that it registered.
 pub(in crate::service) struct ListenerLease {
     pub(in crate::service) at: Endpoint,
     names: Vec<String>,
@@ -61,7 +61,8 @@ impl Listeners {
         Self { ports: Mutex::default(), manager }
     }
 
-    /// Registers the processors, then opens the port if it is not open: there is no window without them.
+    /// Registers the processors and then opens the listener if needed, so no request arrives before
+    /// its processor.
     pub(in crate::service) async fn join(
         &self,
         (transport, factory): (Transport, &dyn RaftRpcFactory),
@@ -73,7 +74,7 @@ impl Listeners {
         let mut ports = self.ports.lock().await;
         if let Some(port) = ports.get_mut(at) {
             if !port.transport.is(&transport) {
-                let reason = "a node of this runtime listens there, with another transport".to_owned();
+                let reason = "another node of this runtime listens on this address with a different transport".to_owned();
                 return Err(RpcError::Listen { endpoint: at.clone(), reason: reason }.into());
             }
             port.registry.add(processors).map_err(duplicate)?;
@@ -90,13 +91,13 @@ impl Listeners {
         Ok(ListenerLease { at: at.clone(), names })
     }
 
-    /// What each port has counted. Nothing while one is being opened or closed.
+    /// Returns the statistics of each listener. Empty while one is being opened or closed.
     pub(super) fn stats(&self) -> Vec<(Endpoint, PortStats)> {
         let Ok(ports) = self.ports.try_lock() else { return Vec::new() };
         ports.iter().map(|(at, port)| (at.clone(), port.listener.stats())).collect()
     }
 
-    /// Gives a share back; the last one closes the port.
+    /// Unregisters a node's processors, and closes the listener if it was the last user.
     pub(in crate::service) async fn leave(&self, share: ListenerLease) {
         let mut ports = self.ports.lock().await;
         let Some(port) = ports.get_mut(&share.at) else { return };

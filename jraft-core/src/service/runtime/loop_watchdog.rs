@@ -1,4 +1,5 @@
-//! Says when a loop stands still. Code of the application that blocks there stops all nodes of the loop, and none of them could tell.
+//! Detects a stalled event loop from a separate thread. Blocking application code stops every node
+//! on the loop, so none of them can report it.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -8,20 +9,26 @@ use jraft_spi::env::Env;
 
 use super::os_env::start_thread;
 
-/// Asks the loop again and again whether it turns, until `ended` closes. Tells when it has not for `patience`, then ever more rarely.
-pub(super) fn start_loop_watchdog(env: Env, timeout: Duration, ended: Receiver<()>) -> io::Result<()> {
+/// Starts a thread that pings the event loop until `ended` is closed. Warns when a ping takes
+/// longer than `timeout`, and again each time the stall doubles in length.
+pub(super) fn start_loop_watchdog(
+    env: Env,
+    timeout: Duration,
+    ended: Receiver<()>,
+) -> io::Result<()> {
     start_thread("jraft-watch", async move {
         while ended.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
             let (sender, pong) = channel();
-            // The watch may have ended.
+            // The watchdog may have stopped.
             env.spawn_on_loop("watch", async move { sender.send(()).unwrap_or_default() });
             let mut wait = timeout;
             let mut waited = timeout;
             while pong.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
                 slog::warn!(
                     env.log,
-                    "the loop has stood still for {:?}, and all its nodes with it: something blocks there, such as a handler of `on_request`, \
-                     a `UserProcessor`, or a state machine with `apply_mode = inline`",
+                    "the event loop and all its nodes have been stalled for {:?}, possibly \
+                     by an `on_request` handler, a `UserProcessor`, or a state machine with \
+                     `apply_mode = inline`",
                     waited
                 );
                 (wait, waited) = (waited, waited * 2);
@@ -46,7 +53,8 @@ mod tests {
         let thread = LoopThread::start(0, &log).unwrap();
         let (_running, ended) = channel();
         let (go, waits) = channel::<()>();
-        // Before the watch starts: a loop that is merely slow would cause an extra first line.
+        // Block before the watchdog starts: a loop that is merely slow would cause an extra first
+        // line.
         thread.env.spawn_on_loop("blocks", async move { waits.recv().unwrap_or_default() });
         start_loop_watchdog(thread.env.clone(), Duration::from_millis(50), ended).unwrap();
         for part in ["for 50ms,", "for 100ms,", "for 200ms,"] {

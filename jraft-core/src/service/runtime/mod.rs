@@ -1,4 +1,4 @@
-//! `Runtime`: the threads that nodes run on, and what nodes of one process share.
+//! The threads that run nodes, and the resources that the nodes of one process share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,9 +25,10 @@ use crate::node::NodeManager;
 use crate::sync::Mutex;
 use crate::timer::Timer;
 
-/// The threads that nodes run on, and what the nodes of one process share: ports, log engines, the clock.
+/// The threads that run nodes, and their shared listeners, log engines and clock.
 ///
-/// A service makes one of its own. Give several groups the same one, and they share threads and a port:
+/// By default, each service creates its own runtime. Groups that are given the same runtime share
+/// its threads and can share a port:
 ///
 /// ```
 /// # use jraft_core::{RaftGroupService, Runtime};
@@ -38,9 +39,8 @@ use crate::timer::Timer;
 /// # Ok::<(), jraft_core::StartError>(())
 /// ```
 ///
-/// Clones are the same runtime. When the last clone is gone, and the last service, client and log engine that run on it,
-/// the threads end by themselves.
-/// Nothing of it touches the caller's executor.
+/// Clones refer to the same runtime. Its threads stop when the last clone and the last service,
+/// client and log engine that use it are dropped. It does not use the caller's executor.
 #[derive(Clone)]
 pub struct Runtime {
     inner: Arc<Inner>,
@@ -55,30 +55,32 @@ pub(super) struct Inner {
     #[cfg(feature = "wal")]
     directories: Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
-    /// By address, not by name: one that stops has freed its name, and may still be here when its successor comes.
+    /// Keyed by pointer rather than node ID: a stopping member has released its ID, and may still
+    /// be listed when its successor starts.
     pub(super) members: Mutex<Vec<(usize, Stop)>>,
-    /// A simulator has no threads, and its logger neither blocks nor ends too early.
+    /// `None` with a custom `Env`: a simulator has no threads, and its logger neither blocks nor
+    /// needs flushing.
     log: Option<Arc<LogThread>>,
 }
 
-/// Stops a member of the runtime, and tells when everything is given back.
+/// Stops a member. The receiver completes when its resources are released.
 pub(super) type Stop = Arc<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
 
-/// So long a node that ends waits until its last log lines are written.
+/// How long a stopping node waits for its last log lines to be written.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One loop, as groups use it.
+/// An event loop and its timer.
 pub(super) struct Loop {
     pub(super) env: Env,
     pub(super) timer: Timer,
-    /// Its thread, and what ends the watch over it when it is dropped.
+    /// The loop's thread, and a sender that stops its watchdog when dropped.
     _thread: Option<(LoopThread, Sender<()>)>,
 }
 
-/// A loop that stands still for so long is worth a line.
+/// An event loop stall of this length is logged.
 const LOOP_STALL_THRESHOLD: Duration = Duration::from_secs(5);
 
-/// Makes a [`Runtime`].
+/// Configures and builds a [`Runtime`].
 #[derive(Default)]
 pub struct RuntimeBuilder {
     loops: usize,
@@ -88,22 +90,24 @@ pub struct RuntimeBuilder {
 }
 
 impl RuntimeBuilder {
-    /// Loop threads; groups are spread over them. One by default: more pay off with many groups only.
+    /// Sets the number of event loop threads, to which groups are assigned round-robin. Default: 1.
+    /// More help only with many groups.
     pub const fn loops(mut self, loops: usize) -> Self {
         self.loops = loops;
         self
     }
 
-    /// Where log lines go. By default to the `log` crate; if that has no logger, warnings and errors go to standard error.
+    /// Sets the logger. Default: the `log` crate, or standard error for warnings and errors if
+    /// `log` has no logger.
     ///
-    /// A thread of the runtime calls the logger, which may be slow or hang: up to 4096 lines wait for it, later ones are dropped and
-    /// counted.
+    /// The logger is called on a dedicated thread, so it may block. Up to 4,096 lines are queued;
+    /// further lines are dropped and counted.
     pub fn logger(mut self, logger: slog::Logger) -> Self {
         self.logger = Some(logger);
         self
     }
 
-    /// Runs everything as tasks of this environment instead of making threads: for simulators.
+    /// Runs everything as tasks of `env` instead of spawning threads. Intended for simulators.
     pub fn env(mut self, env: Env) -> Self {
         self.env = Some(env);
         self
@@ -117,10 +121,11 @@ impl RuntimeBuilder {
         self
     }
 
-    /// Starts the threads.
+    /// Builds the runtime and starts its threads.
     ///
     /// # Errors
-    /// The operating system gave no thread.
+    /// Returns [`StartError::Threads`] if a thread cannot be spawned, or [`StartError::Tls`] if the
+    /// TLS files are invalid.
     pub fn build(self) -> Result<Runtime, StartError> {
         let (loops, log) = match self.env {
             Some(env) => (vec![Loop::new(env)], None),
@@ -153,7 +158,7 @@ impl Loop {
         Self { timer: Timer::start(&env), env, _thread: None }
     }
 
-    /// On a thread of its own.
+    /// Starts an event loop on its own thread.
     fn start(number: usize, log: &slog::Logger) -> std::io::Result<Self> {
         let thread = LoopThread::start(number, log)?;
         let (running, ended) = channel();
@@ -164,46 +169,47 @@ impl Loop {
 }
 
 impl Runtime {
-    /// One loop, log lines to the `log` crate.
+    /// Creates a runtime with one event loop and the default logger.
     ///
     /// # Errors
-    /// The operating system gave no thread.
+    /// Returns [`StartError::Threads`] if a thread cannot be spawned.
     pub fn new() -> Result<Self, StartError> {
         Self::builder().build()
     }
 
-    /// The choices.
+    /// Returns a builder with the default settings.
     pub fn builder() -> RuntimeBuilder {
         RuntimeBuilder { loops: 1, ..RuntimeBuilder::default() }
     }
 
-    /// The nodes of this runtime.
+    /// Returns the registry of this runtime's nodes.
     pub fn node_manager(&self) -> &NodeManager {
         &self.inner.manager
     }
 
-    /// The seams of the first loop, for adapters and tools that run beside the nodes.
+    /// Returns the clock, spawner and logger of the first event loop, for adapters and tools that
+    /// run alongside the nodes.
     pub fn env(&self) -> Env {
         self.inner.loops[0].env.clone()
     }
 
-    /// What runs on each loop.
+    /// Returns the environment of each event loop.
     #[cfg(feature = "http")]
     pub(crate) fn loops(&self) -> Vec<Env> {
         self.inner.loops.iter().map(|event_loop| event_loop.env.clone()).collect()
     }
 
-    /// What each port has counted.
+    /// Returns the statistics of each listener.
     pub(crate) fn port_stats(&self) -> Vec<(Endpoint, PortStats)> {
         self.inner.listeners.stats()
     }
 
-    /// How late each loop was when it should have woken.
+    /// Returns a histogram of timer lateness for each event loop.
     pub(crate) fn event_loop_lag(&self) -> Vec<HistogramSnapshot> {
         self.inner.loops.iter().map(|event_loop| event_loop.timer.late()).collect()
     }
 
-    /// Sends requests of the application to any port.
+    /// Returns a client that sends application requests to any address.
     pub fn user_client(&self) -> UserClient {
         let mut client = self.inner.user_client.lock();
         let client = client.get_or_insert_with(|| {
@@ -216,22 +222,26 @@ impl Runtime {
         UserClient { client: Arc::clone(client), _runtime: self.clone() }
     }
 
-    /// The same for the ports of a network of this process.
+    /// Returns a client for an in-memory network.
     pub(crate) fn client_in(&self, network: &Network) -> UserClient {
         let client = network.factory(&self.inner.loops[0].env).client();
         UserClient { client, _runtime: self.clone() }
     }
 
-    /// Shuts all nodes down.
+    /// Shuts down all nodes of this runtime, one after another.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the current node still stops, but the remaining ones keep running.
     pub async fn shutdown(&self) {
         let members = self.inner.members.lock().clone();
         for (_, stop) in members {
-            // An error means that its loop has ended, and the member with it.
+            // An error means that the event loop, and so the member, has already stopped.
             drop(stop().await);
         }
     }
 
-    /// The same logger, which can harm no node.
+    /// Wraps `logger` so that its panics, and its blocking if there is a logging thread, do not
+    /// affect nodes.
     pub(super) fn isolate_logger(&self, logger: slog::Logger) -> slog::Logger {
         match &self.inner.log {
             Some(thread) => thread.relay(logger),
@@ -239,7 +249,8 @@ impl Runtime {
         }
     }
 
-    /// Waits until what was logged so far is written, since the process may end next. Not for long: the logger may hang.
+    /// Waits until the queued log lines are written, since the process may exit next. Gives up
+    /// after [`LOG_FLUSH_TIMEOUT`], because the logger may be blocked.
     pub(super) async fn flush_log(&self) {
         let Some(thread) = &self.inner.log else { return };
         let env = self.env();
@@ -257,7 +268,7 @@ impl Runtime {
         drop(done.await);
     }
 
-    /// The loop of the next group.
+    /// Selects the event loop for a new group, round-robin.
     pub(super) fn next_loop(&self) -> &Loop {
         let next = self.inner.next.fetch_add(1, Ordering::Relaxed);
         &self.inner.loops[next % self.inner.loops.len()]
@@ -267,7 +278,8 @@ impl Runtime {
         &self.inner
     }
 
-    /// The engine of a directory. If it is open already, the same one: that refuses a second group, and names the first.
+    /// Returns the engine of a data directory. An open engine is reused, so that it rejects a
+    /// second group with an error that names the first.
     #[cfg(feature = "wal")]
     pub(super) fn directory(
         &self,
@@ -276,7 +288,7 @@ impl Runtime {
         log: &slog::Logger,
     ) -> super::engine::SharedLogEngine {
         let mut directories = self.inner.directories.lock();
-        // As spelled, unless it exists: then two spellings are one directory.
+        // Canonicalize an existing path, so that two spellings map to one engine.
         let key = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         if let Some(engine) = directories.get(&key).and_then(super::engine::WeakEngine::upgrade) {
             return engine;
@@ -302,20 +314,25 @@ impl std::fmt::Debug for RuntimeBuilder {
     }
 }
 
-/// Sends requests of the application. Keeps its runtime going.
+/// A client for application requests. Keeps its runtime alive.
 #[derive(Clone)]
 pub struct UserClient {
     client: Arc<dyn RaftClientService>,
-    /// On whose loop connections are kept and calls expire.
+    /// Its event loop drives the connections and timeouts.
     _runtime: Runtime,
 }
 
 impl UserClient {
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for the response.
     ///
     /// # Errors
-    /// `NotConnected` means that it was certainly not handled, and so does `Remote` with ENOENT, unless a processor chose
-    /// that code: nobody there has the name. `TimedOut` and `Lost` mean that it was handled, perhaps.
+    /// - [`RpcError::NotConnected`]: the request was not handled.
+    /// - [`RpcError::Remote`] with `ENOENT`: the server has no processor with this name, unless a
+    ///   processor returned that code itself.
+    /// - [`RpcError::TimedOut`] or [`RpcError::ConnectionLost`]: the request may have been handled.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the request may still be handled.
     pub async fn invoke(
         &self,
         to: &Endpoint,
@@ -329,7 +346,7 @@ impl UserClient {
         &*self.client
     }
 
-    /// Sends a request of the protocol.
+    /// Sends a Raft protocol request.
     pub(crate) async fn call(
         &self,
         to: &Endpoint,
@@ -346,7 +363,7 @@ impl std::fmt::Debug for UserClient {
     }
 }
 
-/// Stands in where no transport is built in.
+/// A client that fails every call, used when no transport is compiled in.
 struct NoTransport;
 
 impl NoTransport {

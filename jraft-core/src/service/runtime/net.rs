@@ -1,4 +1,4 @@
-//! The network that all ports and clients of a runtime share: TCP, with TLS if the runtime has certificates.
+//! The network shared by a runtime's listeners and clients: TCP, with TLS if it is configured.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use jraft_spi::rpc::RaftRpcFactory;
 
 use crate::service::error::StartError;
 
-/// What was said of it.
+/// The network settings of a `RuntimeBuilder`.
 #[derive(Default)]
 pub(in crate::service) struct NetSettings {
     /// Replaces TCP.
@@ -39,7 +39,7 @@ impl NetSettings {
     }
 }
 
-/// See the [module](self).
+/// The network of a runtime.
 pub(in crate::service) struct SharedNet {
     #[cfg(feature = "bolt")]
     base: Arc<dyn Net>,
@@ -62,7 +62,8 @@ impl SharedNet {
         if let Some(name) = self.tls.as_ref().and_then(|tls| tls.missing_name(host)) {
             slog::warn!(
                 log,
-                "other members will refuse to connect: the certificate of this process has no subjectAltName {}",
+                "other members will reject connections to this process: its certificate has \
+                 no subjectAltName {}",
                 name
             );
         }
@@ -71,7 +72,7 @@ impl SharedNet {
     #[cfg(not(feature = "tls"))]
     pub(in crate::service) fn check_tls(&self, _: &str, _: &slog::Logger) {}
 
-    /// The transport of a node that names none.
+    /// Returns the default transport.
     #[cfg(feature = "bolt")]
     pub(in crate::service) fn factory(
         &self,
@@ -88,7 +89,7 @@ impl SharedNet {
         Some(Arc::new(factory.with_observed_addrs(&self.observed_addrs)))
     }
 
-    /// None is built in.
+    /// Returns `None`: no transport is compiled in.
     #[cfg(not(feature = "bolt"))]
     pub(in crate::service) fn factory(
         &self,

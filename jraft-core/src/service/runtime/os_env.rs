@@ -1,6 +1,6 @@
-//! The production `Env`: tokio's clock and tasks, threads of the operating system, randomness of the process.
+//! The production `Env`: the system clock, tokio tasks, OS threads and a randomly seeded generator.
 //!
-//! Exempt from the bans of `clippy.toml`: this is what they point to.
+//! This module implements the replacements for the calls that `clippy.toml` bans, so it is exempt.
 #![allow(clippy::disallowed_methods)]
 
 use std::future::Future;
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use crate::service::block_on::block_on;
 use crate::sync::panic_text;
 
-/// A thread that runs one loop until it is told to stop.
+/// A thread that runs one event loop until this value is dropped.
 pub(in crate::service) struct LoopThread {
     pub(in crate::service) env: Env,
     stop: Arc<Notify>,
@@ -45,13 +45,14 @@ impl LoopThread {
 }
 
 impl Drop for LoopThread {
-    /// Only a signal: a tokio runtime must not be dropped inside async code, its own thread does that.
+    /// Only signals the thread, which drops the tokio runtime itself. That is not allowed in async
+    /// code.
     fn drop(&mut self) {
         self.stop.notify_one();
     }
 }
 
-/// A thread that runs `task` to its end, and may block.
+/// Spawns a thread that runs `task` to completion. The task may block.
 pub(in crate::service) fn start_thread(
     name: &str,
     task: impl Future<Output = ()> + Send + 'static,
@@ -63,12 +64,13 @@ fn entropy() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// Goes on while the machine is suspended. Otherwise a leader could believe after that in a lease that has ended.
+/// Returns a monotonic time that advances during system suspend. Otherwise a leader could rely on
+/// an expired lease after resuming.
 #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 fn uptime() -> Duration {
     #[cfg(not(target_vendor = "apple"))]
     let clock = rustix::time::ClockId::Boottime;
-    // On macOS this one goes on, other than on Linux. `Instant` stands still there, too.
+    // Unlike on Linux, this clock advances during suspend on macOS. `Instant` does not.
     #[cfg(target_vendor = "apple")]
     let clock = rustix::time::ClockId::Monotonic;
     let time = rustix::time::clock_gettime(clock);
@@ -98,7 +100,7 @@ impl Clock for OsClock {
 
     fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
         let clock = *self;
-        // Made at the first poll, which is on a loop.
+        // The timer is created on the first poll, which happens on an event loop.
         Box::pin(async move { tokio::time::sleep(at.since(clock.now())).await })
     }
 
@@ -126,7 +128,7 @@ impl Spawner for OsSpawner {
             Place::Loop => drop(self.handle.spawn(task)),
             Place::Thread(thread_name) => {
                 if let Err(error) = start_thread(thread_name, task) {
-                    slog::error!(self.log, "no thread for a lane"; "lane" => thread_name, "error" => %error);
+                    slog::error!(self.log, "cannot spawn a worker thread"; "thread" => thread_name, "error" => %error);
                 }
             }
         }
@@ -137,6 +139,6 @@ impl Spawner for OsSpawner {
 async fn log_panic(task: BoxFuture<'static, ()>, name: &'static str, log: slog::Logger) {
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let text = panic_text(&*panic);
-        slog::error!(log, "a task of the library panicked"; "task" => name, "panic" => text);
+        slog::error!(log, "internal task panicked"; "task" => name, "panic" => text);
     }
 }

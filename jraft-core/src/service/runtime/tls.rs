@@ -1,4 +1,4 @@
-//! The certificates of a runtime.
+//! The TLS settings of a runtime.
 
 #[cfg(feature = "http")]
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::{Runtime, RuntimeBuilder};
 use crate::service::error::StartError;
 
 impl RuntimeBuilder {
-    /// Uses TLS with certificates on both sides, for all ports and clients of this runtime.
+    /// Enables mutual TLS for all listeners and clients of this runtime.
     pub fn tls(mut self, files: TlsFiles) -> Self {
         self.net.tls = Some(files);
         self
@@ -20,16 +20,20 @@ impl RuntimeBuilder {
 }
 
 impl Runtime {
-    /// Takes other settings of TLS, without a restart. Connections that would not be let in now, or not with the same rights, are closed.
-    /// This reads files, and so must not be called on a loop. Changed files alone need no call: the runtime looks at them every 10 s.
+    /// Replaces the TLS settings without a restart.
+    ///
+    /// Closes connections that the new settings would reject or grant different access. This reads
+    /// files, so do not call it on an event loop. It is not needed when only the contents of the
+    /// files change: the runtime checks them every 10 s.
     ///
     /// # Errors
-    /// The files do not fit together, or this runtime began without TLS. Then nothing changes.
+    /// Returns [`StartError::Tls`] if the files are invalid or do not match, or if the runtime was
+    /// started without TLS. The old settings then stay in force.
     pub fn change_tls(&self, files: TlsFiles) -> Result<(), StartError> {
         self.tls()?.change(files).map_err(|error| StartError::Tls(error.to_string()))
     }
 
-    /// For ports that show something to clients without a certificate, too.
+    /// Returns a TLS network that also accepts clients without a certificate.
     #[cfg(feature = "http")]
     pub(crate) fn anonymous_tls_net(&self) -> Result<Arc<dyn Net>, StartError> {
         Ok(Arc::new(self.tls()?.allow_anonymous()))
@@ -41,7 +45,7 @@ impl Runtime {
     }
 
     fn tls(&self) -> Result<&TlsNet, StartError> {
-        let without = || StartError::Tls("this runtime began without TLS".to_owned());
+        let without = || StartError::Tls("this runtime was started without TLS".to_owned());
         self.inner().net.tls.as_ref().ok_or_else(without)
     }
 }

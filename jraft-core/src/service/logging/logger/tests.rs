@@ -1,4 +1,4 @@
-//! Loggers that panic, block and are slow.
+//! Tests with loggers that panic or block.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -20,21 +20,22 @@ impl<F: Fn(String)> Drain for Calls<F> {
     }
 
     fn is_enabled(&self, _: slog::Level) -> bool {
-        panic!("this may block, too: a logger behind a lock takes it here")
+        panic!("must not be called: it may block on the logger's lock")
     }
 }
 
-/// A logger that hands the text of each line to `call`.
+/// Returns a logger that passes each message to `call`.
 pub(in crate::service) fn calling(call: impl Fn(String) + Send + Sync + 'static) -> Logger {
     Logger::root(Calls(AssertUnwindSafe(call)), o!())
 }
 
-/// A logger that takes a line whenever it is told to, and the lines that it took.
+/// Returns a logger that blocks on each line, a sender that unblocks it, and the lines that it
+/// wrote.
 fn waiting() -> (Logger, Sender<()>, Receiver<String>) {
     let ((go, gate), (sender, lines)) = (channel(), channel());
     let (gate, sender) = (Mutex::new(gate), Mutex::new(sender));
     let logger = calling(move |line| {
-        // Nobody to wait for: then it goes on.
+        // Dropping the sender unblocks the logger permanently.
         let _ = gate.lock().recv();
         let _ = sender.lock().send(line);
     });
@@ -74,7 +75,7 @@ fn blocked_logger_drops_and_counts_lines() {
     let lines: Vec<String> = lines.iter().collect();
     let (kept, rest) = lines.split_at(MAX_QUEUED_LINES + 1);
     assert!(kept.iter().enumerate().all(|(at, line)| *line == at.to_string()), "{kept:?}");
-    let dropped = format!("{} log lines were dropped here", 2 * MAX_QUEUED_LINES - 1);
+    let dropped = format!("{} log lines were dropped", 2 * MAX_QUEUED_LINES - 1);
     assert!(rest[0].starts_with(&dropped), "{}", rest[0]);
     assert_eq!(rest[1..], ["the last one"]);
 }
@@ -86,7 +87,7 @@ fn flush_waits_for_queued_lines() {
     let log = thread.relay(logger);
     info!(log, "one");
     let mut written = thread.flush();
-    assert!(written.try_recv().is_err(), "the logger has not taken it yet");
+    assert!(written.try_recv().is_err(), "the line is not written yet");
     go.send(()).unwrap();
     block_on(written).unwrap();
     assert_eq!(lines.try_recv().unwrap(), "one");

@@ -1,4 +1,4 @@
-//! What a subscriber of `tracing` gets.
+//! Tests of the events that a `tracing` subscriber receives.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -11,10 +11,10 @@ use tracing::{Event, Metadata, Subscriber, span};
 use super::*;
 use crate::sync::Mutex;
 
-/// The fields of events, which `Debug` prints as it likes.
+/// The fields of each recorded event.
 type Seen = Arc<Mutex<Vec<BTreeMap<&'static str, String>>>>;
 
-/// Takes events of the level INFO and above.
+/// Records events at level INFO and above.
 struct Collector(Seen);
 
 impl Subscriber for Collector {
@@ -29,7 +29,7 @@ impl Subscriber for Collector {
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        panic!("the library makes no spans")
+        panic!("the library creates no spans")
     }
     fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
@@ -49,7 +49,7 @@ impl Visit for Line {
     }
 }
 
-/// What arrives of the lines that `say` writes.
+/// Returns the events produced by the lines that `emit` logs.
 fn capture_events(emit: impl FnOnce(&Logger)) -> Vec<BTreeMap<&'static str, String>> {
     let seen = Seen::default();
     tracing::subscriber::with_default(Collector(Arc::clone(&seen)), || {
@@ -61,7 +61,7 @@ fn capture_events(emit: impl FnOnce(&Logger)) -> Vec<BTreeMap<&'static str, Stri
 #[test]
 fn line_becomes_event_with_fields() {
     let lines = capture_events(|log| {
-        info!(log, "leader of term {}", 3; "why" => "silence", "to" => "b:1", "tries" => 2);
+        info!(log, "leader of term {}", 3; "reason" => "timeout", "to" => "b:1", "tries" => 2);
         warn!(log, "cannot connect"; "error" => %"refused");
     });
     let node = ("node", "<orders/a:1>");
@@ -70,7 +70,7 @@ fn line_becomes_event_with_fields() {
             ("level", "INFO"),
             ("message", "leader of term 3"),
             node,
-            ("why", "silence"),
+            ("reason", "timeout"),
             ("more", "to: b:1, tries: 2"),
         ],
         &[("level", "WARN"), ("message", "cannot connect"), node, ("error", "refused")],
@@ -87,5 +87,5 @@ fn disabled_events_are_not_formatted() {
             panic!("it was formatted")
         }
     }
-    assert!(capture_events(|log| debug!(log, "{}", Costly; "why" => %Costly)).is_empty());
+    assert!(capture_events(|log| debug!(log, "{}", Costly; "reason" => %Costly)).is_empty());
 }
