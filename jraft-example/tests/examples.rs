@@ -264,7 +264,7 @@ async fn locks_end_by_themselves_and_a_repeated_request_counts_once() {
     let wrong = stores[0].ask_with("Idempotency-Key: 7\r\n", "PUT /locks/a/b/1", "").await;
     assert!(wrong.0 == 400 && wrong.1.contains("not a UUID"), "{wrong:?}");
     let other = stores[0].ask_with(key, "PUT /locks/printer/dora/600", "").await;
-    assert!(other.0 == 400 && other.1.contains("needs an id of its own"), "{other:?}");
+    assert!(other.0 == 400 && other.1.contains("needs its own ID"), "{other:?}");
 }
 
 #[tokio::test]
