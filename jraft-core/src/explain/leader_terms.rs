@@ -4,114 +4,114 @@ use std::collections::BTreeMap;
 
 use jraft_spi::{Cause, PeerId};
 
-use super::record::{Fact, Fall, Record};
+use super::record::{RecordKind, StepDown, Record};
 
 /// So many milliseconds before the end of a leadership something may have caused it.
-const BEFORE: u64 = 10_000;
+const CAUSE_WINDOW_MS: u64 = 10_000;
 /// Timers that ran late by less mean nothing, in milliseconds.
-const LONG: u64 = 200;
+const MIN_TIMER_DELAY_MS: u64 = 200;
 /// A story with more facts is not read.
-const MOST_FACTS: usize = 16;
+const MAX_EVIDENCE_RECORDS: usize = 16;
 
 /// A leadership.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Reign {
+pub(super) struct LeaderTerm {
     pub(super) leader: PeerId,
     pub(super) term: u64,
     pub(super) since: u64,
 }
 
 /// All leaderships that are known, by term.
-pub(super) fn reigns(records: &[Record]) -> Vec<Reign> {
-    let mut reigns: BTreeMap<u64, Reign> = BTreeMap::new();
+pub(super) fn known_terms(records: &[Record]) -> Vec<LeaderTerm> {
+    let mut terms: BTreeMap<u64, LeaderTerm> = BTreeMap::new();
     for record in records {
-        let (leader, term) = match &record.fact {
-            Fact::Leads { term } => (&record.by, *term),
-            Fact::Follows { leader, term } | Fact::Leaves { leader, term, .. } => (leader, *term),
+        let (leader, term) = match &record.kind {
+            RecordKind::BecameLeader { term } => (&record.by, *term),
+            RecordKind::StartedFollowing { leader, term } | RecordKind::StoppedFollowing { leader, term, .. } => (leader, *term),
             _ => continue,
         };
         // The first one to say so knows it best.
-        let reign = Reign { leader: leader.clone(), term, since: record.at };
-        reigns.entry(term).or_insert(reign);
+        let leader_term = LeaderTerm { leader: leader.clone(), term, since: record.at };
+        terms.entry(term).or_insert(leader_term);
     }
-    reigns.into_values().collect()
+    terms.into_values().collect()
 }
 
 /// The end of a leadership.
-pub(super) struct Case<'a> {
+pub(super) struct TermEnd<'a> {
     /// Of all members, in their order.
     pub(super) records: &'a [Record],
-    pub(super) old: &'a Reign,
-    pub(super) next: Option<&'a Reign>,
+    pub(super) old: &'a LeaderTerm,
+    pub(super) next: Option<&'a LeaderTerm>,
 }
 
 /// What a follower says of its last leader.
-pub(super) struct Witness<'a> {
+pub(super) struct FollowerView<'a> {
     pub(super) by: &'a PeerId,
     /// When it heard the leader last.
-    pub(super) heard: u64,
+    pub(super) last_contact: u64,
     /// Why it follows it no longer.
     pub(super) cause: Cause,
 }
 
-impl<'a> Case<'a> {
+impl<'a> TermEnd<'a> {
     /// What the leader itself says of the end.
-    pub(super) fn fall(&self) -> Option<(u64, &'a Fall)> {
-        self.own().find_map(|record| match &record.fact {
-            Fact::Falls(fall) if fall.term == self.old.term => Some((record.at, fall)),
+    pub(super) fn step_down(&self) -> Option<(u64, &'a StepDown)> {
+        self.leader_records().find_map(|record| match &record.kind {
+            RecordKind::SteppedDown(step_down) if step_down.term == self.old.term => Some((record.at, step_down)),
             _ => None,
         })
     }
 
     /// The records of the leader.
-    pub(super) fn own(&self) -> impl Iterator<Item = &'a Record> {
-        self.of(&self.old.leader)
+    pub(super) fn leader_records(&self) -> impl Iterator<Item = &'a Record> {
+        self.records_of(&self.old.leader)
     }
 
     /// The records of a member.
-    pub(super) fn of(&self, member: &PeerId) -> impl Iterator<Item = &'a Record> {
+    pub(super) fn records_of(&self, member: &PeerId) -> impl Iterator<Item = &'a Record> {
         self.records.iter().filter(move |record| record.by == *member)
     }
 
     /// Why the leader has handed over, as it says itself or as its successor was told.
-    pub(super) fn handed_over(&self) -> Option<Cause> {
-        let own = self.own().filter_map(|record| match record.fact {
-            Fact::HandsOver { term, cause } if term == self.old.term => Some(Some(cause)),
+    pub(super) fn transfer_cause(&self) -> Option<Cause> {
+        let self_reported = self.leader_records().filter_map(|record| match record.kind {
+            RecordKind::TransferStarted { term, cause } if term == self.old.term => Some(Some(cause)),
             // Nobody took over.
-            Fact::Leads { term } if term == self.old.term => Some(None),
+            RecordKind::BecameLeader { term } if term == self.old.term => Some(None),
             _ => None,
         });
-        own.last().flatten().or_else(|| self.successor_was_told())
+        self_reported.last().flatten().or_else(|| self.cause_from_timeout_now())
     }
 
     /// Who has asked the leader for what ended its leadership.
-    pub(super) fn asked_by(&self, cause: Cause) -> Option<&'a str> {
-        let until = self.until();
-        let mut asked = None;
-        for record in self.own().take_while(|record| record.at <= until) {
-            match &record.fact {
-                Fact::Asked { by, ends } if *ends == Some(cause) => asked = Some((record.at, by)),
+    pub(super) fn requested_by(&self, cause: Cause) -> Option<&'a str> {
+        let until = self.ended_at();
+        let mut requested = None;
+        for record in self.leader_records().take_while(|record| record.at <= until) {
+            match &record.kind {
+                RecordKind::AdminRequest { by, ends } if *ends == Some(cause) => requested = Some((record.at, by)),
                 // It leads anew, or nobody has taken over.
-                Fact::Leads { .. } => asked = None,
+                RecordKind::BecameLeader { .. } => requested = None,
                 _ => {}
             }
         }
         // New members may need long to catch up before an old one goes. Nothing else takes so long.
-        let is_recent = |at: u64| cause == Cause::Removed || at + BEFORE >= until;
-        asked.filter(|(at, _)| is_recent(*at)).map(|(_, by)| by.as_str())
+        let is_recent = |at: u64| cause == Cause::Removed || at + CAUSE_WINDOW_MS >= until;
+        requested.filter(|(at, _)| is_recent(*at)).map(|(_, by)| by.as_str())
     }
 
     /// A member stood for election right after the leader had asked it to, and told it why. Perhaps another one has won then.
-    fn successor_was_told(&self) -> Option<Cause> {
+    fn cause_from_timeout_now(&self) -> Option<Cause> {
         let newest = self.next.map_or(u64::MAX, |next| next.term);
-        let mut asked = BTreeMap::new();
+        let mut requested = BTreeMap::new();
         for record in self.records {
-            match &record.fact {
-                Fact::AskedToLead { leader, cause } if *leader == self.old.leader => {
-                    asked.insert(&record.by, *cause);
+            match &record.kind {
+                RecordKind::TimeoutNowReceived { leader, cause } if *leader == self.old.leader => {
+                    requested.insert(&record.by, *cause);
                 }
-                Fact::Stands { term } => {
-                    let cause = asked.remove(&record.by);
+                RecordKind::Campaigned { term } => {
+                    let cause = requested.remove(&record.by);
                     if *term > self.old.term && *term <= newest && cause.is_some() {
                         return cause;
                     }
@@ -123,51 +123,51 @@ impl<'a> Case<'a> {
     }
 
     /// What its followers say.
-    pub(super) fn witnesses(&self) -> impl Iterator<Item = Witness<'a>> {
+    pub(super) fn follower_views(&self) -> impl Iterator<Item = FollowerView<'a>> {
         let old = self.old;
-        self.records.iter().filter_map(move |record| match &record.fact {
-            Fact::Leaves { leader, term, silent, cause }
+        self.records.iter().filter_map(move |record| match &record.kind {
+            RecordKind::StoppedFollowing { leader, term, last_contact_ms, cause }
                 if *leader == old.leader && *term == old.term =>
             {
-                let heard = record.at.saturating_sub(*silent);
-                Some(Witness { by: &record.by, heard, cause: *cause })
+                let last_contact = record.at.saturating_sub(*last_contact_ms);
+                Some(FollowerView { by: &record.by, last_contact, cause: *cause })
             }
             _ => None,
         })
     }
 
     /// When the leadership ended, as far as that is known.
-    pub(super) fn until(&self) -> u64 {
-        let heard = self.witnesses().map(|witness| witness.heard).max();
+    pub(super) fn ended_at(&self) -> u64 {
+        let last_contact = self.follower_views().map(|follower| follower.last_contact).max();
         let next = self.next.map_or(self.old.since, |next| next.since);
-        self.fall().map(|(at, _)| at).or(heard).unwrap_or(next)
+        self.step_down().map(|(at, _)| at).or(last_contact).unwrap_or(next)
     }
 
     /// Until when it led for the others. One that stood still falls when it goes on, and another one may lead then.
-    pub(super) fn last_word(&self) -> u64 {
-        let until = self.until();
+    pub(super) fn effective_end(&self) -> u64 {
+        let until = self.ended_at();
         let Some(next) = self.next.filter(|next| next.since < until) else { return until };
-        let heard = self.witnesses().map(|witness| witness.heard);
-        heard.filter(|heard| *heard < next.since).max().unwrap_or(next.since)
+        let last_contact = self.follower_views().map(|follower| follower.last_contact);
+        last_contact.filter(|last_contact| *last_contact < next.since).max().unwrap_or(next.since)
     }
 
     /// Whether the leader leads no longer, as far as is known.
     pub(super) fn has_ended(&self) -> bool {
-        if self.next.is_some() || self.fall().is_some() {
+        if self.next.is_some() || self.step_down().is_some() {
             return true;
         }
-        let leads = Fact::Leads { term: self.old.term };
-        if self.own().any(|record| record.fact == leads) {
+        let leads = RecordKind::BecameLeader { term: self.old.term };
+        if self.leader_records().any(|record| record.kind == leads) {
             return false;
         }
         // One that has lost it may follow it again.
         let mut followers = BTreeMap::new();
         for record in self.records {
-            match &record.fact {
-                Fact::Follows { term, .. } if *term == self.old.term => {
+            match &record.kind {
+                RecordKind::StartedFollowing { term, .. } if *term == self.old.term => {
                     followers.insert(&record.by, true);
                 }
-                Fact::Leaves { term, .. } if *term == self.old.term => {
+                RecordKind::StoppedFollowing { term, .. } if *term == self.old.term => {
                     followers.insert(&record.by, false);
                 }
                 _ => {}
@@ -177,46 +177,46 @@ impl<'a> Case<'a> {
     }
 
     /// What a person wants to see of it: the last things that have to do with leaders, from some time before the end until another member leads.
-    pub(super) fn facts(&self, end: u64) -> Vec<Record> {
+    pub(super) fn evidence(&self, end: u64) -> Vec<Record> {
         let until = self.next.map_or(u64::MAX, |next| next.since.max(end));
-        let window = end.saturating_sub(BEFORE)..=until;
-        let matters = |record: &&Record| {
+        let window = end.saturating_sub(CAUSE_WINDOW_MS)..=until;
+        let is_relevant = |record: &&Record| {
             let is_new = |term: u64| term > self.old.term;
             window.contains(&record.at)
-                && match &record.fact {
-                    Fact::Other | Fact::Begins | Fact::Refuses { .. } => false,
-                    Fact::Late { by, .. } => *by >= LONG,
+                && match &record.kind {
+                    RecordKind::Other | RecordKind::Started | RecordKind::VoteRejected { .. } => false,
+                    RecordKind::TimersLate { delay_ms, .. } => *delay_ms >= MIN_TIMER_DELAY_MS,
                     // While nobody leads, that is a story of its own.
-                    Fact::NoLeader { .. } => self.next.is_some(),
+                    RecordKind::NoLeader { .. } => self.next.is_some(),
                     // The last one tells under which load it fell.
-                    Fact::LoadSampler => record.by == self.old.leader && record.at <= end,
+                    RecordKind::LoadSample => record.by == self.old.leader && record.at <= end,
                     // Others only follow those that have noticed it.
-                    Fact::Leaves { cause, .. } => {
+                    RecordKind::StoppedFollowing { cause, .. } => {
                         matches!(cause, Cause::Unresponsive | Cause::Killed)
                     }
-                    Fact::Follows { term, .. }
-                    | Fact::Leads { term }
-                    | Fact::Stands { term }
-                    | Fact::Votes { term, .. } => is_new(*term),
+                    RecordKind::StartedFollowing { term, .. }
+                    | RecordKind::BecameLeader { term }
+                    | RecordKind::Campaigned { term }
+                    | RecordKind::VoteGranted { term, .. } => is_new(*term),
                     _ => true,
                 }
         };
-        let mut facts: Vec<Record> = self.records.iter().filter(matters).cloned().collect();
-        facts.drain(..facts.len().saturating_sub(MOST_FACTS));
+        let mut facts: Vec<Record> = self.records.iter().filter(is_relevant).cloned().collect();
+        facts.drain(..facts.len().saturating_sub(MAX_EVIDENCE_RECORDS));
         facts
     }
 
     /// Whether the process of a member ran from `from` to `to`, as it says itself.
-    pub(super) fn lived(&self, member: &PeerId, from: u64, to: u64) -> bool {
-        let is_break = |record: &Record| match record.fact {
-            Fact::Begins => (from..=to).contains(&record.at),
-            Fact::Late { by, .. } => {
-                let stood = record.at.saturating_sub(by).max(from)..record.at.min(to);
-                2 * stood.end.saturating_sub(stood.start) > to - from
+    pub(super) fn was_running(&self, member: &PeerId, from: u64, to: u64) -> bool {
+        let is_interruption = |record: &Record| match record.kind {
+            RecordKind::Started => (from..=to).contains(&record.at),
+            RecordKind::TimersLate { delay_ms, .. } => {
+                let stall = record.at.saturating_sub(delay_ms).max(from)..record.at.min(to);
+                2 * stall.end.saturating_sub(stall.start) > to - from
             }
             _ => false,
         };
-        let remembers = self.of(member).any(|record| record.at <= to);
-        remembers && !self.of(member).any(is_break)
+        let has_records = self.records_of(member).any(|record| record.at <= to);
+        has_records && !self.records_of(member).any(is_interruption)
     }
 }

@@ -10,12 +10,12 @@ mod text;
 use jraft_spi::Cause;
 use serde::Serialize;
 
-use leader_terms::{Case, reigns};
+use leader_terms::{TermEnd, known_terms};
 pub use no_leader::explain_no_leader;
 pub use record::Record;
-pub(crate) use record::{Fact, Fall};
+pub(crate) use record::{RecordKind, StepDown};
 pub(crate) use text::Date;
-use text::{Clock, Span};
+use text::{TimeOfDay, Millis};
 
 /// Why a leader leads no longer, or why nobody leads.
 #[non_exhaustive]
@@ -35,40 +35,40 @@ pub struct Diagnosis {
 /// is known. Take their records from [`Node::recorder`](crate::Node::recorder), or let
 /// [`CliService::get_records`](crate::admin::CliService::get_records) collect them.
 pub fn explain(records: &[Record]) -> Vec<Diagnosis> {
-    let records = order::in_order(records);
-    let reigns = reigns(&records);
-    let cases = reigns.iter().enumerate().map(|(place, old)| Case {
+    let records = order::causal_order(records);
+    let terms = known_terms(&records);
+    let cases = terms.iter().enumerate().map(|(index, old)| TermEnd {
         records: &records,
         old,
-        next: reigns.get(place + 1),
+        next: terms.get(index + 1),
     });
-    cases.filter_map(|case| story(&case)).collect()
+    cases.filter_map(|case| diagnose(&case)).collect()
 }
 
 /// The records of several members in one order. Clocks differ, but each cause comes before its effects.
 pub fn timeline(records: &[Record]) -> Vec<Record> {
-    order::in_order(records)
+    order::causal_order(records)
 }
 
 /// Nothing if the leader still leads, as far as is known.
-fn story(case: &Case<'_>) -> Option<Diagnosis> {
+fn diagnose(case: &TermEnd<'_>) -> Option<Diagnosis> {
     if !case.has_ended() {
         return None;
     }
-    let at = case.last_word();
-    let (code, why) = rules::cause(case);
+    let at = case.effective_end();
+    let (code, reason) = rules::cause(case);
     let old = case.old;
-    let mut text = format!("{} led term {} until {}: {why}.", old.leader, old.term, Date(at));
+    let mut text = format!("{} led term {} until {}: {reason}.", old.leader, old.term, Date(at));
     text += &match case.next {
         Some(next) => {
             let gap = next.since.saturating_sub(at);
             let gap =
-                if gap > 0 { format!("; nobody led for {}", Span(gap)) } else { String::new() };
-            format!(" {} leads term {} since {}{gap}.", next.leader, next.term, Clock(next.since))
+                if gap > 0 { format!("; nobody led for {}", Millis(gap)) } else { String::new() };
+            format!(" {} leads term {} since {}{gap}.", next.leader, next.term, TimeOfDay(next.since))
         }
         None => " Nobody has led since.".to_owned(),
     };
-    Some(Diagnosis { at, code, text, facts: case.facts(case.until()) })
+    Some(Diagnosis { at, code, text, facts: case.evidence(case.ended_at()) })
 }
 
 #[cfg(test)]

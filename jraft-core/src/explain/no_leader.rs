@@ -4,44 +4,44 @@ use std::collections::BTreeMap;
 
 use jraft_spi::Cause;
 
-use super::leader_terms::{Case, reigns};
-use super::record::{Fact, Record};
+use super::leader_terms::{TermEnd, known_terms};
+use super::record::{RecordKind, Record};
 use super::text::Date;
 use super::{Diagnosis, order};
 
 /// Tells why nobody leads the group now. Nothing if somebody does, or if the members have looked for a leader for less than three election
 /// timeouts. Take the records as for [`explain`](super::explain), from as many members as possible.
 pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
-    let records = order::in_order(records);
-    let reigns = reigns(&records);
-    let last = reigns.last().map(|old| Case { records: &records, old, next: None });
+    let records = order::causal_order(records);
+    let terms = known_terms(&records);
+    let last = terms.last().map(|old| TermEnd { records: &records, old, next: None });
     if last.as_ref().is_some_and(|last| !last.has_ended()) {
         return None;
     }
-    let end = last.map(|last| last.until());
-    let mut told = BTreeMap::new();
+    let end = last.map(|last| last.ended_at());
+    let mut reported = BTreeMap::new();
     for record in records.iter().filter(|record| record.at >= end.unwrap_or_default()) {
-        match record.fact {
-            Fact::NoLeader { code } => {
-                told.insert(&record.by, (rank(code), code, record));
+        match record.kind {
+            RecordKind::NoLeader { code } => {
+                reported.insert(&record.by, (rank(code), code, record));
             }
             // It may be well since.
-            Fact::Begins => {
-                told.remove(&record.by);
+            RecordKind::Started => {
+                reported.remove(&record.by);
             }
             _ => {}
         }
     }
     // A member that starts may have changed what others said before.
-    let starts = records.iter().filter(|record| record.fact == Fact::Begins);
+    let starts = records.iter().filter(|record| record.kind == RecordKind::Started);
     let newest_start = starts.map(|record| record.at).max().unwrap_or_default();
-    if told.values().any(|(.., record)| record.at >= newest_start) {
-        told.retain(|_, (.., record)| record.at >= newest_start);
+    if reported.values().any(|(.., record)| record.at >= newest_start) {
+        reported.retain(|_, (.., record)| record.at >= newest_start);
     }
-    let (_, code, record) = *told.values().min_by_key(|(rank, ..)| rank)?;
+    let (_, code, record) = *reported.values().min_by_key(|(rank, ..)| rank)?;
     let since = end.map_or_else(String::new, |end| format!(" since {}", Date(end)));
-    let text = format!("Nobody leads{since}: {}.", sentence(code, record));
-    let facts = told.values().map(|(.., record)| (*record).clone()).collect();
+    let text = format!("Nobody leads{since}: {}.", describe(code, record));
+    let facts = reported.values().map(|(.., record)| (*record).clone()).collect();
     Some(Diagnosis { at: end.unwrap_or(record.at), code, text, facts })
 }
 
@@ -60,7 +60,7 @@ fn rank(code: Cause) -> usize {
     ORDER.iter().position(|known| *known == code).unwrap_or(ORDER.len())
 }
 
-fn sentence(code: Cause, record: &Record) -> String {
+fn describe(code: Cause, record: &Record) -> String {
     let by = &record.by;
     match code {
         Cause::DiskHung => format!("{by} cannot stand for election, since its disk hangs"),

@@ -1,12 +1,12 @@
 //! `Record`: one thing that a member remembers. Tools, files and other members read it, also of another version: what they do not know is
-//! [`Fact::Other`].
+//! [`RecordKind::Other`].
 
 use std::fmt;
 
 use jraft_spi::{Cause, PeerId};
 use serde::{Deserialize, Serialize};
 
-use super::text::Clock;
+use super::text::TimeOfDay;
 
 /// One thing that a member of a group remembers: see [`Node::recorder`](crate::Node::recorder).
 #[non_exhaustive]
@@ -20,7 +20,7 @@ pub struct Record {
     pub text: String,
     /// The same for [`explain`](crate::admin::explain).
     #[serde(default)]
-    pub(crate) fact: Fact,
+    pub(crate) kind: RecordKind,
 }
 
 impl Record {
@@ -33,51 +33,51 @@ impl Record {
 /// Its time of day (UTC), its member, and what happened.
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}  {}  {}", Clock(self.at), self.by, self.text)
+        write!(f, "{}  {}  {}", TimeOfDay(self.at), self.by, self.text)
     }
 }
 
 /// What explains a change of leaders.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub(crate) enum Fact {
+pub(crate) enum RecordKind {
     /// The node starts. It remembers nothing from before.
-    Begins,
+    Started,
     /// It stands for election.
-    Stands { term: u64 },
+    Campaigned { term: u64 },
     /// It leads, or goes on to lead after nobody took over.
-    Leads { term: u64 },
+    BecameLeader { term: u64 },
     /// It hands over to another member.
-    HandsOver { term: u64, cause: Cause },
+    TransferStarted { term: u64, cause: Cause },
     /// It leads no longer.
-    Falls(Fall),
+    SteppedDown(StepDown),
     /// It follows a leader.
-    Follows { leader: PeerId, term: u64 },
+    StartedFollowing { leader: PeerId, term: u64 },
     /// It follows a leader no longer, which it heard last so many milliseconds ago.
-    Leaves { leader: PeerId, term: u64, silent: u64, cause: Cause },
+    StoppedFollowing { leader: PeerId, term: u64, last_contact_ms: u64, cause: Cause },
     /// It votes for another member.
-    Votes { candidate: PeerId, term: u64 },
+    VoteGranted { candidate: PeerId, term: u64 },
     /// It refuses its vote.
-    Refuses { candidate: PeerId },
+    VoteRejected { candidate: PeerId },
     /// A leader hands over to it.
-    AskedToLead { leader: PeerId, cause: Cause },
+    TimeoutNowReceived { leader: PeerId, cause: Cause },
     /// Leaders: a peer has not answered for so many milliseconds.
-    PeerSilent { peer: PeerId, silent: u64 },
+    PeerUnresponsive { peer: PeerId, last_contact_ms: u64 },
     /// Nobody has led for some time, and this may be why.
     NoLeader {
         #[serde(default)]
         code: Cause,
     },
     /// Somebody wants it to change something. A leader would lead no longer for this reason.
-    Asked { by: String, ends: Option<Cause> },
+    AdminRequest { by: String, ends: Option<Cause> },
     /// Its state machine has halted, or does not return.
-    MachineFails { why: String },
+    StateMachineFailed { reason: String },
     /// Something else that a person should see.
-    Trouble,
+    Warning,
     /// Its timers ran so many milliseconds too late. Perhaps because its machine was suspended.
-    Late { by: u64, suspended: bool },
+    TimersLate { delay_ms: u64, suspended: bool },
     /// How much it did, and how long that took.
-    LoadSampler,
+    LoadSample,
     /// Nothing that explains a change of leaders.
     #[default]
     #[serde(other)]
@@ -86,14 +86,14 @@ pub(crate) enum Fact {
 
 /// The end of a leadership, as the leader tells it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Fall {
+pub(crate) struct StepDown {
     pub(crate) term: u64,
     pub(crate) cause: Cause,
-    pub(crate) why: String,
+    pub(crate) reason: String,
     /// How long a peer may be silent, in milliseconds.
-    pub(crate) limit: u64,
+    pub(crate) timeout_ms: u64,
     /// How long each peer had been, in milliseconds, and why the last request to it failed.
-    pub(crate) silent: Vec<(PeerId, u64, Option<String>)>,
+    pub(crate) peers: Vec<(PeerId, u64, Option<String>)>,
     /// The error of the last request to an unresponsive peer, if a certificate was rejected.
     #[serde(default)]
     pub(crate) certificate_error: Option<String>,

@@ -3,32 +3,32 @@
 
 use jraft_spi::{Cause, PeerId};
 
-use super::leader_terms::{Case, Witness};
-use super::record::{Fact, Fall};
-use super::text::{Clock, Span, names};
+use super::leader_terms::{TermEnd, FollowerView};
+use super::record::{RecordKind, StepDown};
+use super::text::{TimeOfDay, Millis, join_peers};
 
 /// A cause, and the same in a sentence that begins behind a colon.
-pub(super) type Found = (Cause, String);
+pub(super) type Finding = (Cause, String);
 
-type Rule = fn(&Case<'_>) -> Option<Found>;
+type Rule = fn(&TermEnd<'_>) -> Option<Finding>;
 
-pub(super) fn cause(case: &Case<'_>) -> Found {
+pub(super) fn cause(case: &TermEnd<'_>) -> Finding {
     let rules: [Rule; 9] = [
         failed,
-        stood_still,
-        handed_over,
-        told,
+        stalled,
+        transferred,
+        self_reported_cause,
         killed,
-        refused_by_tls,
-        one_way,
-        not_answered,
-        silent,
+        certificate_rejected,
+        asymmetric_partition,
+        quorum_lost,
+        leader_unresponsive,
     ];
     rules.iter().find_map(|rule| rule(case)).unwrap_or_else(|| unknown(case))
 }
 
 /// The leader, its disk or its state machine failed. It says so itself, or has said so to its successor.
-fn failed(case: &Case<'_>) -> Option<Found> {
+fn failed(case: &TermEnd<'_>) -> Option<Finding> {
     const FAILURES: [Cause; 5] = [
         Cause::InternalError,
         Cause::StorageFailed,
@@ -36,10 +36,10 @@ fn failed(case: &Case<'_>) -> Option<Found> {
         Cause::DiskFull,
         Cause::DiskHung,
     ];
-    let fall = case.fall().map(|(_, fall)| fall);
-    let own = fall.filter(|fall| FAILURES.contains(&fall.cause));
-    let cause = own.map(|fall| fall.cause).or_else(|| case.handed_over())?;
-    let what = match cause {
+    let step_down = case.step_down().map(|(_, step_down)| step_down);
+    let self_reported = step_down.filter(|step_down| FAILURES.contains(&step_down.cause));
+    let cause = self_reported.map(|step_down| step_down.cause).or_else(|| case.transfer_cause())?;
+    let summary = match cause {
         Cause::InternalError => "it broke an invariant",
         Cause::StorageFailed => "its disk failed",
         Cause::StateMachineFailed => "its state machine failed",
@@ -47,49 +47,49 @@ fn failed(case: &Case<'_>) -> Option<Found> {
         Cause::DiskHung => "its disk finished no write",
         _ => return None,
     };
-    let why = match cause {
-        Cause::StateMachineFailed => machine_fails(case),
-        _ => own.map(|fall| fall.why.clone()),
+    let reason = match cause {
+        Cause::StateMachineFailed => state_machine_error(case),
+        _ => self_reported.map(|step_down| step_down.reason.clone()),
     };
-    let text = match (cause, why) {
+    let text = match (cause, reason) {
         // That is a whole sentence.
-        (Cause::DiskFull | Cause::DiskHung, Some(why)) => why,
-        (_, Some(why)) => format!("{what}: {why}"),
-        (_, None) => what.to_owned(),
+        (Cause::DiskFull | Cause::DiskHung, Some(reason)) => reason,
+        (_, Some(reason)) => format!("{summary}: {reason}"),
+        (_, None) => summary.to_owned(),
     };
     Some((cause, text))
 }
 
-fn machine_fails(case: &Case<'_>) -> Option<String> {
-    let until = case.until();
-    let why =
-        case.own().filter(|record| record.at <= until).filter_map(|record| match &record.fact {
-            Fact::MachineFails { why } => Some(why.clone()),
+fn state_machine_error(case: &TermEnd<'_>) -> Option<String> {
+    let until = case.ended_at();
+    let reason =
+        case.leader_records().filter(|record| record.at <= until).filter_map(|record| match &record.kind {
+            RecordKind::StateMachineFailed { reason } => Some(reason.clone()),
             _ => None,
         });
-    why.last()
+    reason.last()
 }
 
 /// The process of the leader did not run, its machine was suspended, or its clock jumped. Its timers were late, and the last word that its
 /// followers heard tells which.
-fn stood_still(case: &Case<'_>) -> Option<Found> {
-    let (at, fall) = case.fall()?;
-    let silence = longest(fall);
-    let late = case.own().filter_map(|record| match record.fact {
-        Fact::Late { by, suspended } if record.at <= at + DOUBT => Some((record.at, by, suspended)),
+fn stalled(case: &TermEnd<'_>) -> Option<Finding> {
+    let (at, step_down) = case.step_down()?;
+    let silence = longest_silence(step_down);
+    let late = case.leader_records().filter_map(|record| match record.kind {
+        RecordKind::TimersLate { delay_ms, suspended } if record.at <= at + CLOCK_TOLERANCE_MS => Some((record.at, delay_ms, suspended)),
         _ => None,
     });
-    let (woke, by, suspended) = late.last()?;
+    let (woke, delay_ms, suspended) = late.last()?;
     // It must explain the end: an older one does not, nor one that is short beside the silence of the others.
-    if woke + fall.limit < at || 2 * by < silence.max(fall.limit) {
+    if woke + step_down.timeout_ms < at || 2 * delay_ms < silence.max(step_down.timeout_ms) {
         return None;
     }
-    let span = Span(by);
+    let span = Millis(delay_ms);
     if suspended {
         return Some((Cause::Suspended, format!("its machine was suspended for {span}")));
     }
-    let heard = case.witnesses().map(|witness| witness.heard).max()?;
-    if heard + by / 2 > woke {
+    let last_contact = case.follower_views().map(|follower| follower.last_contact).max()?;
+    if last_contact + delay_ms / 2 > woke {
         return Some((Cause::ClockJumped, format!("its clock jumped ahead by {span}")));
     }
     let text = format!("its process did not run for {span}: stopped, swapped out, or without CPU");
@@ -97,11 +97,11 @@ fn stood_still(case: &Case<'_>) -> Option<Found> {
 }
 
 /// The leader gave its leadership away.
-fn handed_over(case: &Case<'_>) -> Option<Found> {
-    let cause = case.handed_over()?;
+fn transferred(case: &TermEnd<'_>) -> Option<Finding> {
+    let cause = case.transfer_cause()?;
     let to = case.next.map_or_else(String::new, |next| format!(" to {}", next.leader));
     let text = match cause {
-        Cause::Transfer => match case.asked_by(cause) {
+        Cause::Transfer => match case.requested_by(cause) {
             Some(by) => format!("{by} asked it to hand over{to}"),
             None => format!("it was asked to hand over{to}"),
         },
@@ -114,33 +114,33 @@ fn handed_over(case: &Case<'_>) -> Option<Found> {
 }
 
 /// The leader says why, and nothing else could explain it.
-fn told(case: &Case<'_>) -> Option<Found> {
-    let (_, fall) = case.fall()?;
-    let text = match fall.cause {
+fn self_reported_cause(case: &TermEnd<'_>) -> Option<Finding> {
+    let (_, step_down) = case.step_down()?;
+    let text = match step_down.cause {
         Cause::ShutDown => "it was shut down".to_owned(),
         Cause::Removed => removed(case),
-        Cause::ResetPeers => match case.asked_by(fall.cause) {
+        Cause::ResetPeers => match case.requested_by(step_down.cause) {
             Some(by) => format!("{by} named the members by hand"),
             None => "the members were named by hand".to_owned(),
         },
         Cause::TwoLeaders => format!(
             "{}. This must never happen: keep the data directories of both, and report it",
-            fall.why
+            step_down.reason
         ),
         _ => return None,
     };
-    Some((fall.cause, text))
+    Some((step_down.cause, text))
 }
 
-fn removed(case: &Case<'_>) -> String {
-    let by = case.asked_by(Cause::Removed).map_or_else(String::new, |by| format!(" by {by}"));
+fn removed(case: &TermEnd<'_>) -> String {
+    let by = case.requested_by(Cause::Removed).map_or_else(String::new, |by| format!(" by {by}"));
     format!("it was removed from the group{by}")
 }
 
 /// It remembers nothing of the end, and its machine refuses connections.
-fn killed(case: &Case<'_>) -> Option<Found> {
-    let is_gone = |witness: &Witness<'_>| witness.cause == Cause::Killed;
-    (case.fall().is_none() && case.witnesses().any(|witness| is_gone(&witness))).then(|| {
+fn killed(case: &TermEnd<'_>) -> Option<Finding> {
+    let saw_closed_port = |follower: &FollowerView<'_>| follower.cause == Cause::Killed;
+    (case.step_down().is_none() && case.follower_views().any(|follower| saw_closed_port(&follower))).then(|| {
         let text =
             "its process ended without a word: it was killed, has crashed, or had no memory left";
         (Cause::Killed, text.to_owned())
@@ -148,71 +148,71 @@ fn killed(case: &Case<'_>) -> Option<Found> {
 }
 
 /// The last requests to a majority failed over certificates.
-fn refused_by_tls(case: &Case<'_>) -> Option<Found> {
-    let (_, fall) = case.fall()?;
-    let error = fall.certificate_error.as_ref()?;
+fn certificate_rejected(case: &TermEnd<'_>) -> Option<Finding> {
+    let (_, step_down) = case.step_down()?;
+    let error = step_down.certificate_error.as_ref()?;
     Some((Cause::Tls, format!("its connections were refused: {error}")))
 }
 
 /// One side heard the other until the end, and the other did not.
-fn one_way(case: &Case<'_>) -> Option<Found> {
-    let (at, fall) = case.fall()?;
-    let silent = silent_ones(fall)?;
-    let span = Span(longest(fall));
+fn asymmetric_partition(case: &TermEnd<'_>) -> Option<Finding> {
+    let (at, step_down) = case.step_down()?;
+    let unresponsive = unresponsive_peers(step_down)?;
+    let span = Millis(longest_silence(step_down));
     // A leader without answers asks again, but not often.
-    let heard_it = |peer: &&PeerId| {
-        let mut witnesses = case.witnesses().filter(|witness| witness.by == *peer);
-        witnesses.any(|witness| witness.heard + longest(fall) > at + fall.limit / 2)
+    let received_from_leader = |peer: &&PeerId| {
+        let mut follower_views = case.follower_views().filter(|follower| follower.by == *peer);
+        follower_views.any(|follower| follower.last_contact + longest_silence(step_down) > at + step_down.timeout_ms / 2)
     };
-    if silent.iter().all(heard_it) {
-        let who = names(silent);
+    if unresponsive.iter().all(received_from_leader) {
+        let peers = join_peers(unresponsive);
         let text = format!(
-            "it did not hear {who} for {span}, though they heard it: the way back is broken or slow"
+            "it did not hear {peers} for {span}, though they heard it: the way back is broken or slow"
         );
         return Some((Cause::AsymmetricPartition, text));
     }
-    let who = silent.iter().find(|peer| is_heard_only(case, peer, at, fall))?;
+    let peer = unresponsive.iter().find(|peer| is_inbound_only(case, peer, at, step_down))?;
     let text =
-        format!("{who} did not hear it, though it heard {who}: the way there is broken or slow");
+        format!("{peer} did not hear it, though it heard {peer}: the way there is broken or slow");
     Some((Cause::AsymmetricPartition, text))
 }
 
 /// Whether messages of `peer` reached the old leader while those of the old leader did not reach `peer`: before the end, or afterwards, when
 /// `peer` led.
-fn is_heard_only(case: &Case<'_>, peer: &PeerId, end: u64, fall: &Fall) -> bool {
-    let silences = case.of(peer).filter_map(|record| match &record.fact {
-        Fact::PeerSilent { peer, silent } if *peer == case.old.leader && record.at > end => {
+fn is_inbound_only(case: &TermEnd<'_>, peer: &PeerId, end: u64, step_down: &StepDown) -> bool {
+    let silences = case.records_of(peer).filter_map(|record| match &record.kind {
+        RecordKind::PeerUnresponsive { peer, last_contact_ms } if *peer == case.old.leader && record.at > end => {
             // A new leader counts from its election, and is followed at the same time.
-            Some(record.at.saturating_sub(silent + DOUBT)..record.at.saturating_sub(DOUBT))
+            Some(record.at.saturating_sub(last_contact_ms + CLOCK_TOLERANCE_MS)..record.at.saturating_sub(CLOCK_TOLERANCE_MS))
         }
         _ => None,
     });
-    let before = end.saturating_sub(longest(fall)) + DOUBT..end.saturating_sub(DOUBT);
+    let before = end.saturating_sub(longest_silence(step_down)) + CLOCK_TOLERANCE_MS..end.saturating_sub(CLOCK_TOLERANCE_MS);
     let mut silences: Vec<_> = silences.collect();
     silences.push(before);
-    case.own().any(|record| {
-        let hears = match &record.fact {
-            Fact::Refuses { candidate } | Fact::Votes { candidate, .. } => candidate == peer,
-            Fact::Follows { leader, .. } => leader == peer,
+    case.leader_records().any(|record| {
+        let is_from_peer = match &record.kind {
+            RecordKind::VoteRejected { candidate } | RecordKind::VoteGranted { candidate, .. } => candidate == peer,
+            RecordKind::StartedFollowing { leader, .. } => leader == peer,
             _ => false,
         };
-        hears && silences.iter().any(|silence| silence.contains(&record.at))
+        is_from_peer && silences.iter().any(|silence| silence.contains(&record.at))
     })
 }
 
 /// Too few members answered.
-fn not_answered(case: &Case<'_>) -> Option<Found> {
-    let (at, fall) = case.fall()?;
-    if !matches!(fall.cause, Cause::QuorumLost | Cause::HigherTerm) {
+fn quorum_lost(case: &TermEnd<'_>) -> Option<Finding> {
+    let (at, step_down) = case.step_down()?;
+    if !matches!(step_down.cause, Cause::QuorumLost | Cause::HigherTerm) {
         return None;
     }
-    let Some(silent) = silent_ones(fall) else {
-        return (fall.cause == Cause::HigherTerm).then(|| (fall.cause, fall.why.clone()));
+    let Some(unresponsive) = unresponsive_peers(step_down) else {
+        return (step_down.cause == Cause::HigherTerm).then(|| (step_down.cause, step_down.reason.clone()));
     };
-    let silence = longest(fall);
-    let who = names(silent.iter().copied());
-    let text = format!("no answer from {who} for {} (limit {})", Span(silence), Span(fall.limit));
-    if silent.iter().all(|peer| case.lived(peer, at.saturating_sub(silence), at)) {
+    let silence = longest_silence(step_down);
+    let who = join_peers(unresponsive.iter().copied());
+    let text = format!("no answer from {who} for {} (limit {})", Millis(silence), Millis(step_down.timeout_ms));
+    if unresponsive.iter().all(|peer| case.was_running(peer, at.saturating_sub(silence), at)) {
         let text = format!("{text}, though they lived: the network between them was broken");
         return Some((Cause::Partitioned, text));
     }
@@ -220,20 +220,20 @@ fn not_answered(case: &Case<'_>) -> Option<Found> {
 }
 
 /// Its followers heard it no more, and it says nothing.
-fn silent(case: &Case<'_>) -> Option<Found> {
-    let is_lost = |witness: Witness<'_>| witness.cause == Cause::Unresponsive;
-    (case.fall().is_none() && case.witnesses().any(is_lost)).then(|| {
+fn leader_unresponsive(case: &TermEnd<'_>) -> Option<Finding> {
+    let is_lost = |follower: FollowerView<'_>| follower.cause == Cause::Unresponsive;
+    (case.step_down().is_none() && case.follower_views().any(is_lost)).then(|| {
         let text = "it stopped answering, and has not told why so far: its process, its machine or the way to it is gone";
         (Cause::Unresponsive, text.to_owned())
     })
 }
 
-fn unknown(case: &Case<'_>) -> Found {
+fn unknown(case: &TermEnd<'_>) -> Finding {
     let leader = &case.old.leader;
-    let text = match case.own().next() {
+    let text = match case.leader_records().next() {
         Some(first) => format!(
             "the cause is not known; {leader} remembers nothing from before {}",
-            Clock(first.at)
+            TimeOfDay(first.at)
         ),
         None => format!("the cause is not known; {leader} does not tell"),
     };
@@ -241,16 +241,16 @@ fn unknown(case: &Case<'_>) -> Found {
 }
 
 /// The peers that were silent for too long, if there are any.
-fn silent_ones(fall: &Fall) -> Option<Vec<&PeerId>> {
-    let silent = fall.silent.iter().filter(|(_, silent, _)| *silent > fall.limit);
-    let silent: Vec<&PeerId> = silent.map(|(peer, ..)| peer).collect();
-    (!silent.is_empty()).then_some(silent)
+fn unresponsive_peers(step_down: &StepDown) -> Option<Vec<&PeerId>> {
+    let unresponsive = step_down.peers.iter().filter(|(_, elapsed, _)| *elapsed > step_down.timeout_ms);
+    let unresponsive: Vec<&PeerId> = unresponsive.map(|(peer, ..)| peer).collect();
+    (!unresponsive.is_empty()).then_some(unresponsive)
 }
 
 /// How long a peer was silent at most, in milliseconds.
-fn longest(fall: &Fall) -> u64 {
-    fall.silent.iter().map(|(_, silent, _)| *silent).max().unwrap_or_default()
+fn longest_silence(step_down: &StepDown) -> u64 {
+    step_down.peers.iter().map(|(_, elapsed, _)| *elapsed).max().unwrap_or_default()
 }
 
 /// Clocks of different members agree within so many milliseconds.
-const DOUBT: u64 = 150;
+const CLOCK_TOLERANCE_MS: u64 = 150;

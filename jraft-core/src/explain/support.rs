@@ -1,7 +1,7 @@
 //! Records for tests.
 
-use super::{Fact, Record};
+use super::{RecordKind, Record};
 
-pub(crate) fn record(by: &str, at: u64, fact: Fact) -> Record {
-    Record { at, by: by.parse().unwrap(), text: format!("{fact:?}"), fact }
+pub(crate) fn record(by: &str, at: u64, kind: RecordKind) -> Record {
+    Record { at, by: by.parse().unwrap(), text: format!("{kind:?}"), kind }
 }

@@ -3,7 +3,7 @@
 use jraft_spi::Cause;
 
 use super::support::record;
-use super::{Fact, Fall, Record, explain, explain_no_leader};
+use super::{RecordKind, StepDown, Record, explain, explain_no_leader};
 
 const SECOND: u64 = 1000;
 /// When the old leader falls.
@@ -11,81 +11,81 @@ const END: u64 = 100 * SECOND;
 
 /// Member a led term 7 of a group of three. Then b leads term 8.
 #[derive(Clone)]
-struct Diagnosis(Vec<Record>);
+struct Scenario(Vec<Record>);
 
-impl Diagnosis {
+impl Scenario {
     fn new() -> Self {
-        let mut story = Self(Vec::new());
+        let mut scenario = Self(Vec::new());
         for name in ["a:1", "b:1", "c:1"] {
-            story.add(name, 0, Fact::Begins);
+            scenario.add(name, 0, RecordKind::Started);
         }
-        story.add("a:1", SECOND, Fact::Leads { term: 7 });
+        scenario.add("a:1", SECOND, RecordKind::BecameLeader { term: 7 });
         for name in ["b:1", "c:1"] {
-            story.add(name, SECOND, Fact::Follows { leader: "a:1".parse().unwrap(), term: 7 });
+            scenario.add(name, SECOND, RecordKind::StartedFollowing { leader: "a:1".parse().unwrap(), term: 7 });
         }
-        story
+        scenario
     }
 
-    fn add(&mut self, by: &str, at: u64, fact: Fact) {
-        self.0.push(record(by, at, fact));
+    fn add(&mut self, by: &str, at: u64, kind: RecordKind) {
+        self.0.push(record(by, at, kind));
     }
 
     /// The old leader says why, and how long both others were silent.
-    fn falls(mut self, cause: Cause, silent: u64) -> Self {
-        let why = format!("says {cause}");
-        let silent = ["b:1", "c:1"].map(|peer| (peer.parse().unwrap(), silent, None));
-        let fall = Fall {
+    fn steps_down(mut self, cause: Cause, last_contact_ms: u64) -> Self {
+        let reason = format!("says {cause}");
+        let peers = ["b:1", "c:1"].map(|peer| (peer.parse().unwrap(), last_contact_ms, None));
+        let step_down = StepDown {
             term: 7,
             cause,
-            why,
-            limit: 900,
-            silent: silent.into(),
+            reason,
+            timeout_ms: 900,
+            peers: peers.into(),
             certificate_error: None,
         };
-        self.add("a:1", END, Fact::Falls(fall));
+        self.add("a:1", END, RecordKind::SteppedDown(step_down));
         self
     }
 
     /// Both others heard the old leader so long before its end.
-    fn lost(mut self, cause: Cause, before: u64) -> Self {
+    fn followers_lose_leader(mut self, cause: Cause, before: u64) -> Self {
         for name in ["b:1", "c:1"] {
             let leader = "a:1".parse().unwrap();
             let at = END + 500;
-            let silent = 500 + before;
-            self.add(name, at, Fact::Leaves { leader, term: 7, silent, cause });
+            let last_contact_ms = 500 + before;
+            self.add(name, at, RecordKind::StoppedFollowing { leader, term: 7, last_contact_ms, cause });
         }
         self
     }
 
-    fn with(mut self, by: &str, at: u64, fact: Fact) -> Self {
-        self.add(by, at, fact);
+    fn with(mut self, by: &str, at: u64, kind: RecordKind) -> Self {
+        self.add(by, at, kind);
         self
     }
 
     /// Forgets what the old leader has said.
-    fn without_old(mut self) -> Self {
+    fn without_leader_records(mut self) -> Self {
         self.0.retain(|record| record.by.to_string() != "a:1");
         self
     }
 
     fn cause(self) -> Cause {
-        self.ends().code
+        self.diagnose().code
     }
 
-    fn ends(mut self) -> super::Diagnosis {
-        self.add("b:1", END + 600, Fact::Stands { term: 8 });
-        self.add("b:1", END + 610, Fact::Leads { term: 8 });
-        let mut stories = explain(&self.0);
-        assert_eq!(stories.len(), 1, "{stories:#?}");
-        let story = stories.remove(0);
-        assert!(story.text.starts_with("a:1 led term 7 until 1970-01-01 00:01:"), "{}", story.text);
-        assert!(story.text.ends_with('.'), "{}", story.text);
-        story
+    fn diagnose(mut self) -> super::Diagnosis {
+        self.add("b:1", END + 600, RecordKind::Campaigned { term: 8 });
+        self.add("b:1", END + 610, RecordKind::BecameLeader { term: 8 });
+        let mut diagnoses = explain(&self.0);
+        assert_eq!(diagnoses.len(), 1, "{diagnoses:#?}");
+        let diagnosis = diagnoses.remove(0);
+        assert!(diagnosis.text.starts_with("a:1 led term 7 until 1970-01-01 00:01:"), "{}", diagnosis.text);
+        assert!(diagnosis.text.ends_with('.'), "{}", diagnosis.text);
+        diagnosis
     }
 }
 
 #[test]
-fn a_leader_that_says_why_is_believed() {
+fn uses_cause_reported_by_leader() {
     for cause in [
         Cause::InternalError,
         Cause::StorageFailed,
@@ -98,217 +98,217 @@ fn a_leader_that_says_why_is_believed() {
         Cause::TwoLeaders,
         Cause::HigherTerm,
     ] {
-        assert_eq!(Diagnosis::new().falls(cause, 100).lost(Cause::Unresponsive, 50).cause(), cause);
+        assert_eq!(Scenario::new().steps_down(cause, 100).followers_lose_leader(Cause::Unresponsive, 50).cause(), cause);
     }
 }
 
 #[test]
-fn what_a_member_says_of_itself_comes_before_what_others_see() {
-    let story = Diagnosis::new().falls(Cause::DiskHung, 5000).lost(Cause::Unresponsive, 5000);
-    let late = Fact::Late { by: 5000, suspended: false };
-    assert_eq!(story.with("a:1", END, late).cause(), Cause::DiskHung);
+fn self_reported_failure_takes_precedence() {
+    let scenario = Scenario::new().steps_down(Cause::DiskHung, 5000).followers_lose_leader(Cause::Unresponsive, 5000);
+    let late = RecordKind::TimersLate { delay_ms: 5000, suspended: false };
+    assert_eq!(scenario.with("a:1", END, late).cause(), Cause::DiskHung);
 }
 
 /// Its process may have ended later.
 #[test]
-fn what_a_leader_says_comes_before_the_refusal_of_its_machine() {
-    let story = Diagnosis::new().falls(Cause::QuorumLost, 950).lost(Cause::Killed, 900);
-    assert_eq!(story.cause(), Cause::Partitioned);
+fn step_down_record_takes_precedence_over_closed_port() {
+    let scenario = Scenario::new().steps_down(Cause::QuorumLost, 950).followers_lose_leader(Cause::Killed, 900);
+    assert_eq!(scenario.cause(), Cause::Partitioned);
 }
 
 #[test]
-fn a_successor_knows_why_the_leader_handed_over() {
+fn finds_transfer_cause_on_leader_or_successor() {
     for cause in
         [Cause::Transfer, Cause::Priority, Cause::ShutDown, Cause::Removed, Cause::DiskHung]
     {
-        let told = |story: Diagnosis| {
+        let reported = |scenario: Scenario| {
             let leader = "a:1".parse().unwrap();
-            story.with("b:1", END + 590, Fact::AskedToLead { leader, cause })
+            scenario.with("b:1", END + 590, RecordKind::TimeoutNowReceived { leader, cause })
         };
         // Its process has ended since.
-        let gone = told(Diagnosis::new().lost(Cause::Killed, 50).without_old());
-        assert_eq!(gone.cause(), cause);
-        let hands_over = Fact::HandsOver { term: 7, cause };
-        let lives = Diagnosis::new().with("a:1", END - 10, hands_over).falls(Cause::HigherTerm, 50);
-        assert_eq!(lives.cause(), cause);
+        let exited = reported(Scenario::new().followers_lose_leader(Cause::Killed, 50).without_leader_records());
+        assert_eq!(exited.cause(), cause);
+        let transfer_started = RecordKind::TransferStarted { term: 7, cause };
+        let running = Scenario::new().with("a:1", END - 10, transfer_started).steps_down(Cause::HigherTerm, 50);
+        assert_eq!(running.cause(), cause);
     }
 }
 
 #[test]
-fn a_transfer_that_failed_before_explains_nothing() {
-    let hands_over = Fact::HandsOver { term: 7, cause: Cause::Transfer };
-    let story = Diagnosis::new().with("a:1", END - 5000, hands_over);
-    let story = story.with("a:1", END - 4000, Fact::Leads { term: 7 });
-    assert_eq!(story.falls(Cause::DiskHung, 50).cause(), Cause::DiskHung);
+fn ignores_earlier_failed_transfer() {
+    let transfer_started = RecordKind::TransferStarted { term: 7, cause: Cause::Transfer };
+    let scenario = Scenario::new().with("a:1", END - 5000, transfer_started);
+    let scenario = scenario.with("a:1", END - 4000, RecordKind::BecameLeader { term: 7 });
+    assert_eq!(scenario.steps_down(Cause::DiskHung, 50).cause(), Cause::DiskHung);
 }
 
 #[test]
-fn who_has_asked_for_the_end_is_named() {
-    let asked = |story: Diagnosis, at: u64, ends: Cause| {
+fn names_caller_of_admin_request() {
+    let requested = |scenario: Scenario, at: u64, ends: Cause| {
         let by = "10.0.0.7 (alice)".to_owned();
-        story.with("a:1", at, Fact::Asked { by, ends: Some(ends) })
+        scenario.with("a:1", at, RecordKind::AdminRequest { by, ends: Some(ends) })
     };
-    let hands_over = |story: Diagnosis, cause: Cause| {
-        story.with("a:1", END - 10, Fact::HandsOver { term: 7, cause }).falls(Cause::HigherTerm, 50)
+    let transfer_started = |scenario: Scenario, cause: Cause| {
+        scenario.with("a:1", END - 10, RecordKind::TransferStarted { term: 7, cause }).steps_down(Cause::HigherTerm, 50)
     };
     let transfer = "10.0.0.7 (alice) asked it to hand over to b:1";
     let removal = "it was removed from the group by 10.0.0.7 (alice), and handed over to b:1";
     let reset = "10.0.0.7 (alice) named the members by hand";
     let text =
-        hands_over(asked(Diagnosis::new(), END - 20, Cause::Transfer), Cause::Transfer).ends().text;
+        transfer_started(requested(Scenario::new(), END - 20, Cause::Transfer), Cause::Transfer).diagnose().text;
     assert!(text.contains(transfer), "{text}");
     // New members had to catch up first.
-    let story = asked(Diagnosis::new(), 2 * SECOND, Cause::Removed);
-    let text = hands_over(story, Cause::Removed).ends().text;
+    let scenario = requested(Scenario::new(), 2 * SECOND, Cause::Removed);
+    let text = transfer_started(scenario, Cause::Removed).diagnose().text;
     assert!(text.contains(removal), "{text}");
     let text =
-        asked(Diagnosis::new(), END - 20, Cause::ResetPeers).falls(Cause::ResetPeers, 50).ends();
+        requested(Scenario::new(), END - 20, Cause::ResetPeers).steps_down(Cause::ResetPeers, 50).diagnose();
     assert!(text.text.contains(reset), "{}", text.text);
 
     // Somebody else, who called a method of this library.
-    let failed = asked(Diagnosis::new(), END - 5000, Cause::Transfer);
-    let failed = failed.with("a:1", END - 4000, Fact::Leads { term: 7 });
-    let old = asked(Diagnosis::new(), END - 20 * SECOND, Cause::Transfer);
-    let other = asked(Diagnosis::new(), END - 20, Cause::Removed);
-    for story in [failed, old, other] {
-        let text = hands_over(story, Cause::Transfer).ends().text;
+    let failed = requested(Scenario::new(), END - 5000, Cause::Transfer);
+    let failed = failed.with("a:1", END - 4000, RecordKind::BecameLeader { term: 7 });
+    let old = requested(Scenario::new(), END - 20 * SECOND, Cause::Transfer);
+    let other = requested(Scenario::new(), END - 20, Cause::Removed);
+    for scenario in [failed, old, other] {
+        let text = transfer_started(scenario, Cause::Transfer).diagnose().text;
         assert!(text.contains("it was asked to hand over to b:1"), "{text}");
     }
 }
 
 #[test]
-fn the_last_word_of_a_leader_tells_a_pause_from_a_clock_that_jumped() {
-    let late = |suspended| Fact::Late { by: 5000, suspended };
-    let story = |before| {
-        let story =
-            Diagnosis::new().falls(Cause::QuorumLost, 5050).lost(Cause::Unresponsive, before);
-        story.with("a:1", END, late(false))
+fn distinguishes_pause_from_clock_jump() {
+    let late = |suspended| RecordKind::TimersLate { delay_ms: 5000, suspended };
+    let scenario = |before| {
+        let scenario =
+            Scenario::new().steps_down(Cause::QuorumLost, 5050).followers_lose_leader(Cause::Unresponsive, before);
+        scenario.with("a:1", END, late(false))
     };
-    assert_eq!(story(5000).cause(), Cause::Paused);
-    assert_eq!(story(50).cause(), Cause::ClockJumped);
-    let story = Diagnosis::new().falls(Cause::QuorumLost, 5050).lost(Cause::Unresponsive, 5000);
-    assert_eq!(story.with("a:1", END, late(true)).cause(), Cause::Suspended);
+    assert_eq!(scenario(5000).cause(), Cause::Paused);
+    assert_eq!(scenario(50).cause(), Cause::ClockJumped);
+    let scenario = Scenario::new().steps_down(Cause::QuorumLost, 5050).followers_lose_leader(Cause::Unresponsive, 5000);
+    assert_eq!(scenario.with("a:1", END, late(true)).cause(), Cause::Suspended);
     // It had nothing to do with this one.
-    let story = Diagnosis::new().falls(Cause::QuorumLost, 950).lost(Cause::Unresponsive, 900);
-    assert_eq!(story.with("a:1", END - 20_000, late(false)).cause(), Cause::Partitioned);
+    let scenario = Scenario::new().steps_down(Cause::QuorumLost, 950).followers_lose_leader(Cause::Unresponsive, 900);
+    assert_eq!(scenario.with("a:1", END - 20_000, late(false)).cause(), Cause::Partitioned);
 }
 
 #[test]
-fn who_heard_whom_tells_which_way_was_broken() {
-    let deaf = Diagnosis::new().falls(Cause::QuorumLost, 950).lost(Cause::Unresponsive, 50);
-    assert_eq!(deaf.cause(), Cause::AsymmetricPartition);
-    let cut = || Diagnosis::new().falls(Cause::QuorumLost, 950).lost(Cause::Unresponsive, 900);
-    assert_eq!(cut().cause(), Cause::Partitioned);
+fn detects_asymmetric_partition() {
+    let no_inbound = Scenario::new().steps_down(Cause::QuorumLost, 950).followers_lose_leader(Cause::Unresponsive, 50);
+    assert_eq!(no_inbound.cause(), Cause::AsymmetricPartition);
+    let partitioned = || Scenario::new().steps_down(Cause::QuorumLost, 950).followers_lose_leader(Cause::Unresponsive, 900);
+    assert_eq!(partitioned().cause(), Cause::Partitioned);
     // It heard that b wants to lead, and b heard nothing.
     let candidate = || "b:1".parse().unwrap();
-    let mute = cut().with("a:1", END - 300, Fact::Refuses { candidate: candidate() });
-    assert_eq!(mute.cause(), Cause::AsymmetricPartition);
+    let no_outbound = partitioned().with("a:1", END - 300, RecordKind::VoteRejected { candidate: candidate() });
+    assert_eq!(no_outbound.cause(), Cause::AsymmetricPartition);
     // It follows b, which gets no answer for another second.
-    let follows = Fact::Follows { leader: candidate(), term: 8 };
+    let follows = RecordKind::StartedFollowing { leader: candidate(), term: 8 };
     let peer = "a:1".parse().unwrap();
-    let mute = cut().with("a:1", END + 650, follows);
-    let mute = mute.with("b:1", END + 1600, Fact::PeerSilent { peer, silent: 990 });
-    assert_eq!(mute.cause(), Cause::AsymmetricPartition);
+    let no_outbound = partitioned().with("a:1", END + 650, follows);
+    let no_outbound = no_outbound.with("b:1", END + 1600, RecordKind::PeerUnresponsive { peer, last_contact_ms: 990 });
+    assert_eq!(no_outbound.cause(), Cause::AsymmetricPartition);
 }
 
 #[test]
-fn members_that_were_down_are_no_broken_network() {
-    let mut story = Diagnosis::new().falls(Cause::QuorumLost, 950);
-    story.0.retain(|record| record.by.to_string() == "a:1");
-    let story = story.with("b:1", END + 100, Fact::Begins).with("c:1", END + 200, Fact::Begins);
-    assert_eq!(story.cause(), Cause::QuorumLost);
+fn stopped_members_are_not_a_partition() {
+    let mut scenario = Scenario::new().steps_down(Cause::QuorumLost, 950);
+    scenario.0.retain(|record| record.by.to_string() == "a:1");
+    let scenario = scenario.with("b:1", END + 100, RecordKind::Started).with("c:1", END + 200, RecordKind::Started);
+    assert_eq!(scenario.cause(), Cause::QuorumLost);
 }
 
 #[test]
-fn a_leader_that_is_gone_leaves_witnesses() {
-    let killed = Diagnosis::new().lost(Cause::Killed, 50).without_old();
+fn uses_follower_records_without_leader_records() {
+    let killed = Scenario::new().followers_lose_leader(Cause::Killed, 50).without_leader_records();
     assert_eq!(killed.cause(), Cause::Killed);
-    let silent = Diagnosis::new().lost(Cause::Unresponsive, 900).without_old();
-    assert_eq!(silent.cause(), Cause::Unresponsive);
-    assert_eq!(Diagnosis::new().without_old().cause(), Cause::Unknown);
+    let unresponsive = Scenario::new().followers_lose_leader(Cause::Unresponsive, 900).without_leader_records();
+    assert_eq!(unresponsive.cause(), Cause::Unresponsive);
+    assert_eq!(Scenario::new().without_leader_records().cause(), Cause::Unknown);
 }
 
 #[test]
-fn certificates_are_named() {
-    let mut story = Diagnosis::new().falls(Cause::QuorumLost, 950).lost(Cause::Unresponsive, 900);
-    for record in &mut story.0 {
-        if let Fact::Falls(fall) = &mut record.fact {
-            fall.certificate_error = Some("TLS connection to b:1 failed".to_owned());
+fn reports_certificate_errors() {
+    let mut scenario = Scenario::new().steps_down(Cause::QuorumLost, 950).followers_lose_leader(Cause::Unresponsive, 900);
+    for record in &mut scenario.0 {
+        if let RecordKind::SteppedDown(step_down) = &mut record.kind {
+            step_down.certificate_error = Some("TLS connection to b:1 failed".to_owned());
         }
     }
-    assert_eq!(story.cause(), Cause::Tls);
+    assert_eq!(scenario.cause(), Cause::Tls);
 }
 
 #[test]
-fn nothing_is_told_while_a_leader_leads() {
-    assert_eq!(explain(&Diagnosis::new().0), []);
-    assert_eq!(explain(&Diagnosis::new().without_old().0), []);
+fn reports_only_ended_terms() {
+    assert_eq!(explain(&Scenario::new().0), []);
+    assert_eq!(explain(&Scenario::new().without_leader_records().0), []);
     assert_eq!(explain(&[]), []);
-    let stories = explain(&Diagnosis::new().lost(Cause::Killed, 50).without_old().0);
-    assert!(stories[0].text.ends_with("Nobody has led since."), "{}", stories[0].text);
+    let diagnoses = explain(&Scenario::new().followers_lose_leader(Cause::Killed, 50).without_leader_records().0);
+    assert!(diagnoses[0].text.ends_with("Nobody has led since."), "{}", diagnoses[0].text);
 }
 
 #[test]
-fn what_members_say_of_the_time_without_a_leader_counts_as_long_as_it_lasts() {
-    let says = |story: Diagnosis, by: &str, at: u64, code: Cause| {
-        story.with(by, END + at, Fact::NoLeader { code })
+fn no_leader_diagnosis_uses_current_reports() {
+    let no_leader = |scenario: Scenario, by: &str, at: u64, code: Cause| {
+        scenario.with(by, END + at, RecordKind::NoLeader { code })
     };
-    let killed = || Diagnosis::new().lost(Cause::Killed, 50).without_old();
-    let code = |story: &Diagnosis| explain_no_leader(&story.0).map(|vacancy| vacancy.code);
-    assert_eq!(code(&Diagnosis::new()), None, "a leads");
+    let killed = || Scenario::new().followers_lose_leader(Cause::Killed, 50).without_leader_records();
+    let code = |scenario: &Scenario| explain_no_leader(&scenario.0).map(|diagnosis| diagnosis.code);
+    assert_eq!(code(&Scenario::new()), None, "a leads");
     assert_eq!(code(&killed()), None, "nobody has looked for long");
-    let cut_off = says(Diagnosis::new(), "c:1", 0, Cause::NoQuorum);
-    assert_eq!(code(&cut_off), None, "a leads, and c does not hear it");
-    let before = says(killed(), "c:1", 0, Cause::NoQuorum);
-    let before = says(before, "b:1", 3000, Cause::SplitVote);
+    let isolated = no_leader(Scenario::new(), "c:1", 0, Cause::NoQuorum);
+    assert_eq!(code(&isolated), None, "a leads, and c does not hear it");
+    let before = no_leader(killed(), "c:1", 0, Cause::NoQuorum);
+    let before = no_leader(before, "b:1", 3000, Cause::SplitVote);
     assert_eq!(code(&before), Some(Cause::NoQuorum));
     let end = explain(&before.0).pop().unwrap();
-    assert!(end.facts.iter().all(|fact| !matches!(fact.fact, Fact::NoLeader { .. })), "told twice");
-    let later = says(before, "c:1", 6000, Cause::StaleLog);
-    let vacancy = explain_no_leader(&later.0).unwrap();
-    assert_eq!((vacancy.code, vacancy.facts.len()), (Cause::StaleLog, 2));
+    assert!(end.facts.iter().all(|kind| !matches!(kind.kind, RecordKind::NoLeader { .. })), "told twice");
+    let later = no_leader(before, "c:1", 6000, Cause::StaleLog);
+    let diagnosis = explain_no_leader(&later.0).unwrap();
+    assert_eq!((diagnosis.code, diagnosis.facts.len()), (Cause::StaleLog, 2));
     let since = "Nobody leads since 1970-01-01 00:01:39.950 UTC: c:1 lacks entries";
-    assert!(vacancy.text.starts_with(since), "{}", vacancy.text);
-    let ill = says(later, "b:1", 7000, Cause::DiskFull);
-    assert_eq!(code(&ill), Some(Cause::DiskFull), "b says so of itself");
-    let restarted = ill.with("b:1", END + 8000, Fact::Begins);
+    assert!(diagnosis.text.starts_with(since), "{}", diagnosis.text);
+    let disk_full = no_leader(later, "b:1", 7000, Cause::DiskFull);
+    assert_eq!(code(&disk_full), Some(Cause::DiskFull), "b says so of itself");
+    let restarted = disk_full.with("b:1", END + 8000, RecordKind::Started);
     assert_eq!(code(&restarted), Some(Cause::StaleLog));
     // It has come back without its data, and c has not looked again since.
-    let emptied = says(restarted.clone(), "b:1", 8500, Cause::DataLoss);
+    let emptied = no_leader(restarted.clone(), "b:1", 8500, Cause::DataLoss);
     assert_eq!(code(&emptied), Some(Cause::DataLoss));
-    let led = restarted.with("b:1", END + 9000, Fact::Leads { term: 8 });
+    let led = restarted.with("b:1", END + 9000, RecordKind::BecameLeader { term: 8 });
     assert_eq!(code(&led), None);
     // All members were started anew.
-    let founding = says(Diagnosis(Vec::new()), "b:1", 0, Cause::NoQuorum);
-    let vacancy = explain_no_leader(&founding.0).unwrap();
-    assert_eq!(vacancy.text, "Nobody leads: too few voters answer b:1.");
+    let bootstrap = no_leader(Scenario(Vec::new()), "b:1", 0, Cause::NoQuorum);
+    let diagnosis = explain_no_leader(&bootstrap.0).unwrap();
+    assert_eq!(diagnosis.text, "Nobody leads: too few voters answer b:1.");
 }
 
 /// A member of a later version may remember things that this one does not know.
 #[test]
-fn records_of_later_versions_are_read() {
-    let known = record("a:1", 5, Fact::Leads { term: 7 });
+fn decodes_records_from_newer_versions() {
+    let known = record("a:1", 5, RecordKind::BecameLeader { term: 7 });
     let json = serde_json::to_string(&known).unwrap();
     assert_eq!(serde_json::from_str::<Record>(&json).unwrap(), known);
     let later = json.replace("leads", "abdicates").replace("\"at\"", "\"new\":1,\"at\"");
-    assert_eq!(serde_json::from_str::<Record>(&later).unwrap().fact, Fact::Other);
+    assert_eq!(serde_json::from_str::<Record>(&later).unwrap().kind, RecordKind::Other);
     let bytes = rmp_serde::to_vec_named(&known).unwrap();
     assert_eq!(rmp_serde::from_slice::<Record>(&bytes).unwrap(), known);
 }
 
 #[test]
-fn a_leader_that_stood_still_led_until_its_last_word() {
-    let mut story = Diagnosis::new();
+fn paused_leader_term_ends_at_last_contact() {
+    let mut scenario = Scenario::new();
     for name in ["b:1", "c:1"] {
         let leader = "a:1".parse().unwrap();
-        let lost = Fact::Leaves { leader, term: 7, silent: 1000, cause: Cause::Unresponsive };
-        story.add(name, END - 4000, lost);
+        let lost = RecordKind::StoppedFollowing { leader, term: 7, last_contact_ms: 1000, cause: Cause::Unresponsive };
+        scenario.add(name, END - 4000, lost);
     }
-    story.add("b:1", END - 3990, Fact::Stands { term: 8 });
-    story.add("b:1", END - 3900, Fact::Leads { term: 8 });
-    let story = story.falls(Cause::QuorumLost, 5000);
-    let story = story.with("a:1", END, Fact::Late { by: 5000, suspended: false });
-    let [told] = &explain(&story.0)[..] else { panic!("one leader has fallen") };
-    assert_eq!((told.code, told.at), (Cause::Paused, END - 5000));
-    assert!(told.text.ends_with("nobody led for 1.1 s."), "{}", told.text);
+    scenario.add("b:1", END - 3990, RecordKind::Campaigned { term: 8 });
+    scenario.add("b:1", END - 3900, RecordKind::BecameLeader { term: 8 });
+    let scenario = scenario.steps_down(Cause::QuorumLost, 5000);
+    let scenario = scenario.with("a:1", END, RecordKind::TimersLate { delay_ms: 5000, suspended: false });
+    let [reported] = &explain(&scenario.0)[..] else { panic!("one leader has fallen") };
+    assert_eq!((reported.code, reported.at), (Cause::Paused, END - 5000));
+    assert!(reported.text.ends_with("nobody led for 1.1 s."), "{}", reported.text);
 }

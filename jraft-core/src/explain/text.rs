@@ -17,9 +17,9 @@ fn date_and_time(millis: u64) -> (String, String) {
 }
 
 /// A time of day (UTC), of milliseconds since 1970: `12:00:03.412`.
-pub(crate) struct Clock(pub(crate) u64);
+pub(crate) struct TimeOfDay(pub(crate) u64);
 
-impl fmt::Display for Clock {
+impl fmt::Display for TimeOfDay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&date_and_time(self.0).1)
     }
@@ -43,9 +43,9 @@ impl fmt::Display for Date {
 }
 
 /// So many milliseconds, as people say it: `930 ms`, `5.2 s`.
-pub(super) struct Span(pub(super) u64);
+pub(super) struct Millis(pub(super) u64);
 
-impl fmt::Display for Span {
+impl fmt::Display for Millis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             millis @ 0..1000 => write!(f, "{millis} ms"),
@@ -56,7 +56,7 @@ impl fmt::Display for Span {
 }
 
 /// `a, b and c`.
-pub(super) fn names<'a>(peers: impl IntoIterator<Item = &'a PeerId>) -> String {
+pub(super) fn join_peers<'a>(peers: impl IntoIterator<Item = &'a PeerId>) -> String {
     let mut names: Vec<String> = peers.into_iter().map(ToString::to_string).collect();
     match names.pop() {
         Some(last) if names.is_empty() => last,
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_read_as_people_write_them() {
+    fn formats_dates_and_durations() {
         for (millis, text) in [
             (0, "1970-01-01 00:00:00.000 UTC"),
             (951_782_400_000, "2000-02-29 00:00:00.000 UTC"),
@@ -81,14 +81,14 @@ mod tests {
             assert_eq!(Date(millis).to_string(), text);
         }
         assert_eq!(Date(0).file_name(), "1970-01-01T00-00-00.000");
-        let spans = [930, 5_230, 72_000].map(|millis| Span(millis).to_string());
+        let spans = [930, 5_230, 72_000].map(|millis| Millis(millis).to_string());
         assert_eq!(spans, ["930 ms", "5.2 s", "72 s"]);
     }
 
     #[test]
-    fn names_are_a_list() {
+    fn joins_peer_names() {
         let [a, b, c]: [PeerId; 3] = ["a:1", "b:1", "c:1"].map(|name| name.parse().unwrap());
-        assert_eq!(names([&a]), "a:1");
-        assert_eq!(names([&a, &b, &c]), "a:1, b:1 and c:1");
+        assert_eq!(join_peers([&a]), "a:1");
+        assert_eq!(join_peers([&a, &b, &c]), "a:1, b:1 and c:1");
     }
 }

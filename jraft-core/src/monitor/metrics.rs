@@ -32,8 +32,8 @@ const fn metric(name: &'static str, help: &'static str, read: Read) -> Metric {
     Metric { name, help, read }
 }
 
-const fn flag(holds: bool) -> f64 {
-    if holds { 1.0 } else { 0.0 }
+const fn flag(value: bool) -> f64 {
+    if value { 1.0 } else { 0.0 }
 }
 
 fn seconds(millis: u64) -> f64 {
@@ -78,7 +78,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "spare_voters",
         "Leaders: so many more voters may fail before the group stops",
-        Gauge(|node| node.failure_tolerance.map_or(f64::NAN, |spare| spare as f64)),
+        Gauge(|node| node.failure_tolerance.map_or(f64::NAN, |voters| voters as f64)),
     ),
     metric(
         "leader_changes_total",

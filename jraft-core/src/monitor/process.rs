@@ -18,24 +18,24 @@ pub(super) fn render(text: &mut String) {
         .map(|(_, rest)| rest.split(' ').map(|field| field.parse().unwrap_or(0)).collect())
         .unwrap_or_default();
     let field = |number: usize| fields.get(number - 3).map(|value| *value as f64);
-    let cpu = field(14).zip(field(15)).map(|(user, system)| (user + system) / TICKS);
+    let cpu = field(14).zip(field(15)).map(|(user, system)| (user + system) / TICKS_PER_SECOND);
     line("process_cpu_seconds_total", "counter", cpu);
     line("process_resident_memory_bytes", "gauge", resident().map(|kib| kib * 1024.0));
-    let booted = boot_time().zip(field(22)).map(|(booted, ticks)| booted + ticks / TICKS);
+    let booted = boot_time().zip(field(22)).map(|(booted, ticks)| booted + ticks / TICKS_PER_SECOND);
     line("process_start_time_seconds", "gauge", booted);
     let open = fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
     line("process_open_fds", "gauge", open);
-    line("process_max_fds", "gauge", most_files());
+    line("process_max_fds", "gauge", max_open_files());
 }
 
 /// Linux counts CPU time in hundredths of a second for programs, whatever its own clock does.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 fn boot_time() -> Option<f64> {
     number("/proc/stat", "btime")
 }
 
-fn most_files() -> Option<f64> {
+fn max_open_files() -> Option<f64> {
     number("/proc/self/limits", "Max open files")
 }
 

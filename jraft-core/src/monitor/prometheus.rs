@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::metrics::{METRICS, Metric, Read};
-use super::text::{escaped, head, histogram, line};
+use super::text::{escaped, header, histogram, line};
 use super::{process, traffic};
 use crate::report::NodeReport;
 use crate::service::Runtime;
@@ -19,9 +19,9 @@ impl Runtime {
     pub fn prometheus_text(&self) -> String {
         let mut text = render(&self.reports());
         traffic::ports(&mut text, &self.port_stats());
-        traffic::calls(&mut text, &self.node_manager().all());
+        traffic::rpc_failures(&mut text, &self.node_manager().all());
         let timers = self.event_loop_lag();
-        head(
+        header(
             &mut text,
             "loop_late_seconds",
             "How late the loops of this process woke up",
@@ -30,7 +30,7 @@ impl Runtime {
         for (number, late) in timers.iter().enumerate() {
             histogram(&mut text, "loop_late_seconds", &format!("loop=\"{number}\""), late);
         }
-        head(&mut text, "build_info", "The version of jraft", "gauge");
+        header(&mut text, "build_info", "The version of jraft", "gauge");
         let _ = writeln!(text, "jraft_build_info{{version=\"{}\"}} 1", env!("CARGO_PKG_VERSION"));
         process::render(&mut text);
         text
@@ -47,7 +47,7 @@ fn render(reports: &[NodeReport]) -> String {
             Read::Counter(_) | Read::Counters(..) => "counter",
             Read::Histogram(_) => "histogram",
         };
-        head(&mut text, name, help, kind);
+        header(&mut text, name, help, kind);
         for (report, labels) in reports.iter().zip(&labels) {
             match read {
                 Read::Gauge(read) | Read::Counter(read) => {

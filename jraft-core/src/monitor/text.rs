@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use jraft_spi::metrics::HistogramSnapshot;
 
-pub(super) fn head(text: &mut String, name: &str, help: &str, kind: &str) {
+pub(super) fn header(text: &mut String, name: &str, help: &str, kind: &str) {
     let _ = writeln!(text, "# HELP jraft_{name} {help}\n# TYPE jraft_{name} {kind}");
 }
 
@@ -15,14 +15,14 @@ pub(super) fn line(text: &mut String, name: &str, labels: &str, value: f64) {
     }
 }
 
-pub(super) fn histogram(text: &mut String, name: &str, labels: &str, seen: &HistogramSnapshot) {
-    for (edge, count) in seen.cumulative_buckets() {
+pub(super) fn histogram(text: &mut String, name: &str, labels: &str, snapshot: &HistogramSnapshot) {
+    for (edge, count) in snapshot.cumulative_buckets() {
         let edge = edge.as_secs_f64();
         let _ = writeln!(text, "jraft_{name}_bucket{{{labels},le=\"{edge}\"}} {count}");
     }
-    let count = seen.count();
+    let count = snapshot.count();
     let _ = writeln!(text, "jraft_{name}_bucket{{{labels},le=\"+Inf\"}} {count}");
-    let _ = writeln!(text, "jraft_{name}_sum{{{labels}}} {}", seen.sum().as_secs_f64());
+    let _ = writeln!(text, "jraft_{name}_sum{{{labels}}} {}", snapshot.sum().as_secs_f64());
     let _ = writeln!(text, "jraft_{name}_count{{{labels}}} {count}");
 }
 

@@ -3,14 +3,14 @@
 use jraft_spi::Endpoint;
 use jraft_spi::stats::{PortStats, TlsStats};
 
-use super::text::{escaped, head, line};
+use super::text::{escaped, header, line};
 use crate::node::Node;
 
 /// For each port some numbers, each with a label and its value; the label is empty if there is one number alone.
-type Numbers = fn(&PortStats) -> Vec<(&'static str, u64)>;
+type ReadValues = fn(&PortStats) -> Vec<(&'static str, u64)>;
 
 /// Name, kind, label, meaning.
-const PORTS: &[(&str, &str, &str, &str, Numbers)] = &[
+const PORTS: &[(&str, &str, &str, &str, ReadValues)] = &[
     ("connections", "gauge", "who", "Open connections, by what their clients have shown", |port| {
         let open = port.connections;
         vec![("member", open.members), ("client", open.clients), ("stranger", open.unidentified)]
@@ -43,39 +43,39 @@ const PORTS: &[(&str, &str, &str, &str, Numbers)] = &[
 
 fn tls(
     port: &PortStats,
-    numbers: fn(&TlsStats) -> Vec<(&'static str, u64)>,
+    values: fn(&TlsStats) -> Vec<(&'static str, u64)>,
 ) -> Vec<(&'static str, u64)> {
-    port.tls.as_ref().map(numbers).unwrap_or_default()
+    port.tls.as_ref().map(values).unwrap_or_default()
 }
 
 pub(super) fn ports(text: &mut String, ports: &[(Endpoint, PortStats)]) {
-    for (name, kind, label, help, numbers) in PORTS {
-        head(text, name, help, kind);
+    for (name, kind, label, help, values) in PORTS {
+        header(text, name, help, kind);
         for (at, port) in ports {
             let at = escaped(&at.to_string());
-            for (value, number) in numbers(port) {
-                let more =
+            for (value, number) in values(port) {
+                let extra_label =
                     if label.is_empty() { String::new() } else { format!(",{label}=\"{value}\"") };
-                line(text, name, &format!("port=\"{at}\"{more}"), number as f64);
+                line(text, name, &format!("port=\"{at}\"{extra_label}"), number as f64);
             }
         }
     }
 }
 
 /// Calls of nodes that brought no answer.
-pub(super) fn calls(text: &mut String, nodes: &[Node]) {
+pub(super) fn rpc_failures(text: &mut String, nodes: &[Node]) {
     let name = "calls_failed_total";
-    head(text, name, "Calls to other members without an answer", "counter");
+    header(text, name, "Calls to other members without an answer", "counter");
     for node in nodes {
         let group = escaped(node.group().as_str());
         let me = escaped(&node.id().to_string());
         for to in node.inner().client.stats() {
             let peer = escaped(&to.to.to_string());
-            for (why, count) in
+            for (reason, count) in
                 [("refused", to.not_connected), ("timeout", to.timed_out), ("lost", to.lost)]
             {
                 let labels =
-                    format!("group=\"{group}\",node=\"{me}\",peer=\"{peer}\",why=\"{why}\"");
+                    format!("group=\"{group}\",node=\"{me}\",peer=\"{peer}\",why=\"{reason}\"");
                 line(text, name, &labels, count as f64);
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::metrics::leader_change::Succession;
+use super::metrics::leader_change::LeaderChangeLogger;
 use super::metrics::load_sampler::LoadSampler;
 use super::node_impl::NodeImpl;
 use crate::node_status::Role;
@@ -23,15 +23,15 @@ impl NodeImpl {
         let node = Arc::downgrade(self);
         let watch = async move {
             let mut was_long = false;
-            let mut succession = Succession::default();
-            let mut pulse = LoadSampler::default();
+            let mut leader_change = LeaderChangeLogger::default();
+            let mut load_sampler = LoadSampler::default();
             loop {
                 env.sleep(LOOK).await;
                 match Weak::upgrade(&node) {
                     Some(node) if node.view.role() != Role::Shutdown => {
                         was_long = node.look_at_call(was_long);
-                        succession.look(&node);
-                        pulse.look(&node);
+                        leader_change.poll(&node);
+                        load_sampler.poll(&node);
                     }
                     _ => return,
                 }

@@ -14,7 +14,7 @@ use jraft_spi::message::RaftResponse;
 use jraft_spi::{LogIndex, RaftError, Status, sim_point};
 
 use super::batching::Batching;
-use super::metrics::node_metrics::Proposed;
+use super::metrics::node_metrics::ProposalTracker;
 use super::node_impl::NodeImpl;
 use crate::closure::{AcceptedTask, Context, Done, Outcome, Task};
 use crate::raft::state::effect::{Effect, Step};
@@ -44,7 +44,7 @@ pub(crate) struct NodeDriver {
     /// For the meters: when the last decision was taken, and when the first of its commands was proposed.
     decided: MonoTime,
     queued: MonoTime,
-    proposed: Proposed,
+    proposed: ProposalTracker,
 }
 
 /// How long a full disk is left alone before it is asked again.
@@ -63,7 +63,7 @@ impl NodeDriver {
             batching: Batching::default(),
             decided: MonoTime::ZERO,
             queued: MonoTime::ZERO,
-            proposed: Proposed::default(),
+            proposed: ProposalTracker::default(),
         }
     }
 
@@ -218,7 +218,7 @@ impl NodeDriver {
             Effect::Fsm(notice) => self.tell(FsmCommand::Notice(notice)),
             Effect::Accepted(tasks) => self.accept(tasks),
             Effect::Rejected { task, reason: why } => {
-                self.node.meters.turn.refuse(&why);
+                self.node.meters.iteration.record_rejection(&why);
                 let refusal = self.node.refusal(why.status());
                 self.end(task.done, task.context, Outcome::Rejected(refusal));
             }
@@ -229,7 +229,7 @@ impl NodeDriver {
             Effect::Timer(kind, action) => self.node.timers.apply(kind, action),
             Effect::LogEvent(at, note) => {
                 self.write_note(&note);
-                self.node.remember(at, note);
+                self.node.record_event(at, note);
             }
         }
     }
@@ -253,7 +253,7 @@ impl NodeDriver {
     fn accept(&mut self, tasks: Vec<AcceptedTask>) {
         if let Some(last) = tasks.last() {
             let times = (self.queued, self.decided);
-            let meters = &self.node.meters.turn;
+            let meters = &self.node.meters.iteration;
             self.proposed.accept(last.id.index, tasks.len() as u64, times, meters);
         }
         self.pending.extend(tasks);
@@ -268,7 +268,7 @@ impl NodeDriver {
     /// This node leads no longer. What it applies next tells how its tasks end. Without a majority that may never come, and callers do not wait
     /// for ever.
     fn orphan_pending(&mut self, why: Status) {
-        self.proposed.forget();
+        self.proposed.clear();
         let tasks = Vec::from(mem::take(&mut self.pending));
         let Some(newest) = tasks.last().map(|task| task.id.term) else { return };
         self.tell(FsmCommand::Orphans(tasks));
@@ -301,7 +301,7 @@ impl NodeDriver {
     }
 
     fn write_note(&self, note: &LogEvent) {
-        self.node.meters.turn.note(note);
+        self.node.meters.iteration.record_event(note);
         let log = &self.node.env.log;
         match (note.level(), note) {
             (Level::Recorder, _) => {}

@@ -253,7 +253,7 @@ impl NodeImpl {
 impl FsmHost for NodeImpl {
     fn applied(&self, index: LogIndex) {
         self.view.set_applied(index);
-        self.meters.machine.applied(index, || self.env.clock.now());
+        self.meters.fsm.applied(index, || self.env.clock.now());
     }
 
     fn ends(&self) -> bool {
@@ -275,14 +275,14 @@ impl FsmHost for NodeImpl {
     }
 
     fn outcome_unknown(&self) {
-        self.meters.machine.lose();
+        self.meters.fsm.record_unknown_outcome();
     }
 
     fn in_call(&self, method: Option<&'static str>) {
         let now = self.env.clock.now();
         let call = method.map(|method| (method, now));
         let before = std::mem::replace(&mut *self.life.call.lock(), call);
-        self.meters.machine.enter(method, before, now);
+        self.meters.fsm.enter(method, before, now);
         let slow = Duration::from_millis(self.options.election_timeout_ms / 10);
         if let Some((method, since)) = before.filter(|(_, since)| now.since(*since) > slow) {
             self.recorder.add(now, LogEvent::SlowCall(method, now.since(since)));

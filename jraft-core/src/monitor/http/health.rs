@@ -12,38 +12,38 @@ use crate::service::Runtime;
 pub(super) type Health = (bool, String);
 
 /// A loop that answers no sooner is stuck.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fails only if a restart may help: a loop is stuck, or all nodes have failed. Neither a lost leader nor a full disk gets better by a restart.
 pub(super) async fn live(runtime: &Runtime) -> Health {
     let mut checks = Vec::new();
     for (number, env) in runtime.loops().into_iter().enumerate() {
-        let (sender, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         env.spawn_on_loop("health", async move {
             let _ = sender.send(());
         });
-        let answers = tokio::select! {
+        let is_responsive = tokio::select! {
             biased;
-            answer = answer => answer.is_ok(),
-            () = runtime.env().sleep(PATIENCE) => false,
+            receiver = receiver => receiver.is_ok(),
+            () = runtime.env().sleep(LIVENESS_TIMEOUT) => false,
         };
-        let problem = (!answers).then(|| "does not answer".to_owned());
+        let problem = (!is_responsive).then(|| "does not answer".to_owned());
         checks.push((format!("loop {number}"), problem));
     }
     let reports = runtime.reports();
     let has_failed =
         !reports.is_empty() && reports.iter().all(|report| report.status.role == Role::Error);
-    let why = reports.iter().flat_map(|report| &report.warnings).next().cloned();
-    checks.push(("nodes".to_owned(), has_failed.then(|| why.unwrap_or_else(|| "failed".into()))));
-    sum_up(checks)
+    let reason = reports.iter().flat_map(|report| &report.warnings).next().cloned();
+    checks.push(("nodes".to_owned(), has_failed.then(|| reason.unwrap_or_else(|| "failed".into()))));
+    summarize(checks)
 }
 
 /// Whether clients, and the next step of a rolling restart, can count on the nodes of this process.
 pub(super) fn ready(reports: &[NodeReport], group: Option<&str>) -> Health {
-    let asked = reports
+    let selected = reports
         .iter()
         .filter(|report| group.is_none_or(|group| report.status.group.as_ref() == group));
-    let checks: Vec<_> = asked
+    let checks: Vec<_> = selected
         .flat_map(|report| {
             let name =
                 |check: &str| format!("{} {} {check}", report.status.group, report.status.id);
@@ -53,14 +53,14 @@ pub(super) fn ready(reports: &[NodeReport], group: Option<&str>) -> Health {
     if checks.is_empty() {
         return (false, "[-]nodes: none is here yet\n".to_owned());
     }
-    sum_up(checks)
+    summarize(checks)
 }
 
-fn sum_up(checks: Vec<(String, Option<String>)>) -> Health {
-    let holds = checks.iter().all(|(_, problem)| problem.is_none());
+fn summarize(checks: Vec<(String, Option<String>)>) -> Health {
+    let is_healthy = checks.iter().all(|(_, problem)| problem.is_none());
     let line = |(name, problem): (String, Option<String>)| match problem {
         None => format!("[+]{name} ok\n"),
         Some(problem) => format!("[-]{name}: {problem}\n"),
     };
-    (holds, checks.into_iter().map(line).collect())
+    (is_healthy, checks.into_iter().map(line).collect())
 }

@@ -28,11 +28,11 @@ use crate::service::{Runtime, StartError};
 pub struct StatusPort {
     address: Endpoint,
     has_tls: bool,
-    open: Arc<Open>,
+    server: Arc<Server>,
     log: Logger,
 }
 
-struct Open {
+struct Server {
     routes: Arc<Routes>,
     /// Limits concurrent requests for pages, metrics and JSON, whose responses can be large.
     reports: Semaphore,
@@ -42,11 +42,11 @@ struct Open {
 /// Maximum number of pages, metrics and JSON responses in flight. Health probes do not count.
 const MAX_REPORTS: usize = 16;
 /// A connection has one request, and must be done with it after this time.
-const LONGEST: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// hyper allows no fewer. What is in a request of ours has a fraction of this.
-const HEADERS: usize = 8192;
+const MAX_HEADER_BYTES: usize = 8192;
 /// How often the numbers of the page get another point.
-const POINT: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Runtime {
     /// Opens a port that shows how the nodes of this runtime are, to browsers, Prometheus and Kubernetes: `/` is a page, `/metrics`, `/livez`,
@@ -84,13 +84,13 @@ impl Runtime {
         let endpoint: Endpoint = at.parse()?;
         let env = self.env();
         let (sender, opened) = oneshot::channel();
-        let wanted = endpoint.clone();
+        let bind_to = endpoint.clone();
         // On the loop, since a socket belongs to the executor on which it is opened.
         env.spawn_on_loop("status port", async move {
-            drop(sender.send(net.listen(&wanted).await));
+            drop(sender.send(net.listen(&bind_to).await));
         });
-        let failed = |why: String| {
-            StartError::from(RpcError::Listen { endpoint: endpoint.clone(), reason: why })
+        let failed = |reason: String| {
+            StartError::from(RpcError::Listen { endpoint: endpoint.clone(), reason })
         };
         let accept = opened
             .await
@@ -98,16 +98,16 @@ impl Runtime {
             .map_err(|error| failed(error.to_string()))?;
         let address = Endpoint::new(endpoint.host(), accept.port());
         let groups = Groups::new(self);
-        let open = Arc::new(Open {
+        let server = Arc::new(Server {
             routes: Arc::new(Routes::new(groups)),
             reports: Semaphore::new(MAX_REPORTS),
             closed: Notify::new(),
         });
-        env.spawn_on_loop("status port", Arc::clone(&open).accept(accept, env.clone()));
-        env.spawn_on_loop("status history", remember(Arc::downgrade(&open), env.clone()));
+        env.spawn_on_loop("status port", Arc::clone(&server).accept(accept, env.clone()));
+        env.spawn_on_loop("status history", sample_history(Arc::downgrade(&server), env.clone()));
         let log = env.log.clone();
         info!(log, "the status port is open"; "at" => %address);
-        Ok(StatusPort { address, has_tls, open, log })
+        Ok(StatusPort { address, has_tls, server, log })
     }
 }
 
@@ -124,14 +124,14 @@ impl StatusPort {
 
     /// Shows a group, too, that has no node in this process. `members` are some of its members.
     pub fn watch(self, group: GroupId, members: Configuration) -> Self {
-        self.open.routes.groups.watch(group, members);
+        self.server.routes.groups.watch(group, members);
         self
     }
 
     /// Lets browsers use this name for the port, too. Addresses, `localhost` and the names of members are allowed anyway; others are refused, or
     /// a page from elsewhere could read this one by a name of its own.
     pub fn allow_host(self, name: impl Into<String>) -> Self {
-        self.open.routes.allow(name.into());
+        self.server.routes.allow(name.into());
         self
     }
 }
@@ -139,7 +139,7 @@ impl StatusPort {
 impl Drop for StatusPort {
     fn drop(&mut self) {
         info!(self.log, "the status port closes: its `StatusPort` was dropped"; "at" => %self.address);
-        self.open.closed.notify_one();
+        self.server.closed.notify_one();
     }
 }
 
@@ -149,7 +149,7 @@ impl fmt::Debug for StatusPort {
     }
 }
 
-impl Open {
+impl Server {
     async fn accept(self: Arc<Self>, mut accept: Box<dyn Accept>, env: Env) {
         let capacity = PendingConnections::capacity_for(accept.connection_limit());
         let pending = PendingConnections::new(capacity);
@@ -166,21 +166,21 @@ impl Open {
                 continue;
             };
             let (accepted, slot) = pending.add(accepted).await;
-            let open = Arc::clone(&self);
+            let server = Arc::clone(&self);
             let acceptor = accept.acceptor();
-            let timeout = env.sleep(LONGEST);
+            let timeout = env.sleep(REQUEST_TIMEOUT);
             env.spawn_on_loop("status request", async move {
                 tokio::select! {
                     biased;
                     () = slot.evicted() => {}
-                    () = open.greet_and_serve(acceptor, accepted, &slot) => {}
+                    () = server.handshake_and_serve(acceptor, accepted, &slot) => {}
                     () = timeout => {}
                 }
             });
         }
     }
 
-    async fn greet_and_serve(
+    async fn handshake_and_serve(
         &self,
         acceptor: Option<Arc<dyn Acceptor>>,
         Accepted { stream, from }: Accepted,
@@ -191,26 +191,26 @@ impl Open {
         let Ok(Authenticated { stream, peer }) = acceptor.handshake(stream, &from).await else {
             return;
         };
-        let is_insider = peer.is_some_and(|peer| peer.identity.has_access(Access::MemberOrAdmin));
-        self.serve(stream, is_insider, slot).await;
+        let is_authorized = peer.is_some_and(|peer| peer.identity.has_access(Access::MemberOrAdmin));
+        self.serve(stream, is_authorized, slot).await;
     }
 
     /// Serves one request. The connection stays in the pending pool unless it gets a report permit,
     /// so a client that never sends a request or never reads its response can be evicted.
-    async fn serve(&self, stream: Box<dyn Stream>, to_insider: bool, slot: &PendingSlot) {
+    async fn serve(&self, stream: Box<dyn Stream>, is_authorized: bool, slot: &PendingSlot) {
         // Held until the response is written.
         let permit = &OnceLock::new();
         let service = service_fn(|request| async move {
-            if to_insider && !is_probe(&request) {
+            if is_authorized && !is_probe(&request) {
                 drop(permit.set(self.reports.acquire().await));
                 slot.release();
             }
-            Arc::clone(&self.routes).answer(request, to_insider).await
+            Arc::clone(&self.routes).respond(request, is_authorized).await
         });
         let mut http = http1::Builder::new();
         let connection = http
             .keep_alive(false)
-            .max_buf_size(HEADERS)
+            .max_buf_size(MAX_HEADER_BYTES)
             .serve_connection(HyperStream(stream), service);
         // Whatever is wrong with a connection is the matter of its client.
         drop(connection.await);
@@ -218,11 +218,11 @@ impl Open {
 }
 
 /// Takes a point for the lines of the page, as long as the port is open.
-async fn remember(open: Weak<Open>, env: Env) {
+async fn sample_history(server: Weak<Server>, env: Env) {
     loop {
-        let Some(port) = open.upgrade() else { return };
-        port.routes.groups.take_point().await;
+        let Some(port) = server.upgrade() else { return };
+        port.routes.groups.sample_load().await;
         drop(port);
-        env.sleep(POINT).await;
+        env.sleep(SAMPLE_INTERVAL).await;
     }
 }

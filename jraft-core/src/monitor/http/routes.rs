@@ -27,10 +27,10 @@ pub(super) struct Routes {
     metrics: Mutex<(MonoTime, String)>,
 }
 
-const FRESH: Duration = Duration::from_millis(100);
+const METRICS_TTL: Duration = Duration::from_millis(100);
 
 /// A status, a type, and a body.
-type Answer = (StatusCode, &'static str, String);
+type Reply = (StatusCode, &'static str, String);
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
@@ -44,34 +44,34 @@ impl Routes {
         self.hosts.lock().push(host);
     }
 
-    pub(super) async fn answer(
+    pub(super) async fn respond(
         self: Arc<Self>,
         request: Request<Incoming>,
-        to_insider: bool,
+        is_authorized: bool,
     ) -> Result<Response<String>, Infallible> {
-        let (status, kind, body) = if to_insider {
-            self.find(&request).await
+        let (status, kind, body) = if is_authorized {
+            self.route(&request).await
         } else {
-            self.find_for_stranger(&request).await
+            self.route_unauthorized(&request).await
         };
         let mut response =
             Response::new(if request.method() == Method::HEAD { String::new() } else { body });
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-        for (name, value) in HEADERS {
+        for (name, value) in RESPONSE_HEADERS {
             headers.insert(name, HeaderValue::from_static(value));
         }
         Ok(response)
     }
 
     /// A client that shows no certificate of a member or an admin only learns whether all is well.
-    async fn find_for_stranger(&self, request: &Request<Incoming>) -> Answer {
+    async fn route_unauthorized(&self, request: &Request<Incoming>) -> Reply {
         if !is_probe(request) {
-            let why = "only members and admins may see this: show a certificate of one\n";
-            return (StatusCode::FORBIDDEN, TEXT, why.to_owned());
+            let reason = "only members and admins may see this: show a certificate of one\n";
+            return (StatusCode::FORBIDDEN, TEXT, reason.to_owned());
         }
-        let (status, kind, text) = self.find(request).await;
+        let (status, kind, text) = self.route(request).await;
         let text = match status {
             StatusCode::OK => "ok\n".to_owned(),
             StatusCode::SERVICE_UNAVAILABLE => {
@@ -82,24 +82,24 @@ impl Routes {
         (status, kind, text)
     }
 
-    async fn find(&self, request: &Request<Incoming>) -> Answer {
-        let refuse = |status, why: &str| (status, TEXT, format!("{why}\n"));
+    async fn route(&self, request: &Request<Incoming>) -> Reply {
+        let reject = |status, reason: &str| (status, TEXT, format!("{reason}\n"));
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
-            return refuse(StatusCode::METHOD_NOT_ALLOWED, "this port only answers GET");
+            return reject(StatusCode::METHOD_NOT_ALLOWED, "this port only answers GET");
         }
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         if !host.is_none_or(|host| self.allows(host)) {
-            let why =
+            let reason =
                 "this port does not know that name: use its address, or see StatusPort::allow_host";
-            return refuse(StatusCode::MISDIRECTED_REQUEST, why);
+            return reject(StatusCode::MISDIRECTED_REQUEST, reason);
         }
-        let asked = arguments(request.uri().query().unwrap_or_default());
-        let group = asked.get("group").map(String::as_str);
-        let health = |(is_well, text): (bool, String)| {
-            (if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, TEXT, text)
+        let query = parse_query(request.uri().query().unwrap_or_default());
+        let group = query.get("group").map(String::as_str);
+        let health = |(is_healthy, text): (bool, String)| {
+            (if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, TEXT, text)
         };
         match request.uri().path() {
-            "/" => self.page(group, asked.get("live").is_none_or(|live| live != "0")).await,
+            "/" => self.page(group, query.get("live").is_none_or(|live| live != "0")).await,
             "/page.css" => (StatusCode::OK, "text/css; charset=utf-8", page::STYLE.to_owned()),
             "/page.js" => {
                 (StatusCode::OK, "text/javascript; charset=utf-8", page::SCRIPT.to_owned())
@@ -108,7 +108,7 @@ impl Routes {
             "/status.json" => self.json(group).await,
             "/livez" => health(live(&self.groups.runtime).await),
             "/readyz" | "/health" => health(ready(&self.groups.runtime.reports(), group)),
-            _ => refuse(
+            _ => reject(
                 StatusCode::NOT_FOUND,
                 "there are /, /metrics, /status.json, /livez and /readyz",
             ),
@@ -135,44 +135,44 @@ impl Routes {
     fn metrics(&self) -> String {
         let now = self.groups.runtime.env().clock.now();
         let mut metrics = self.metrics.lock();
-        if metrics.1.is_empty() || now.since(metrics.0) >= FRESH {
+        if metrics.1.is_empty() || now.since(metrics.0) >= METRICS_TTL {
             *metrics = (now, self.groups.runtime.prometheus_text());
         }
         metrics.1.clone()
     }
 
     /// The groups that were asked for: one, or all.
-    fn asked(&self, group: Option<&str>) -> Vec<GroupId> {
+    fn selected_groups(&self, group: Option<&str>) -> Vec<GroupId> {
         let mut names = self.groups.names();
         names.retain(|name| group.is_none_or(|group| name.as_ref() == group));
         names
     }
 
-    async fn page(&self, group: Option<&str>, live: bool) -> Answer {
-        let names = self.asked(group);
+    async fn page(&self, group: Option<&str>, live: bool) -> Reply {
+        let names = self.selected_groups(group);
         let mut overviews = Vec::new();
         for name in &names {
-            overviews.push(self.groups.look(name).await);
+            overviews.push(self.groups.overview(name).await);
         }
         let html = match (&names[..], &overviews[..]) {
-            ([], _) => page::nothing(group, live),
+            ([], _) => page::empty(group, live),
             ([name], [overview]) => {
-                let stories = self.groups.stories(name);
-                page::of_group(overview, &stories, &self.groups.history(name), live)
+                let diagnoses = self.groups.diagnoses(name);
+                page::group_details(overview, &diagnoses, &self.groups.history(name), live)
             }
-            _ => page::of_groups(&overviews, live),
+            _ => page::group_list(&overviews, live),
         };
         (StatusCode::OK, HTML, html)
     }
 
-    async fn json(&self, group: Option<&str>) -> Answer {
+    async fn json(&self, group: Option<&str>) -> Reply {
         let mut groups = Vec::new();
-        for name in self.asked(group) {
-            let overview = self.groups.look(&name).await;
-            groups.push(json!({ "now": overview, "leaders_before": self.groups.stories(&name) }));
+        for name in self.selected_groups(group) {
+            let overview = self.groups.overview(&name).await;
+            groups.push(json!({ "now": overview, "leaders_before": self.groups.diagnoses(&name) }));
         }
-        let told = json!({ "groups": groups, "nodes": self.groups.runtime.reports() });
-        (StatusCode::OK, "application/json", format!("{told}\n"))
+        let body = json!({ "groups": groups, "nodes": self.groups.runtime.reports() });
+        (StatusCode::OK, "application/json", format!("{body}\n"))
     }
 }
 
@@ -182,7 +182,7 @@ pub(super) fn is_probe(request: &Request<Incoming>) -> bool {
 }
 
 /// Nothing from elsewhere runs or is loaded, whatever names the members have.
-const HEADERS: [(&str, &str); 4] = [
+const RESPONSE_HEADERS: [(&str, &str); 4] = [
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; frame-ancestors 'none'; base-uri 'none'; \
@@ -194,12 +194,12 @@ const HEADERS: [(&str, &str); 4] = [
 ];
 
 /// `a=1&b=2`, with `%20` and `+` for what a URL cannot hold.
-fn arguments(query: &str) -> BTreeMap<String, String> {
+fn parse_query(query: &str) -> BTreeMap<String, String> {
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(name, value)| (name.to_owned(), decoded(value))).collect()
+    pairs.map(|(name, value)| (name.to_owned(), percent_decode(value))).collect()
 }
 
-fn decoded(value: &str) -> String {
+fn percent_decode(value: &str) -> String {
     let mut bytes = value.bytes();
     let mut text = Vec::new();
     while let Some(byte) = bytes.next() {

@@ -19,8 +19,8 @@ impl Read for HyperStream {
     ) -> Poll<io::Result<()>> {
         // Requests are short: a copy costs less than what it takes to avoid it.
         let mut bytes = [0; 4096];
-        let most = into.remaining().min(bytes.len());
-        let mut buffer = ReadBuf::new(&mut bytes[..most]);
+        let len = into.remaining().min(bytes.len());
+        let mut buffer = ReadBuf::new(&mut bytes[..len]);
         ready!(Pin::new(&mut self.0).poll_read(context, &mut buffer))?;
         into.put_slice(buffer.filled());
         Poll::Ready(Ok(()))

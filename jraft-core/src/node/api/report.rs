@@ -13,7 +13,7 @@ impl NodeImpl {
         if let Some((at, _)) = difference {
             self.inbox.offer(Event::StateDiverged(at));
         }
-        self.meters.compared(difference.map(|(_, text)| text));
+        self.meters.set_state_divergence(difference.map(|(_, text)| text));
     }
 }
 
@@ -26,7 +26,7 @@ impl Node {
         let now = node.env.clock.now();
         let mut report = NodeReport::new(self.status());
         report.wall_ms = node.env.wall_ms();
-        report.uptime_ms = in_millis(now.since(node.meters.began));
+        report.uptime_ms = in_millis(now.since(node.meters.started_at));
         let applied = node.view.applied();
         node.peek(|state| state.add_to_report(now, applied, &mut report));
         let (leader_known, changes) = node.view.leader_changes();

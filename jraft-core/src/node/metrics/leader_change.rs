@@ -7,28 +7,28 @@ use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 
 /// The end of the last leadership is among so many records.
-const RECENT: usize = 128;
+const RECENT_EVENTS: usize = 128;
 
 /// What a node knows of its own leadership, from one look to the next.
 #[derive(Default)]
-pub(in crate::node) struct Succession {
+pub(in crate::node) struct LeaderChangeLogger {
     term: Term,
-    is_told: bool,
+    is_logged: bool,
 }
 
-impl Succession {
+impl LeaderChangeLogger {
     /// Asked once a second. The first look only notices that this node leads: some witnesses speak after the election.
-    pub(in crate::node) fn look(&mut self, node: &NodeImpl) {
+    pub(in crate::node) fn poll(&mut self, node: &NodeImpl) {
         if node.view.role() != Role::Leader {
             return;
         }
         let term = node.view.status().term;
         if self.term != term {
-            (self.term, self.is_told) = (term, false);
-        } else if !std::mem::replace(&mut self.is_told, true)
-            && let Some(story) = explain(&node.records(RECENT, 0)).last()
+            (self.term, self.is_logged) = (term, false);
+        } else if !std::mem::replace(&mut self.is_logged, true)
+            && let Some(diagnosis) = explain(&node.records(RECENT_EVENTS, 0)).last()
         {
-            slog::info!(node.env.log, "{}", story.text; "cause" => %story.code);
+            slog::info!(node.env.log, "{}", diagnosis.text; "cause" => %diagnosis.code);
         }
     }
 }

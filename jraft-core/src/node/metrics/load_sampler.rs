@@ -4,7 +4,7 @@
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::HistogramSnapshot;
 
-use super::load_sample::{LoadSample, PERIOD};
+use super::load_sample::{LoadSample, SAMPLE_INTERVAL};
 use crate::node::node_impl::NodeImpl;
 use crate::report::{LogReport, in_millis};
 
@@ -13,34 +13,34 @@ use crate::report::{LogReport, in_millis};
 pub(in crate::node) struct LoadSampler {
     next: MonoTime,
     written: u64,
-    sync: HistogramSnapshot,
+    fsync: HistogramSnapshot,
     apply: HistogramSnapshot,
 }
 
 impl LoadSampler {
     /// Asked once a second. A node that does nothing leaves no beats.
-    pub(in crate::node) fn look(&mut self, node: &NodeImpl) {
+    pub(in crate::node) fn poll(&mut self, node: &NodeImpl) {
         let now = node.env.clock.now();
         if now < self.next {
             return;
         }
         let is_first = self.next == MonoTime::ZERO;
-        self.next = now + PERIOD;
+        self.next = now + SAMPLE_INTERVAL;
         let mut log = LogReport::default();
         node.disks.lane.meters.add_to_report(now, &mut log);
-        let apply = node.meters.machine.apply();
-        let longest = |now: &HistogramSnapshot, before: &HistogramSnapshot| {
+        let apply = node.meters.fsm.apply();
+        let max_since = |now: &HistogramSnapshot, before: &HistogramSnapshot| {
             now.since(before).quantile(1.0).map_or(0, in_millis)
         };
-        let beat = LoadSample {
+        let sample = LoadSample {
             written: log.written_entries - self.written,
-            sync: longest(&log.fsync, &self.sync).max(log.disk_stall_ms),
-            apply: longest(&apply, &self.apply),
-            waiting: node.proposals.len() as u64,
+            fsync: max_since(&log.fsync, &self.fsync).max(log.disk_stall_ms),
+            apply: max_since(&apply, &self.apply),
+            queued: node.proposals.len() as u64,
         };
-        (self.written, self.sync, self.apply) = (log.written_entries, log.fsync, apply);
-        if !is_first && (beat.written + beat.waiting > 0 || beat.sync > 0) {
-            node.recorder.beat(now, beat);
+        (self.written, self.fsync, self.apply) = (log.written_entries, log.fsync, apply);
+        if !is_first && (sample.written + sample.queued > 0 || sample.fsync > 0) {
+            node.recorder.add_sample(now, sample);
         }
     }
 }

@@ -17,12 +17,12 @@ use crate::sync::atomic::{AtomicU64, Ordering};
 
 /// See the [module](self).
 pub(crate) struct NodeMetrics {
-    pub(in crate::node) began: MonoTime,
-    pub(in crate::node) turn: IterationMetrics,
-    pub(in crate::node) machine: FsmMetrics,
+    pub(in crate::node) started_at: MonoTime,
+    pub(in crate::node) iteration: IterationMetrics,
+    pub(in crate::node) fsm: FsmMetrics,
     pub(in crate::node) callers: CallerMetrics,
     /// Written by the leader of a routed group, when it compares the members.
-    states_differ: Mutex<Option<String>>,
+    state_divergence: Mutex<Option<String>>,
 }
 
 /// Written by the turn. Apart from the others in memory, since their threads would take the cache line from each other.
@@ -31,10 +31,10 @@ pub(crate) struct NodeMetrics {
 pub(in crate::node) struct IterationMetrics {
     queue: Histogram,
     commit: Histogram,
-    refused: Mutex<BTreeMap<&'static str, u64>>,
+    rejected: Mutex<BTreeMap<&'static str, u64>>,
     won: Counter,
     lost: Counter,
-    ended: Mutex<BTreeMap<&'static str, u64>>,
+    step_downs: Mutex<BTreeMap<&'static str, u64>>,
     snapshots: Counter,
     snapshots_failed: Counter,
 }
@@ -70,16 +70,16 @@ struct CommittedBatch {
     upto: LogIndex,
     at: MonoTime,
     /// Commands of this node in it, and when the first of them was proposed.
-    own: u64,
+    local_count: u64,
     queued: MonoTime,
 }
 
 /// A state machine that hangs must not let these grow.
-const MOST_BATCHES: usize = 1024;
+const MAX_BATCHES: usize = 1024;
 
 /// Commands that a turn has taken in, and that are not yet committed.
 #[derive(Default)]
-pub(in crate::node) struct Proposed {
+pub(in crate::node) struct ProposalTracker {
     batches: VecDeque<ProposedBatch>,
 }
 
@@ -90,44 +90,44 @@ struct ProposedBatch {
     accepted: MonoTime,
 }
 
-impl Proposed {
+impl ProposalTracker {
     /// A turn has put commands into the log, the first of which was proposed at `queued`.
     pub(in crate::node) fn accept(
         &mut self,
         last: LogIndex,
         count: u64,
         (queued, accepted): (MonoTime, MonoTime),
-        meters: &IterationMetrics,
+        metrics: &IterationMetrics,
     ) {
-        meters.queue.record(accepted.since(queued), count);
+        metrics.queue.record(accepted.since(queued), count);
         self.batches.push_back(ProposedBatch { last, count, queued, accepted });
     }
 
     /// Everything up to `upto` is committed, and goes to the state machine.
-    pub(in crate::node) fn commit(&mut self, upto: LogIndex, now: MonoTime, meters: &NodeMetrics) {
-        let mut committed = meters.machine.committed.lock();
+    pub(in crate::node) fn commit(&mut self, upto: LogIndex, now: MonoTime, metrics: &NodeMetrics) {
+        let mut committed = metrics.fsm.committed.lock();
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= upto) {
-            let ProposedBatch { last, count: own, queued, accepted } = batch;
-            meters.turn.commit.record(now.since(accepted), own);
-            committed.push_back(CommittedBatch { upto: last, at: now, own, queued });
+            let ProposedBatch { last, count: local_count, queued, accepted } = batch;
+            metrics.iteration.commit.record(now.since(accepted), local_count);
+            committed.push_back(CommittedBatch { upto: last, at: now, local_count, queued });
         }
         if committed.back().is_none_or(|last| last.upto < upto) {
-            committed.push_back(CommittedBatch { upto, at: now, own: 0, queued: now });
+            committed.push_back(CommittedBatch { upto, at: now, local_count: 0, queued: now });
         }
-        while committed.len() > MOST_BATCHES {
+        while committed.len() > MAX_BATCHES {
             committed.pop_front();
         }
-        meters.machine.show_next(&committed);
+        metrics.fsm.publish_next(&committed);
     }
 
     /// This node leads no longer: it does not know what becomes of them.
-    pub(in crate::node) fn forget(&mut self) {
+    pub(in crate::node) fn clear(&mut self) {
         self.batches.clear();
     }
 }
 
 impl FsmMetrics {
-    fn show_next(&self, committed: &VecDeque<CommittedBatch>) {
+    fn publish_next(&self, committed: &VecDeque<CommittedBatch>) {
         let next = committed.front().map_or(u64::MAX, |batch| batch.upto.0);
         self.next.store(next, Ordering::Relaxed);
     }
@@ -157,12 +157,12 @@ impl FsmMetrics {
         let now = now();
         let mut committed = self.committed.lock();
         while let Some(batch) = committed.pop_front_if(|batch| batch.upto <= index) {
-            if batch.own > 0 {
-                self.total.record(now.since(batch.queued), batch.own);
-                self.proposals.add(batch.own);
+            if batch.local_count > 0 {
+                self.total.record(now.since(batch.queued), batch.local_count);
+                self.proposals.add(batch.local_count);
             }
         }
-        self.show_next(&committed);
+        self.publish_next(&committed);
     }
 
     /// How long the calls of `on_apply` took.
@@ -171,7 +171,7 @@ impl FsmMetrics {
     }
 
     /// Nobody will learn what became of a command.
-    pub(in crate::node) fn lose(&self) {
+    pub(in crate::node) fn record_unknown_outcome(&self) {
         self.unknown.add(1);
     }
 }
@@ -179,19 +179,19 @@ impl FsmMetrics {
 const APPLY: &str = "on_apply";
 
 impl IterationMetrics {
-    pub(in crate::node) fn refuse(&self, why: &Reason) {
-        *self.refused.lock().entry(refusal(why)).or_default() += 1;
+    pub(in crate::node) fn record_rejection(&self, reason: &Reason) {
+        *self.rejected.lock().entry(rejection_label(reason)).or_default() += 1;
     }
 
     /// Counts what a line in the log tells.
-    pub(in crate::node) fn note(&self, note: &LogEvent) {
-        match note {
+    pub(in crate::node) fn record_event(&self, event: &LogEvent) {
+        match event {
             LogEvent::Role { from: (_, _), to: (Role::Leader, _), .. } => self.won.add(1),
             LogEvent::Role { from: (Role::Candidate, _), .. } => self.lost.add(1),
-            LogEvent::Role { from, to, reason: why, .. }
+            LogEvent::Role { from, to, reason, .. }
                 if from.0.is_leader_like() && !to.0.is_leader_like() =>
             {
-                *self.ended.lock().entry(why.cause().as_str()).or_default() += 1;
+                *self.step_downs.lock().entry(reason.cause().as_str()).or_default() += 1;
             }
             LogEvent::SnapshotSaved(_) | LogEvent::SnapshotInstalled(_) => self.snapshots.add(1),
             LogEvent::SnapshotFailed(_) => self.snapshots_failed.add(1),
@@ -201,8 +201,8 @@ impl IterationMetrics {
 }
 
 /// The reason in a word, from a short list: each is a series of its own for who collects metrics.
-const fn refusal(why: &Reason) -> &'static str {
-    match why {
+const fn rejection_label(reason: &Reason) -> &'static str {
+    match reason {
         Reason::NotLeader | Reason::NotActive(..) => "not_leader",
         Reason::TransferInProgress => "handing_over",
         Reason::LogFull(_) => "log_full",
@@ -216,49 +216,49 @@ const fn refusal(why: &Reason) -> &'static str {
 impl NodeMetrics {
     pub(in crate::node) fn new(now: MonoTime) -> Self {
         Self {
-            began: now,
-            turn: IterationMetrics::default(),
-            machine: FsmMetrics::default(),
+            started_at: now,
+            iteration: IterationMetrics::default(),
+            fsm: FsmMetrics::default(),
             callers: CallerMetrics::default(),
-            states_differ: Mutex::default(),
+            state_divergence: Mutex::default(),
         }
     }
 
     /// The members were compared: which of them has another state, in words.
-    pub(in crate::node) fn compared(&self, difference: Option<String>) {
-        *self.states_differ.lock() = difference;
+    pub(in crate::node) fn set_state_divergence(&self, difference: Option<String>) {
+        *self.state_divergence.lock() = difference;
     }
 
     pub(in crate::node) fn add_to_report(&self, report: &mut NodeReport) {
-        let Self { turn, machine, callers, .. } = self;
+        let Self { iteration, fsm, callers, .. } = self;
         self.add_proposals(&mut report.proposals);
         report.reads.by_index = callers.reads.get();
         report.reads.by_lease = callers.leased_reads.get();
         report.reads.failed = callers.failed_reads.get();
-        report.elections.won = turn.won.get();
-        report.elections.lost = turn.lost.get();
-        report.elections.step_downs = named(&turn.ended);
-        report.log.snapshots = turn.snapshots.get();
-        report.log.snapshots_failed = turn.snapshots_failed.get();
-        report.proposals.unknown = machine.unknown.get();
+        report.elections.won = iteration.won.get();
+        report.elections.lost = iteration.lost.get();
+        report.elections.step_downs = named(&iteration.step_downs);
+        report.log.snapshots = iteration.snapshots.get();
+        report.log.snapshots_failed = iteration.snapshots_failed.get();
+        report.proposals.unknown = fsm.unknown.get();
         // All members know it, and one of them tells.
         let leads = report.is_leader();
-        if let Some(found) = self.states_differ.lock().as_ref().filter(|_| leads) {
+        if let Some(found) = self.state_divergence.lock().as_ref().filter(|_| leads) {
             report.state_divergence = Some(found.clone());
         }
         report.warnings.extend(report.state_divergence.clone());
     }
 
     fn add_proposals(&self, report: &mut ProposalReport) {
-        let Self { turn, machine, callers, .. } = self;
-        report.committed = machine.proposals.get();
-        report.rejected = named(&turn.refused);
+        let Self { iteration, fsm, callers, .. } = self;
+        report.committed = fsm.proposals.get();
+        report.rejected = named(&iteration.rejected);
         report.rejected.insert("busy".to_owned(), callers.busy.get());
-        report.queue = turn.queue.snapshot();
-        report.commit = turn.commit.snapshot();
-        report.apply_wait = machine.apply_wait.snapshot();
-        report.apply = machine.apply.snapshot();
-        report.total = machine.total.snapshot();
+        report.queue = iteration.queue.snapshot();
+        report.commit = iteration.commit.snapshot();
+        report.apply_wait = fsm.apply_wait.snapshot();
+        report.apply = fsm.apply.snapshot();
+        report.total = fsm.total.snapshot();
     }
 }
 
@@ -277,18 +277,18 @@ mod tests {
     }
 
     #[test]
-    fn each_stage_of_a_batch_is_timed_once_for_all_its_commands() {
-        let meters = NodeMetrics::new(at(0));
-        let mut proposed = Proposed::default();
-        proposed.accept(LogIndex(10), 10, (at(1), at(2)), &meters.turn);
-        proposed.accept(LogIndex(12), 2, (at(3), at(5)), &meters.turn);
-        proposed.commit(LogIndex(11), at(10), &meters);
-        meters.machine.enter(Some(APPLY), None, at(14));
-        meters.machine.enter(None, Some((APPLY, at(14))), at(16));
-        meters.machine.applied(LogIndex(9), || unreachable!("no batch ends there"));
-        meters.machine.applied(LogIndex(11), || at(17));
+    fn times_each_stage_once_per_batch() {
+        let metrics = NodeMetrics::new(at(0));
+        let mut proposed = ProposalTracker::default();
+        proposed.accept(LogIndex(10), 10, (at(1), at(2)), &metrics.iteration);
+        proposed.accept(LogIndex(12), 2, (at(3), at(5)), &metrics.iteration);
+        proposed.commit(LogIndex(11), at(10), &metrics);
+        metrics.fsm.enter(Some(APPLY), None, at(14));
+        metrics.fsm.enter(None, Some((APPLY, at(14))), at(16));
+        metrics.fsm.applied(LogIndex(9), || unreachable!("no batch ends there"));
+        metrics.fsm.applied(LogIndex(11), || at(17));
         let mut report = NodeReport::for_test("a:1");
-        meters.add_to_report(&mut report);
+        metrics.add_to_report(&mut report);
         let ProposalReport { committed, queue, commit, apply_wait, apply, total, .. } =
             report.proposals;
         assert_eq!(committed, 10, "the second batch is not committed as a whole");
@@ -301,12 +301,12 @@ mod tests {
     }
 
     #[test]
-    fn a_state_machine_that_hangs_costs_no_memory() {
-        let meters = NodeMetrics::new(at(0));
-        let mut proposed = Proposed::default();
+    fn stalled_state_machine_does_not_grow_batch_queue() {
+        let metrics = NodeMetrics::new(at(0));
+        let mut proposed = ProposalTracker::default();
         for index in 1..5000 {
-            proposed.commit(LogIndex(index), at(index), &meters);
+            proposed.commit(LogIndex(index), at(index), &metrics);
         }
-        assert_eq!(meters.machine.committed.lock().len(), MOST_BATCHES);
+        assert_eq!(metrics.fsm.committed.lock().len(), MAX_BATCHES);
     }
 }

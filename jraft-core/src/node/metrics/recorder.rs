@@ -8,7 +8,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::RpcError;
 
 use super::load_sample::LoadSample;
-use crate::explain::{Fact, Fall};
+use crate::explain::{RecordKind, StepDown};
 use crate::node_status::Role;
 use crate::raft::state::health::peer_health::PeerHealth;
 use crate::raft::state::log_event::{Level, LogEvent};
@@ -16,84 +16,84 @@ use crate::report::in_millis;
 use crate::sync::Mutex;
 
 /// So many notes are kept.
-pub(in crate::node) const MOST: usize = 1024;
+pub(in crate::node) const MAX_EVENTS: usize = 1024;
 /// So many beats are kept: those of an hour.
-const MOST_BEATS: usize = 360;
+const MAX_SAMPLES: usize = 360;
 /// What happens again within this time is not worth another note, if it is a refused vote, or something slow.
-const AGAIN: Duration = Duration::from_secs(10);
+const DEDUP_WINDOW: Duration = Duration::from_secs(10);
 /// At most one file is written in this time.
-const PAUSE: Duration = Duration::from_secs(60);
+const MIN_DUMP_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest text of a record, in bytes. An error can quote whatever others have sent.
-const LONGEST: usize = 600;
+const MAX_TEXT_BYTES: usize = 600;
 
 /// A note, and the time of its step.
-type Known = Arc<(MonoTime, LogEvent)>;
+type TimedEvent = Arc<(MonoTime, LogEvent)>;
 
 /// See the [module](self).
 #[derive(Default)]
 pub(in crate::node) struct Recorder {
-    notes: Mutex<VecDeque<Known>>,
-    beats: Mutex<VecDeque<(MonoTime, LoadSample)>>,
+    events: Mutex<VecDeque<TimedEvent>>,
+    samples: Mutex<VecDeque<(MonoTime, LoadSample)>>,
     /// When a file was written last.
-    kept: Mutex<Option<MonoTime>>,
+    last_dump: Mutex<Option<MonoTime>>,
 }
 
 impl Recorder {
-    pub(in crate::node) fn add(&self, at: MonoTime, note: LogEvent) {
-        let mut notes = self.notes.lock();
-        if is_repeated(&notes, at, &note) {
+    pub(in crate::node) fn add(&self, at: MonoTime, event: LogEvent) {
+        let mut events = self.events.lock();
+        if is_repeated(&events, at, &event) {
             return;
         }
-        if notes.len() == MOST {
-            notes.pop_front();
+        if events.len() == MAX_EVENTS {
+            events.pop_front();
         }
-        notes.push_back(Arc::new((at, note)));
+        events.push_back(Arc::new((at, event)));
     }
 
-    pub(super) fn beat(&self, at: MonoTime, beat: LoadSample) {
-        let mut beats = self.beats.lock();
-        if beats.len() == MOST_BEATS {
-            beats.pop_front();
+    pub(super) fn add_sample(&self, at: MonoTime, sample: LoadSample) {
+        let mut samples = self.samples.lock();
+        if samples.len() == MAX_SAMPLES {
+            samples.pop_front();
         }
-        beats.push_back((at, beat));
+        samples.push_back((at, sample));
     }
 
     /// The newest ones, so many at most.
-    pub(super) fn beats(&self, most: usize) -> Vec<(MonoTime, LoadSample)> {
-        let beats = self.beats.lock();
-        beats.range(beats.len().saturating_sub(most)..).copied().collect()
+    pub(super) fn samples(&self, limit: usize) -> Vec<(MonoTime, LoadSample)> {
+        let samples = self.samples.lock();
+        samples.range(samples.len().saturating_sub(limit)..).copied().collect()
     }
 
     /// The newest ones, so many at most.
-    pub(in crate::node) fn newest(&self, most: usize) -> Vec<Known> {
-        let notes = self.notes.lock();
-        notes.range(notes.len().saturating_sub(most)..).cloned().collect()
+    pub(in crate::node) fn newest(&self, limit: usize) -> Vec<TimedEvent> {
+        let events = self.events.lock();
+        events.range(events.len().saturating_sub(limit)..).cloned().collect()
     }
 
     /// Whether the last file is old enough for another one.
-    pub(super) fn may_keep(&self, now: MonoTime) -> bool {
-        let mut kept = self.kept.lock();
-        let is_due = kept.is_none_or(|last| now.since(last) >= PAUSE);
+    pub(super) fn try_start_dump(&self, now: MonoTime) -> bool {
+        let mut last_dump = self.last_dump.lock();
+        let is_due = last_dump.is_none_or(|last| now.since(last) >= MIN_DUMP_INTERVAL);
         if is_due {
-            *kept = Some(now);
+            *last_dump = Some(now);
         }
         is_due
     }
 }
 
-fn is_repeated(notes: &VecDeque<Known>, now: MonoTime, note: &LogEvent) -> bool {
+fn is_repeated(events: &VecDeque<TimedEvent>, now: MonoTime, event: &LogEvent) -> bool {
     if !matches!(
-        note,
+        event,
         LogEvent::VoteRejected { .. } | LogEvent::SlowDisk(_) | LogEvent::SlowCall(..)
     ) {
         return false;
     }
-    let recent = notes.iter().rev().take_while(|known| now.since(known.0) < AGAIN);
-    recent.map(|known| &known.1).any(|known| match (known, note) {
+    let recent = events.iter().rev().take_while(|recorded| now.since(recorded.0) < DEDUP_WINDOW);
+    recent.map(|recorded| &recorded.1).any(|recorded| match (recorded, event) {
         (
-            LogEvent::VoteRejected { candidate, reason: why, .. },
-            LogEvent::VoteRejected { candidate: other, reason, .. },
-        ) => candidate == other && why == reason,
+            LogEvent::VoteRejected { candidate, reason, .. },
+            LogEvent::VoteRejected { candidate: other, reason: other_reason, .. },
+        ) => candidate == other && reason == other_reason,
         (LogEvent::SlowDisk(_), LogEvent::SlowDisk(_))
         | (LogEvent::SlowCall(..), LogEvent::SlowCall(..)) => true,
         _ => false,
@@ -101,43 +101,43 @@ fn is_repeated(notes: &VecDeque<Known>, now: MonoTime, note: &LogEvent) -> bool 
 }
 
 pub(super) fn shorten(mut text: String) -> String {
-    if text.len() > LONGEST {
-        text.truncate(text.floor_char_boundary(LONGEST));
+    if text.len() > MAX_TEXT_BYTES {
+        text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
         text.push('…');
     }
     text
 }
 
 /// For people.
-pub(super) fn text(note: &LogEvent) -> String {
-    match note {
-        LogEvent::Role { reason: why, peer_health, .. } => {
+pub(super) fn text(event: &LogEvent) -> String {
+    match event {
+        LogEvent::Role { reason, peer_health, .. } => {
             let peers = peer_health.iter().flat_map(|peer_health| peer_health.silent());
             let silent = peers.map(|peer| {
                 let PeerHealth { peer, silent, lag, .. } = peer;
-                let lacked =
+                let lag_text =
                     lag.map(|lag| format!(", and lacked {lag} entries")).unwrap_or_default();
-                format!("; {peer} was silent for {} ms{lacked}", in_millis(*silent))
+                format!("; {peer} was silent for {} ms{lag_text}", in_millis(*silent))
             });
-            format!("{note}: {why}{}", silent.collect::<String>())
+            format!("{event}: {reason}{}", silent.collect::<String>())
         }
-        note => note.to_string(),
+        event => event.to_string(),
     }
 }
 
 /// What a note says about who leads.
-pub(super) fn fact(note: &LogEvent) -> Fact {
-    match note {
-        LogEvent::Role { from, to, reason: why, peer_health } => {
+pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
+    match event {
+        LogEvent::Role { from, to, reason, peer_health } => {
             let term = to.1.0;
             match (from.0, to.0) {
-                (Role::Uninitialized, _) => Fact::Begins,
-                (_, Role::Candidate) => Fact::Stands { term },
-                (_, Role::Leader) => Fact::Leads { term },
-                (_, Role::Transferring) => Fact::HandsOver { term, cause: why.cause() },
+                (Role::Uninitialized, _) => RecordKind::Started,
+                (_, Role::Candidate) => RecordKind::Campaigned { term },
+                (_, Role::Leader) => RecordKind::BecameLeader { term },
+                (_, Role::Transferring) => RecordKind::TransferStarted { term, cause: reason.cause() },
                 (old, _) if old.is_leader_like() => {
                     let peers = peer_health.iter().flat_map(|peer_health| &peer_health.peers);
-                    let silent = peers.map(|peer| {
+                    let last_contacts = peers.map(|peer| {
                         let error = peer.error.as_ref().map(|error| shorten(error.to_string()));
                         (peer.peer.clone(), in_millis(peer.silent), error)
                     });
@@ -146,51 +146,51 @@ pub(super) fn fact(note: &LogEvent) -> Fact {
                     let certificate_error = unresponsive
                         .filter_map(|peer| peer.error.as_ref())
                         .find(|error| matches!(error, RpcError::Certificate { .. }));
-                    Fact::Falls(Fall {
+                    RecordKind::SteppedDown(StepDown {
                         term: from.1.0,
-                        cause: why.cause(),
-                        why: shorten(why.to_string()),
-                        limit: peer_health
+                        cause: reason.cause(),
+                        reason: shorten(reason.to_string()),
+                        timeout_ms: peer_health
                             .as_ref()
                             .map_or(0, |peer_health| in_millis(peer_health.limit)),
-                        silent: silent.collect(),
+                        peers: last_contacts.collect(),
                         certificate_error: certificate_error
                             .map(|error| shorten(error.to_string())),
                     })
                 }
-                _ => Fact::Other,
+                _ => RecordKind::Other,
             }
         }
         LogEvent::StartFollowing { leader, term } => {
-            Fact::Follows { leader: leader.clone(), term: term.0 }
+            RecordKind::StartedFollowing { leader: leader.clone(), term: term.0 }
         }
-        LogEvent::StopFollowing { leader, term, silent, reason: why } => Fact::Leaves {
+        LogEvent::StopFollowing { leader, term, silent, reason } => RecordKind::StoppedFollowing {
             leader: leader.clone(),
             term: term.0,
-            silent: in_millis(*silent),
-            cause: why.cause(),
+            last_contact_ms: in_millis(*silent),
+            cause: reason.cause(),
         },
         LogEvent::VoteGranted { candidate, term } => {
-            Fact::Votes { candidate: candidate.clone(), term: term.0 }
+            RecordKind::VoteGranted { candidate: candidate.clone(), term: term.0 }
         }
-        LogEvent::VoteRejected { candidate, .. } => Fact::Refuses { candidate: candidate.clone() },
+        LogEvent::VoteRejected { candidate, .. } => RecordKind::VoteRejected { candidate: candidate.clone() },
         LogEvent::TimeoutNowReceived { leader, cause } => {
-            Fact::AskedToLead { leader: leader.clone(), cause: *cause }
+            RecordKind::TimeoutNowReceived { leader: leader.clone(), cause: *cause }
         }
         LogEvent::PeerUnresponsive { peer, silent, .. } => {
-            Fact::PeerSilent { peer: peer.clone(), silent: in_millis(*silent) }
+            RecordKind::PeerUnresponsive { peer: peer.clone(), last_contact_ms: in_millis(*silent) }
         }
         LogEvent::Halted(halted) => {
-            Fact::MachineFails { why: shorten(halted.reason.message().to_owned()) }
+            RecordKind::StateMachineFailed { reason: shorten(halted.reason.message().to_owned()) }
         }
-        LogEvent::NoLeader(_, code) => Fact::NoLeader { code: *code },
-        LogEvent::LongCall(..) => Fact::MachineFails { why: note.to_string() },
+        LogEvent::NoLeader(_, code) => RecordKind::NoLeader { code: *code },
+        LogEvent::LongCall(..) => RecordKind::StateMachineFailed { reason: event.to_string() },
         LogEvent::AdminRequest { by, ends, .. } => {
-            Fact::Asked { by: shorten(by.clone()), ends: *ends }
+            RecordKind::AdminRequest { by: shorten(by.clone()), ends: *ends }
         }
-        LogEvent::SlowDisk(_) | LogEvent::DiskStalled(_) | LogEvent::SlowCall(..) => Fact::Trouble,
-        note if note.level() >= Level::Warning => Fact::Trouble,
-        _ => Fact::Other,
+        LogEvent::SlowDisk(_) | LogEvent::DiskStalled(_) | LogEvent::SlowCall(..) => RecordKind::Warning,
+        event if event.level() >= Level::Warning => RecordKind::Warning,
+        _ => RecordKind::Other,
     }
 }
 
@@ -206,31 +206,31 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_notes_are_kept_and_one_file_a_minute() {
+    fn keeps_newest_events_and_rate_limits_dumps() {
         let recorder = Recorder::default();
         let mut files = 0;
         for number in 0..10_000 {
             recorder.add(at(number / 100), LogEvent::DiskSpaceAvailable);
-            files += u32::from(recorder.may_keep(at(number / 100)));
+            files += u32::from(recorder.try_start_dump(at(number / 100)));
         }
-        let notes = recorder.newest(usize::MAX);
-        assert_eq!((notes.len(), notes[0].0, files), (MOST, at(89), 2));
+        let events = recorder.newest(usize::MAX);
+        assert_eq!((events.len(), events[0].0, files), (MAX_EVENTS, at(89), 2));
         assert_eq!(recorder.newest(3).len(), 3);
     }
 
     #[test]
-    fn a_candidate_that_asks_again_and_again_fills_nothing() {
+    fn deduplicates_repeated_vote_rejections() {
         let recorder = Recorder::default();
-        let refuse = |second: u64, name: &str, why| {
+        let reject = |second: u64, name: &str, reason| {
             let candidate = name.parse().unwrap();
             recorder
-                .add(at(second), LogEvent::VoteRejected { candidate, term: Term(1), reason: why });
+                .add(at(second), LogEvent::VoteRejected { candidate, term: Term(1), reason });
             recorder.newest(usize::MAX).len()
         };
-        assert_eq!(refuse(0, "a:1", VoteRejection::HasLeader), 1);
-        assert_eq!(refuse(9, "a:1", VoteRejection::HasLeader), 1);
-        assert_eq!(refuse(9, "b:1", VoteRejection::HasLeader), 2);
-        assert_eq!(refuse(9, "a:1", VoteRejection::NewerLog), 3);
-        assert_eq!(refuse(10, "a:1", VoteRejection::HasLeader), 4);
+        assert_eq!(reject(0, "a:1", VoteRejection::HasLeader), 1);
+        assert_eq!(reject(9, "a:1", VoteRejection::HasLeader), 1);
+        assert_eq!(reject(9, "b:1", VoteRejection::HasLeader), 2);
+        assert_eq!(reject(9, "a:1", VoteRejection::NewerLog), 3);
+        assert_eq!(reject(10, "a:1", VoteRejection::HasLeader), 4);
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use jraft_spi::Cause;
 use jraft_spi::env::MonoTime;
 
-use super::recorder::{MOST, fact, shorten, text};
-use crate::explain::{Date, Fact, Record};
+use super::recorder::{MAX_EVENTS, record_kind, shorten, text};
+use crate::explain::{Date, RecordKind, Record};
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 use crate::raft::state::log_event::LogEvent;
@@ -15,38 +15,38 @@ use crate::timer::LateRun;
 use crate::worker::snapshot::SnapshotCommand;
 
 /// So many bytes a file has at most.
-const LARGEST: usize = 128 << 10;
+const MAX_DUMP_BYTES: usize = 128 << 10;
 /// Those of five minutes: a file has no room for all, and for what the node has noticed.
-const BEATS_IN_FILE: usize = 30;
+const MAX_DUMP_SAMPLES: usize = 30;
 
 impl NodeImpl {
     /// See `Node::recorder`. So many of the newest notes and beats, and all late runs.
-    pub(in crate::node) fn records(&self, notes: usize, beats: usize) -> Vec<Record> {
+    pub(in crate::node) fn records(&self, events: usize, samples: usize) -> Vec<Record> {
         let now = self.env.clock.now();
         let wall = self.env.wall_ms();
-        let record = |at: MonoTime, text: String, fact: Fact| {
+        let record = |at: MonoTime, text: String, kind: RecordKind| {
             let at = wall.saturating_sub(in_millis(now.since(at)));
-            Record { at, by: self.id.peer.clone(), text: shorten(text), fact }
+            Record { at, by: self.id.peer.clone(), text: shorten(text), kind }
         };
         let late = |run: LateRun| {
-            let fact = Fact::Late { by: in_millis(run.by), suspended: run.suspended };
+            let kind = RecordKind::TimersLate { delay_ms: in_millis(run.by), suspended: run.suspended };
             let cause = if run.suspended { "the machine was suspended: " } else { "" };
-            record(run.at, format!("{cause}timers ran {} ms late", in_millis(run.by)), fact)
+            record(run.at, format!("{cause}timers ran {} ms late", in_millis(run.by)), kind)
         };
-        let notes = self.recorder.newest(notes);
-        let noted = notes.iter().map(|known| record(known.0, text(&known.1), fact(&known.1)));
-        let mut records: Vec<Record> = noted.collect();
+        let events = self.recorder.newest(events);
+        let event_records = events.iter().map(|recorded| record(recorded.0, text(&recorded.1), record_kind(&recorded.1)));
+        let mut records: Vec<Record> = event_records.collect();
         records.extend(self.timers.late_runs().into_iter().map(late));
-        let beats = self.recorder.beats(beats).into_iter();
-        records.extend(beats.map(|(at, beat)| record(at, beat.to_string(), Fact::LoadSampler)));
+        let samples = self.recorder.samples(samples).into_iter();
+        records.extend(samples.map(|(at, sample)| record(at, sample.to_string(), RecordKind::LoadSample)));
         records.sort_by_key(|record| record.at);
         records
     }
 
-    pub(in crate::node) fn remember(self: &Arc<Self>, at: MonoTime, note: LogEvent) {
-        let worst = worth_a_file(&note);
-        self.recorder.add(at, note);
-        if let Some(cause) = worst {
+    pub(in crate::node) fn record_event(self: &Arc<Self>, at: MonoTime, event: LogEvent) {
+        let cause = dump_cause(&event);
+        self.recorder.add(at, event);
+        if let Some(cause) = cause {
             self.save_records(at, cause);
         }
     }
@@ -54,29 +54,29 @@ impl NodeImpl {
     /// Writes a file, but not one after the other, and not to a full disk. The lane of the snapshots makes the text: it may take some time.
     fn save_records(self: &Arc<Self>, now: MonoTime, cause: Cause) {
         let Some(snapshots) = &self.disks.snapshots else { return };
-        if self.view.status().disk_full.is_some() || !self.recorder.may_keep(now) {
+        if self.view.status().disk_full.is_some() || !self.recorder.try_start_dump(now) {
             return;
         }
         let node = Arc::clone(self);
-        let file = Box::new(move || node.file(cause));
+        let file = Box::new(move || node.render_dump(cause));
         snapshots.lane.push(SnapshotCommand::Remember(file));
     }
 
     /// Its name and its lines: first who writes it, then the newest records that fit.
-    fn file(&self, cause: Cause) -> (String, String) {
+    fn render_dump(&self, cause: Cause) -> (String, String) {
         let at = self.env.wall_ms();
         let version = env!("CARGO_PKG_VERSION");
         let clock = self.env.clock.now().as_nanos() / 1_000_000;
         let text =
             format!("jraft {version}, node {}; the monotonic clock shows {clock} ms", self.id);
-        let first = Record { at, by: self.id.peer.clone(), text, fact: Fact::Other };
-        let mut room = LARGEST;
+        let first = Record { at, by: self.id.peer.clone(), text, kind: RecordKind::Other };
+        let mut remaining = MAX_DUMP_BYTES;
         let newest_first =
-            self.records(MOST, BEATS_IN_FILE).into_iter().rev().map(|record| record.to_json());
+            self.records(MAX_EVENTS, MAX_DUMP_SAMPLES).into_iter().rev().map(|record| record.to_json());
         let mut lines: Vec<String> = newest_first
             .take_while(|line| {
-                room = room.saturating_sub(line.len() + 1);
-                room > 0
+                remaining = remaining.saturating_sub(line.len() + 1);
+                remaining > 0
             })
             .collect();
         lines.push(first.to_json());
@@ -87,9 +87,9 @@ impl NodeImpl {
 }
 
 /// Why this node fails, or leads no longer though it wanted to.
-fn worth_a_file(note: &LogEvent) -> Option<Cause> {
-    const WANTED: [Cause; 3] = [Cause::ShutDown, Cause::Removed, Cause::ResetPeers];
-    let LogEvent::Role { from, to, reason: why, .. } = note else { return None };
-    let ends = from.0 == Role::Leader && to.0 != Role::Transferring || to.0 == Role::Error;
-    Some(why.cause()).filter(|cause| ends && !WANTED.contains(cause))
+fn dump_cause(event: &LogEvent) -> Option<Cause> {
+    const INTENTIONAL: [Cause; 3] = [Cause::ShutDown, Cause::Removed, Cause::ResetPeers];
+    let LogEvent::Role { from, to, reason, .. } = event else { return None };
+    let needs_dump = from.0 == Role::Leader && to.0 != Role::Transferring || to.0 == Role::Error;
+    Some(reason.cause()).filter(|cause| needs_dump && !INTENTIONAL.contains(cause))
 }
