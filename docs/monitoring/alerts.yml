@@ -1,104 +1,104 @@
-# Alerts for groups of jraft. `page` wakes somebody up, `ticket` can wait until the morning.
+# Prometheus alerts for jraft. Severity `page` needs immediate action; `ticket` can wait.
 #
-# Numbers with "timeout" behind them are written for the default, election_timeout_ms = 1000. Change them with it.
+# Values marked "timeout" assume the default election_timeout_ms = 1000. Scale them with it.
 groups:
 - name: jraft
   rules:
 
-  # Commands are not taken, or soon will not be.
+  # The group is unavailable, or at immediate risk.
 
   - alert: JraftNoLeader
     expr: max by (group) (jraft_has_leader) == 0 and max by (group) (jraft_voters) > 0
-    for: 30s                                                    # timeout: an election takes one or two
+    for: 30s  # an election takes one or two timeouts
     labels: {severity: page}
     annotations:
-      summary: "Group {{ $labels.group }} has no leader: it takes no commands."
-      description: "`jraft-admin {{ $labels.group }} PEERS status` says for each member why. See docs/operations.md, 'A majority is lost'."
+      summary: "Group {{ $labels.group }} has no leader and cannot accept proposals."
+      description: "`jraft-admin {{ $labels.group }} PEERS status` shows the reason for each member. See the entry for JraftNoLeader in docs/operations.md."
 
-  - alert: JraftGroupIsGone
+  - alert: JraftGroupDown
     expr: max by (group) (last_over_time(jraft_has_leader[1h])) unless max by (group) (jraft_has_leader)
     for: 1m
     labels: {severity: page}
     annotations:
-      summary: "No member of group {{ $labels.group }} can be scraped any more."
-      description: "Start the members, or look at the network between them and Prometheus. This alert ends after an hour."
+      summary: "No member of group {{ $labels.group }} can be scraped."
+      description: "Start the members, or check the network between them and Prometheus. This alert resolves by itself after one hour."
 
-  - alert: JraftNobodyServes
+  - alert: JraftNoReadyMember
     expr: max by (group) (jraft_ready) == 0 and max by (group) (jraft_has_leader) == 1
     for: 1m
     labels: {severity: page}
     annotations:
-      summary: "Group {{ $labels.group }} has a leader, and no member answers clients."
-      description: "Most likely a command halts all state machines: see docs/operations.md, 'A command halts state machines'. `/readyz` of each member says why."
+      summary: "Group {{ $labels.group }} has a leader, but no member is ready to serve clients."
+      description: "A command has probably halted all state machines. `/readyz` on each member shows the failing check. See the entry for JraftNoReadyMember in docs/operations.md."
 
-  - alert: JraftTwoGroups
+  - alert: JraftSplitBrain
     expr: sum by (group) (jraft_is_leader) > 1
-    for: 2m                                                     # an old leader may believe for a moment that it still leads
+    for: 2m  # a deposed leader may take a moment to step down
     labels: {severity: page}
     annotations:
-      summary: "There are {{ $value }} groups with the name {{ $labels.group }}, and each takes writes that the others lack."
-      description: "Stop the clients of one of them. See docs/operations.md, 'Two groups of one name'."
+      summary: "{{ $value }} clusters named {{ $labels.group }} each have a leader and accept writes independently."
+      description: "Stop the clients of one cluster. See the entry for JraftSplitBrain in docs/operations.md."
 
-  - alert: JraftStatesDiffer
-    expr: jraft_states_differ == 1
+  - alert: JraftStateDiverged
+    expr: jraft_state_diverged == 1
     labels: {severity: page}
     annotations:
-      summary: "The members of group {{ $labels.group }} have different states: clients get different answers."
-      description: "`jraft-admin {{ $labels.group }} PEERS status` names the member. See docs/operations.md, 'Members with different states'."
+      summary: "The state machines of group {{ $labels.group }} have diverged: clients get inconsistent results."
+      description: "`jraft-admin {{ $labels.group }} PEERS status` identifies the member. See the entry for JraftStateDiverged in docs/operations.md."
 
-  - alert: JraftNoSpareVoter
-    expr: min by (group) (jraft_spare_voters) == 0 and max by (group) (jraft_voters) > 2
-    for: 5m                                                     # longer than a rolling restart needs for a member
+  - alert: JraftNoFailureTolerance
+    expr: min by (group) (jraft_failure_tolerance) == 0 and max by (group) (jraft_voters) > 2
+    for: 5m  # longer than one step of a rolling restart
     labels: {severity: page}
     annotations:
-      summary: "Group {{ $labels.group }} works, but the next loss of a voter stops it."
-      description: "`jraft-admin {{ $labels.group }} PEERS status` names the voter that does not answer. See docs/operations.md, 'A machine is lost'."
+      summary: "Group {{ $labels.group }} will lose its quorum if one more voter fails."
+      description: "`jraft-admin {{ $labels.group }} PEERS status` identifies the unreachable voter. See the entry for JraftNoFailureTolerance in docs/operations.md."
 
   - alert: JraftMemberWithoutLeader
     expr: (jraft_has_leader == 0 and jraft_voters > 0) and on (group) max by (group) (jraft_has_leader) == 1
     for: 1m
     labels: {severity: page}
     annotations:
-      summary: "{{ $labels.node }} of group {{ $labels.group }} does not hear the leader that others have."
-      description: "It is cut off: look at the network between it and the other members."
+      summary: "{{ $labels.node }} of group {{ $labels.group }} has no contact with the leader, although other members do."
+      description: "Check the network between this node and the other members."
 
   - alert: JraftNodeFailed
     expr: jraft_failed == 1
     labels: {severity: page}
     annotations:
-      summary: "{{ $labels.node }} of group {{ $labels.group }} has failed, and takes no part until it is started again."
-      description: "The last lines of its log at the level ERROR say why. Read them before you start it."
+      summary: "{{ $labels.node }} of group {{ $labels.group }} has failed and must be restarted."
+      description: "Read the last ERROR lines of its log before you restart it."
 
-  - alert: JraftDiskHangs
-    expr: jraft_disk_waits_seconds > 1                          # timeout
+  - alert: JraftDiskStalled
+    expr: jraft_disk_stall_seconds > 1  # timeout
     labels: {severity: page}
     annotations:
-      summary: "The disk of {{ $labels.node }} has not finished a write for {{ $value | humanizeDuration }}."
-      description: "A leader with such a disk hands over. Look at the disk and its controller."
+      summary: "A disk write on {{ $labels.node }} has been pending for {{ $value | humanizeDuration }}."
+      description: "A leader with a stalled disk transfers leadership. Check the disk and its controller."
 
   - alert: JraftDiskFull
     expr: jraft_disk_full == 1
     labels: {severity: page}
     annotations:
-      summary: "The disk of {{ $labels.node }} is full: it takes no entries."
-      description: "It goes on by itself as soon as there is room."
+      summary: "The disk of {{ $labels.node }} is full: the node cannot append entries."
+      description: "Free some space. The node resumes automatically."
 
-  - alert: JraftCertificateEndsSoon
+  - alert: JraftCertificateExpiresSoon
     expr: jraft_tls_expires_timestamp_seconds - time() < 3 * 86400
     labels: {severity: page}
     annotations:
-      summary: "A certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}. Then members no longer hear each other."
-      description: "Put a new one in its place. No restart is needed."
+      summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Members will then be unable to connect."
+      description: "Replace the certificate file. No restart is needed."
 
-  # Something is about to go wrong.
+  # Early warnings.
 
-  - alert: JraftCertificateEnds
+  - alert: JraftCertificateExpires
     expr: jraft_tls_expires_timestamp_seconds - time() < 21 * 86400
     for: 1h
     labels: {severity: ticket}
     annotations:
-      summary: "A certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
-      description: "Put a new one in its place. No restart is needed. The label `what` says which one it is."
+      summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+      description: "Replace the certificate file. No restart is needed. The `kind` label identifies the certificate."
 
   - alert: JraftMemberDown
     expr: up{job="jraft"} == 0
@@ -106,15 +106,15 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "{{ $labels.instance }} cannot be scraped."
-      description: "Its process has ended, hangs, or cannot be reached."
+      description: "The process has exited, is hung, or is unreachable."
 
-  - alert: JraftSyncSlow
-    expr: histogram_quantile(0.99, sum by (group, node, le) (rate(jraft_sync_seconds_bucket[5m]))) > 0.1     # a tenth of the timeout
+  - alert: JraftFsyncSlow
+    expr: histogram_quantile(0.99, sum by (group, node, le) (rate(jraft_wal_fsync_duration_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout
     for: 10m
     labels: {severity: ticket}
     annotations:
-      summary: "One sync in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.node }}."
-      description: "Commands wait for it. Something else may use the disk, or it is too slow for this load."
+      summary: "The p99 fsync latency on {{ $labels.node }} is {{ $value | humanizeDuration }}."
+      description: "This delays proposals. Another process may be using the disk, or the disk is too slow for the load."
 
   - alert: JraftLeaderChanges
     expr: max by (group) (increase(jraft_leader_changes_total[15m])) >= 4
@@ -122,25 +122,25 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "Group {{ $labels.group }} has changed its leader {{ $value | humanize }} times in 15 minutes."
-      description: "`jraft-admin {{ $labels.group }} PEERS why` tells the causes. The usual ones: a slow disk, a lack of CPU, a bad link."
+      description: "`jraft-admin {{ $labels.group }} PEERS why` shows the causes. Common ones are a slow disk, CPU starvation and an unreliable network."
 
-  - alert: JraftLoopLate
-    expr: histogram_quantile(0.99, sum by (instance, loop, le) (rate(jraft_loop_late_seconds_bucket[5m]))) > 0.1     # a tenth of the timeout
+  - alert: JraftEventLoopLag
+    expr: histogram_quantile(0.99, sum by (instance, loop, le) (rate(jraft_event_loop_lag_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout
     for: 10m
     labels: {severity: ticket}
     annotations:
-      summary: "Timers of {{ $labels.instance }} run {{ $value | humanizeDuration }} late."
-      description: "The process gets too little CPU, or something blocks its loop. If heartbeats leave too late, the leader is deposed."
+      summary: "The p99 event loop lag of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+      description: "The process is starved of CPU, or a task blocks the event loop. Late heartbeats trigger elections."
 
-  - alert: JraftFollowerLosesTouch
+  - alert: JraftFollowerLagging
     expr: |
       jraft_peer_lag_entries > 10000
       and on (group, node, peer) (jraft_peer_lag_entries > on (group, node) group_left () 0.5 * (jraft_log_last_index - jraft_log_first_index))
     for: 5m
     labels: {severity: ticket}
     annotations:
-      summary: "{{ $labels.peer }} of group {{ $labels.group }} lacks {{ $value | humanize }} entries, more than half of the log."
-      description: "It cannot keep up. Soon the entries that it needs are gone, and it must fetch a snapshot."
+      summary: "{{ $labels.peer }} of group {{ $labels.group }} lags by {{ $value | humanize }} entries, more than half of the log."
+      description: "Once the entries that it needs are compacted, it must install a snapshot."
 
   - alert: JraftSnapshotTooSlow
     expr: |
@@ -149,47 +149,47 @@ groups:
         jraft_snapshot_last_seconds{kind="install"}
         > on (group) group_left () 0.5 * max by (group) (jraft_log_oldest_seconds and on (group, node) jraft_is_leader == 1)
       )
-    for: 15m                                                    # a leader that has just started does not know how old its log is
+    for: 15m  # a restarted leader underestimates the age of its log
     labels: {severity: ticket}
     annotations:
-      summary: "{{ $labels.node }} needed {{ $value | humanizeDuration }} for a snapshot. The log of the leader reaches back less than twice as far."
-      description: "Soon a new member of group {{ $labels.group }} may not catch up: when it has the snapshot, the entries behind it are gone, and it begins anew. Raise log_retention_bytes, log_retention_secs and log_retention_for_peer_bytes, or look at its link and its disk."
+      summary: "A snapshot install on {{ $labels.node }} took {{ $value | humanizeDuration }}, more than half of the time that the leader's log covers."
+      description: "A new member of group {{ $labels.group }} may never catch up if the entries after the snapshot are compacted during the install. Raise log_retention_bytes, log_retention_secs and log_retention_for_peer_bytes, or check its network and disk."
 
-  - alert: JraftSnapshotHangs
+  - alert: JraftSnapshotStalled
     expr: jraft_peer_needs_snapshot == 1
     for: 30m
     labels: {severity: ticket}
     annotations:
-      summary: "{{ $labels.peer }} of group {{ $labels.group }} has been fetching a snapshot for half an hour."
-      description: "It does not count meanwhile. Look at its log, its disk and its link."
+      summary: "{{ $labels.peer }} of group {{ $labels.group }} has needed a snapshot for 30 minutes."
+      description: "It cannot acknowledge entries until the install completes. Check its log, disk and network."
 
-  - alert: JraftApplyBehind
+  - alert: JraftApplyLagging
     expr: jraft_committed_index - jraft_applied_index > 10000
     for: 5m
     labels: {severity: ticket}
     annotations:
-      summary: "The state machine of {{ $labels.node }} is {{ $value | humanize }} entries behind."
-      description: "It is the bottleneck, or it has halted: see docs/operations.md, 'A command halts state machines'."
+      summary: "The state machine of {{ $labels.node }} lags the commit index by {{ $value | humanize }} entries."
+      description: "It is too slow for the load, or a command has halted it. See docs/operations.md."
 
   - alert: JraftMemberNotReady
     expr: (jraft_ready == 0 and jraft_voters > 0) and on (group) max by (group) (jraft_ready) == 1
-    for: 10m                                                    # a large state takes minutes to load
+    for: 10m  # a large state takes minutes to load
     labels: {severity: ticket}
     annotations:
-      summary: "{{ $labels.node }} of group {{ $labels.group }} does not answer clients, though others do."
-      description: "Its `/readyz` says why."
+      summary: "{{ $labels.node }} of group {{ $labels.group }} is not ready, although other members are."
+      description: "Its `/readyz` shows the failing check."
 
-  - alert: JraftRefuses
-    expr: sum by (group, node) (rate(jraft_refused_total{why=~"busy|log_full"}[5m])) > 0
+  - alert: JraftProposalsRejected
+    expr: sum by (group, node) (rate(jraft_proposals_rejected_total{reason=~"busy|log_full"}[5m])) > 0
     for: 10m
     labels: {severity: ticket}
     annotations:
-      summary: "{{ $labels.node }} refuses {{ $value | humanize }} commands a second, since too many wait."
-      description: "The overload lasts. The dashboard shows which stage takes the time."
+      summary: "{{ $labels.node }} rejects {{ $value | humanize }} proposals per second because of backpressure."
+      description: "The node is under sustained overload. The dashboard shows which stage is slow."
 
   - alert: JraftSnapshotsFail
     expr: increase(jraft_snapshots_total{result="failed"}[1h]) > 2
     labels: {severity: ticket}
     annotations:
-      summary: "Snapshots of {{ $labels.node }} fail."
-      description: "Without them its log grows until the disk is full. Its log says why."
+      summary: "Snapshots on {{ $labels.node }} are failing."
+      description: "Without snapshots, the Raft log is not compacted and will fill the disk. The error is logged."

@@ -1,9 +1,9 @@
-# Made-up series for each alert, and what must fire: promtool test rules alerts_test.yml
+# Tests each alert against synthetic series: promtool test rules alerts_test.yml
 rule_files: [alerts.yml]
 evaluation_interval: 30s
 tests:
 
-- name: a group that is well
+- name: healthy group
   interval: 30s
   input_series:
   - {series: 'jraft_has_leader{group="orders",node="a"}', values: '1x60'}
@@ -16,13 +16,13 @@ tests:
   - {series: 'jraft_voters{group="orders",node="a"}', values: '3x60'}
   - {series: 'jraft_voters{group="orders",node="b"}', values: '3x60'}
   - {series: 'jraft_voters{group="orders",node="c"}', values: '3x60'}
-  - {series: 'jraft_spare_voters{group="orders",node="a"}', values: '1x60'}
+  - {series: 'jraft_failure_tolerance{group="orders",node="a"}', values: '1x60'}
   - {series: 'jraft_failed{group="orders",node="a"}', values: '0x60'}
   - {series: 'jraft_disk_full{group="orders",node="a"}', values: '0x60'}
-  - {series: 'jraft_disk_waits_seconds{group="orders",node="a"}', values: '0.01x60'}
+  - {series: 'jraft_disk_stall_seconds{group="orders",node="a"}', values: '0.01x60'}
   - {series: 'up{job="jraft",instance="a:9090"}', values: '1x60'}
-  - {series: 'jraft_sync_seconds_bucket{group="orders",node="a",le="0.001"}', values: '0+990x60'}
-  - {series: 'jraft_sync_seconds_bucket{group="orders",node="a",le="+Inf"}', values: '0+1000x60'}
+  - {series: 'jraft_wal_fsync_duration_seconds_bucket{group="orders",node="a",le="0.001"}', values: '0+990x60'}
+  - {series: 'jraft_wal_fsync_duration_seconds_bucket{group="orders",node="a",le="+Inf"}', values: '0+1000x60'}
   - {series: 'jraft_leader_changes_total{group="orders",node="a"}', values: '1x20 2x39'}
   - {series: 'jraft_peer_lag_entries{group="orders",node="a",peer="b"}', values: '200x60'}
   - {series: 'jraft_log_first_index{group="orders",node="a"}', values: '1000x60'}
@@ -30,8 +30,8 @@ tests:
   - {series: 'jraft_peer_needs_snapshot{group="orders",node="a",peer="b"}', values: '0x20 1x10 0x28'}
   - {series: 'jraft_committed_index{group="orders",node="a"}', values: '1100x60'}
   - {series: 'jraft_applied_index{group="orders",node="a"}', values: '1000x60'}
-  - {series: 'jraft_refused_total{group="orders",node="a",why="not_leader"}', values: '0+10x60'}
-  - {series: 'jraft_refused_total{group="orders",node="a",why="busy"}', values: '0x60'}
+  - {series: 'jraft_proposals_rejected_total{group="orders",node="a",reason="not_leader"}', values: '0+10x60'}
+  - {series: 'jraft_proposals_rejected_total{group="orders",node="a",reason="busy"}', values: '0x60'}
   - {series: 'jraft_snapshots_total{group="orders",node="a",result="failed"}', values: '0x30 1x29'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -41,20 +41,20 @@ tests:
     eval_time: 30m
     exp_samples: []
 
-- name: a group of one, and a node that waits to be added
+- name: single-voter group, and a node waiting to be added
   interval: 30s
   input_series:
   - {series: 'jraft_has_leader{group="orders",node="a"}', values: '1x60'}
   - {series: 'jraft_has_leader{group="orders",node="b"}', values: '0x60'}
   - {series: 'jraft_voters{group="orders",node="a"}', values: '1x60'}
   - {series: 'jraft_voters{group="orders",node="b"}', values: '0x60'}
-  - {series: 'jraft_spare_voters{group="orders",node="a"}', values: '0x60'}
+  - {series: 'jraft_failure_tolerance{group="orders",node="a"}', values: '0x60'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 30m
     exp_samples: []
 
-- name: a command halts all state machines, and later one goes on
+- name: all state machines halt, then one recovers
   interval: 30s
   input_series:
   - {series: 'jraft_has_leader{group="orders",node="a"}', values: '1x60'}
@@ -65,24 +65,24 @@ tests:
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 8m
-    exp_samples: [{labels: '{alertname="JraftNobodyServes"}', value: 1}]
+    exp_samples: [{labels: '{alertname="JraftNoReadyMember"}', value: 1}]
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 25m
     exp_samples: [{labels: '{alertname="JraftMemberNotReady"}', value: 1}]
 
-- name: a member has another state
+- name: state divergence
   interval: 30s
   input_series:
-  - {series: 'jraft_states_differ{group="orders",node="a"}', values: '0x10 1x10'}
+  - {series: 'jraft_state_diverged{group="orders",node="a"}', values: '0x10 1x10'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 4m
     exp_samples: []
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 6m
-    exp_samples: [{labels: '{alertname="JraftStatesDiffer"}', value: 1}]
+    exp_samples: [{labels: '{alertname="JraftStateDiverged"}', value: 1}]
 
-- name: both sides go on after a wrong reset-peers
+- name: split brain after an incorrect reset-peers
   interval: 30s
   input_series:
   - {series: 'jraft_is_leader{group="orders",node="a"}', values: '1x60'}
@@ -90,9 +90,9 @@ tests:
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 10m
-    exp_samples: [{labels: '{alertname="JraftTwoGroups"}', value: 1}]
+    exp_samples: [{labels: '{alertname="JraftSplitBrain"}', value: 1}]
 
-- name: most members are lost, and the last one knows no leader
+- name: quorum lost
   interval: 30s
   input_series:
   - {series: 'jraft_has_leader{group="orders",node="a"}', values: '1x10 stale'}
@@ -110,7 +110,7 @@ tests:
     exp_samples:
     - {labels: '{alertname="JraftNoLeader"}', value: 1}
 
-- name: all members are lost
+- name: all members down
   interval: 30s
   input_series:
   - {series: 'jraft_has_leader{group="orders",node="a"}', values: '1x10 stale'}
@@ -123,12 +123,12 @@ tests:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 7m
     exp_samples:
-    - {labels: '{alertname="JraftGroupIsGone"}', value: 1}
+    - {labels: '{alertname="JraftGroupDown"}', value: 1}
 
-- name: one of three is lost
+- name: one of three voters down
   interval: 30s
   input_series:
-  - {series: 'jraft_spare_voters{group="orders",node="a"}', values: '1x10 0x49'}
+  - {series: 'jraft_failure_tolerance{group="orders",node="a"}', values: '1x10 0x49'}
   - {series: 'jraft_voters{group="orders",node="a"}', values: '3x60'}
   - {series: 'up{job="jraft",instance="b:9090"}', values: '1x10 0x49'}
   promql_expr_test:
@@ -139,9 +139,9 @@ tests:
     eval_time: 11m
     exp_samples:
     - {labels: '{alertname="JraftMemberDown"}', value: 1}
-    - {labels: '{alertname="JraftNoSpareVoter"}', value: 1}
+    - {labels: '{alertname="JraftNoFailureTolerance"}', value: 1}
 
-- name: one member does not hear the leader
+- name: one member partitioned from the leader
   interval: 30s
   input_series:
   - {series: 'jraft_has_leader{group="orders",node="a"}', values: '1x60'}
@@ -159,7 +159,7 @@ tests:
     exp_samples:
     - {labels: '{alertname="JraftMemberWithoutLeader"}', value: 1}
 
-- name: a node has failed
+- name: failed node
   interval: 30s
   input_series:
   - {series: 'jraft_failed{group="orders",node="a"}', values: '0x10 1x49'}
@@ -172,10 +172,10 @@ tests:
     exp_samples:
     - {labels: '{alertname="JraftNodeFailed"}', value: 1}
 
-- name: a disk hangs
+- name: stalled disk
   interval: 30s
   input_series:
-  - {series: 'jraft_disk_waits_seconds{group="orders",node="a"}', values: '0x10 2+30x49'}
+  - {series: 'jraft_disk_stall_seconds{group="orders",node="a"}', values: '0x10 2+30x49'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 5m
@@ -183,9 +183,9 @@ tests:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 6m
     exp_samples:
-    - {labels: '{alertname="JraftDiskHangs"}', value: 1}
+    - {labels: '{alertname="JraftDiskStalled"}', value: 1}
 
-- name: a disk is full
+- name: full disk
   interval: 30s
   input_series:
   - {series: 'jraft_disk_full{group="orders",node="a"}', values: '0x10 1x49'}
@@ -198,12 +198,12 @@ tests:
     exp_samples:
     - {labels: '{alertname="JraftDiskFull"}', value: 1}
 
-- name: two syncs of a hundred take longer than 128 ms
+- name: 2% of fsyncs exceed 128 ms
   interval: 30s
   input_series:
-  - {series: 'jraft_sync_seconds_bucket{group="orders",node="a",le="0.128"}', values: '0+98x60'}
-  - {series: 'jraft_sync_seconds_bucket{group="orders",node="a",le="0.256"}', values: '0+100x60'}
-  - {series: 'jraft_sync_seconds_bucket{group="orders",node="a",le="+Inf"}', values: '0+100x60'}
+  - {series: 'jraft_wal_fsync_duration_seconds_bucket{group="orders",node="a",le="0.128"}', values: '0+98x60'}
+  - {series: 'jraft_wal_fsync_duration_seconds_bucket{group="orders",node="a",le="0.256"}', values: '0+100x60'}
+  - {series: 'jraft_wal_fsync_duration_seconds_bucket{group="orders",node="a",le="+Inf"}', values: '0+100x60'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 9m
@@ -211,9 +211,9 @@ tests:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 12m
     exp_samples:
-    - {labels: '{alertname="JraftSyncSlow"}', value: 1}
+    - {labels: '{alertname="JraftFsyncSlow"}', value: 1}
 
-- name: leaders change every minute
+- name: one leader change per minute
   interval: 30s
   input_series:
   - {series: 'jraft_leader_changes_total{group="orders",node="a"}', values: '0+0.5x60'}
@@ -226,12 +226,12 @@ tests:
     exp_samples:
     - {labels: '{alertname="JraftLeaderChanges"}', value: 1}
 
-- name: timers run late
+- name: event loop lag
   interval: 30s
   input_series:
-  - {series: 'jraft_loop_late_seconds_bucket{instance="a:9090",loop="0",le="0.128"}', values: '0+98x60'}
-  - {series: 'jraft_loop_late_seconds_bucket{instance="a:9090",loop="0",le="0.256"}', values: '0+100x60'}
-  - {series: 'jraft_loop_late_seconds_bucket{instance="a:9090",loop="0",le="+Inf"}', values: '0+100x60'}
+  - {series: 'jraft_event_loop_lag_seconds_bucket{instance="a:9090",loop="0",le="0.128"}', values: '0+98x60'}
+  - {series: 'jraft_event_loop_lag_seconds_bucket{instance="a:9090",loop="0",le="0.256"}', values: '0+100x60'}
+  - {series: 'jraft_event_loop_lag_seconds_bucket{instance="a:9090",loop="0",le="+Inf"}', values: '0+100x60'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 9m
@@ -239,9 +239,9 @@ tests:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 12m
     exp_samples:
-    - {labels: '{alertname="JraftLoopLate"}', value: 1}
+    - {labels: '{alertname="JraftEventLoopLag"}', value: 1}
 
-- name: a follower falls back
+- name: lagging follower
   interval: 30s
   input_series:
   - {series: 'jraft_peer_lag_entries{group="orders",node="a",peer="b"}', values: '0+5000x60'}
@@ -254,9 +254,9 @@ tests:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 12m
     exp_samples:
-    - {labels: '{alertname="JraftFollowerLosesTouch"}', value: 1}
+    - {labels: '{alertname="JraftFollowerLagging"}', value: 1}
 
-- name: an install does not end
+- name: stalled snapshot install
   interval: 30s
   input_series:
   - {series: 'jraft_peer_needs_snapshot{group="orders",node="a",peer="b"}', values: '1x80'}
@@ -267,9 +267,9 @@ tests:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 31m
     exp_samples:
-    - {labels: '{alertname="JraftSnapshotHangs"}', value: 1}
+    - {labels: '{alertname="JraftSnapshotStalled"}', value: 1}
 
-- name: an install took 100 s, and the log of the leader reaches back 150 s; in the other groups it is longer, or the install was quick
+- name: slow snapshot install fires only if the leader's log is short
   interval: 30s
   input_series:
   - {series: 'jraft_snapshot_last_seconds{group="orders",node="b",kind="install"}', values: '100x60'}
@@ -293,7 +293,7 @@ tests:
     exp_samples:
     - {labels: '{alertname="JraftSnapshotTooSlow",group="orders",node="b",kind="install"}', value: 1}
 
-- name: a state machine is slow
+- name: slow state machine
   interval: 30s
   input_series:
   - {series: 'jraft_committed_index{group="orders",node="a"}', values: '0+9000x60'}
@@ -305,12 +305,12 @@ tests:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 8m
     exp_samples:
-    - {labels: '{alertname="JraftApplyBehind"}', value: 1}
+    - {labels: '{alertname="JraftApplyLagging"}', value: 1}
 
-- name: too many commands
+- name: sustained overload
   interval: 30s
   input_series:
-  - {series: 'jraft_refused_total{group="orders",node="a",why="busy"}', values: '0+10x60'}
+  - {series: 'jraft_proposals_rejected_total{group="orders",node="a",reason="busy"}', values: '0+10x60'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 9m
@@ -318,25 +318,25 @@ tests:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 12m
     exp_samples:
-    - {labels: '{alertname="JraftRefuses"}', value: 1}
+    - {labels: '{alertname="JraftProposalsRejected"}', value: 1}
 
-- name: a certificate ends in two days, another one in ten
+- name: certificates expire in two and ten days
   interval: 30s
   input_series:
-  - {series: 'jraft_tls_expires_timestamp_seconds{port="a:1",what="own"}', values: '172800x180'}
-  - {series: 'jraft_tls_expires_timestamp_seconds{port="a:1",what="ca"}', values: '864000x180'}
+  - {series: 'jraft_tls_expires_timestamp_seconds{port="a:1",kind="own"}', values: '172800x180'}
+  - {series: 'jraft_tls_expires_timestamp_seconds{port="a:1",kind="ca"}', values: '864000x180'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 59m
     exp_samples:
-    - {labels: '{alertname="JraftCertificateEndsSoon"}', value: 1}
+    - {labels: '{alertname="JraftCertificateExpiresSoon"}', value: 1}
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 61m
     exp_samples:
-    - {labels: '{alertname="JraftCertificateEndsSoon"}', value: 1}
-    - {labels: '{alertname="JraftCertificateEnds"}', value: 2}
+    - {labels: '{alertname="JraftCertificateExpiresSoon"}', value: 1}
+    - {labels: '{alertname="JraftCertificateExpires"}', value: 2}
 
-- name: snapshots fail
+- name: failing snapshots
   interval: 30s
   input_series:
   - {series: 'jraft_snapshots_total{group="orders",node="a",result="failed"}', values: '0+0.2x60'}

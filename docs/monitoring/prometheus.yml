@@ -1,4 +1,5 @@
-# Three members on this machine, whose status ports are 9091 to 9093: prometheus --config.file=prometheus.yml
+# Scrapes three local members on the status ports 9091 to 9093.
+# Usage: prometheus --config.file=prometheus.yml
 global:
   scrape_interval: 10s
   evaluation_interval: 10s
@@ -6,11 +7,11 @@ global:
 rule_files: [alerts.yml]
 
 scrape_configs:
-- job_name: jraft                    # an alert asks for this name
+- job_name: jraft                    # JraftMemberDown matches this name
   static_configs:
   - targets: ["127.0.0.1:9091", "127.0.0.1:9092", "127.0.0.1:9093"]
 
-# Who is told:
+# To send notifications, configure an Alertmanager:
 # alerting:
 #   alertmanagers:
 #   - static_configs:

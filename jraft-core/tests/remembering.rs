@@ -39,7 +39,11 @@ fn who_asked_for_another_leader_is_told() {
             cluster.services.iter().flat_map(|one| one.node().recorder()).collect();
         let last = explain(&records).pop().unwrap();
         assert_eq!(last.code, Cause::Transfer, "{}", last.text);
-        assert!(last.text.contains("10.0.0.7 (alice) asked it to hand over to"), "{}", last.text);
+        assert!(
+            last.text.contains("10.0.0.7 (alice) requested a leadership transfer to"),
+            "{}",
+            last.text
+        );
     });
 }
 

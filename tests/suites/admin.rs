@@ -360,7 +360,7 @@ fn the_tool_tells_why_the_leader_changed() {
     let (exit, told) = admin.json(&["why"]);
     assert_eq!((exit, &told["changes"][0]["code"]), (0, &json!("transfer")), "{told}");
     let (exit, text, _) = admin.run(&["why", "--since", "1h"]);
-    assert!(exit == 0 && text.contains("127.0.0.1 asked it to hand over to"), "{text}");
+    assert!(exit == 0 && text.contains("127.0.0.1 requested a leadership transfer to"), "{text}");
     assert!(text.contains("What to do: see `transfer` in docs/operations.md"), "{text}");
 
     // From files, of which one was written while the power went.
@@ -375,7 +375,7 @@ fn the_tool_tells_why_the_leader_changed() {
     };
     let (exit, text, _) = why(&format!("{}\n\n{}", lines.join("\n"), &lines[0][..20]));
     assert!(
-        exit == 0 && text.contains("hand over to") && text.contains("1 lines skipped"),
+        exit == 0 && text.contains("leadership transfer to") && text.contains("1 lines skipped"),
         "{text}"
     );
     let follows = |leader: &str, term: u64| {
@@ -383,13 +383,13 @@ fn the_tool_tells_why_the_leader_changed() {
         json!({ "at": term * 1000, "by": "a:1", "text": "it follows", "fact": fact }).to_string()
     };
     let (exit, text, _) = why(&format!("{}\n{}\n", follows("b:1", 1), follows("c:1", 2)));
-    assert!(exit == 3 && text.contains("the cause is not known; b:1 does not tell"), "{text}");
+    assert!(exit == 3 && text.contains("the cause is unknown; b:1 provided no records"), "{text}");
     assert_eq!(why("").0, 1);
 
     // The successor knows why the old leader has handed over, also when that is gone.
     cluster.stop(old);
     let (exit, text, _) = admin.run(&["why"]);
-    assert!(exit == 1 && text.contains("it was asked to hand over to"), "{text}");
+    assert!(exit == 1 && text.contains("it was asked to transfer leadership to"), "{text}");
     assert!(text.contains(&format!("no records from {}", cluster.address(old))), "{text}");
     cluster.shutdown();
 }

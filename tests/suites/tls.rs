@@ -391,8 +391,8 @@ fn the_status_port_shows_itself_to_members_and_admins() {
             let (head, body) = answer.split_once("\r\n\r\n").unwrap();
             let (status, text) = match path {
                 "/livez" => (200, "ok\n"),
-                "/readyz" => (503, "not ok: members and admins see here what is wrong\n"),
-                _ => (403, "only members and admins may see this: show a certificate of one\n"),
+                "/readyz" => (503, "not ok: details require a member or admin certificate\n"),
+                _ => (403, "a member or admin certificate is required\n"),
             };
             assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {answer}");
             assert_eq!(body, text, "{path}");

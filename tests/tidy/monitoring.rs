@@ -61,7 +61,14 @@ fn alerts_and_dashboard_name_metrics_that_exist() {
         assert_clean(&unknown(&read(file), &metrics));
     }
     assert_eq!(unknown("rate(jraft_terms[5m]) > jraft_term", &metrics).len(), 1);
-    assert_eq!(unknown("jraft_sync_seconds, jraft_sync_seconds_bucket", &metrics).len(), 1);
+    assert_eq!(
+        unknown(
+            "jraft_wal_fsync_duration_seconds, jraft_wal_fsync_duration_seconds_bucket",
+            &metrics
+        )
+        .len(),
+        1
+    );
 }
 
 /// With `JRAFT_WRITE_TABLES=1` the table is written anew.

@@ -1,19 +1,19 @@
-//! Who led when, and what is known of the end: what each rule looks at.
+//! Reconstructs the leader of each term and gathers the evidence on how its leadership ended.
 
 use std::collections::BTreeMap;
 
 use jraft_spi::{Cause, PeerId};
 
-use super::record::{RecordKind, StepDown, Record};
+use super::record::{Record, RecordKind, StepDown};
 
-/// So many milliseconds before the end of a leadership something may have caused it.
+/// How long before the end of a leadership an event can still be its cause.
 const CAUSE_WINDOW_MS: u64 = 10_000;
-/// Timers that ran late by less mean nothing, in milliseconds.
+/// Shorter timer delays are not shown as evidence.
 const MIN_TIMER_DELAY_MS: u64 = 200;
-/// A story with more facts is not read.
+/// Maximum number of records in a diagnosis, to keep it readable.
 const MAX_EVIDENCE_RECORDS: usize = 16;
 
-/// A leadership.
+/// A term and its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LeaderTerm {
     pub(super) leader: PeerId,
@@ -21,87 +21,93 @@ pub(super) struct LeaderTerm {
     pub(super) since: u64,
 }
 
-/// All leaderships that are known, by term.
+/// Returns all terms that have a known leader, in ascending order. `records` must be sorted.
 pub(super) fn known_terms(records: &[Record]) -> Vec<LeaderTerm> {
     let mut terms: BTreeMap<u64, LeaderTerm> = BTreeMap::new();
     for record in records {
         let (leader, term) = match &record.kind {
             RecordKind::BecameLeader { term } => (&record.by, *term),
-            RecordKind::StartedFollowing { leader, term } | RecordKind::StoppedFollowing { leader, term, .. } => (leader, *term),
+            RecordKind::StartedFollowing { leader, term }
+            | RecordKind::StoppedFollowing { leader, term, .. } => (leader, *term),
             _ => continue,
         };
-        // The first one to say so knows it best.
+        // The earliest record is closest to the election.
         let leader_term = LeaderTerm { leader: leader.clone(), term, since: record.at };
         terms.entry(term).or_insert(leader_term);
     }
     terms.into_values().collect()
 }
 
-/// The end of a leadership.
+/// The end of one leadership: the input of each rule.
 pub(super) struct TermEnd<'a> {
-    /// Of all members, in their order.
+    /// The records of all members, in causal order.
     pub(super) records: &'a [Record],
     pub(super) old: &'a LeaderTerm,
     pub(super) next: Option<&'a LeaderTerm>,
 }
 
-/// What a follower says of its last leader.
+/// A follower's record of losing its leader.
 pub(super) struct FollowerView<'a> {
     pub(super) by: &'a PeerId,
-    /// When it heard the leader last.
+    /// When the follower last received a message from the leader.
     pub(super) last_contact: u64,
-    /// Why it follows it no longer.
+    /// Why the follower stopped following.
     pub(super) cause: Cause,
 }
 
 impl<'a> TermEnd<'a> {
-    /// What the leader itself says of the end.
+    /// Returns the time and details of the leader's own step-down record.
     pub(super) fn step_down(&self) -> Option<(u64, &'a StepDown)> {
         self.leader_records().find_map(|record| match &record.kind {
-            RecordKind::SteppedDown(step_down) if step_down.term == self.old.term => Some((record.at, step_down)),
+            RecordKind::SteppedDown(step_down) if step_down.term == self.old.term => {
+                Some((record.at, step_down))
+            }
             _ => None,
         })
     }
 
-    /// The records of the leader.
     pub(super) fn leader_records(&self) -> impl Iterator<Item = &'a Record> {
         self.records_of(&self.old.leader)
     }
 
-    /// The records of a member.
     pub(super) fn records_of(&self, member: &PeerId) -> impl Iterator<Item = &'a Record> {
         self.records.iter().filter(move |record| record.by == *member)
     }
 
-    /// Why the leader has handed over, as it says itself or as its successor was told.
+    /// Returns the cause of a leadership transfer, as recorded by the leader or by its successor.
     pub(super) fn transfer_cause(&self) -> Option<Cause> {
         let self_reported = self.leader_records().filter_map(|record| match record.kind {
-            RecordKind::TransferStarted { term, cause } if term == self.old.term => Some(Some(cause)),
-            // Nobody took over.
+            RecordKind::TransferStarted { term, cause } if term == self.old.term => {
+                Some(Some(cause))
+            }
+            // The transfer failed and the leader resumed.
             RecordKind::BecameLeader { term } if term == self.old.term => Some(None),
             _ => None,
         });
         self_reported.last().flatten().or_else(|| self.cause_from_timeout_now())
     }
 
-    /// Who has asked the leader for what ended its leadership.
+    /// Returns the caller of the admin request that ended the leadership with `cause`.
     pub(super) fn requested_by(&self, cause: Cause) -> Option<&'a str> {
         let until = self.ended_at();
         let mut requested = None;
         for record in self.leader_records().take_while(|record| record.at <= until) {
             match &record.kind {
-                RecordKind::AdminRequest { by, ends } if *ends == Some(cause) => requested = Some((record.at, by)),
-                // It leads anew, or nobody has taken over.
+                RecordKind::AdminRequest { by, ends } if *ends == Some(cause) => {
+                    requested = Some((record.at, by))
+                }
+                // The leader was elected again, or resumed after a failed transfer.
                 RecordKind::BecameLeader { .. } => requested = None,
                 _ => {}
             }
         }
-        // New members may need long to catch up before an old one goes. Nothing else takes so long.
+        // A removal can take arbitrarily long, because new members catch up first.
         let is_recent = |at: u64| cause == Cause::Removed || at + CAUSE_WINDOW_MS >= until;
         requested.filter(|(at, _)| is_recent(*at)).map(|(_, by)| by.as_str())
     }
 
-    /// A member stood for election right after the leader had asked it to, and told it why. Perhaps another one has won then.
+    /// Returns the cause in a TimeoutNow request that made a member campaign. That member need not
+    /// have won the election.
     fn cause_from_timeout_now(&self) -> Option<Cause> {
         let newest = self.next.map_or(u64::MAX, |next| next.term);
         let mut requested = BTreeMap::new();
@@ -122,7 +128,7 @@ impl<'a> TermEnd<'a> {
         None
     }
 
-    /// What its followers say.
+    /// Returns the records of followers that stopped following the leader.
     pub(super) fn follower_views(&self) -> impl Iterator<Item = FollowerView<'a>> {
         let old = self.old;
         self.records.iter().filter_map(move |record| match &record.kind {
@@ -136,14 +142,15 @@ impl<'a> TermEnd<'a> {
         })
     }
 
-    /// When the leadership ended, as far as that is known.
+    /// Returns the best estimate of when the leadership ended.
     pub(super) fn ended_at(&self) -> u64 {
         let last_contact = self.follower_views().map(|follower| follower.last_contact).max();
         let next = self.next.map_or(self.old.since, |next| next.since);
         self.step_down().map(|(at, _)| at).or(last_contact).unwrap_or(next)
     }
 
-    /// Until when it led for the others. One that stood still falls when it goes on, and another one may lead then.
+    /// Returns when the leadership ended from the followers' point of view. A paused leader steps
+    /// down only when it resumes, possibly after a successor was elected.
     pub(super) fn effective_end(&self) -> u64 {
         let until = self.ended_at();
         let Some(next) = self.next.filter(|next| next.since < until) else { return until };
@@ -151,7 +158,7 @@ impl<'a> TermEnd<'a> {
         last_contact.filter(|last_contact| *last_contact < next.since).max().unwrap_or(next.since)
     }
 
-    /// Whether the leader leads no longer, as far as is known.
+    /// Returns whether the records show that the leadership has ended.
     pub(super) fn has_ended(&self) -> bool {
         if self.next.is_some() || self.step_down().is_some() {
             return true;
@@ -160,7 +167,7 @@ impl<'a> TermEnd<'a> {
         if self.leader_records().any(|record| record.kind == leads) {
             return false;
         }
-        // One that has lost it may follow it again.
+        // A follower that lost the leader may follow it again, so only its last record counts.
         let mut followers = BTreeMap::new();
         for record in self.records {
             match &record.kind {
@@ -176,7 +183,8 @@ impl<'a> TermEnd<'a> {
         !followers.values().any(|follows| *follows)
     }
 
-    /// What a person wants to see of it: the last things that have to do with leaders, from some time before the end until another member leads.
+    /// Returns the last records that are relevant to the leader change, from `CAUSE_WINDOW_MS`
+    /// before `end` until the next leader is elected.
     pub(super) fn evidence(&self, end: u64) -> Vec<Record> {
         let until = self.next.map_or(u64::MAX, |next| next.since.max(end));
         let window = end.saturating_sub(CAUSE_WINDOW_MS)..=until;
@@ -184,13 +192,15 @@ impl<'a> TermEnd<'a> {
             let is_new = |term: u64| term > self.old.term;
             window.contains(&record.at)
                 && match &record.kind {
-                    RecordKind::Other | RecordKind::Started | RecordKind::VoteRejected { .. } => false,
+                    RecordKind::Other | RecordKind::Started | RecordKind::VoteRejected { .. } => {
+                        false
+                    }
                     RecordKind::TimersLate { delay_ms, .. } => *delay_ms >= MIN_TIMER_DELAY_MS,
-                    // While nobody leads, that is a story of its own.
+                    // While there is no leader, `explain_no_leader` reports these.
                     RecordKind::NoLeader { .. } => self.next.is_some(),
-                    // The last one tells under which load it fell.
+                    // Shows the leader's load shortly before it stepped down.
                     RecordKind::LoadSample => record.by == self.old.leader && record.at <= end,
-                    // Others only follow those that have noticed it.
+                    // Other causes are consequences of an election that has already started.
                     RecordKind::StoppedFollowing { cause, .. } => {
                         matches!(cause, Cause::Unresponsive | Cause::Killed)
                     }
@@ -206,7 +216,8 @@ impl<'a> TermEnd<'a> {
         facts
     }
 
-    /// Whether the process of a member ran from `from` to `to`, as it says itself.
+    /// Returns whether the records of `member` show that its process ran from `from` to `to`: it
+    /// did not restart, and no stall covered more than half of the interval.
     pub(super) fn was_running(&self, member: &PeerId, from: u64, to: u64) -> bool {
         let is_interruption = |record: &Record| match record.kind {
             RecordKind::Started => (from..=to).contains(&record.at),

@@ -1,4 +1,9 @@
-//! Why the leader changed, from what the members remember. Pure: it runs in nodes, tools and simulators.
+//! Diagnoses leader changes and failed elections from the members' flight recorders.
+//!
+//! The records of all members are merged into causal order (`order`) and split by term
+//! (`leader_terms`). An ordered list of rules (`rules`) then finds the cause of each leader change.
+//! The module does no I/O and reads no clock, so nodes, the admin tool and the simulator share it.
+//! SOFAJRaft has no equivalent.
 
 mod leader_terms;
 mod no_leader;
@@ -15,25 +20,40 @@ pub use no_leader::explain_no_leader;
 pub use record::Record;
 pub(crate) use record::{RecordKind, StepDown};
 pub(crate) use text::Date;
-use text::{TimeOfDay, Millis};
+use text::{Millis, TimeOfDay};
 
-/// Why a leader leads no longer, or why nobody leads.
+/// The cause of a leader change, or of a group having no leader.
+///
+/// Returned by [`explain`] and [`explain_no_leader`].
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Diagnosis {
-    /// When it ended, in milliseconds since 1970.
+    /// When the leadership ended, in milliseconds since the Unix epoch. If no previous leader is
+    /// known, the time at which the cause was recorded.
     pub at: u64,
-    /// Why, in one word. `docs/operations.md` has a paragraph for each, and says what to do.
+    /// The cause. `docs/operations.md` describes each cause and its remedy.
     pub code: Cause,
-    /// The whole story in one or two sentences.
+    /// A human-readable explanation in one or two sentences. The wording is not stable.
     pub text: String,
-    /// What it rests on, in the order in which it happened.
+    /// The records that support the diagnosis.
     pub facts: Vec<Record>,
 }
 
-/// Tells for each leader that `records` know why it leads no longer; the oldest one first. The more members have told what they remember, the more
-/// is known. Take their records from [`Node::recorder`](crate::Node::recorder), or let
-/// [`CliService::get_records`](crate::admin::CliService::get_records) collect them.
+/// Returns a diagnosis for each leadership that ended in `records`, oldest first.
+///
+/// Get the records from [`Node::recorder`](crate::Node::recorder) or
+/// [`CliService::get_records`](crate::admin::CliService::get_records). They may be in any order.
+/// Records from more members give a more precise diagnosis.
+///
+/// # Examples
+///
+/// ```
+/// # fn example(node: &jraft_core::Node) {
+/// for change in jraft_core::admin::explain(&node.recorder()) {
+///     println!("{}: {}", change.code, change.text);
+/// }
+/// # }
+/// ```
 pub fn explain(records: &[Record]) -> Vec<Diagnosis> {
     let records = order::causal_order(records);
     let terms = known_terms(&records);
@@ -45,12 +65,15 @@ pub fn explain(records: &[Record]) -> Vec<Diagnosis> {
     cases.filter_map(|case| diagnose(&case)).collect()
 }
 
-/// The records of several members in one order. Clocks differ, but each cause comes before its effects.
+/// Merges the records of several members into one timeline.
+///
+/// Timestamps are adjusted for clock skew, so that a campaign precedes its votes and an election
+/// precedes the records of the new leader's followers.
 pub fn timeline(records: &[Record]) -> Vec<Record> {
     order::causal_order(records)
 }
 
-/// Nothing if the leader still leads, as far as is known.
+/// Returns `None` if the records do not show that the leadership has ended.
 fn diagnose(case: &TermEnd<'_>) -> Option<Diagnosis> {
     if !case.has_ended() {
         return None;
@@ -58,15 +81,21 @@ fn diagnose(case: &TermEnd<'_>) -> Option<Diagnosis> {
     let at = case.effective_end();
     let (code, reason) = rules::cause(case);
     let old = case.old;
-    let mut text = format!("{} led term {} until {}: {reason}.", old.leader, old.term, Date(at));
+    let mut text =
+        format!("{} was leader in term {} until {}: {reason}.", old.leader, old.term, Date(at));
     text += &match case.next {
         Some(next) => {
             let gap = next.since.saturating_sub(at);
             let gap =
-                if gap > 0 { format!("; nobody led for {}", Millis(gap)) } else { String::new() };
-            format!(" {} leads term {} since {}{gap}.", next.leader, next.term, TimeOfDay(next.since))
+                if gap > 0 { format!("; no leader for {}", Millis(gap)) } else { String::new() };
+            format!(
+                " {} became leader in term {} at {}{gap}.",
+                next.leader,
+                next.term,
+                TimeOfDay(next.since)
+            )
         }
-        None => " Nobody has led since.".to_owned(),
+        None => " No leader has been elected since.".to_owned(),
     };
     Some(Diagnosis { at, code, text, facts: case.evidence(case.ended_at()) })
 }

@@ -1,16 +1,20 @@
-//! Why nobody leads a group, as its members say while they look for a leader.
+//! Diagnoses why a group has no leader, from the causes that its members record while elections
+//! fail.
 
 use std::collections::BTreeMap;
 
 use jraft_spi::Cause;
 
 use super::leader_terms::{TermEnd, known_terms};
-use super::record::{RecordKind, Record};
+use super::record::{Record, RecordKind};
 use super::text::Date;
 use super::{Diagnosis, order};
 
-/// Tells why nobody leads the group now. Nothing if somebody does, or if the members have looked for a leader for less than three election
-/// timeouts. Take the records as for [`explain`](super::explain), from as many members as possible.
+/// Returns why the group currently has no leader.
+///
+/// Returns `None` if the group has a leader, or if no member has been without one for three
+/// election timeouts. Pass the records of as many members as possible, as for
+/// [`explain`](super::explain).
 pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     let records = order::causal_order(records);
     let terms = known_terms(&records);
@@ -25,14 +29,14 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
             RecordKind::NoLeader { code } => {
                 reported.insert(&record.by, (rank(code), code, record));
             }
-            // It may be well since.
+            // A restart may have fixed the problem.
             RecordKind::Started => {
                 reported.remove(&record.by);
             }
             _ => {}
         }
     }
-    // A member that starts may have changed what others said before.
+    // A member's start can invalidate earlier reports, so prefer the reports after it.
     let starts = records.iter().filter(|record| record.kind == RecordKind::Started);
     let newest_start = starts.map(|record| record.at).max().unwrap_or_default();
     if reported.values().any(|(.., record)| record.at >= newest_start) {
@@ -40,12 +44,13 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     }
     let (_, code, record) = *reported.values().min_by_key(|(rank, ..)| rank)?;
     let since = end.map_or_else(String::new, |end| format!(" since {}", Date(end)));
-    let text = format!("Nobody leads{since}: {}.", describe(code, record));
+    let text = format!("No leader{since}: {}.", describe(code, record));
     let facts = reported.values().map(|(.., record)| (*record).clone()).collect();
     Some(Diagnosis { at: end.unwrap_or(record.at), code, text, facts })
 }
 
-/// Members see different things. What one says of itself comes first, then what a person can do most about.
+/// Returns the precedence of a cause; the lowest wins. Members can report different causes. Local
+/// disk failures come first, then the causes that an operator can best act on.
 fn rank(code: Cause) -> usize {
     const ORDER: [Cause; 8] = [
         Cause::DiskHung,
@@ -63,19 +68,20 @@ fn rank(code: Cause) -> usize {
 fn describe(code: Cause, record: &Record) -> String {
     let by = &record.by;
     match code {
-        Cause::DiskHung => format!("{by} cannot stand for election, since its disk hangs"),
-        Cause::DiskFull => format!("{by} cannot stand for election, since its disk is full"),
-        Cause::NoQuorum => format!("too few voters answer {by}"),
-        Cause::DataLoss => "a voter that is needed has lost its data".to_owned(),
+        Cause::DiskHung => format!("{by} cannot campaign because its disk is stalled"),
+        Cause::DiskFull => format!("{by} cannot campaign because its disk is full"),
+        Cause::NoQuorum => format!("{by} cannot reach a quorum"),
+        Cause::DataLoss => "a voter that the quorum needs has lost its data".to_owned(),
         Cause::StateMachineFailed => format!("the state machine of {by} has halted"),
-        Cause::StaleLog => format!(
-            "{by} lacks entries that other voters have, and these do not stand for election"
-        ),
+        Cause::StaleLog => {
+            format!("{by} has a stale log, and the voters with newer logs are not campaigning")
+        }
         Cause::WaitingForLease => {
-            "voters have just started, or have granted a lease to a leader, and wait until it ends"
+            "voters have just started or have granted a leader lease, and are waiting for \
+             it to expire"
                 .to_owned()
         }
-        Cause::SplitVote => "candidates take votes from each other".to_owned(),
-        _ => format!("{by} says why"),
+        Cause::SplitVote => "the vote is split between candidates".to_owned(),
+        _ => format!("see the log of {by}"),
     }
 }

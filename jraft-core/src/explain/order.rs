@@ -1,18 +1,21 @@
-//! Puts the records of several members into one order. Clocks differ, so a cause can seem to come after its effect. Then the clock of the member
-//! that tells the effect is behind, and all its records are moved.
+//! Merges the records of several members into causal order.
+//!
+//! With clock skew, an effect can have an earlier timestamp than its cause. The member that
+//! recorded the effect then has a slow clock, and all of its records are shifted forward.
 
 use std::collections::BTreeMap;
 
 use jraft_spi::PeerId;
 
-use super::record::{RecordKind, Record};
+use super::record::{Record, RecordKind};
 
-/// Sorts the records, each cause before its effects.
+/// Returns the records sorted by time, with timestamps shifted so that causes precede effects.
 pub(super) fn causal_order(records: &[Record]) -> Vec<Record> {
     let mut records = records.to_vec();
     let members: BTreeMap<PeerId, u64> =
         records.iter().map(|record| (record.by.clone(), 0)).collect();
-    // Each round may move one more member. Two that contradict each other would go on for ever.
+    // A shift can require another member to shift in the next round. The rounds are bounded because
+    // contradictory records would never converge.
     for _ in 0..members.len() {
         let shifts = clock_shifts(&records);
         if shifts.is_empty() {
@@ -26,7 +29,7 @@ pub(super) fn causal_order(records: &[Record]) -> Vec<Record> {
     records
 }
 
-/// By how much each member is behind.
+/// Returns how many milliseconds each member's records must be shifted forward.
 fn clock_shifts(records: &[Record]) -> BTreeMap<PeerId, u64> {
     let mut causes = BTreeMap::new();
     for record in records {
@@ -41,8 +44,12 @@ fn clock_shifts(records: &[Record]) -> BTreeMap<PeerId, u64> {
     let mut shifts = BTreeMap::new();
     for effect in records {
         let cause = match &effect.kind {
-            RecordKind::VoteGranted { candidate, term } => (candidate, CausalEvent::Campaign, *term),
-            RecordKind::StartedFollowing { leader, term } => (leader, CausalEvent::BecomeLeader, *term),
+            RecordKind::VoteGranted { candidate, term } => {
+                (candidate, CausalEvent::Campaign, *term)
+            }
+            RecordKind::StartedFollowing { leader, term } => {
+                (leader, CausalEvent::BecomeLeader, *term)
+            }
             _ => continue,
         };
         let skew = causes.get(&cause).map_or(0, |cause| cause.saturating_sub(effect.at));
@@ -54,14 +61,15 @@ fn clock_shifts(records: &[Record]) -> BTreeMap<PeerId, u64> {
     shifts
 }
 
-/// What others react to.
+/// An event that causes records on other members.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum CausalEvent {
     Campaign,
     BecomeLeader,
 }
 
-/// A clock that jumped ahead moves all earlier records of its member back: by no more than its timers were late.
+/// Returns the possible error of a record's timestamp, in milliseconds. A forward clock jump makes
+/// the member's earlier records appear older, by at most the timer delays recorded since.
 fn clock_uncertainty(records: &[Record], record: &Record) -> u64 {
     let later = records.iter().filter(|later| later.by == record.by && later.at >= record.at);
     let late = |later: &Record| match later.kind {
@@ -85,9 +93,14 @@ mod tests {
             record("a:1", decade + 9, RecordKind::BecameLeader { term: 2 }),
             record("b:1", 5, RecordKind::VoteGranted { candidate: candidate(), term: 2 }),
             record("b:1", 10, RecordKind::StartedFollowing { leader: candidate(), term: 2 }),
-            record("c:1", decade + 20, RecordKind::StartedFollowing { leader: candidate(), term: 2 }),
+            record(
+                "c:1",
+                decade + 20,
+                RecordKind::StartedFollowing { leader: candidate(), term: 2 },
+            ),
         ];
-        let order: Vec<u64> = causal_order(&records).iter().map(|record| record.at - decade).collect();
+        let order: Vec<u64> =
+            causal_order(&records).iter().map(|record| record.at - decade).collect();
         assert_eq!(order, [0, 4, 9, 9, 20]);
     }
 

@@ -1,5 +1,8 @@
-//! `Record`: one thing that a member remembers. Tools, files and other members read it, also of another version: what they do not know is
-//! [`RecordKind::Other`].
+//! Flight recorder records.
+//!
+//! Records are sent over RPC and saved in dump files, which `jraft-admin why --file` reads,
+//! possibly in another version. The serialized names must therefore stay stable. An unknown kind
+//! decodes as [`RecordKind::Other`].
 
 use std::fmt;
 
@@ -8,18 +11,21 @@ use serde::{Deserialize, Serialize};
 
 use super::text::TimeOfDay;
 
-/// One thing that a member of a group remembers: see [`Node::recorder`](crate::Node::recorder).
+/// An entry of a member's flight recorder.
+///
+/// Returned by [`Node::recorder`](crate::Node::recorder).
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// When, in milliseconds since 1970. Records of one member are as far apart as they were, whatever was done to its clock.
+    /// The time of the event, in milliseconds since the Unix epoch. Intervals between the records
+    /// of one member come from its monotonic clock, so wall clock adjustments do not affect them.
     pub at: u64,
-    /// The member.
+    /// The member that recorded the event.
     pub by: PeerId,
-    /// What happened, for people.
+    /// A human-readable description. The wording is not stable.
     pub text: String,
-    /// The same for [`explain`](crate::admin::explain).
-    #[serde(default)]
+    /// The structured form of the event, for [`explain`](crate::admin::explain).
+    #[serde(default, rename = "fact")]
     pub(crate) kind: RecordKind,
 }
 
@@ -30,69 +36,106 @@ impl Record {
     }
 }
 
-/// Its time of day (UTC), its member, and what happened.
+/// Formats the UTC time of day, the member and the description.
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}  {}  {}", TimeOfDay(self.at), self.by, self.text)
     }
 }
 
-/// What explains a change of leaders.
+/// The structured content of a record, as far as it is relevant to leader changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub(crate) enum RecordKind {
-    /// The node starts. It remembers nothing from before.
+    /// The node started. It has no earlier records.
+    #[serde(rename = "begins")]
     Started,
-    /// It stands for election.
+    /// The node became a candidate.
+    #[serde(rename = "stands")]
     Campaigned { term: u64 },
-    /// It leads, or goes on to lead after nobody took over.
+    /// The node became leader, or resumed after a failed leadership transfer.
+    #[serde(rename = "leads")]
     BecameLeader { term: u64 },
-    /// It hands over to another member.
+    /// The leader started a leadership transfer.
+    #[serde(rename = "hands_over")]
     TransferStarted { term: u64, cause: Cause },
-    /// It leads no longer.
+    /// The leader stepped down.
+    #[serde(rename = "falls")]
     SteppedDown(StepDown),
-    /// It follows a leader.
+    /// The node started following a leader.
+    #[serde(rename = "follows")]
     StartedFollowing { leader: PeerId, term: u64 },
-    /// It follows a leader no longer, which it heard last so many milliseconds ago.
-    StoppedFollowing { leader: PeerId, term: u64, last_contact_ms: u64, cause: Cause },
-    /// It votes for another member.
+    /// The node stopped following a leader, whose last message arrived `last_contact_ms` earlier.
+    #[serde(rename = "leaves")]
+    StoppedFollowing {
+        leader: PeerId,
+        term: u64,
+        #[serde(rename = "silent")]
+        last_contact_ms: u64,
+        cause: Cause,
+    },
+    /// The node voted for another member.
+    #[serde(rename = "votes")]
     VoteGranted { candidate: PeerId, term: u64 },
-    /// It refuses its vote.
+    /// The node rejected a vote request.
+    #[serde(rename = "refuses")]
     VoteRejected { candidate: PeerId },
-    /// A leader hands over to it.
+    /// The leader chose this node as the target of a leadership transfer.
+    #[serde(rename = "asked_to_lead")]
     TimeoutNowReceived { leader: PeerId, cause: Cause },
-    /// Leaders: a peer has not answered for so many milliseconds.
-    PeerUnresponsive { peer: PeerId, last_contact_ms: u64 },
-    /// Nobody has led for some time, and this may be why.
+    /// The leader has had no response from a peer for `last_contact_ms`.
+    #[serde(rename = "peer_silent")]
+    PeerUnresponsive {
+        peer: PeerId,
+        #[serde(rename = "silent")]
+        last_contact_ms: u64,
+    },
+    /// The node has had no leader for some time. `code` is the likely cause.
     NoLeader {
         #[serde(default)]
         code: Cause,
     },
-    /// Somebody wants it to change something. A leader would lead no longer for this reason.
+    /// The node received an admin request from `by`. If the request can end the leadership, `ends`
+    /// is the resulting cause.
+    #[serde(rename = "asked")]
     AdminRequest { by: String, ends: Option<Cause> },
-    /// Its state machine has halted, or does not return.
-    StateMachineFailed { reason: String },
-    /// Something else that a person should see.
+    /// The state machine halted, or a call into it is not returning.
+    #[serde(rename = "machine_fails")]
+    StateMachineFailed {
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    /// Another event that an operator should see.
+    #[serde(rename = "trouble")]
     Warning,
-    /// Its timers ran so many milliseconds too late. Perhaps because its machine was suspended.
-    TimersLate { delay_ms: u64, suspended: bool },
-    /// How much it did, and how long that took.
+    /// Timers fired `delay_ms` late. `suspended` is set if the machine was suspended.
+    #[serde(rename = "late")]
+    TimersLate {
+        #[serde(rename = "by")]
+        delay_ms: u64,
+        suspended: bool,
+    },
+    /// A periodic sample of throughput and latency.
+    #[serde(rename = "pulse")]
     LoadSample,
-    /// Nothing that explains a change of leaders.
+    /// An event that is irrelevant to leader changes, or unknown to this version.
     #[default]
     #[serde(other)]
     Other,
 }
 
-/// The end of a leadership, as the leader tells it.
+/// The leader's own record of stepping down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StepDown {
     pub(crate) term: u64,
     pub(crate) cause: Cause,
+    #[serde(rename = "why")]
     pub(crate) reason: String,
-    /// How long a peer may be silent, in milliseconds.
+    /// How long a peer may go without responding before it counts as unresponsive.
+    #[serde(rename = "limit")]
     pub(crate) timeout_ms: u64,
-    /// How long each peer had been, in milliseconds, and why the last request to it failed.
+    /// For each peer: milliseconds since its last response, and the error of the last request.
+    #[serde(rename = "silent")]
     pub(crate) peers: Vec<(PeerId, u64, Option<String>)>,
     /// The error of the last request to an unresponsive peer, if a certificate was rejected.
     #[serde(default)]

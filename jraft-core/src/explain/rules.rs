@@ -1,13 +1,15 @@
-//! Why a leadership ended. The rules are tried in their order. The first one counts that has all its evidence. What a member says of itself comes
-//! before what others guess.
+//! Rules that determine why a leadership ended.
+//!
+//! The rules are tried in order, and the first one whose evidence is complete wins. What a member
+//! reports about itself takes precedence over what other members infer.
 
 use jraft_spi::{Cause, PeerId};
 
-use super::leader_terms::{TermEnd, FollowerView};
+use super::leader_terms::{FollowerView, TermEnd};
 use super::record::{RecordKind, StepDown};
-use super::text::{TimeOfDay, Millis, join_peers};
+use super::text::{Millis, TimeOfDay, join_peers};
 
-/// A cause, and the same in a sentence that begins behind a colon.
+/// A cause and its description, phrased to follow a colon.
 pub(super) type Finding = (Cause, String);
 
 type Rule = fn(&TermEnd<'_>) -> Option<Finding>;
@@ -27,7 +29,8 @@ pub(super) fn cause(case: &TermEnd<'_>) -> Finding {
     rules.iter().find_map(|rule| rule(case)).unwrap_or_else(|| unknown(case))
 }
 
-/// The leader, its disk or its state machine failed. It says so itself, or has said so to its successor.
+/// The leader, its disk or its state machine failed, according to its own records or its TimeoutNow
+/// request.
 fn failed(case: &TermEnd<'_>) -> Option<Finding> {
     const FAILURES: [Cause; 5] = [
         Cause::InternalError,
@@ -40,11 +43,11 @@ fn failed(case: &TermEnd<'_>) -> Option<Finding> {
     let self_reported = step_down.filter(|step_down| FAILURES.contains(&step_down.cause));
     let cause = self_reported.map(|step_down| step_down.cause).or_else(|| case.transfer_cause())?;
     let summary = match cause {
-        Cause::InternalError => "it broke an invariant",
+        Cause::InternalError => "an internal invariant was violated",
         Cause::StorageFailed => "its disk failed",
         Cause::StateMachineFailed => "its state machine failed",
         Cause::DiskFull => "its disk is full",
-        Cause::DiskHung => "its disk finished no write",
+        Cause::DiskHung => "its disk stalled",
         _ => return None,
     };
     let reason = match cause {
@@ -52,7 +55,7 @@ fn failed(case: &TermEnd<'_>) -> Option<Finding> {
         _ => self_reported.map(|step_down| step_down.reason.clone()),
     };
     let text = match (cause, reason) {
-        // That is a whole sentence.
+        // The reason already names the failure.
         (Cause::DiskFull | Cause::DiskHung, Some(reason)) => reason,
         (_, Some(reason)) => format!("{summary}: {reason}"),
         (_, None) => summary.to_owned(),
@@ -63,24 +66,28 @@ fn failed(case: &TermEnd<'_>) -> Option<Finding> {
 fn state_machine_error(case: &TermEnd<'_>) -> Option<String> {
     let until = case.ended_at();
     let reason =
-        case.leader_records().filter(|record| record.at <= until).filter_map(|record| match &record.kind {
-            RecordKind::StateMachineFailed { reason } => Some(reason.clone()),
-            _ => None,
-        });
+        case.leader_records().filter(|record| record.at <= until).filter_map(
+            |record| match &record.kind {
+                RecordKind::StateMachineFailed { reason } => Some(reason.clone()),
+                _ => None,
+            },
+        );
     reason.last()
 }
 
-/// The process of the leader did not run, its machine was suspended, or its clock jumped. Its timers were late, and the last word that its
-/// followers heard tells which.
+/// The leader's timers fired late: its process was paused, its machine was suspended, or its clock
+/// jumped. The followers' last contact distinguishes a pause from a clock jump.
 fn stalled(case: &TermEnd<'_>) -> Option<Finding> {
     let (at, step_down) = case.step_down()?;
     let silence = longest_silence(step_down);
     let late = case.leader_records().filter_map(|record| match record.kind {
-        RecordKind::TimersLate { delay_ms, suspended } if record.at <= at + CLOCK_TOLERANCE_MS => Some((record.at, delay_ms, suspended)),
+        RecordKind::TimersLate { delay_ms, suspended } if record.at <= at + CLOCK_TOLERANCE_MS => {
+            Some((record.at, delay_ms, suspended))
+        }
         _ => None,
     });
     let (woke, delay_ms, suspended) = late.last()?;
-    // It must explain the end: an older one does not, nor one that is short beside the silence of the others.
+    // Ignore a delay that is too old or too short to explain the step-down.
     if woke + step_down.timeout_ms < at || 2 * delay_ms < silence.max(step_down.timeout_ms) {
         return None;
     }
@@ -90,41 +97,43 @@ fn stalled(case: &TermEnd<'_>) -> Option<Finding> {
     }
     let last_contact = case.follower_views().map(|follower| follower.last_contact).max()?;
     if last_contact + delay_ms / 2 > woke {
-        return Some((Cause::ClockJumped, format!("its clock jumped ahead by {span}")));
+        return Some((Cause::ClockJumped, format!("its clock jumped forward by {span}")));
     }
-    let text = format!("its process did not run for {span}: stopped, swapped out, or without CPU");
+    let text =
+        format!("its process was paused for {span} (stopped, swapped out or starved of CPU)");
     Some((Cause::Paused, text))
 }
 
-/// The leader gave its leadership away.
+/// The leader transferred its leadership.
 fn transferred(case: &TermEnd<'_>) -> Option<Finding> {
     let cause = case.transfer_cause()?;
     let to = case.next.map_or_else(String::new, |next| format!(" to {}", next.leader));
     let text = match cause {
         Cause::Transfer => match case.requested_by(cause) {
-            Some(by) => format!("{by} asked it to hand over{to}"),
-            None => format!("it was asked to hand over{to}"),
+            Some(by) => format!("{by} requested a leadership transfer{to}"),
+            None => format!("it was asked to transfer leadership{to}"),
         },
-        Cause::Priority => format!("it handed over{to}, which has a higher priority"),
-        Cause::ShutDown => format!("it was shut down, and handed over{to}"),
-        Cause::Removed => format!("{}, and handed over{to}", removed(case)),
+        Cause::Priority => format!("it transferred leadership{to}, which has a higher priority"),
+        Cause::ShutDown => format!("it was shut down and transferred leadership{to}"),
+        Cause::Removed => format!("{} and transferred leadership{to}", removed(case)),
         _ => return None,
     };
     Some((cause, text))
 }
 
-/// The leader says why, and nothing else could explain it.
+/// The leader recorded a cause that needs no further evidence.
 fn self_reported_cause(case: &TermEnd<'_>) -> Option<Finding> {
     let (_, step_down) = case.step_down()?;
     let text = match step_down.cause {
         Cause::ShutDown => "it was shut down".to_owned(),
         Cause::Removed => removed(case),
         Cause::ResetPeers => match case.requested_by(step_down.cause) {
-            Some(by) => format!("{by} named the members by hand"),
-            None => "the members were named by hand".to_owned(),
+            Some(by) => format!("{by} forced a new configuration"),
+            None => "a new configuration was forced".to_owned(),
         },
         Cause::TwoLeaders => format!(
-            "{}. This must never happen: keep the data directories of both, and report it",
+            "{}. This is a safety violation: keep the data directories of both nodes and \
+             report a bug",
             step_down.reason
         ),
         _ => return None,
@@ -137,62 +146,77 @@ fn removed(case: &TermEnd<'_>) -> String {
     format!("it was removed from the group{by}")
 }
 
-/// It remembers nothing of the end, and its machine refuses connections.
+/// The leader has no step-down record, and its host refuses connections.
 fn killed(case: &TermEnd<'_>) -> Option<Finding> {
     let saw_closed_port = |follower: &FollowerView<'_>| follower.cause == Cause::Killed;
-    (case.step_down().is_none() && case.follower_views().any(|follower| saw_closed_port(&follower))).then(|| {
-        let text =
-            "its process ended without a word: it was killed, has crashed, or had no memory left";
-        (Cause::Killed, text.to_owned())
-    })
+    (case.step_down().is_none() && case.follower_views().any(|follower| saw_closed_port(&follower)))
+        .then(|| {
+            let text =
+                "its process exited without shutting down (killed, crashed or out of memory)";
+            (Cause::Killed, text.to_owned())
+        })
 }
 
-/// The last requests to a majority failed over certificates.
+/// The last request to an unresponsive peer failed because a certificate was rejected.
 fn certificate_rejected(case: &TermEnd<'_>) -> Option<Finding> {
     let (_, step_down) = case.step_down()?;
     let error = step_down.certificate_error.as_ref()?;
-    Some((Cause::Tls, format!("its connections were refused: {error}")))
+    Some((Cause::Tls, format!("a TLS certificate was rejected: {error}")))
 }
 
-/// One side heard the other until the end, and the other did not.
+/// Messages between the leader and its peers arrived in one direction only.
 fn asymmetric_partition(case: &TermEnd<'_>) -> Option<Finding> {
     let (at, step_down) = case.step_down()?;
     let unresponsive = unresponsive_peers(step_down)?;
     let span = Millis(longest_silence(step_down));
-    // A leader without answers asks again, but not often.
+    // Allow for gaps: a leader retries only occasionally when it gets no responses.
     let received_from_leader = |peer: &&PeerId| {
         let mut follower_views = case.follower_views().filter(|follower| follower.by == *peer);
-        follower_views.any(|follower| follower.last_contact + longest_silence(step_down) > at + step_down.timeout_ms / 2)
+        follower_views.any(|follower| {
+            follower.last_contact + longest_silence(step_down) > at + step_down.timeout_ms / 2
+        })
     };
     if unresponsive.iter().all(received_from_leader) {
         let peers = join_peers(unresponsive);
         let text = format!(
-            "it did not hear {peers} for {span}, though they heard it: the way back is broken or slow"
+            "it received nothing from {peers} for {span}, although its own messages \
+             arrived: the inbound link is down or slow"
         );
         return Some((Cause::AsymmetricPartition, text));
     }
     let peer = unresponsive.iter().find(|peer| is_inbound_only(case, peer, at, step_down))?;
-    let text =
-        format!("{peer} did not hear it, though it heard {peer}: the way there is broken or slow");
+    let text = format!(
+        "its messages did not reach {peer}, although messages from {peer} arrived: the \
+         outbound link is down or slow"
+    );
     Some((Cause::AsymmetricPartition, text))
 }
 
-/// Whether messages of `peer` reached the old leader while those of the old leader did not reach `peer`: before the end, or afterwards, when
-/// `peer` led.
+/// Returns whether messages from `peer` reached the old leader while none arrived in the other
+/// direction, either before the step-down or later, when `peer` was leader.
 fn is_inbound_only(case: &TermEnd<'_>, peer: &PeerId, end: u64, step_down: &StepDown) -> bool {
     let silences = case.records_of(peer).filter_map(|record| match &record.kind {
-        RecordKind::PeerUnresponsive { peer, last_contact_ms } if *peer == case.old.leader && record.at > end => {
-            // A new leader counts from its election, and is followed at the same time.
-            Some(record.at.saturating_sub(last_contact_ms + CLOCK_TOLERANCE_MS)..record.at.saturating_sub(CLOCK_TOLERANCE_MS))
+        RecordKind::PeerUnresponsive { peer, last_contact_ms }
+            if *peer == case.old.leader && record.at > end =>
+        {
+            // A new leader measures from its election, which is also when the others start
+            // following it. Exclude that moment.
+            Some(
+                record.at.saturating_sub(last_contact_ms + CLOCK_TOLERANCE_MS)
+                    ..record.at.saturating_sub(CLOCK_TOLERANCE_MS),
+            )
         }
         _ => None,
     });
-    let before = end.saturating_sub(longest_silence(step_down)) + CLOCK_TOLERANCE_MS..end.saturating_sub(CLOCK_TOLERANCE_MS);
+    let before = end.saturating_sub(longest_silence(step_down)) + CLOCK_TOLERANCE_MS
+        ..end.saturating_sub(CLOCK_TOLERANCE_MS);
     let mut silences: Vec<_> = silences.collect();
     silences.push(before);
     case.leader_records().any(|record| {
         let is_from_peer = match &record.kind {
-            RecordKind::VoteRejected { candidate } | RecordKind::VoteGranted { candidate, .. } => candidate == peer,
+            RecordKind::VoteRejected { candidate } | RecordKind::VoteGranted { candidate, .. } => {
+                candidate == peer
+            }
             RecordKind::StartedFollowing { leader, .. } => leader == peer,
             _ => false,
         };
@@ -200,30 +224,36 @@ fn is_inbound_only(case: &TermEnd<'_>, peer: &PeerId, end: u64, step_down: &Step
     })
 }
 
-/// Too few members answered.
+/// The leader lost contact with a quorum, or saw a higher term.
 fn quorum_lost(case: &TermEnd<'_>) -> Option<Finding> {
     let (at, step_down) = case.step_down()?;
     if !matches!(step_down.cause, Cause::QuorumLost | Cause::HigherTerm) {
         return None;
     }
     let Some(unresponsive) = unresponsive_peers(step_down) else {
-        return (step_down.cause == Cause::HigherTerm).then(|| (step_down.cause, step_down.reason.clone()));
+        return (step_down.cause == Cause::HigherTerm)
+            .then(|| (step_down.cause, step_down.reason.clone()));
     };
     let silence = longest_silence(step_down);
-    let who = join_peers(unresponsive.iter().copied());
-    let text = format!("no answer from {who} for {} (limit {})", Millis(silence), Millis(step_down.timeout_ms));
+    let peers = join_peers(unresponsive.iter().copied());
+    let text = format!(
+        "no response from {peers} for {} (timeout {})",
+        Millis(silence),
+        Millis(step_down.timeout_ms)
+    );
     if unresponsive.iter().all(|peer| case.was_running(peer, at.saturating_sub(silence), at)) {
-        let text = format!("{text}, though they lived: the network between them was broken");
+        let text = format!("{text}, although they were running: the network was partitioned");
         return Some((Cause::Partitioned, text));
     }
     Some((Cause::QuorumLost, text))
 }
 
-/// Its followers heard it no more, and it says nothing.
+/// The followers lost contact with the leader, and it has no step-down record.
 fn leader_unresponsive(case: &TermEnd<'_>) -> Option<Finding> {
     let is_lost = |follower: FollowerView<'_>| follower.cause == Cause::Unresponsive;
     (case.step_down().is_none() && case.follower_views().any(is_lost)).then(|| {
-        let text = "it stopped answering, and has not told why so far: its process, its machine or the way to it is gone";
+        let text = "it stopped responding and has not reported a cause: its process, machine or \
+         network link is down";
         (Cause::Unresponsive, text.to_owned())
     })
 }
@@ -231,26 +261,26 @@ fn leader_unresponsive(case: &TermEnd<'_>) -> Option<Finding> {
 fn unknown(case: &TermEnd<'_>) -> Finding {
     let leader = &case.old.leader;
     let text = match case.leader_records().next() {
-        Some(first) => format!(
-            "the cause is not known; {leader} remembers nothing from before {}",
-            TimeOfDay(first.at)
-        ),
-        None => format!("the cause is not known; {leader} does not tell"),
+        Some(first) => {
+            format!("the cause is unknown; {leader} has no records before {}", TimeOfDay(first.at))
+        }
+        None => format!("the cause is unknown; {leader} provided no records"),
     };
     (Cause::Unknown, text)
 }
 
-/// The peers that were silent for too long, if there are any.
+/// Returns the peers that exceeded the timeout, or `None` if there are none.
 fn unresponsive_peers(step_down: &StepDown) -> Option<Vec<&PeerId>> {
-    let unresponsive = step_down.peers.iter().filter(|(_, elapsed, _)| *elapsed > step_down.timeout_ms);
+    let unresponsive =
+        step_down.peers.iter().filter(|(_, elapsed, _)| *elapsed > step_down.timeout_ms);
     let unresponsive: Vec<&PeerId> = unresponsive.map(|(peer, ..)| peer).collect();
     (!unresponsive.is_empty()).then_some(unresponsive)
 }
 
-/// How long a peer was silent at most, in milliseconds.
+/// Returns the longest time since any peer's last response, in milliseconds.
 fn longest_silence(step_down: &StepDown) -> u64 {
     step_down.peers.iter().map(|(_, elapsed, _)| *elapsed).max().unwrap_or_default()
 }
 
-/// Clocks of different members agree within so many milliseconds.
+/// Assumed maximum clock skew between members.
 const CLOCK_TOLERANCE_MS: u64 = 150;

@@ -1,4 +1,4 @@
-//! Times and names, as sentences have them.
+//! Formats times, durations and peer lists for diagnoses.
 
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
@@ -16,7 +16,7 @@ fn date_and_time(millis: u64) -> (String, String) {
     (date.to_owned(), time.to_owned())
 }
 
-/// A time of day (UTC), of milliseconds since 1970: `12:00:03.412`.
+/// Displays a Unix timestamp in milliseconds as a UTC time of day: `12:00:03.412`.
 pub(crate) struct TimeOfDay(pub(crate) u64);
 
 impl fmt::Display for TimeOfDay {
@@ -25,11 +25,11 @@ impl fmt::Display for TimeOfDay {
     }
 }
 
-/// The same behind its date: `2026-12-22 12:00:03.412 UTC`.
+/// Displays a Unix timestamp in milliseconds with its date: `2026-12-22 12:00:03.412 UTC`.
 pub(crate) struct Date(pub(crate) u64);
 
 impl Date {
-    /// Sorted by name, files are sorted by time.
+    /// Returns the timestamp in a form that is valid in file names and sorts chronologically.
     pub(crate) fn file_name(&self) -> String {
         self.to_string().trim_end_matches(" UTC").replace(' ', "T").replace(':', "-")
     }
@@ -42,7 +42,7 @@ impl fmt::Display for Date {
     }
 }
 
-/// So many milliseconds, as people say it: `930 ms`, `5.2 s`.
+/// Displays a duration in milliseconds: `930 ms`, `5.2 s`.
 pub(super) struct Millis(pub(super) u64);
 
 impl fmt::Display for Millis {
@@ -55,13 +55,13 @@ impl fmt::Display for Millis {
     }
 }
 
-/// `a, b and c`.
+/// Joins peers as `a, b and c`.
 pub(super) fn join_peers<'a>(peers: impl IntoIterator<Item = &'a PeerId>) -> String {
     let mut names: Vec<String> = peers.into_iter().map(ToString::to_string).collect();
     match names.pop() {
         Some(last) if names.is_empty() => last,
         Some(last) => format!("{} and {last}", names.join(", ")),
-        None => "nobody".to_owned(),
+        None => "no peer".to_owned(),
     }
 }
 

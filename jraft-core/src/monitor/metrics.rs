@@ -1,19 +1,19 @@
-//! The list of all metrics: name, meaning, and where the value stands in a report.
+//! The table of per-node metrics: name, help text, and how to read the value from a report.
 
 use jraft_spi::metrics::HistogramSnapshot;
 
 use crate::node_status::Role;
 use crate::report::{NodeReport, PeerReport, ReplicationState};
 
-/// A metric of nodes.
+/// A per-node metric.
 pub(super) struct Metric {
-    /// Without the prefix `jraft_`.
+    /// The name without the `jraft_` prefix.
     pub(super) name: &'static str,
     pub(super) help: &'static str,
     pub(super) read: Read,
 }
 
-/// How its values are read.
+/// The type of a metric, with the function that reads its values.
 pub(super) enum Read {
     Gauge(fn(&NodeReport) -> f64),
     /// One gauge for each value of a label.
@@ -22,7 +22,7 @@ pub(super) enum Read {
     /// One counter for each value of a label.
     Counters(&'static str, fn(&NodeReport) -> Vec<(&str, u64)>),
     Histogram(fn(&NodeReport) -> &HistogramSnapshot),
-    /// One gauge for each peer, told by leaders.
+    /// One gauge for each peer. Only leaders report these.
     Peers(fn(&PeerReport) -> f64),
 }
 
@@ -40,174 +40,202 @@ fn seconds(millis: u64) -> f64 {
     millis as f64 / 1000.0
 }
 
-/// All of them, in the order in which they are printed.
+/// All per-node metrics, in output order.
 pub(super) const METRICS: &[Metric] = &[
-    metric("is_leader", "1 if this node leads", Gauge(|node| flag(node.is_leader()))),
+    metric("is_leader", "1 if this node is the leader", Gauge(|node| flag(node.is_leader()))),
     metric(
         "has_leader",
-        "1 if this node knows a leader",
+        "1 if this node knows the current leader",
         Gauge(|node| flag(node.status.leader.is_some())),
     ),
     metric(
         "is_learner",
-        "1 if this node never votes",
+        "1 if this node is a learner",
         Gauge(|node| flag(node.status.conf.is_learner(&node.status.id))),
     ),
     metric(
         "failed",
-        "1 if this node needs a restart",
+        "1 if this node has failed and must be restarted",
         Gauge(|node| flag(node.status.role == Role::Error)),
     ),
     metric(
         "ready",
-        "1 if clients can count on this node, as /readyz says",
+        "1 if this node passes all /readyz checks",
         Gauge(|node| flag(node.checks.iter().all(|check| check.problem.is_none()))),
     ),
     metric(
-        "states_differ",
-        "1 if the leader has found that a member has another state, or has applied other entries",
+        "state_diverged",
+        "1 if the leader has detected a member with a different state or applied log",
         Gauge(|node| flag(node.state_divergence.is_some())),
     ),
-    metric("term", "Raft's term", Gauge(|node| node.status.term.0 as f64)),
-    metric("voters", "Members that vote", Gauge(|node| node.status.conf.peers().len() as f64)),
+    metric("term", "Current Raft term", Gauge(|node| node.status.term.0 as f64)),
+    metric(
+        "voters",
+        "Number of voters in the configuration",
+        Gauge(|node| node.status.conf.peers().len() as f64),
+    ),
     metric(
         "learners",
-        "Members that do not vote",
+        "Number of learners in the configuration",
         Gauge(|node| node.status.conf.learners().len() as f64),
     ),
     metric(
-        "spare_voters",
-        "Leaders: so many more voters may fail before the group stops",
+        "failure_tolerance",
+        "Number of additional voters that can fail without loss of quorum (leader only)",
         Gauge(|node| node.failure_tolerance.map_or(f64::NAN, |voters| voters as f64)),
     ),
     metric(
         "leader_changes_total",
-        "How often this node has learnt of a new leader",
+        "Total number of leader changes seen by this node",
         Counter(|node| node.leader_changes as f64),
     ),
     metric(
-        "leader_silent_seconds",
-        "Followers: since the last word of the leader",
+        "leader_last_contact_seconds",
+        "Time since this follower last received a message from the leader",
         Gauge(|node| node.leader_last_contact_ms.map_or(0.0, seconds)),
     ),
     metric(
         "elections_total",
-        "Elections in which this node stood, by `result`",
+        "Total number of elections in which this node campaigned, by `result`",
         Counters("result", |node| vec![("won", node.elections.won), ("lost", node.elections.lost)]),
     ),
     metric(
-        "leaderships_ended_total",
-        "How often this node has led no longer, by `cause`",
+        "step_downs_total",
+        "Total number of times this node stepped down as leader, by `cause`",
         Counters("cause", |node| named(&node.elections.step_downs)),
     ),
     metric(
         "proposals_total",
-        "Commands that were proposed here, by `outcome`: committed, or nobody knows",
+        "Total number of proposals accepted by this node, by `outcome`: committed or unknown",
         Counters("outcome", |node| {
             vec![("committed", node.proposals.committed), ("unknown", node.proposals.unknown)]
         }),
     ),
     metric(
-        "refused_total",
-        "Commands that this node refused, by `why`",
-        Counters("why", |node| named(&node.proposals.rejected)),
+        "proposals_rejected_total",
+        "Total number of proposals rejected by this node, by `reason`",
+        Counters("reason", |node| named(&node.proposals.rejected)),
     ),
     metric(
-        "waiting_proposals",
-        "Commands that wait to be taken in",
+        "proposals_queued",
+        "Number of proposals waiting to be appended to the log",
         Gauge(|node| node.proposals.queued as f64),
     ),
     metric(
         "proposal_seconds",
-        "From the call to the answer",
+        "End-to-end proposal latency, from submission until applied",
         Histogram(|node| &node.proposals.total),
     ),
     metric(
         "queue_seconds",
-        "First stage of a proposal: it waits to be taken in",
+        "Proposal stage 1: time in the proposal queue",
         Histogram(|node| &node.proposals.queue),
     ),
     metric(
         "commit_seconds",
-        "Second stage: until a majority has it",
+        "Proposal stage 2: time from append to commit",
         Histogram(|node| &node.proposals.commit),
     ),
     metric(
         "apply_wait_seconds",
-        "Third stage: a batch waits for the state machine",
+        "Proposal stage 3: time a committed batch waits for the state machine",
         Histogram(|node| &node.proposals.apply_wait),
     ),
     metric(
         "apply_seconds",
-        "Last stage: one call of on_apply, which gets a batch",
+        "Proposal stage 4: duration of one on_apply call, which applies a batch",
         Histogram(|node| &node.proposals.apply),
     ),
     metric(
         "reads_total",
-        "Linearizable reads, by `how`",
-        Counters("how", |node| {
+        "Total number of linearizable reads, by `mode`: index, lease or failed",
+        Counters("mode", |node| {
             let reads = &node.reads;
             vec![("index", reads.by_index), ("lease", reads.by_lease), ("failed", reads.failed)]
         }),
     ),
-    metric("sync_seconds", "Syncs of the log", Histogram(|node| &node.log.fsync)),
-    metric("vote_save_seconds", "Saves of term and vote", Histogram(|node| &node.log.meta_fsync)),
     metric(
-        "disk_waits_seconds",
-        "The age of the oldest write that has not ended. A disk that hangs shows here, and in no histogram",
+        "wal_fsync_duration_seconds",
+        "Latency of log fsyncs",
+        Histogram(|node| &node.log.fsync),
+    ),
+    metric(
+        "meta_fsync_duration_seconds",
+        "Latency of persisting the term and vote",
+        Histogram(|node| &node.log.meta_fsync),
+    ),
+    metric(
+        "disk_stall_seconds",
+        "Age of the oldest incomplete write. Shows a stalled disk, which histograms do not",
         Gauge(|node| seconds(node.log.disk_stall_ms)),
     ),
     metric(
         "disk_full",
-        "1 if there is no room",
+        "1 if the disk is full",
         Gauge(|node| flag(node.status.disk_full.is_some())),
     ),
     metric(
         "log_entries_total",
-        "Entries written to the log",
+        "Total number of entries written to the log",
         Counter(|node| node.log.written_entries as f64),
     ),
     metric(
         "log_bytes_total",
-        "Payloads written to the log",
+        "Total payload bytes written to the log",
         Counter(|node| node.log.written_bytes as f64),
     ),
-    metric("log_first_index", "The first entry in the log", Gauge(|node| node.log.first as f64)),
-    metric("log_last_index", "The last entry in the log", Gauge(|node| node.log.last as f64)),
-    metric("committed_index", "The last committed entry", Gauge(|node| node.log.committed as f64)),
-    metric("applied_index", "The last applied entry", Gauge(|node| node.log.applied as f64)),
+    metric("log_first_index", "Index of the first log entry", Gauge(|node| node.log.first as f64)),
+    metric("log_last_index", "Index of the last log entry", Gauge(|node| node.log.last as f64)),
+    metric(
+        "committed_index",
+        "Index of the last committed entry",
+        Gauge(|node| node.log.committed as f64),
+    ),
+    metric(
+        "applied_index",
+        "Index of the last applied entry",
+        Gauge(|node| node.log.applied as f64),
+    ),
     metric(
         "snapshot_index",
-        "The last entry of the newest snapshot",
+        "Last index included in the latest snapshot",
         Gauge(|node| node.log.snapshot as f64),
     ),
-    metric("log_memory_bytes", "Entries in memory", Gauge(|node| node.log.memory_bytes as f64)),
-    metric("log_disk_bytes", "Entries on the disk", Gauge(|node| node.log.disk_bytes as f64)),
+    metric(
+        "log_memory_bytes",
+        "Size of the log entries in memory",
+        Gauge(|node| node.log.memory_bytes as f64),
+    ),
+    metric("log_disk_bytes", "Size of the log on disk", Gauge(|node| node.log.disk_bytes as f64)),
     metric(
         "log_oldest_seconds",
-        "The age of the oldest entry, or of this process if that is younger",
+        "Age of the oldest log entry, capped at the process uptime",
         Gauge(|node| seconds(node.log.oldest_entry_age_ms)),
     ),
     metric(
         "snapshots_total",
-        "Snapshots that were saved or installed, by `result`",
+        "Total number of snapshot saves and installs, by `result`",
         Counters("result", |node| {
             vec![("ok", node.log.snapshots), ("failed", node.log.snapshots_failed)]
         }),
     ),
     metric(
         "snapshot_last_seconds",
-        "How long the last snapshot took, by `kind`: to save it, or to install one of a leader",
+        "Duration of the last snapshot operation, by `kind`: save or install",
         Gauges("kind", |node| {
             let took = |millis: Option<u64>| millis.map_or(f64::NAN, seconds);
             let log = &node.log;
             vec![("save", took(log.snapshot_save_ms)), ("install", took(log.snapshot_install_ms))]
         }),
     ),
-    metric("peer_lag_entries", "Entries that a peer lacks", Peers(|peer| peer.lag as f64)),
+    metric(
+        "peer_lag_entries",
+        "Number of entries by which a peer lags the leader",
+        Peers(|peer| peer.lag as f64),
+    ),
     metric(
         "peer_needs_snapshot",
-        "1 if a peer lacks entries that are gone, so that it needs a snapshot",
+        "1 if a peer needs compacted entries and must install a snapshot",
         Peers(|peer| {
             flag(matches!(
                 peer.state,
@@ -216,28 +244,28 @@ pub(super) const METRICS: &[Metric] = &[
         }),
     ),
     metric(
-        "peer_silent_seconds",
-        "Since the last answer of a peer",
+        "peer_last_contact_seconds",
+        "Time since the last response from a peer",
         Peers(|peer| seconds(peer.last_contact_ms)),
     ),
     metric(
         "peer_round_trip_seconds",
-        "The shortest recent round trip to a peer",
+        "Minimum recent round-trip time to a peer",
         Peers(|peer| peer.round_trip_us.map_or(f64::NAN, |micros| micros as f64 / 1e6)),
     ),
     metric(
         "peer_inflight_bytes",
-        "Entries on their way to a peer",
+        "Size of the entries in flight to a peer",
         Peers(|peer| peer.inflight_bytes as f64),
     ),
     metric(
         "peer_window_bytes",
-        "The most that may be on its way to a peer",
+        "Maximum size of the entries in flight to a peer",
         Peers(|peer| peer.window_bytes as f64),
     ),
     metric(
         "peer_errors",
-        "Failures since a peer last took entries",
+        "Number of failed requests since a peer last accepted entries",
         Peers(|peer| peer.errors as f64),
     ),
 ];

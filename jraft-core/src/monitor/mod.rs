@@ -1,4 +1,5 @@
-//! What operators look at: metrics, health, and a page. All of it shows [`NodeReport`](crate::report::NodeReport)s.
+//! Monitoring: Prometheus metrics, health probes and the status page, built mainly from
+//! [`NodeReport`](crate::report::NodeReport)s.
 
 #[cfg(feature = "http")]
 mod http;

@@ -1,9 +1,9 @@
-//! What the operating system knows of this process, under the names that all Prometheus clients use. Linux only.
+//! The standard `process_*` metrics of Prometheus clients, read from `/proc`. Linux only.
 
 use std::fmt::Write;
 use std::fs;
 
-/// Appends what can be read.
+/// Appends the process metrics that are available.
 pub(super) fn render(text: &mut String) {
     let mut line = |name: &str, kind: &str, value: Option<f64>| {
         if let Some(value) = value {
@@ -12,7 +12,7 @@ pub(super) fn render(text: &mut String) {
         }
     };
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The name of the program is in brackets, and may hold anything.
+    // The command name is in parentheses and may contain any character.
     let fields: Vec<u64> = stat
         .rsplit_once(") ")
         .map(|(_, rest)| rest.split(' ').map(|field| field.parse().unwrap_or(0)).collect())
@@ -21,14 +21,15 @@ pub(super) fn render(text: &mut String) {
     let cpu = field(14).zip(field(15)).map(|(user, system)| (user + system) / TICKS_PER_SECOND);
     line("process_cpu_seconds_total", "counter", cpu);
     line("process_resident_memory_bytes", "gauge", resident().map(|kib| kib * 1024.0));
-    let booted = boot_time().zip(field(22)).map(|(booted, ticks)| booted + ticks / TICKS_PER_SECOND);
+    let booted =
+        boot_time().zip(field(22)).map(|(booted, ticks)| booted + ticks / TICKS_PER_SECOND);
     line("process_start_time_seconds", "gauge", booted);
     let open = fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
     line("process_open_fds", "gauge", open);
     line("process_max_fds", "gauge", max_open_files());
 }
 
-/// Linux counts CPU time in hundredths of a second for programs, whatever its own clock does.
+/// `USER_HZ`, the unit of times in `/proc`. It is independent of the kernel's tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 fn boot_time() -> Option<f64> {
@@ -39,12 +40,12 @@ fn max_open_files() -> Option<f64> {
     number("/proc/self/limits", "Max open files")
 }
 
-/// In KiB.
+/// Returns the resident set size in KiB.
 fn resident() -> Option<f64> {
     number("/proc/self/status", "VmRSS:")
 }
 
-/// The first number on the line that begins so.
+/// Returns the first number after `start` on the line that begins with it.
 fn number(path: &str, start: &str) -> Option<f64> {
     let text = fs::read_to_string(path).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(start))?;

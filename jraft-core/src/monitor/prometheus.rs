@@ -1,4 +1,4 @@
-//! Reports as the text that Prometheus reads (exposition format 0.0.4).
+//! Renders metrics in the Prometheus text exposition format, version 0.0.4.
 
 use std::fmt::Write;
 
@@ -9,13 +9,15 @@ use crate::report::NodeReport;
 use crate::service::Runtime;
 
 impl Runtime {
-    /// How the nodes of this runtime are.
+    /// Returns a report for each node of this runtime.
     pub fn reports(&self) -> Vec<NodeReport> {
         self.node_manager().all().iter().map(|node| node.report()).collect()
     }
 
-    /// The metrics of all nodes of this runtime, as Prometheus reads them. For programs with an HTTP server of their own; serve it as
-    /// `text/plain; version=0.0.4`.
+    /// Returns the metrics of this runtime and its nodes in the Prometheus text format.
+    ///
+    /// Use this to export the metrics from your own HTTP server, with the content type
+    /// `text/plain; version=0.0.4`. `docs/monitoring/README.md` lists all metrics.
     pub fn prometheus_text(&self) -> String {
         let mut text = render(&self.reports());
         traffic::ports(&mut text, &self.port_stats());
@@ -23,21 +25,26 @@ impl Runtime {
         let timers = self.event_loop_lag();
         header(
             &mut text,
-            "loop_late_seconds",
-            "How late the loops of this process woke up",
+            "event_loop_lag_seconds",
+            "Delay with which timers fire on each event loop",
             "histogram",
         );
         for (number, late) in timers.iter().enumerate() {
-            histogram(&mut text, "loop_late_seconds", &format!("loop=\"{number}\""), late);
+            histogram(&mut text, "event_loop_lag_seconds", &format!("loop=\"{number}\""), late);
         }
-        header(&mut text, "build_info", "The version of jraft", "gauge");
+        header(
+            &mut text,
+            "build_info",
+            "Always 1. The `version` label is the jraft version",
+            "gauge",
+        );
         let _ = writeln!(text, "jraft_build_info{{version=\"{}\"}} 1", env!("CARGO_PKG_VERSION"));
         process::render(&mut text);
         text
     }
 }
 
-/// Writes to a `String` cannot fail, so their results are dropped here.
+/// Renders the per-node metrics.
 fn render(reports: &[NodeReport]) -> String {
     let mut text = String::new();
     let labels: Vec<String> = reports.iter().map(labels).collect();

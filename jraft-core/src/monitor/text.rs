@@ -1,4 +1,5 @@
-//! The lines of the text that Prometheus reads. Writes to a `String` cannot fail, so their results are dropped here.
+//! Writes lines of the Prometheus text format. Writes to a `String` cannot fail, so their results
+//! are ignored.
 
 use std::fmt::Write;
 
@@ -8,7 +9,7 @@ pub(super) fn header(text: &mut String, name: &str, help: &str, kind: &str) {
     let _ = writeln!(text, "# HELP jraft_{name} {help}\n# TYPE jraft_{name} {kind}");
 }
 
-/// A value that is not known is left out.
+/// Writes one sample. NaN means that the value is unknown, and is omitted.
 pub(super) fn line(text: &mut String, name: &str, labels: &str, value: f64) {
     if !value.is_nan() {
         let _ = writeln!(text, "jraft_{name}{{{labels}}} {value}");
@@ -26,7 +27,7 @@ pub(super) fn histogram(text: &mut String, name: &str, labels: &str, snapshot: &
     let _ = writeln!(text, "jraft_{name}_count{{{labels}}} {count}");
 }
 
-/// As the value of a label.
+/// Escapes a label value.
 pub(super) fn escaped(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

@@ -1,4 +1,4 @@
-//! The metrics of ports, and of calls to other members.
+//! Metrics of RPC listeners and outgoing RPCs.
 
 use jraft_spi::Endpoint;
 use jraft_spi::stats::{PortStats, TlsStats};
@@ -6,39 +6,62 @@ use jraft_spi::stats::{PortStats, TlsStats};
 use super::text::{escaped, header, line};
 use crate::node::Node;
 
-/// For each port some numbers, each with a label and its value; the label is empty if there is one number alone.
+/// Returns the samples of one port as pairs of label value and number. The label value is empty for
+/// a metric without an extra label.
 type ReadValues = fn(&PortStats) -> Vec<(&'static str, u64)>;
 
-/// Name, kind, label, meaning.
+/// Name, type, label, help text and reader of each per-port metric.
 const PORTS: &[(&str, &str, &str, &str, ReadValues)] = &[
-    ("connections", "gauge", "who", "Open connections, by what their clients have shown", |port| {
+    ("connections", "gauge", "kind", "Number of open connections, by `kind` of client", |port| {
         let open = port.connections;
-        vec![("member", open.members), ("client", open.clients), ("stranger", open.unidentified)]
-    }),
-    ("received_bytes_total", "counter", "", "Bytes that came in", |port| {
-        vec![("", port.received_bytes)]
-    }),
-    ("sent_bytes_total", "counter", "", "Bytes that went out", |port| vec![("", port.sent_bytes)]),
-    ("bad_requests_total", "counter", "why", "Requests that were refused at the port", |port| {
-        let bad = port.bad_requests;
         vec![
-            ("frame", bad.frame),
-            ("unknown", bad.unknown),
-            ("too_large", bad.too_large),
-            ("stuck", bad.stalled),
-            ("forbidden", bad.forbidden),
-            ("busy", bad.busy),
+            ("member", open.members),
+            ("client", open.clients),
+            ("unidentified", open.unidentified),
         ]
     }),
-    ("tls_handshakes_total", "counter", "result", "Connections with TLS that began", |port| {
-        tls(port, |tls| vec![("ok", tls.handshakes), ("failed", tls.failed_handshakes)])
+    ("received_bytes_total", "counter", "", "Total bytes received", |port| {
+        vec![("", port.received_bytes)]
     }),
-    ("tls_reloads_total", "counter", "result", "Changes of the certificates", |port| {
-        tls(port, |tls| vec![("ok", tls.reloads), ("failed", tls.failed_reloads)])
-    }),
-    ("tls_expires_timestamp_seconds", "gauge", "what", "When certificates end", |port| {
-        tls(port, |tls| vec![("own", tls.cert_expires), ("ca", tls.ca_expires)])
-    }),
+    ("sent_bytes_total", "counter", "", "Total bytes sent", |port| vec![("", port.sent_bytes)]),
+    (
+        "bad_requests_total",
+        "counter",
+        "reason",
+        "Total number of requests rejected by the transport, by `reason`",
+        |port| {
+            let bad = port.bad_requests;
+            vec![
+                ("frame", bad.frame),
+                ("unknown", bad.unknown),
+                ("too_large", bad.too_large),
+                ("stalled", bad.stalled),
+                ("forbidden", bad.forbidden),
+                ("busy", bad.busy),
+            ]
+        },
+    ),
+    (
+        "tls_handshakes_total",
+        "counter",
+        "result",
+        "Total number of TLS handshakes, by `result`",
+        |port| tls(port, |tls| vec![("ok", tls.handshakes), ("failed", tls.failed_handshakes)]),
+    ),
+    (
+        "tls_reloads_total",
+        "counter",
+        "result",
+        "Total number of certificate reloads, by `result`",
+        |port| tls(port, |tls| vec![("ok", tls.reloads), ("failed", tls.failed_reloads)]),
+    ),
+    (
+        "tls_expires_timestamp_seconds",
+        "gauge",
+        "kind",
+        "Certificate expiry as a Unix time, by `kind`: own or ca",
+        |port| tls(port, |tls| vec![("own", tls.cert_expires), ("ca", tls.ca_expires)]),
+    ),
 ];
 
 fn tls(
@@ -62,20 +85,20 @@ pub(super) fn ports(text: &mut String, ports: &[(Endpoint, PortStats)]) {
     }
 }
 
-/// Calls of nodes that brought no answer.
+/// Writes the number of RPCs that got no response, by node, peer and reason.
 pub(super) fn rpc_failures(text: &mut String, nodes: &[Node]) {
-    let name = "calls_failed_total";
-    header(text, name, "Calls to other members without an answer", "counter");
+    let name = "rpc_failures_total";
+    header(text, name, "Total number of RPCs that got no response, by `reason`", "counter");
     for node in nodes {
         let group = escaped(node.group().as_str());
         let me = escaped(&node.id().to_string());
         for to in node.inner().client.stats() {
             let peer = escaped(&to.to.to_string());
             for (reason, count) in
-                [("refused", to.not_connected), ("timeout", to.timed_out), ("lost", to.lost)]
+                [("not_connected", to.not_connected), ("timeout", to.timed_out), ("lost", to.lost)]
             {
                 let labels =
-                    format!("group=\"{group}\",node=\"{me}\",peer=\"{peer}\",why=\"{reason}\"");
+                    format!("group=\"{group}\",node=\"{me}\",peer=\"{peer}\",reason=\"{reason}\"");
                 line(text, name, &labels, count as f64);
             }
         }

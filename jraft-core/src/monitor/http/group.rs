@@ -1,4 +1,5 @@
-//! `Groups`: what the page knows of the groups in this process. The other members are asked while somebody looks.
+//! Collects and caches the data for the status page. Remote members are queried on demand, except
+//! that watched groups are also sampled periodically for the load history.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,35 +15,35 @@ use crate::report::NodeReport;
 use crate::service::Runtime;
 use crate::sync::Mutex;
 
-/// See the [module](self).
+/// The groups that the status port shows.
 pub(super) struct Groups {
     pub(super) runtime: Runtime,
     cli: CliService,
-    /// Groups that need no node here, and some of their members.
+    /// Groups to show even without a local node, each with some of its members.
     watched: Mutex<BTreeMap<GroupId, Configuration>>,
-    /// The last look at each group.
+    /// The latest overview of each group, and when it was collected.
     overviews: tokio::sync::Mutex<BTreeMap<GroupId, (MonoTime, Overview)>>,
     history: Mutex<BTreeMap<GroupId, History>>,
-    /// Why leaders changed, as far as it was known at that time.
+    /// The latest diagnoses of each group, and when they were refreshed.
     diagnoses: Mutex<BTreeMap<GroupId, (MonoTime, Vec<Diagnosis>)>>,
 }
 
-/// What a node of this process did in the last minutes.
+/// The recent load samples of a group.
 #[derive(Clone, Default)]
 pub(super) struct History {
     last: Option<Box<NodeReport>>,
     pub(super) points: VecDeque<LeaderLoad>,
 }
 
-/// Points of five minutes.
+/// Five minutes of samples.
 const MAX_POINTS: usize = 60;
-/// A look counts for so long, however many ask.
+/// How long an overview is cached, which bounds the RPCs that page requests cause.
 const OVERVIEW_TTL: Duration = Duration::from_millis(900);
-/// So often members are asked what they remember, while somebody looks.
+/// How long diagnoses are cached before a request triggers a refresh.
 const DIAGNOSES_TTL: Duration = Duration::from_secs(3);
-/// So many changes of leaders are shown.
+/// Maximum number of leader changes shown.
 const MAX_DIAGNOSES: usize = 10;
-/// How long other members may take to answer.
+/// Timeout for a status request to a remote member.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 
 impl Groups {
@@ -61,7 +62,7 @@ impl Groups {
         self.watched.lock().insert(group, members);
     }
 
-    /// The groups that have a node here, or are watched.
+    /// Returns the sorted IDs of all groups that have a local node or are watched.
     pub(super) fn names(&self) -> Vec<GroupId> {
         let nodes = self.runtime.node_manager().all();
         let mut names: Vec<_> = nodes.iter().map(|node| node.group().clone()).collect();
@@ -86,7 +87,8 @@ impl Groups {
         overview
     }
 
-    /// Nodes of this process answer without the network, which may be one in memory.
+    /// Returns the status of each member. Local nodes are read directly, because their transport
+    /// may be in-memory.
     async fn member_statuses(&self, group: &GroupId) -> Vec<MemberStatus> {
         let nodes = self.runtime.node_manager().nodes_of(group);
         let watched = self.watched.lock().get(group).cloned();
@@ -107,7 +109,8 @@ impl Groups {
         statuses
     }
 
-    /// The last changes of leaders, the newest one first. Members that hang must not delay the page, so they are asked for the next time.
+    /// Returns the cached diagnoses, newest first. A stale cache is refreshed in the background, so
+    /// that an unresponsive member does not delay the page.
     pub(super) fn diagnoses(self: &Arc<Self>, group: &GroupId) -> Vec<Diagnosis> {
         let env = self.runtime.env();
         let now = env.clock.now();
@@ -128,10 +131,12 @@ impl Groups {
     async fn refresh_diagnoses(&self, group: GroupId) {
         let local_nodes = self.runtime.node_manager().nodes_of(&group);
         let watched = self.watched.lock().get(&group).cloned();
-        let conf = local_nodes.first().map(|node| node.status().conf).or(watched).unwrap_or_default();
+        let conf =
+            local_nodes.first().map(|node| node.status().conf).or(watched).unwrap_or_default();
         let fetched = self.cli.get_records(&group, &conf).await;
-        let others =
-            fetched.into_iter().filter(|fetched| local_nodes.iter().all(|node| *node.id() != fetched.peer));
+        let others = fetched
+            .into_iter()
+            .filter(|fetched| local_nodes.iter().all(|node| *node.id() != fetched.peer));
         let others = others.flat_map(|fetched| fetched.records.unwrap_or_default());
         let records: Vec<Record> = self.local_records(&group).into_iter().chain(others).collect();
         let refreshed = diagnose(&records);
@@ -143,7 +148,7 @@ impl Groups {
         nodes.iter().flat_map(Node::recorder).collect()
     }
 
-    /// Another point for each group: what its node here does, or its leader if there is none.
+    /// Appends a load sample for each group, from a local node or, if there is none, the leader.
     pub(super) async fn sample_load(&self) {
         let names = self.names();
         self.history.lock().retain(|group, _| names.contains(group));
@@ -170,7 +175,7 @@ impl Groups {
     }
 }
 
-/// Why leaders changed, and at last why there is none now.
+/// Returns the diagnoses of past leader changes, followed by why there is no leader, if so.
 fn diagnose(records: &[Record]) -> Vec<Diagnosis> {
     explain(records).into_iter().chain(explain_no_leader(records)).collect()
 }

@@ -1,4 +1,5 @@
-//! `/livez` and `/readyz`, which Kubernetes asks for two things that must not be mixed up: would a restart help, and can others count on this process?
+//! Kubernetes probes. `/livez` fails if a restart could help. `/readyz` fails if the process should
+//! not receive traffic.
 
 use std::time::Duration;
 
@@ -8,13 +9,14 @@ use crate::node_status::Role;
 use crate::report::NodeReport;
 use crate::service::Runtime;
 
-/// Whether all is well, and a line for each check.
+/// Whether all checks passed, and a response body with one line per check.
 pub(super) type Health = (bool, String);
 
-/// A loop that answers no sooner is stuck.
+/// An event loop that does not run a task within this time is considered stalled.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fails only if a restart may help: a loop is stuck, or all nodes have failed. Neither a lost leader nor a full disk gets better by a restart.
+/// Checks liveness. Fails only if an event loop is stalled or all nodes have failed. A restart
+/// fixes neither a missing leader nor a full disk, so those do not count.
 pub(super) async fn live(runtime: &Runtime) -> Health {
     let mut checks = Vec::new();
     for (number, env) in runtime.loops().into_iter().enumerate() {
@@ -27,18 +29,20 @@ pub(super) async fn live(runtime: &Runtime) -> Health {
             receiver = receiver => receiver.is_ok(),
             () = runtime.env().sleep(LIVENESS_TIMEOUT) => false,
         };
-        let problem = (!is_responsive).then(|| "does not answer".to_owned());
-        checks.push((format!("loop {number}"), problem));
+        let problem = (!is_responsive).then(|| "not responding".to_owned());
+        checks.push((format!("event loop {number}"), problem));
     }
     let reports = runtime.reports();
     let has_failed =
         !reports.is_empty() && reports.iter().all(|report| report.status.role == Role::Error);
     let reason = reports.iter().flat_map(|report| &report.warnings).next().cloned();
-    checks.push(("nodes".to_owned(), has_failed.then(|| reason.unwrap_or_else(|| "failed".into()))));
+    checks
+        .push(("nodes".to_owned(), has_failed.then(|| reason.unwrap_or_else(|| "failed".into()))));
     summarize(checks)
 }
 
-/// Whether clients, and the next step of a rolling restart, can count on the nodes of this process.
+/// Checks whether the local nodes, or those of `group`, are ready to serve clients and to let a
+/// rolling restart proceed.
 pub(super) fn ready(reports: &[NodeReport], group: Option<&str>) -> Health {
     let selected = reports
         .iter()
@@ -51,7 +55,7 @@ pub(super) fn ready(reports: &[NodeReport], group: Option<&str>) -> Health {
         })
         .collect();
     if checks.is_empty() {
-        return (false, "[-]nodes: none is here yet\n".to_owned());
+        return (false, "[-]nodes: no node has started yet\n".to_owned());
     }
     summarize(checks)
 }

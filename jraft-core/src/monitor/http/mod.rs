@@ -1,4 +1,4 @@
-//! The status port: a page, metrics and health over HTTP. It answers questions, and changes nothing.
+//! The status port: a read-only HTTP server for the status page, metrics and health probes.
 
 mod group;
 mod health;

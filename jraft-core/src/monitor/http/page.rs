@@ -1,5 +1,5 @@
-//! The status page as HTML. It is complete without scripts. `page.js` loads it again each second and shows what is new, so this file alone decides
-//! how things look.
+//! Renders the status page. The HTML is complete without scripts: `page.js` only fetches it again
+//! every second and swaps in the new content.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -11,23 +11,23 @@ use crate::explain::Diagnosis;
 pub(super) const STYLE: &str = include_str!("page.css");
 pub(super) const SCRIPT: &str = include_str!("page.js");
 
-/// No group has a node in this process, or none of this name.
+/// Renders the page for a process that has no nodes, or none in the requested group.
 pub(super) fn empty(group: Option<&str>, live: bool) -> String {
     let text = match group {
-        Some(group) => format!("This process has no node of a group {}.", escaped(group)),
-        None => "This process has no node yet. It may be reading its log.".to_owned(),
+        Some(group) => format!("This process has no node in group {}.", escaped(group)),
+        None => "This process has no node yet. It may still be recovering its log.".to_owned(),
     };
     document("jraft", &format!("<h1>jraft</h1><p id=\"summary\">{text}</p>"), live)
 }
 
-/// Several groups: those with trouble first.
+/// Renders the list of groups, unhealthy ones first.
 pub(super) fn group_list(groups: &[Overview], live: bool) -> String {
     let mut sorted: Vec<&Overview> = groups.iter().collect();
     sorted.sort_by_key(|group| !group.unhealthy);
     let unhealthy = groups.iter().filter(|group| group.unhealthy).count();
     let summary = match unhealthy {
-        0 => format!("All {} groups are well.", groups.len()),
-        _ => format!("{unhealthy} of {} groups need somebody to look at them.", groups.len()),
+        0 => format!("All {} groups are healthy.", groups.len()),
+        _ => format!("{unhealthy} of {} groups are unhealthy.", groups.len()),
     };
     let mut rows = String::new();
     for group in sorted {
@@ -44,12 +44,12 @@ pub(super) fn group_list(groups: &[Overview], live: bool) -> String {
     }
     let body = format!(
         "<h1>jraft</h1><p id=\"summary\" aria-live=\"polite\">{summary}</p>\
-         <table><thead><tr><th scope=\"col\">Group</th><th scope=\"col\">How it is</th></tr></thead><tbody>{rows}</tbody></table>"
+         <table><thead><tr><th scope=\"col\">Group</th><th scope=\"col\">Status</th></tr></thead><tbody>{rows}</tbody></table>"
     );
     document(&summary, &body, live)
 }
 
-/// One group.
+/// Renders the page of one group.
 pub(super) fn group_details(
     group: &Overview,
     diagnoses: &[Diagnosis],
@@ -67,7 +67,7 @@ pub(super) fn group_details(
     if !diagnoses.is_empty() {
         let diagnosis = |diagnosis: &Diagnosis| format!("<li>{}</li>", escaped(&diagnosis.text));
         let items: String = diagnoses.iter().map(diagnosis).collect();
-        append(&mut body, &format!("<h2>Who led before, and why not any more</h2><ol>{items}</ol>"));
+        append(&mut body, &format!("<h2>Leader changes</h2><ol>{items}</ol>"));
     }
     let options = group.report.iter().flat_map(|report| &report.options);
     let options: String = options
@@ -76,26 +76,21 @@ pub(super) fn group_details(
         })
         .collect();
     if !options.is_empty() {
-        append(
-            &mut body,
-            &format!(
-                "<h2>Options of the leader that differ from the default</h2><ul>{options}</ul>"
-            ),
-        );
+        append(&mut body, &format!("<h2>Non-default options of the leader</h2><ul>{options}</ul>"));
     }
     document(&format!("{}: {}", group.group, group.summary), &body, live)
 }
 
 const MEMBER_TABLE_HEAD: &str = "<table aria-label=\"Members\"><thead><tr><th scope=\"col\">Member</th><th scope=\"col\">Role</th>\
-    <th scope=\"col\" class=\"number\">Entries behind</th><th scope=\"col\" class=\"number\">Last heard</th>\
-    <th scope=\"col\" class=\"number wide\">Round trip</th><th scope=\"col\" class=\"number wide\">Sync, p99</th>\
+    <th scope=\"col\" class=\"number\">Lag (entries)</th><th scope=\"col\" class=\"number\">Last contact</th>\
+    <th scope=\"col\" class=\"number wide\">Round trip</th><th scope=\"col\" class=\"number wide\">Fsync p99</th>\
     <th scope=\"col\" class=\"wide\">Version</th></tr></thead>";
 
 fn members(members: &[MemberRow]) -> String {
     let mut rows = String::new();
     for member in members {
         let class = if member.unhealthy { " class=\"bad\"" } else { "" };
-        // The shape of the sign says the same as the word: nobody needs to see colours.
+        // The symbols differ in shape, so the state is readable without colour.
         let sign = match member.role {
             _ if member.unhealthy => "✕",
             MemberRole::Leader => "●",
@@ -121,33 +116,33 @@ fn members(members: &[MemberRow]) -> String {
         for warning in &member.warnings {
             append(
                 &mut rows,
-                &format!("<tr><td colspan=\"7\" class=\"why\">{}</td></tr>", escaped(warning)),
+                &format!("<tr><td colspan=\"7\" class=\"warning\">{}</td></tr>", escaped(warning)),
             );
         }
     }
     format!("{MEMBER_TABLE_HEAD}<tbody>{rows}</tbody></table>")
 }
 
-/// What the leader does now, and what this process did in the last five minutes.
+/// Renders the leader's current load, with sparklines of the last five minutes.
 fn load_cards(load: &LeaderLoad, history: &History) -> String {
     let count = |number: f64| format_count(number.round() as u64);
     let trend = |value: fn(&LeaderLoad) -> Option<f64>| {
         sparkline(&history.points.iter().map(value).collect::<Vec<_>>())
     };
     let cards = [
-        ("Commits a second", load.commits_per_s.map(count), trend(|load| load.commits_per_s)),
+        ("Commits per second", load.commits_per_s.map(count), trend(|load| load.commits_per_s)),
         (
-            "Proposal, p99",
+            "Proposal p99",
             load.proposal_p99_us.map(format_micros),
             trend(|load| load.proposal_p99_us.map(|micros| micros as f64)),
         ),
         (
-            "Sync, p99",
+            "Fsync p99",
             load.fsync_p99_us.map(format_micros),
             trend(|load| load.fsync_p99_us.map(|micros| micros as f64)),
         ),
         (
-            "Proposals waiting",
+            "Queued proposals",
             load.queued.map(format_count),
             trend(|load| load.queued.map(|count| count as f64)),
         ),
@@ -159,7 +154,7 @@ fn load_cards(load: &LeaderLoad, history: &History) -> String {
     format!("<dl class=\"numbers\">{}</dl>", cards.into_iter().map(card).collect::<String>())
 }
 
-/// The points of five minutes as a line. Points that are not known leave it out there.
+/// Renders the samples as an SVG line, skipping missing ones.
 fn sparkline(points: &[Option<f64>]) -> String {
     let highest = points.iter().flatten().copied().fold(0.0, f64::max);
     if highest <= 0.0 {
@@ -194,7 +189,7 @@ fn append(html: &mut String, fragment: &str) {
     let _ = html.write_str(fragment);
 }
 
-/// Microseconds as people read them.
+/// Formats microseconds in a suitable unit.
 fn format_micros(micros: u64) -> String {
     match micros {
         0..1000 => format!("{micros} µs"),
@@ -204,7 +199,7 @@ fn format_micros(micros: u64) -> String {
     }
 }
 
-/// `71200` as `71,200`.
+/// Formats `71200` as `71,200`.
 fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -232,7 +227,7 @@ fn escaped(text: &str) -> String {
     html
 }
 
-/// As the value of an argument in a link.
+/// Encodes `text` as a URL query value.
 fn percent_encode(text: &str) -> String {
     let mut url = String::new();
     for byte in text.bytes() {

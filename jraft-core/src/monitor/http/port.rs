@@ -1,4 +1,4 @@
-//! `StatusPort`: an open port, its limits, and the numbers of the last minutes.
+//! The status port's listener, connection limits and background sampling.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
@@ -23,8 +23,10 @@ use super::routes::{Routes, is_probe};
 use super::stream::HyperStream;
 use crate::service::{Runtime, StartError};
 
-/// A port that shows how the nodes of a runtime are. Dropping this closes it.
-#[must_use = "the port is open as long as this lives"]
+/// An HTTP server that reports the status of a runtime's nodes.
+///
+/// Created by [`Runtime::serve_status`]. Dropping it closes the port.
+#[must_use = "dropping a `StatusPort` closes the port"]
 pub struct StatusPort {
     address: Endpoint,
     has_tls: bool,
@@ -41,35 +43,69 @@ struct Server {
 
 /// Maximum number of pages, metrics and JSON responses in flight. Health probes do not count.
 const MAX_REPORTS: usize = 16;
-/// A connection has one request, and must be done with it after this time.
+/// Time limit for a connection, which serves a single request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-/// hyper allows no fewer. What is in a request of ours has a fraction of this.
+/// The smallest buffer that hyper allows. Valid requests are much smaller.
 const MAX_HEADER_BYTES: usize = 8192;
-/// How often the numbers of the page get another point.
+/// Interval between the load samples of the status page.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Runtime {
-    /// Opens a port that shows how the nodes of this runtime are, to browsers, Prometheus and Kubernetes: `/` is a page, `/metrics`, `/livez`,
-    /// `/readyz` and `/status.json` are for programs. `at` is an address such as `127.0.0.1:9090`; with port 0 the system chooses one.
+    /// Starts a read-only HTTP server that reports the status of this runtime's nodes.
     ///
-    /// It needs no password, and changes nothing. Open it before the groups start: then a long recovery can be watched.
+    /// | Path | Content |
+    /// | - | - |
+    /// | `/` | Status page for browsers |
+    /// | `/metrics` | Prometheus metrics |
+    /// | `/livez`, `/readyz` | Kubernetes liveness and readiness probes |
+    /// | `/status.json` | The status as JSON |
+    ///
+    /// `at` is a `host:port` address. With port 0, the operating system chooses a free port. The
+    /// server does not authenticate clients. Start it before the groups, so that the probes respond
+    /// during a long recovery.
     ///
     /// # Errors
-    /// `at` is no address, or it cannot be opened.
+    ///
+    /// Returns a [`StartError`] if `at` is not a valid address or cannot be bound, or if the
+    /// runtime has shut down.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped before it completes, no port stays open.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(runtime: &jraft_core::Runtime) -> Result<(), jraft_core::StartError> {
+    /// let port = runtime.serve_status("127.0.0.1:9090").await?;
+    /// println!("status page: {}", port.url());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn serve_status(&self, at: &str) -> Result<StatusPort, StartError> {
         #[cfg(feature = "tls")]
         if self.has_tls() {
-            let text = "the status port speaks plain HTTP, though this runtime has certificates; `serve_status_with_tls` uses them";
-            warn!(self.env().log, "{}", text; "at" => at);
+            let text = "status port uses plain HTTP although TLS is configured; use \
+             `serve_status_with_tls` for HTTPS";
+            warn!(self.env().log, "{}", text; "address" => at);
         }
         self.serve_status_on(Arc::new(TcpNet), at, false).await
     }
 
-    /// The same with the certificates of this runtime, for `https`. Browsers and Prometheus must show a certificate, too: that of a member or of an
-    /// admin. Kubernetes has none to show, so `/livez` and `/readyz` tell everybody whether all is well, but not what is wrong.
+    /// Starts the status server over HTTPS, with this runtime's certificates.
+    ///
+    /// Serves the same paths as [`Self::serve_status`]. Clients, including browsers and Prometheus,
+    /// must present a member or admin certificate. Kubernetes probes cannot, so `/livez` and
+    /// `/readyz` return their result to any client, without details.
     ///
     /// # Errors
-    /// As for [`Self::serve_status`], or the runtime has no certificates.
+    ///
+    /// Returns a [`StartError`] if the runtime has no certificates or has shut down, or if `at` is
+    /// not a valid address or cannot be bound.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped before it completes, no port stays open.
     #[cfg(feature = "tls")]
     pub async fn serve_status_with_tls(&self, at: &str) -> Result<StatusPort, StartError> {
         self.serve_status_on(self.anonymous_tls_net()?, at, true).await
@@ -85,7 +121,7 @@ impl Runtime {
         let env = self.env();
         let (sender, opened) = oneshot::channel();
         let bind_to = endpoint.clone();
-        // On the loop, since a socket belongs to the executor on which it is opened.
+        // Bind on the event loop: a socket belongs to the executor that opens it.
         env.spawn_on_loop("status port", async move {
             drop(sender.send(net.listen(&bind_to).await));
         });
@@ -94,7 +130,7 @@ impl Runtime {
         };
         let accept = opened
             .await
-            .map_err(|_| failed("the runtime has ended".to_owned()))?
+            .map_err(|_| failed("the runtime has shut down".to_owned()))?
             .map_err(|error| failed(error.to_string()))?;
         let address = Endpoint::new(endpoint.host(), accept.port());
         let groups = Groups::new(self);
@@ -106,30 +142,34 @@ impl Runtime {
         env.spawn_on_loop("status port", Arc::clone(&server).accept(accept, env.clone()));
         env.spawn_on_loop("status history", sample_history(Arc::downgrade(&server), env.clone()));
         let log = env.log.clone();
-        info!(log, "the status port is open"; "at" => %address);
+        info!(log, "status port listening"; "address" => %address);
         Ok(StatusPort { address, has_tls, server, log })
     }
 }
 
 impl StatusPort {
-    /// Where it is.
+    /// Returns the listening address, with the actual port if port 0 was requested.
     pub const fn address(&self) -> &Endpoint {
         &self.address
     }
 
-    /// What a browser on this machine opens.
+    /// Returns the URL of the status page, such as `http://127.0.0.1:9090`.
     pub fn url(&self) -> String {
         format!("{}://{}", if self.has_tls { "https" } else { "http" }, self.address)
     }
 
-    /// Shows a group, too, that has no node in this process. `members` are some of its members.
+    /// Adds a group that has no node in this process to the status page.
+    ///
+    /// `members` lists some of the group's members, which are queried over RPC.
     pub fn watch(self, group: GroupId, members: Configuration) -> Self {
         self.server.routes.groups.watch(group, members);
         self
     }
 
-    /// Lets browsers use this name for the port, too. Addresses, `localhost` and the names of members are allowed anyway; others are refused, or
-    /// a page from elsewhere could read this one by a name of its own.
+    /// Allows `name` in the `Host` header of requests.
+    ///
+    /// IP addresses, `localhost` and the host names of this runtime's nodes are always allowed.
+    /// Other names are rejected with status 421, to prevent DNS rebinding attacks.
     pub fn allow_host(self, name: impl Into<String>) -> Self {
         self.server.routes.allow(name.into());
         self
@@ -138,7 +178,7 @@ impl StatusPort {
 
 impl Drop for StatusPort {
     fn drop(&mut self) {
-        info!(self.log, "the status port closes: its `StatusPort` was dropped"; "at" => %self.address);
+        info!(self.log, "closing status port: `StatusPort` was dropped"; "address" => %self.address);
         self.server.closed.notify_one();
     }
 }
@@ -187,11 +227,12 @@ impl Server {
         slot: &PendingSlot,
     ) {
         let Some(acceptor) = acceptor else { return self.serve(stream, true, slot).await };
-        // The port of the group logs who is refused there, and why. Here it is the matter of the client.
+        // Failed handshakes are logged only on the Raft port. Here, the client reports them.
         let Ok(Authenticated { stream, peer }) = acceptor.handshake(stream, &from).await else {
             return;
         };
-        let is_authorized = peer.is_some_and(|peer| peer.identity.has_access(Access::MemberOrAdmin));
+        let is_authorized =
+            peer.is_some_and(|peer| peer.identity.has_access(Access::MemberOrAdmin));
         self.serve(stream, is_authorized, slot).await;
     }
 
@@ -212,12 +253,12 @@ impl Server {
             .keep_alive(false)
             .max_buf_size(MAX_HEADER_BYTES)
             .serve_connection(HyperStream(stream), service);
-        // Whatever is wrong with a connection is the matter of its client.
+        // Connection errors concern only the client.
         drop(connection.await);
     }
 }
 
-/// Takes a point for the lines of the page, as long as the port is open.
+/// Samples the load for the page's sparklines until the port closes.
 async fn sample_history(server: Weak<Server>, env: Env) {
     loop {
         let Some(port) = server.upgrade() else { return };

@@ -1,4 +1,4 @@
-//! What each path answers.
+//! Request routing and access checks of the status port.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,18 +18,18 @@ use super::health::{live, ready};
 use super::page;
 use crate::sync::Mutex;
 
-/// See the [module](self).
+/// The state that all requests share.
 pub(super) struct Routes {
     pub(super) groups: Arc<Groups>,
-    /// Names that browsers may use for this port.
+    /// Additional names that are allowed in the `Host` header.
     hosts: Mutex<Vec<String>>,
-    /// The last metrics: many who ask at once get the same ones.
+    /// The cached metrics text and when it was rendered. Concurrent scrapes share it.
     metrics: Mutex<(MonoTime, String)>,
 }
 
 const METRICS_TTL: Duration = Duration::from_millis(100);
 
-/// A status, a type, and a body.
+/// Status code, content type and body.
 type Reply = (StatusCode, &'static str, String);
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -65,17 +65,17 @@ impl Routes {
         Ok(response)
     }
 
-    /// A client that shows no certificate of a member or an admin only learns whether all is well.
+    /// Serves a client without a member or admin certificate: only probe results, without details.
     async fn route_unauthorized(&self, request: &Request<Incoming>) -> Reply {
         if !is_probe(request) {
-            let reason = "only members and admins may see this: show a certificate of one\n";
+            let reason = "a member or admin certificate is required\n";
             return (StatusCode::FORBIDDEN, TEXT, reason.to_owned());
         }
         let (status, kind, text) = self.route(request).await;
         let text = match status {
             StatusCode::OK => "ok\n".to_owned(),
             StatusCode::SERVICE_UNAVAILABLE => {
-                "not ok: members and admins see here what is wrong\n".to_owned()
+                "not ok: details require a member or admin certificate\n".to_owned()
             }
             _ => text,
         };
@@ -85,12 +85,12 @@ impl Routes {
     async fn route(&self, request: &Request<Incoming>) -> Reply {
         let reject = |status, reason: &str| (status, TEXT, format!("{reason}\n"));
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
-            return reject(StatusCode::METHOD_NOT_ALLOWED, "this port only answers GET");
+            return reject(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported");
         }
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         if !host.is_none_or(|host| self.allows(host)) {
             let reason =
-                "this port does not know that name: use its address, or see StatusPort::allow_host";
+                "host name not allowed: use the IP address, or call StatusPort::allow_host";
             return reject(StatusCode::MISDIRECTED_REQUEST, reason);
         }
         let query = parse_query(request.uri().query().unwrap_or_default());
@@ -110,12 +110,13 @@ impl Routes {
             "/readyz" | "/health" => health(ready(&self.groups.runtime.reports(), group)),
             _ => reject(
                 StatusCode::NOT_FOUND,
-                "there are /, /metrics, /status.json, /livez and /readyz",
+                "not found: the paths are /, /metrics, /status.json, /livez and /readyz",
             ),
         }
     }
 
-    /// A page of another site could otherwise point a name of its own at this port, and read what is here.
+    /// Returns whether the `Host` header is allowed. This prevents DNS rebinding, in which another
+    /// site points its own name at this port to read from it.
     fn allows(&self, host: &str) -> bool {
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -141,7 +142,7 @@ impl Routes {
         metrics.1.clone()
     }
 
-    /// The groups that were asked for: one, or all.
+    /// Returns the requested group if it is known, or all groups if none was requested.
     fn selected_groups(&self, group: Option<&str>) -> Vec<GroupId> {
         let mut names = self.groups.names();
         names.retain(|name| group.is_none_or(|group| name.as_ref() == group));
@@ -169,7 +170,7 @@ impl Routes {
         let mut groups = Vec::new();
         for name in self.selected_groups(group) {
             let overview = self.groups.overview(&name).await;
-            groups.push(json!({ "now": overview, "leaders_before": self.groups.diagnoses(&name) }));
+            groups.push(json!({ "now": overview, "leader_changes": self.groups.diagnoses(&name) }));
         }
         let body = json!({ "groups": groups, "nodes": self.groups.runtime.reports() });
         (StatusCode::OK, "application/json", format!("{body}\n"))
@@ -181,7 +182,8 @@ pub(super) fn is_probe(request: &Request<Incoming>) -> bool {
     matches!(request.uri().path(), "/livez" | "/readyz" | "/health")
 }
 
-/// Nothing from elsewhere runs or is loaded, whatever names the members have.
+/// Security headers. They block foreign scripts and resources even if a member's name contains
+/// markup.
 const RESPONSE_HEADERS: [(&str, &str); 4] = [
     (
         "content-security-policy",
@@ -193,7 +195,7 @@ const RESPONSE_HEADERS: [(&str, &str); 4] = [
     ("cache-control", "no-store"),
 ];
 
-/// `a=1&b=2`, with `%20` and `+` for what a URL cannot hold.
+/// Parses a URL query such as `a=1&b=2`, decoding `%20` and `+` in values.
 fn parse_query(query: &str) -> BTreeMap<String, String> {
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), percent_decode(value))).collect()

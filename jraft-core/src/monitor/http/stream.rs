@@ -1,4 +1,4 @@
-//! A connection of ours as hyper wants it.
+//! Adapts the transport's streams to hyper.
 
 use std::io;
 use std::pin::Pin;
@@ -8,7 +8,7 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use jraft_rpc::io::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// See the [module](self).
+/// Implements hyper's I/O traits for a [`Stream`].
 pub(super) struct HyperStream(pub(super) Box<dyn Stream>);
 
 impl Read for HyperStream {
@@ -17,7 +17,7 @@ impl Read for HyperStream {
         context: &mut Context<'_>,
         mut into: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        // Requests are short: a copy costs less than what it takes to avoid it.
+        // Requests are small, so the extra copy is not worth avoiding.
         let mut bytes = [0; 4096];
         let len = into.remaining().min(bytes.len());
         let mut buffer = ReadBuf::new(&mut bytes[..len]);

@@ -1,4 +1,5 @@
-//! A new leader writes one line about the one before: until when it led, and why no longer. Whoever reads only logs finds it there.
+//! Logs the diagnosis of a leader change on the new leader, so that the cause is available from the
+//! logs alone.
 
 use jraft_spi::Term;
 
@@ -6,10 +7,10 @@ use crate::explain::explain;
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 
-/// The end of the last leadership is among so many records.
+/// Number of recent events that are searched for the end of the previous leadership.
 const RECENT_EVENTS: usize = 128;
 
-/// What a node knows of its own leadership, from one look to the next.
+/// Logs one diagnosis for each term in which this node is leader.
 #[derive(Default)]
 pub(in crate::node) struct LeaderChangeLogger {
     term: Term,
@@ -17,7 +18,8 @@ pub(in crate::node) struct LeaderChangeLogger {
 }
 
 impl LeaderChangeLogger {
-    /// Asked once a second. The first look only notices that this node leads: some witnesses speak after the election.
+    /// Called once per second. Logs on the second call in a term, because some evidence arrives
+    /// after the election.
     pub(in crate::node) fn poll(&mut self, node: &NodeImpl) {
         if node.view.role() != Role::Leader {
             return;

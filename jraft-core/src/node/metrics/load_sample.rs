@@ -1,18 +1,17 @@
-//! `LoadSample`: how busy a node was for some seconds.
+//! A node's load during one sampling interval.
 
 use std::fmt;
 use std::time::Duration;
 
-/// From one beat to the next.
 pub(in crate::node) const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What happened from one beat to the next. Times are in milliseconds.
+/// The load since the previous sample. Durations are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) struct LoadSample {
     pub(in crate::node) written: u64,
-    /// The longest sync, or the age of a write that has not ended.
+    /// The longest fsync, or the age of the oldest incomplete write if that is greater.
     pub(in crate::node) fsync: u64,
-    /// The longest call of `on_apply`.
+    /// The longest `on_apply` call.
     pub(in crate::node) apply: u64,
     pub(in crate::node) queued: u64,
 }
@@ -22,7 +21,8 @@ impl fmt::Display for LoadSample {
         let Self { written, fsync, apply, queued } = self;
         write!(
             f,
-            "in {} s: {written} entries written, longest sync {fsync} ms, longest call of on_apply {apply} ms; {queued} proposals wait",
+            "in {} s: {written} entries written, max fsync {fsync} ms, max on_apply {apply} \
+             ms, {queued} proposals queued",
             SAMPLE_INTERVAL.as_secs()
         )
     }

@@ -1,5 +1,5 @@
-//! `LoadSampler`: what a node did in each 10 s of the last hour. Somebody who asks later why a leader fell sees whether its load had grown or its disk had
-//! slowed down, also without Prometheus.
+//! Samples a node's load into the flight recorder every 10 s. After a leader change, the samples
+//! show whether the load rose or the disk slowed down, even without Prometheus.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::HistogramSnapshot;
@@ -8,7 +8,7 @@ use super::load_sample::{LoadSample, SAMPLE_INTERVAL};
 use crate::node::node_impl::NodeImpl;
 use crate::report::{LogReport, in_millis};
 
-/// What the meters had counted at the last beat.
+/// The metric values at the previous sample.
 #[derive(Default)]
 pub(in crate::node) struct LoadSampler {
     next: MonoTime,
@@ -18,7 +18,7 @@ pub(in crate::node) struct LoadSampler {
 }
 
 impl LoadSampler {
-    /// Asked once a second. A node that does nothing leaves no beats.
+    /// Called once per second. Records a sample when one is due, unless the node was idle.
     pub(in crate::node) fn poll(&mut self, node: &NodeImpl) {
         let now = node.env.clock.now();
         if now < self.next {

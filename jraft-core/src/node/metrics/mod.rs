@@ -1,4 +1,4 @@
-//! TODO
+//! A node's metrics and flight recorder. The metrics correspond to SOFAJRaft's `NodeMetrics`.
 
 pub(crate) mod leader_change;
 pub(crate) mod load_sample;

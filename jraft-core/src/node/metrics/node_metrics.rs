@@ -1,6 +1,7 @@
-//! `NodeMetrics`: what a node counts and times. A turn or a batch is measured once, for all the commands in it.
+//! A node's counters and latency histograms.
 //!
-//! No decision reads a meter.
+//! Latency is measured once per batch and attributed to all commands in it. Metrics never influence
+//! the node's behaviour.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,17 +16,18 @@ use crate::report::{NodeReport, ProposalReport};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
-/// See the [module](self).
+/// The metrics of one node, grouped by the thread that writes them.
 pub(crate) struct NodeMetrics {
     pub(in crate::node) started_at: MonoTime,
     pub(in crate::node) iteration: IterationMetrics,
     pub(in crate::node) fsm: FsmMetrics,
     pub(in crate::node) callers: CallerMetrics,
-    /// Written by the leader of a routed group, when it compares the members.
+    /// The result of the last state hash check of a forwarding group, if it found a difference.
     state_divergence: Mutex<Option<String>>,
 }
 
-/// Written by the turn. Apart from the others in memory, since their threads would take the cache line from each other.
+/// Metrics written by the node driver. Each group of metrics has its own cache lines, to avoid
+/// false sharing.
 #[repr(align(128))]
 #[derive(Default)]
 pub(in crate::node) struct IterationMetrics {
@@ -39,13 +41,13 @@ pub(in crate::node) struct IterationMetrics {
     snapshots_failed: Counter,
 }
 
-/// Written by the lane of the state machine.
+/// Metrics written by the FSM worker.
 #[repr(align(128))]
 #[derive(Default)]
 pub(in crate::node) struct FsmMetrics {
-    /// Batches that are committed, and not yet applied.
+    /// Batches that are committed but not yet applied.
     committed: Mutex<VecDeque<CommittedBatch>>,
-    /// Up to where the first of them reaches, so that the lane can ask without the lock.
+    /// The last index of the first batch, so that the worker can check it without the lock.
     next: AtomicU64,
     apply_wait: Histogram,
     apply: Histogram,
@@ -54,14 +56,14 @@ pub(in crate::node) struct FsmMetrics {
     unknown: Counter,
 }
 
-/// Written by the threads of the application.
+/// Metrics written by application threads.
 #[repr(align(128))]
 #[derive(Default)]
 pub(in crate::node) struct CallerMetrics {
-    /// The queue of proposals was full.
+    /// Proposals rejected because the proposal queue was full.
     pub(in crate::node) busy: Counter,
     pub(in crate::node) leased_reads: Counter,
-    /// Written by the turn, too: reads are answered there.
+    /// Also written by the node driver, which completes reads.
     pub(in crate::node) reads: Counter,
     pub(in crate::node) failed_reads: Counter,
 }
@@ -69,15 +71,16 @@ pub(in crate::node) struct CallerMetrics {
 struct CommittedBatch {
     upto: LogIndex,
     at: MonoTime,
-    /// Commands of this node in it, and when the first of them was proposed.
+    /// Number of commands in the batch that were proposed on this node. `queued` is when the first
+    /// of them was proposed.
     local_count: u64,
     queued: MonoTime,
 }
 
-/// A state machine that hangs must not let these grow.
+/// Bounds the queue of committed batches while the state machine is stalled.
 const MAX_BATCHES: usize = 1024;
 
-/// Commands that a turn has taken in, and that are not yet committed.
+/// Tracks the timestamps of proposals that are appended but not yet committed.
 #[derive(Default)]
 pub(in crate::node) struct ProposalTracker {
     batches: VecDeque<ProposedBatch>,
@@ -91,7 +94,7 @@ struct ProposedBatch {
 }
 
 impl ProposalTracker {
-    /// A turn has put commands into the log, the first of which was proposed at `queued`.
+    /// Records that `count` commands were appended. The first of them was proposed at `queued`.
     pub(in crate::node) fn accept(
         &mut self,
         last: LogIndex,
@@ -103,7 +106,7 @@ impl ProposalTracker {
         self.batches.push_back(ProposedBatch { last, count, queued, accepted });
     }
 
-    /// Everything up to `upto` is committed, and goes to the state machine.
+    /// Records that all entries up to `upto` are committed and passed to the state machine.
     pub(in crate::node) fn commit(&mut self, upto: LogIndex, now: MonoTime, metrics: &NodeMetrics) {
         let mut committed = metrics.fsm.committed.lock();
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= upto) {
@@ -120,7 +123,7 @@ impl ProposalTracker {
         metrics.fsm.publish_next(&committed);
     }
 
-    /// This node leads no longer: it does not know what becomes of them.
+    /// Drops all batches after a step-down, when their outcome is unknown.
     pub(in crate::node) fn clear(&mut self) {
         self.batches.clear();
     }
@@ -132,7 +135,8 @@ impl FsmMetrics {
         self.next.store(next, Ordering::Relaxed);
     }
 
-    /// The lane is in another method of the application than before, or in none.
+    /// Records that the worker left the state machine method `before` and entered `method`. `None`
+    /// means that no call is in progress.
     pub(in crate::node) fn enter(
         &self,
         method: Option<&'static str>,
@@ -149,7 +153,8 @@ impl FsmMetrics {
         }
     }
 
-    /// Everything up to `index` is applied. Called for each entry, perhaps.
+    /// Records that all entries up to `index` are applied. May be called for every entry, so the
+    /// common path takes no lock and reads no clock.
     pub(in crate::node) fn applied(&self, index: LogIndex, now: impl FnOnce() -> MonoTime) {
         if index.0 < self.next.load(Ordering::Relaxed) {
             return;
@@ -165,12 +170,12 @@ impl FsmMetrics {
         self.publish_next(&committed);
     }
 
-    /// How long the calls of `on_apply` took.
+    /// Returns the durations of `on_apply` calls.
     pub(in crate::node) fn apply(&self) -> HistogramSnapshot {
         self.apply.snapshot()
     }
 
-    /// Nobody will learn what became of a command.
+    /// Counts a proposal whose outcome is unknown.
     pub(in crate::node) fn record_unknown_outcome(&self) {
         self.unknown.add(1);
     }
@@ -183,7 +188,7 @@ impl IterationMetrics {
         *self.rejected.lock().entry(rejection_label(reason)).or_default() += 1;
     }
 
-    /// Counts what a line in the log tells.
+    /// Updates the election, step-down and snapshot counters from a log event.
     pub(in crate::node) fn record_event(&self, event: &LogEvent) {
         match event {
             LogEvent::Role { from: (_, _), to: (Role::Leader, _), .. } => self.won.add(1),
@@ -200,14 +205,15 @@ impl IterationMetrics {
     }
 }
 
-/// The reason in a word, from a short list: each is a series of its own for who collects metrics.
+/// Returns the `reason` label of a rejection. The set is small because each value is a separate
+/// time series.
 const fn rejection_label(reason: &Reason) -> &'static str {
     match reason {
         Reason::NotLeader | Reason::NotActive(..) => "not_leader",
-        Reason::TransferInProgress => "handing_over",
+        Reason::TransferInProgress => "transferring",
         Reason::LogFull(_) => "log_full",
         Reason::DiskFull(_) => "disk_full",
-        Reason::TermMismatch { .. } => "other_term",
+        Reason::TermMismatch { .. } => "term_mismatch",
         Reason::ShuttingDown(_) | Reason::Shutdown => "shutting_down",
         _ => "other",
     }
@@ -224,7 +230,7 @@ impl NodeMetrics {
         }
     }
 
-    /// The members were compared: which of them has another state, in words.
+    /// Stores the result of a state hash check: a description of the difference, or `None`.
     pub(in crate::node) fn set_state_divergence(&self, difference: Option<String>) {
         *self.state_divergence.lock() = difference;
     }
@@ -241,7 +247,7 @@ impl NodeMetrics {
         report.log.snapshots = iteration.snapshots.get();
         report.log.snapshots_failed = iteration.snapshots_failed.get();
         report.proposals.unknown = fsm.unknown.get();
-        // All members know it, and one of them tells.
+        // Every member has the result, but only the leader reports it.
         let leads = report.is_leader();
         if let Some(found) = self.state_divergence.lock().as_ref().filter(|_| leads) {
             report.state_divergence = Some(found.clone());
@@ -285,13 +291,13 @@ mod tests {
         proposed.commit(LogIndex(11), at(10), &metrics);
         metrics.fsm.enter(Some(APPLY), None, at(14));
         metrics.fsm.enter(None, Some((APPLY, at(14))), at(16));
-        metrics.fsm.applied(LogIndex(9), || unreachable!("no batch ends there"));
+        metrics.fsm.applied(LogIndex(9), || unreachable!("no batch ends at index 9"));
         metrics.fsm.applied(LogIndex(11), || at(17));
         let mut report = NodeReport::for_test("a:1");
         metrics.add_to_report(&mut report);
         let ProposalReport { committed, queue, commit, apply_wait, apply, total, .. } =
             report.proposals;
-        assert_eq!(committed, 10, "the second batch is not committed as a whole");
+        assert_eq!(committed, 10, "the second batch is only partly committed");
         let millis = Duration::from_millis;
         assert_eq!((queue.count(), queue.sum()), (12, millis(10 + 2 * 2)));
         assert_eq!((commit.count(), commit.sum()), (10, millis(80)));

@@ -1,4 +1,5 @@
-//! `Recorder`: what a node remembers of its decisions, always and in memory. It keeps them as data. Whoever asks makes the text.
+//! The flight recorder: an always-on, in-memory ring buffer of a node's recent events. Events are
+//! stored as data and formatted only when they are read.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,26 +16,26 @@ use crate::raft::state::log_event::{Level, LogEvent};
 use crate::report::in_millis;
 use crate::sync::Mutex;
 
-/// So many notes are kept.
+/// Capacity of the event buffer.
 pub(in crate::node) const MAX_EVENTS: usize = 1024;
-/// So many beats are kept: those of an hour.
+/// Capacity of the load sample buffer: one hour.
 const MAX_SAMPLES: usize = 360;
-/// What happens again within this time is not worth another note, if it is a refused vote, or something slow.
+/// Repeated vote rejections and slow operations are recorded only once in this window.
 const DEDUP_WINDOW: Duration = Duration::from_secs(10);
-/// At most one file is written in this time.
+/// Minimum time between two dump files.
 const MIN_DUMP_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest text of a record, in bytes. An error can quote whatever others have sent.
+/// Maximum length of a record's text. Errors can quote arbitrary remote input.
 const MAX_TEXT_BYTES: usize = 600;
 
-/// A note, and the time of its step.
+/// An event and the time at which it occurred.
 type TimedEvent = Arc<(MonoTime, LogEvent)>;
 
-/// See the [module](self).
+/// The flight recorder of one node.
 #[derive(Default)]
 pub(in crate::node) struct Recorder {
     events: Mutex<VecDeque<TimedEvent>>,
     samples: Mutex<VecDeque<(MonoTime, LoadSample)>>,
-    /// When a file was written last.
+    /// When the last dump file was requested.
     last_dump: Mutex<Option<MonoTime>>,
 }
 
@@ -58,19 +59,19 @@ impl Recorder {
         samples.push_back((at, sample));
     }
 
-    /// The newest ones, so many at most.
+    /// Returns the newest `limit` load samples, oldest first.
     pub(super) fn samples(&self, limit: usize) -> Vec<(MonoTime, LoadSample)> {
         let samples = self.samples.lock();
         samples.range(samples.len().saturating_sub(limit)..).copied().collect()
     }
 
-    /// The newest ones, so many at most.
+    /// Returns the newest `limit` events, oldest first.
     pub(in crate::node) fn newest(&self, limit: usize) -> Vec<TimedEvent> {
         let events = self.events.lock();
         events.range(events.len().saturating_sub(limit)..).cloned().collect()
     }
 
-    /// Whether the last file is old enough for another one.
+    /// Returns whether a dump is allowed now, and if so restarts the rate limit.
     pub(super) fn try_start_dump(&self, now: MonoTime) -> bool {
         let mut last_dump = self.last_dump.lock();
         let is_due = last_dump.is_none_or(|last| now.since(last) >= MIN_DUMP_INTERVAL);
@@ -108,16 +109,15 @@ pub(super) fn shorten(mut text: String) -> String {
     text
 }
 
-/// For people.
+/// Returns the human-readable text of an event.
 pub(super) fn text(event: &LogEvent) -> String {
     match event {
         LogEvent::Role { reason, peer_health, .. } => {
             let peers = peer_health.iter().flat_map(|peer_health| peer_health.silent());
             let silent = peers.map(|peer| {
                 let PeerHealth { peer, silent, lag, .. } = peer;
-                let lag_text =
-                    lag.map(|lag| format!(", and lacked {lag} entries")).unwrap_or_default();
-                format!("; {peer} was silent for {} ms{lag_text}", in_millis(*silent))
+                let lag_text = lag.map(|lag| format!(" (lag {lag} entries)")).unwrap_or_default();
+                format!("; no response from {peer} for {} ms{lag_text}", in_millis(*silent))
             });
             format!("{event}: {reason}{}", silent.collect::<String>())
         }
@@ -125,7 +125,7 @@ pub(super) fn text(event: &LogEvent) -> String {
     }
 }
 
-/// What a note says about who leads.
+/// Extracts the parts of an event that are relevant to leader changes.
 pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
     match event {
         LogEvent::Role { from, to, reason, peer_health } => {
@@ -134,7 +134,9 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
                 (Role::Uninitialized, _) => RecordKind::Started,
                 (_, Role::Candidate) => RecordKind::Campaigned { term },
                 (_, Role::Leader) => RecordKind::BecameLeader { term },
-                (_, Role::Transferring) => RecordKind::TransferStarted { term, cause: reason.cause() },
+                (_, Role::Transferring) => {
+                    RecordKind::TransferStarted { term, cause: reason.cause() }
+                }
                 (old, _) if old.is_leader_like() => {
                     let peers = peer_health.iter().flat_map(|peer_health| &peer_health.peers);
                     let last_contacts = peers.map(|peer| {
@@ -173,7 +175,9 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         LogEvent::VoteGranted { candidate, term } => {
             RecordKind::VoteGranted { candidate: candidate.clone(), term: term.0 }
         }
-        LogEvent::VoteRejected { candidate, .. } => RecordKind::VoteRejected { candidate: candidate.clone() },
+        LogEvent::VoteRejected { candidate, .. } => {
+            RecordKind::VoteRejected { candidate: candidate.clone() }
+        }
         LogEvent::TimeoutNowReceived { leader, cause } => {
             RecordKind::TimeoutNowReceived { leader: leader.clone(), cause: *cause }
         }
@@ -188,7 +192,9 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         LogEvent::AdminRequest { by, ends, .. } => {
             RecordKind::AdminRequest { by: shorten(by.clone()), ends: *ends }
         }
-        LogEvent::SlowDisk(_) | LogEvent::DiskStalled(_) | LogEvent::SlowCall(..) => RecordKind::Warning,
+        LogEvent::SlowDisk(_) | LogEvent::DiskStalled(_) | LogEvent::SlowCall(..) => {
+            RecordKind::Warning
+        }
         event if event.level() >= Level::Warning => RecordKind::Warning,
         _ => RecordKind::Other,
     }
@@ -223,8 +229,7 @@ mod tests {
         let recorder = Recorder::default();
         let reject = |second: u64, name: &str, reason| {
             let candidate = name.parse().unwrap();
-            recorder
-                .add(at(second), LogEvent::VoteRejected { candidate, term: Term(1), reason });
+            recorder.add(at(second), LogEvent::VoteRejected { candidate, term: Term(1), reason });
             recorder.newest(usize::MAX).len()
         };
         assert_eq!(reject(0, "a:1", VoteRejection::HasLeader), 1);

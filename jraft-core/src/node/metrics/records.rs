@@ -1,4 +1,5 @@
-//! What a node tells of its past, and which of that it keeps in files.
+//! Converts the flight recorder's events into [`Record`]s, and dumps them to a file after a failure
+//! or an unintended step-down.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use jraft_spi::Cause;
 use jraft_spi::env::MonoTime;
 
 use super::recorder::{MAX_EVENTS, record_kind, shorten, text};
-use crate::explain::{Date, RecordKind, Record};
+use crate::explain::{Date, Record, RecordKind};
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 use crate::raft::state::log_event::LogEvent;
@@ -14,13 +15,14 @@ use crate::report::in_millis;
 use crate::timer::LateRun;
 use crate::worker::snapshot::SnapshotCommand;
 
-/// So many bytes a file has at most.
+/// Maximum size of a dump file.
 const MAX_DUMP_BYTES: usize = 128 << 10;
-/// Those of five minutes: a file has no room for all, and for what the node has noticed.
+/// Five minutes of load samples. More would crowd the events out of a dump file.
 const MAX_DUMP_SAMPLES: usize = 30;
 
 impl NodeImpl {
-    /// See `Node::recorder`. So many of the newest notes and beats, and all late runs.
+    /// Returns the newest `events` events and `samples` load samples, and all timer delays, sorted
+    /// by time.
     pub(in crate::node) fn records(&self, events: usize, samples: usize) -> Vec<Record> {
         let now = self.env.clock.now();
         let wall = self.env.wall_ms();
@@ -29,16 +31,21 @@ impl NodeImpl {
             Record { at, by: self.id.peer.clone(), text: shorten(text), kind }
         };
         let late = |run: LateRun| {
-            let kind = RecordKind::TimersLate { delay_ms: in_millis(run.by), suspended: run.suspended };
+            let kind =
+                RecordKind::TimersLate { delay_ms: in_millis(run.by), suspended: run.suspended };
             let cause = if run.suspended { "the machine was suspended: " } else { "" };
-            record(run.at, format!("{cause}timers ran {} ms late", in_millis(run.by)), kind)
+            record(run.at, format!("{cause}timers fired {} ms late", in_millis(run.by)), kind)
         };
         let events = self.recorder.newest(events);
-        let event_records = events.iter().map(|recorded| record(recorded.0, text(&recorded.1), record_kind(&recorded.1)));
+        let event_records = events
+            .iter()
+            .map(|recorded| record(recorded.0, text(&recorded.1), record_kind(&recorded.1)));
         let mut records: Vec<Record> = event_records.collect();
         records.extend(self.timers.late_runs().into_iter().map(late));
         let samples = self.recorder.samples(samples).into_iter();
-        records.extend(samples.map(|(at, sample)| record(at, sample.to_string(), RecordKind::LoadSample)));
+        records.extend(
+            samples.map(|(at, sample)| record(at, sample.to_string(), RecordKind::LoadSample)),
+        );
         records.sort_by_key(|record| record.at);
         records
     }
@@ -51,7 +58,8 @@ impl NodeImpl {
         }
     }
 
-    /// Writes a file, but not one after the other, and not to a full disk. The lane of the snapshots makes the text: it may take some time.
+    /// Requests a dump file, unless the disk is full or the last dump is too recent. The snapshot
+    /// worker renders it, because that can be slow.
     fn save_records(self: &Arc<Self>, now: MonoTime, cause: Cause) {
         let Some(snapshots) = &self.disks.snapshots else { return };
         if self.view.status().disk_full.is_some() || !self.recorder.try_start_dump(now) {
@@ -62,17 +70,20 @@ impl NodeImpl {
         snapshots.lane.push(SnapshotCommand::Remember(file));
     }
 
-    /// Its name and its lines: first who writes it, then the newest records that fit.
+    /// Returns the name and content of a dump file: a header record that identifies the node, then
+    /// the newest records that fit.
     fn render_dump(&self, cause: Cause) -> (String, String) {
         let at = self.env.wall_ms();
         let version = env!("CARGO_PKG_VERSION");
         let clock = self.env.clock.now().as_nanos() / 1_000_000;
-        let text =
-            format!("jraft {version}, node {}; the monotonic clock shows {clock} ms", self.id);
+        let text = format!("jraft {version}, node {}, monotonic clock {clock} ms", self.id);
         let first = Record { at, by: self.id.peer.clone(), text, kind: RecordKind::Other };
         let mut remaining = MAX_DUMP_BYTES;
-        let newest_first =
-            self.records(MAX_EVENTS, MAX_DUMP_SAMPLES).into_iter().rev().map(|record| record.to_json());
+        let newest_first = self
+            .records(MAX_EVENTS, MAX_DUMP_SAMPLES)
+            .into_iter()
+            .rev()
+            .map(|record| record.to_json());
         let mut lines: Vec<String> = newest_first
             .take_while(|line| {
                 remaining = remaining.saturating_sub(line.len() + 1);
@@ -86,7 +97,7 @@ impl NodeImpl {
     }
 }
 
-/// Why this node fails, or leads no longer though it wanted to.
+/// Returns the cause if the event is a node failure or an unintended step-down.
 fn dump_cause(event: &LogEvent) -> Option<Cause> {
     const INTENTIONAL: [Cause; 3] = [Cause::ShutDown, Cause::Removed, Cause::ResetPeers];
     let LogEvent::Role { from, to, reason, .. } = event else { return None };
