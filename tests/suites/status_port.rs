@@ -191,10 +191,10 @@ fn a_browser_sees_the_next_leader_without_loading_the_page_again() {
     has_loaded.recv_timeout(LONGEST).unwrap();
     cluster.stop(cluster.await_leader());
     let next = cluster.address(cluster.await_leader()).to_owned();
-    let knows = || get(&port, "/").1.contains(&format!("{next} has led"));
+    let knows = || get(&port, "/").1.contains(&format!("Leader is {next}"));
     until("the port knows the next leader", LONGEST, knows);
     drop(go);
     let page = browser.join().unwrap().unwrap();
-    assert!(page.contains(&format!("{next} has led")), "{next} leads: {page}");
+    assert!(page.contains(&format!("Leader is {next}")), "{next} leads: {page}");
     cluster.shutdown();
 }
