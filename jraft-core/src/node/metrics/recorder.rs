@@ -11,8 +11,9 @@ use jraft_spi::rpc::RpcError;
 use super::load_sample::LoadSample;
 use crate::explain::{RecordKind, StepDown};
 use crate::node_status::Role;
-use crate::raft::state::health::peer_health::PeerHealth;
+use crate::raft::state::health::peer_health::{PeerHealth, PeerHealthSummary};
 use crate::raft::state::log_event::{Level, LogEvent};
+use crate::raft::state::reason::Reason;
 use crate::report::in_millis;
 use crate::sync::Mutex;
 
@@ -138,27 +139,7 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
                     RecordKind::TransferStarted { term, cause: reason.cause() }
                 }
                 (old, _) if old.is_leader_like() => {
-                    let peers = peer_health.iter().flat_map(|peer_health| &peer_health.peers);
-                    let last_contacts = peers.map(|peer| {
-                        let error = peer.error.as_ref().map(|error| shorten(error.to_string()));
-                        (peer.peer.clone(), in_millis(peer.silent), error)
-                    });
-                    let unresponsive =
-                        peer_health.iter().flat_map(|peer_health| peer_health.silent());
-                    let certificate_error = unresponsive
-                        .filter_map(|peer| peer.error.as_ref())
-                        .find(|error| matches!(error, RpcError::Certificate { .. }));
-                    RecordKind::SteppedDown(StepDown {
-                        term: from.1.0,
-                        cause: reason.cause(),
-                        reason: shorten(reason.to_string()),
-                        timeout_ms: peer_health
-                            .as_ref()
-                            .map_or(0, |peer_health| in_millis(peer_health.limit)),
-                        peers: last_contacts.collect(),
-                        certificate_error: certificate_error
-                            .map(|error| shorten(error.to_string())),
-                    })
+                    RecordKind::SteppedDown(step_down(from.1.0, reason, peer_health.as_deref()))
                 }
                 _ => RecordKind::Other,
             }
@@ -197,6 +178,26 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         }
         event if event.level() >= Level::Warning => RecordKind::Warning,
         _ => RecordKind::Other,
+    }
+}
+
+fn step_down(term: u64, reason: &Reason, peer_health: Option<&PeerHealthSummary>) -> StepDown {
+    let peers = peer_health.iter().flat_map(|peer_health| &peer_health.peers);
+    let last_contacts = peers.map(|peer| {
+        let error = peer.error.as_ref().map(|error| shorten(error.to_string()));
+        (peer.peer.clone(), in_millis(peer.silent), error)
+    });
+    let unresponsive = peer_health.iter().flat_map(|peer_health| peer_health.silent());
+    let certificate_error = unresponsive
+        .filter_map(|peer| peer.error.as_ref())
+        .find(|error| matches!(error, RpcError::Certificate { .. }));
+    StepDown {
+        term,
+        cause: reason.cause(),
+        reason: shorten(reason.to_string()),
+        timeout_ms: peer_health.map_or(0, |peer_health| in_millis(peer_health.limit)),
+        peers: last_contacts.collect(),
+        certificate_error: certificate_error.map(|error| shorten(error.to_string())),
     }
 }
 
