@@ -1,81 +1,83 @@
-//! How an `App` looks as bytes: MessagePack with the names of fields.
+//! Encodes the commands, replies and state of an `App` as MessagePack with named fields.
 
 use bytes::Bytes;
 use jraft_spi::{RaftError, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::shape::{Misshape, check_shape};
+use super::shape::{ShapeError, check_shape};
 
-/// The first byte of a state: the version of this encoding.
+/// The encoding version: the first byte of an encoded state.
 const VERSION: u8 = 1;
-/// The first byte of a reply that has no encoding. MessagePack never uses it. The reason follows.
-const NO_ENCODING: u8 = 0xc1;
+/// Marks a reply that could not be encoded; the error message follows. MessagePack never uses this
+/// byte.
+const UNENCODABLE_REPLY: u8 = 0xc1;
 
-/// Why bytes make no sense.
+/// An error from decoding a command, reply or state.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CodecError {
-    #[error("version {0} of the encoding is not known; is a newer program in the group?")]
+    #[error("unknown encoding version {0}; does the group contain a newer binary?")]
     Version(u8),
-    #[error("no bytes")]
+    #[error("empty input")]
     Empty,
     #[error("{0}")]
-    Shape(#[from] Misshape),
+    Shape(#[from] ShapeError),
     #[error("{0}")]
     Body(#[from] rmp_serde::decode::Error),
 }
 
-/// A command, or a reply.
+/// Decodes a command or a reply.
 pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     check_shape(bytes)?;
     Ok(rmp_serde::from_slice(bytes)?)
 }
 
-/// Why a command cannot be proposed.
+/// The reason why a command cannot be proposed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum UnfitCommand {
-    #[error("the command has no encoding: {0}")]
+pub(super) enum InvalidCommand {
+    #[error("cannot encode the command: {0}")]
     Encoding(#[from] rmp_serde::encode::Error),
-    #[error("the command cannot be read back from its encoding: {0}")]
-    Reading(#[from] CodecError),
+    #[error("cannot decode the encoded command: {0}")]
+    Decoding(#[from] CodecError),
 }
 
-/// Writes a command that all members will be able to read. Read back here, since a decoder refuses some of what
-/// its encoder takes, deep nesting for example, and a committed command that no member can read halts the state machines of all.
+/// Appends the encoded command to `bytes` and verifies that it can be decoded.
+///
+/// The decoder rejects some values that the encoder accepts, such as deep nesting. Once committed,
+/// such a command would halt the state machine of every member.
 pub(super) fn write_command<C: Serialize + DeserializeOwned>(
     bytes: &mut Vec<u8>,
     cmd: &C,
-) -> Result<(), UnfitCommand> {
+) -> Result<(), InvalidCommand> {
     let start = bytes.len();
     rmp_serde::encode::write_named(bytes, cmd)?;
     read::<C>(&bytes[start..])?;
     Ok(())
 }
 
-/// A reply as it reaches the caller, on this member as on all others.
+/// Encodes a reply. Local and remote callers both receive it in this form.
 pub(super) fn write_reply(out: &impl Serialize) -> Bytes {
     match rmp_serde::to_vec_named(out) {
         Ok(bytes) => bytes.into(),
-        Err(error) => [&[NO_ENCODING][..], error.to_string().as_bytes()].concat().into(),
+        Err(error) => [&[UNENCODABLE_REPLY][..], error.to_string().as_bytes()].concat().into(),
     }
 }
 
-/// # Errors
-/// The command is applied, but its reply did not survive the way.
+/// Decodes a reply. Fails with `EINTERNAL` if it could not be encoded or cannot be decoded.
 pub(super) fn read_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Status> {
     let text = match bytes.split_first() {
-        Some((&NO_ENCODING, why)) => {
-            format!("the reply has no encoding: {}", String::from_utf8_lossy(why))
+        Some((&UNENCODABLE_REPLY, error)) => {
+            format!("cannot encode the reply: {}", String::from_utf8_lossy(error))
         }
         _ => match read(bytes) {
             Ok(out) => return Ok(out),
-            Err(error) => format!("the reply cannot be read back from its encoding: {error}"),
+            Err(error) => format!("cannot decode the reply: {error}"),
         },
     };
     Err(Status::new(RaftError::EINTERNAL, text))
 }
 
-/// The state of an app, as it stands in a snapshot.
+/// Encodes the state for a snapshot.
 pub(super) fn encode_state(state: &impl Serialize) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     let mut bytes = vec![VERSION];
     rmp_serde::encode::write_named(&mut bytes, state)?;
@@ -104,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_of_an_older_program_is_read() {
+    fn decodes_command_from_older_version() {
         #[derive(Serialize, Deserialize)]
         struct Older {
             by: i64,
@@ -115,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn strange_bytes_are_refused() {
+    fn rejects_malformed_bytes() {
         for bytes in [&[][..], &[0xc1], &[0x93, 1], &[0x90, 1]] {
             assert!(read::<Add>(bytes).is_err(), "{bytes:?}");
             assert!(read_reply::<Add>(bytes).is_err(), "{bytes:?}");

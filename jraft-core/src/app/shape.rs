@@ -1,44 +1,45 @@
-//! How long a MessagePack value is and how deep it nests, told without recursion.
+//! Checks the length and nesting depth of a MessagePack value without recursion.
 
-/// Lists and maps within each other that a decoder is let into: each takes some KiB of a stack while it is read, and no
-/// stack may end there, for that ends the process. `serde_json` has the same limit.
+/// The maximum nesting depth of lists and maps. Decoding uses a few KiB of stack per level, and a
+/// stack overflow aborts the process. `serde_json` has the same limit.
 pub(super) const MAX_DEPTH: usize = 128;
 
-/// What is wrong with the shape of some bytes.
+/// A structural problem in a MessagePack value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Misshape {
-    #[error("it nests more than {MAX_DEPTH} lists and maps")]
-    Deep,
-    #[error("{0} bytes follow the value")]
-    Long(usize),
+pub(super) enum ShapeError {
+    #[error("lists and maps are nested more than {MAX_DEPTH} levels deep")]
+    TooDeep,
+    #[error("{0} trailing bytes after the value")]
+    TrailingBytes(usize),
 }
 
-/// Checks that there is one value, and that it does not nest deeper than [`MAX_DEPTH`]. rmp-serde counts too, but to 1,024, and not the levels of an
-/// enum; and it ignores what follows the value, so it would take bytes of another kind for a number.
+/// Checks that `bytes` holds exactly one value, nested at most [`MAX_DEPTH`] levels deep.
 ///
-/// Bytes that are no MessagePack are left to the decoder.
-pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), Misshape> {
-    // Values that are still to come, level by level.
-    let mut open = vec![1u64];
-    while let Some(left) = open.last_mut() {
+/// rmp-serde's own limit is 1,024 and does not count enum levels. It also ignores trailing bytes,
+/// so it would decode unrelated data as a number. Malformed input is left for the decoder to
+/// reject.
+pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
+    // The number of values remaining at each nesting level.
+    let mut pending = vec![1u64];
+    while let Some(left) = pending.last_mut() {
         if *left == 0 {
-            open.pop();
+            pending.pop();
             continue;
         }
         *left -= 1;
-        let Some((skipped, inside)) = next_value(bytes) else { return Ok(()) };
+        let Some((skipped, children)) = next_value(bytes) else { return Ok(()) };
         bytes = bytes.get(skipped..).unwrap_or_default();
-        if inside > 0 {
-            if open.len() > MAX_DEPTH {
-                return Err(Misshape::Deep);
+        if children > 0 {
+            if pending.len() > MAX_DEPTH {
+                return Err(ShapeError::TooDeep);
             }
-            open.push(inside);
+            pending.push(children);
         }
     }
-    if bytes.is_empty() { Ok(()) } else { Err(Misshape::Long(bytes.len())) }
+    if bytes.is_empty() { Ok(()) } else { Err(ShapeError::TrailingBytes(bytes.len())) }
 }
 
-/// The length of the next value without what is in it, and how many values are in it.
+/// Returns the length of the next value, excluding its children, and the number of children.
 fn next_value(bytes: &[u8]) -> Option<(usize, u64)> {
     let (&marker, rest) = bytes.split_first()?;
     let number = |width: usize| {
@@ -82,14 +83,14 @@ mod tests {
     }
 
     #[test]
-    fn lists_count_up_to_the_limit() {
+    fn enforces_depth_limit() {
         assert_eq!(check_shape(&lists(MAX_DEPTH)), Ok(()));
-        assert_eq!(check_shape(&lists(MAX_DEPTH + 1)), Err(Misshape::Deep));
-        assert_eq!(check_shape(&lists(1_000_000)), Err(Misshape::Deep), "without a stack");
+        assert_eq!(check_shape(&lists(MAX_DEPTH + 1)), Err(ShapeError::TooDeep));
+        assert_eq!(check_shape(&lists(1_000_000)), Err(ShapeError::TooDeep), "must not recurse");
     }
 
     #[test]
-    fn values_of_every_kind_are_passed_over() {
+    fn skips_every_value_type() {
         #[derive(Serialize)]
         enum Kind {
             Unit,
@@ -105,8 +106,8 @@ mod tests {
             (Kind::Unit, Kind::Tuple(1, 2.0), Kind::Named { text: wide(1), other: Some(0.5) }),
         );
         let mut bytes = rmp_serde::to_vec_named(&values).unwrap();
-        // What serde's own types do not make: bytes and extensions.
-        let strange: [&[u8]; 9] = [
+        // Binary and extension types, which serde's built-in types do not produce.
+        let raw_values: [&[u8]; 9] = [
             &[0xc4, 1, 0x91],
             &[0xc5, 0, 1, 0x91],
             &[0xc6, 0, 0, 0, 1, 0x91],
@@ -118,27 +119,27 @@ mod tests {
             &[0xde, 0, 0],
         ];
         bytes[0] = 0x9f;
-        // The tuple of four has become one of fifteen: nine strange values, a byte, and what is asked for.
-        strange.iter().for_each(|value| bytes.extend_from_slice(value));
+        // Extends the 4-tuple to 15 elements: nine raw values, one byte, and the value under test.
+        raw_values.iter().for_each(|value| bytes.extend_from_slice(value));
         bytes.push(7);
         let with = |last: &[u8]| [&bytes, last].concat();
         assert_eq!(check_shape(&with(&lists(MAX_DEPTH - 1))), Ok(()));
         assert_eq!(
             check_shape(&with(&lists(MAX_DEPTH))),
-            Err(Misshape::Deep),
-            "one more is around"
+            Err(ShapeError::TooDeep),
+            "the tuple adds one level"
         );
     }
 
     #[test]
-    fn bytes_behind_the_value_are_noticed() {
-        // An old entry of the counter: a number would be read from its first byte.
-        assert_eq!(check_shape(&[0, 0, 0, 5]), Err(Misshape::Long(3)));
-        assert_eq!(check_shape(&[0x92, 1, 2, 3]), Err(Misshape::Long(1)));
+    fn rejects_trailing_bytes() {
+        // An entry in the counter's old format. Its first byte alone would decode as a number.
+        assert_eq!(check_shape(&[0, 0, 0, 5]), Err(ShapeError::TrailingBytes(3)));
+        assert_eq!(check_shape(&[0x92, 1, 2, 3]), Err(ShapeError::TrailingBytes(1)));
     }
 
     #[test]
-    fn bytes_that_end_too_early_are_left_to_the_decoder() {
+    fn leaves_truncated_input_to_decoder() {
         for bytes in [&[][..], &[0x92], &[0xdd, 0xff], &[0xc6, 0xff, 0xff, 0xff, 0xff], &[0xa5]] {
             assert_eq!(check_shape(bytes), Ok(()), "{bytes:?}");
         }

@@ -1,117 +1,123 @@
-//! Who led when, and what is known of the end: what each rule looks at.
+//! Reconstructs the leader of each term and gathers the evidence on how its leadership ended.
 
 use std::collections::BTreeMap;
 
 use jraft_spi::{Cause, PeerId};
 
-use super::record::{Fact, Fall, Record};
+use super::record::{Record, RecordKind, StepDown};
 
-/// So many milliseconds before the end of a leadership something may have caused it.
-const BEFORE: u64 = 10_000;
-/// Timers that ran late by less mean nothing, in milliseconds.
-const LONG: u64 = 200;
-/// A story with more facts is not read.
-const MOST_FACTS: usize = 16;
+/// How long before the end of a leadership an event can still be its cause.
+const CAUSE_WINDOW_MS: u64 = 10_000;
+/// Shorter timer delays are not shown as evidence.
+const MIN_TIMER_DELAY_MS: u64 = 200;
+/// Maximum number of records in a diagnosis, to keep it readable.
+const MAX_EVIDENCE_RECORDS: usize = 16;
 
-/// A leadership.
+/// A term and its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Reign {
+pub(super) struct LeaderTerm {
     pub(super) leader: PeerId,
     pub(super) term: u64,
     pub(super) since: u64,
 }
 
-/// All leaderships that are known, by term.
-pub(super) fn reigns(records: &[Record]) -> Vec<Reign> {
-    let mut reigns: BTreeMap<u64, Reign> = BTreeMap::new();
+/// Returns all terms that have a known leader, in ascending order. `records` must be sorted.
+pub(super) fn known_terms(records: &[Record]) -> Vec<LeaderTerm> {
+    let mut terms: BTreeMap<u64, LeaderTerm> = BTreeMap::new();
     for record in records {
-        let (leader, term) = match &record.fact {
-            Fact::Leads { term } => (&record.by, *term),
-            Fact::Follows { leader, term } | Fact::Leaves { leader, term, .. } => (leader, *term),
+        let (leader, term) = match &record.kind {
+            RecordKind::BecameLeader { term } => (&record.by, *term),
+            RecordKind::StartedFollowing { leader, term }
+            | RecordKind::StoppedFollowing { leader, term, .. } => (leader, *term),
             _ => continue,
         };
-        // The first one to say so knows it best.
-        let reign = Reign { leader: leader.clone(), term, since: record.at };
-        reigns.entry(term).or_insert(reign);
+        // The earliest record is closest to the election.
+        let leader_term = LeaderTerm { leader: leader.clone(), term, since: record.at };
+        terms.entry(term).or_insert(leader_term);
     }
-    reigns.into_values().collect()
+    terms.into_values().collect()
 }
 
-/// The end of a leadership.
-pub(super) struct Case<'a> {
-    /// Of all members, in their order.
+/// The end of one leadership: the input of each rule.
+pub(super) struct TermEnd<'a> {
+    /// The records of all members, in causal order.
     pub(super) records: &'a [Record],
-    pub(super) old: &'a Reign,
-    pub(super) next: Option<&'a Reign>,
+    pub(super) old: &'a LeaderTerm,
+    pub(super) next: Option<&'a LeaderTerm>,
 }
 
-/// What a follower says of its last leader.
-pub(super) struct Witness<'a> {
+/// A follower's record of losing its leader.
+pub(super) struct FollowerView<'a> {
     pub(super) by: &'a PeerId,
-    /// When it heard the leader last.
-    pub(super) heard: u64,
-    /// Why it follows it no longer.
+    /// When the follower last received a message from the leader.
+    pub(super) last_contact: u64,
+    /// Why the follower stopped following.
     pub(super) cause: Cause,
 }
 
-impl<'a> Case<'a> {
-    /// What the leader itself says of the end.
-    pub(super) fn fall(&self) -> Option<(u64, &'a Fall)> {
-        self.own().find_map(|record| match &record.fact {
-            Fact::Falls(fall) if fall.term == self.old.term => Some((record.at, fall)),
+impl<'a> TermEnd<'a> {
+    /// Returns the time and details of the leader's own step-down record.
+    pub(super) fn step_down(&self) -> Option<(u64, &'a StepDown)> {
+        self.leader_records().find_map(|record| match &record.kind {
+            RecordKind::SteppedDown(step_down) if step_down.term == self.old.term => {
+                Some((record.at, step_down))
+            }
             _ => None,
         })
     }
 
-    /// The records of the leader.
-    pub(super) fn own(&self) -> impl Iterator<Item = &'a Record> {
-        self.of(&self.old.leader)
+    pub(super) fn leader_records(&self) -> impl Iterator<Item = &'a Record> {
+        self.records_of(&self.old.leader)
     }
 
-    /// The records of a member.
-    pub(super) fn of(&self, member: &PeerId) -> impl Iterator<Item = &'a Record> {
+    pub(super) fn records_of(&self, member: &PeerId) -> impl Iterator<Item = &'a Record> {
         self.records.iter().filter(move |record| record.by == *member)
     }
 
-    /// Why the leader has handed over, as it says itself or as its successor was told.
-    pub(super) fn handed_over(&self) -> Option<Cause> {
-        let own = self.own().filter_map(|record| match record.fact {
-            Fact::HandsOver { term, cause } if term == self.old.term => Some(Some(cause)),
-            // Nobody took over.
-            Fact::Leads { term } if term == self.old.term => Some(None),
+    /// Returns the cause of a leadership transfer, as recorded by the leader or by its successor.
+    pub(super) fn transfer_cause(&self) -> Option<Cause> {
+        let self_reported = self.leader_records().filter_map(|record| match record.kind {
+            RecordKind::TransferStarted { term, cause } if term == self.old.term => {
+                Some(Some(cause))
+            }
+            // The transfer failed and the leader resumed.
+            RecordKind::BecameLeader { term } if term == self.old.term => Some(None),
             _ => None,
         });
-        own.last().flatten().or_else(|| self.successor_was_told())
+        self_reported.last().flatten().or_else(|| self.cause_from_timeout_now())
     }
 
-    /// Who has asked the leader for what ended its leadership.
-    pub(super) fn asked_by(&self, cause: Cause) -> Option<&'a str> {
-        let until = self.until();
-        let mut asked = None;
-        for record in self.own().take_while(|record| record.at <= until) {
-            match &record.fact {
-                Fact::Asked { by, ends } if *ends == Some(cause) => asked = Some((record.at, by)),
-                // It leads anew, or nobody has taken over.
-                Fact::Leads { .. } => asked = None,
+    /// Returns the caller of the admin request that ended the leadership with `cause`.
+    pub(super) fn requested_by(&self, cause: Cause) -> Option<&'a str> {
+        let until = self.ended_at();
+        let mut requested = None;
+        for record in self.leader_records().take_while(|record| record.at <= until) {
+            match &record.kind {
+                RecordKind::AdminRequest { by, ends } if *ends == Some(cause) => {
+                    requested = Some((record.at, by))
+                }
+                // The leader was elected again, or resumed after a failed transfer.
+                RecordKind::BecameLeader { .. } => requested = None,
                 _ => {}
             }
         }
-        // New members may need long to catch up before an old one goes. Nothing else takes so long.
-        let is_recent = |at: u64| cause == Cause::Removed || at + BEFORE >= until;
-        asked.filter(|(at, _)| is_recent(*at)).map(|(_, by)| by.as_str())
+        // A removal can take arbitrarily long, because new members catch up first.
+        let is_recent = |at: u64| cause == Cause::Removed || at + CAUSE_WINDOW_MS >= until;
+        requested.filter(|(at, _)| is_recent(*at)).map(|(_, by)| by.as_str())
     }
 
-    /// A member stood for election right after the leader had asked it to, and told it why. Perhaps another one has won then.
-    fn successor_was_told(&self) -> Option<Cause> {
+    /// Returns the cause in a TimeoutNow request that made a member campaign. That member need not
+    /// have won the election.
+    fn cause_from_timeout_now(&self) -> Option<Cause> {
         let newest = self.next.map_or(u64::MAX, |next| next.term);
-        let mut asked = BTreeMap::new();
+        let mut requested = BTreeMap::new();
         for record in self.records {
-            match &record.fact {
-                Fact::AskedToLead { leader, cause } if *leader == self.old.leader => {
-                    asked.insert(&record.by, *cause);
+            match &record.kind {
+                RecordKind::TimeoutNowReceived { leader, cause } if *leader == self.old.leader => {
+                    requested.insert(&record.by, *cause);
                 }
-                Fact::Stands { term } => {
-                    let cause = asked.remove(&record.by);
+                RecordKind::Campaigned { term } => {
+                    let cause = requested.remove(&record.by);
                     if *term > self.old.term && *term <= newest && cause.is_some() {
                         return cause;
                     }
@@ -122,52 +128,53 @@ impl<'a> Case<'a> {
         None
     }
 
-    /// What its followers say.
-    pub(super) fn witnesses(&self) -> impl Iterator<Item = Witness<'a>> {
+    /// Returns the records of followers that stopped following the leader.
+    pub(super) fn follower_views(&self) -> impl Iterator<Item = FollowerView<'a>> {
         let old = self.old;
-        self.records.iter().filter_map(move |record| match &record.fact {
-            Fact::Leaves { leader, term, silent, cause }
+        self.records.iter().filter_map(move |record| match &record.kind {
+            RecordKind::StoppedFollowing { leader, term, last_contact_ms, cause }
                 if *leader == old.leader && *term == old.term =>
             {
-                let heard = record.at.saturating_sub(*silent);
-                Some(Witness { by: &record.by, heard, cause: *cause })
+                let last_contact = record.at.saturating_sub(*last_contact_ms);
+                Some(FollowerView { by: &record.by, last_contact, cause: *cause })
             }
             _ => None,
         })
     }
 
-    /// When the leadership ended, as far as that is known.
-    pub(super) fn until(&self) -> u64 {
-        let heard = self.witnesses().map(|witness| witness.heard).max();
+    /// Returns the best estimate of when the leadership ended.
+    pub(super) fn ended_at(&self) -> u64 {
+        let last_contact = self.follower_views().map(|follower| follower.last_contact).max();
         let next = self.next.map_or(self.old.since, |next| next.since);
-        self.fall().map(|(at, _)| at).or(heard).unwrap_or(next)
+        self.step_down().map(|(at, _)| at).or(last_contact).unwrap_or(next)
     }
 
-    /// Until when it led for the others. One that stood still falls when it goes on, and another one may lead then.
-    pub(super) fn last_word(&self) -> u64 {
-        let until = self.until();
+    /// Returns when the leadership ended from the followers' point of view. A paused leader steps
+    /// down only when it resumes, possibly after a successor was elected.
+    pub(super) fn effective_end(&self) -> u64 {
+        let until = self.ended_at();
         let Some(next) = self.next.filter(|next| next.since < until) else { return until };
-        let heard = self.witnesses().map(|witness| witness.heard);
-        heard.filter(|heard| *heard < next.since).max().unwrap_or(next.since)
+        let last_contact = self.follower_views().map(|follower| follower.last_contact);
+        last_contact.filter(|last_contact| *last_contact < next.since).max().unwrap_or(next.since)
     }
 
-    /// Whether the leader leads no longer, as far as is known.
+    /// Returns whether the records show that the leadership has ended.
     pub(super) fn has_ended(&self) -> bool {
-        if self.next.is_some() || self.fall().is_some() {
+        if self.next.is_some() || self.step_down().is_some() {
             return true;
         }
-        let leads = Fact::Leads { term: self.old.term };
-        if self.own().any(|record| record.fact == leads) {
+        let leads = RecordKind::BecameLeader { term: self.old.term };
+        if self.leader_records().any(|record| record.kind == leads) {
             return false;
         }
-        // One that has lost it may follow it again.
+        // A follower that lost the leader may follow it again, so only its last record counts.
         let mut followers = BTreeMap::new();
         for record in self.records {
-            match &record.fact {
-                Fact::Follows { term, .. } if *term == self.old.term => {
+            match &record.kind {
+                RecordKind::StartedFollowing { term, .. } if *term == self.old.term => {
                     followers.insert(&record.by, true);
                 }
-                Fact::Leaves { term, .. } if *term == self.old.term => {
+                RecordKind::StoppedFollowing { term, .. } if *term == self.old.term => {
                     followers.insert(&record.by, false);
                 }
                 _ => {}
@@ -176,47 +183,51 @@ impl<'a> Case<'a> {
         !followers.values().any(|follows| *follows)
     }
 
-    /// What a person wants to see of it: the last things that have to do with leaders, from some time before the end until another member leads.
-    pub(super) fn facts(&self, end: u64) -> Vec<Record> {
+    /// Returns the last records that are relevant to the leader change, from `CAUSE_WINDOW_MS`
+    /// before `end` until the next leader is elected.
+    pub(super) fn evidence(&self, end: u64) -> Vec<Record> {
         let until = self.next.map_or(u64::MAX, |next| next.since.max(end));
-        let window = end.saturating_sub(BEFORE)..=until;
-        let matters = |record: &&Record| {
+        let window = end.saturating_sub(CAUSE_WINDOW_MS)..=until;
+        let is_relevant = |record: &&Record| {
             let is_new = |term: u64| term > self.old.term;
             window.contains(&record.at)
-                && match &record.fact {
-                    Fact::Other | Fact::Begins | Fact::Refuses { .. } => false,
-                    Fact::Late { by, .. } => *by >= LONG,
-                    // While nobody leads, that is a story of its own.
-                    Fact::NoLeader { .. } => self.next.is_some(),
-                    // The last one tells under which load it fell.
-                    Fact::LoadSampler => record.by == self.old.leader && record.at <= end,
-                    // Others only follow those that have noticed it.
-                    Fact::Leaves { cause, .. } => {
+                && match &record.kind {
+                    RecordKind::Other | RecordKind::Started | RecordKind::VoteRejected { .. } => {
+                        false
+                    }
+                    RecordKind::TimersLate { delay_ms, .. } => *delay_ms >= MIN_TIMER_DELAY_MS,
+                    // While there is no leader, `explain_no_leader` reports these.
+                    RecordKind::NoLeader { .. } => self.next.is_some(),
+                    // Shows the leader's load shortly before it stepped down.
+                    RecordKind::LoadSample => record.by == self.old.leader && record.at <= end,
+                    // Other causes are consequences of an election that has already started.
+                    RecordKind::StoppedFollowing { cause, .. } => {
                         matches!(cause, Cause::Unresponsive | Cause::Killed)
                     }
-                    Fact::Follows { term, .. }
-                    | Fact::Leads { term }
-                    | Fact::Stands { term }
-                    | Fact::Votes { term, .. } => is_new(*term),
+                    RecordKind::StartedFollowing { term, .. }
+                    | RecordKind::BecameLeader { term }
+                    | RecordKind::Campaigned { term }
+                    | RecordKind::VoteGranted { term, .. } => is_new(*term),
                     _ => true,
                 }
         };
-        let mut facts: Vec<Record> = self.records.iter().filter(matters).cloned().collect();
-        facts.drain(..facts.len().saturating_sub(MOST_FACTS));
+        let mut facts: Vec<Record> = self.records.iter().filter(is_relevant).cloned().collect();
+        facts.drain(..facts.len().saturating_sub(MAX_EVIDENCE_RECORDS));
         facts
     }
 
-    /// Whether the process of a member ran from `from` to `to`, as it says itself.
-    pub(super) fn lived(&self, member: &PeerId, from: u64, to: u64) -> bool {
-        let is_break = |record: &Record| match record.fact {
-            Fact::Begins => (from..=to).contains(&record.at),
-            Fact::Late { by, .. } => {
-                let stood = record.at.saturating_sub(by).max(from)..record.at.min(to);
-                2 * stood.end.saturating_sub(stood.start) > to - from
+    /// Returns whether the records of `member` show that its process ran from `from` to `to`: it
+    /// did not restart, and no stall covered more than half of the interval.
+    pub(super) fn was_running(&self, member: &PeerId, from: u64, to: u64) -> bool {
+        let is_interruption = |record: &Record| match record.kind {
+            RecordKind::Started => (from..=to).contains(&record.at),
+            RecordKind::TimersLate { delay_ms, .. } => {
+                let stall = record.at.saturating_sub(delay_ms).max(from)..record.at.min(to);
+                2 * stall.end.saturating_sub(stall.start) > to - from
             }
             _ => false,
         };
-        let remembers = self.of(member).any(|record| record.at <= to);
-        remembers && !self.of(member).any(is_break)
+        let has_records = self.records_of(member).any(|record| record.at <= to);
+        has_records && !self.records_of(member).any(is_interruption)
     }
 }

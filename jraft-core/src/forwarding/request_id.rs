@@ -1,4 +1,4 @@
-//! `RequestId`: the name that a client gives to a request, so that it can repeat it.
+//! The idempotency key of a client request.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,10 +9,11 @@ use uuid::Uuid;
 
 use crate::fsm::GroupTime;
 
-/// The name of a request: a UUID of version 7, which begins with the time at which it was made.
+/// The idempotency key of a request: a version 7 UUID, which starts with its creation time.
 ///
-/// A client makes one for each request, and repeats the request with the same one. An HTTP service takes it from the header `Idempotency-Key`.
-/// UUIDs of version 4 are refused: the group forgets old names in their own order, and those have none.
+/// A client generates one ID per request and reuses it for retries. An HTTP service can take it
+/// from the `Idempotency-Key` header. Other UUID versions are rejected, because the group evicts
+/// IDs in sort order and relies on that order being chronological.
 ///
 /// ```
 /// let id: jraft_core::RequestId = "01939c3e-6b00-7abc-8def-0123456789ab".parse()?;
@@ -24,21 +25,19 @@ use crate::fsm::GroupTime;
 #[serde(try_from = "String", into = "String")]
 pub struct RequestId(u128);
 
-/// Why a text or a number is no [`RequestId`].
+/// An error from converting a string or number to a [`RequestId`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseRequestIdError {
-    /// It is no UUID at all.
-    #[error("{text:?} is no UUID: {why}")]
-    NoUuid {
-        /// What was given, or its beginning.
+    /// The input is not a UUID.
+    #[error("{text:?} is not a UUID: {reason}")]
+    InvalidUuid {
+        /// The input, truncated to 50 characters.
         text: String,
-        /// Why.
-        why: String,
+        /// The parser's error message.
+        reason: String,
     },
-    /// It is a UUID without a time in front.
-    #[error(
-        "{id} is a UUID of version {version}; a request needs one of version 7, which begins with the time"
-    )]
+    /// The input is a UUID, but not of version 7.
+    #[error("{id} is a version {version} UUID; a request ID must be version 7 (time-ordered)")]
     Version {
         /// The UUID.
         id: String,
@@ -48,29 +47,29 @@ pub enum ParseRequestIdError {
 }
 
 impl RequestId {
-    /// Made at this time by a maker with this random number, which counts its ids.
-    pub(super) fn new(at: GroupTime, maker: u64, number: u16) -> Self {
+    /// Builds an ID from a timestamp, a member's random origin and a counter.
+    pub(super) fn new(at: GroupTime, origin: u64, number: u16) -> Self {
         let mut random = [0; 10];
-        random[..8].copy_from_slice(&maker.to_be_bytes());
+        random[..8].copy_from_slice(&origin.to_be_bytes());
         random[8..].copy_from_slice(&number.to_be_bytes());
         Self(uuid::Builder::from_unix_timestamp_millis(at.0, &random).into_uuid().as_u128())
     }
 
-    /// When it was made, by the clock of its maker.
-    pub fn made_at(self) -> GroupTime {
+    /// Returns the creation time, according to the clock that generated the ID.
+    pub fn created_at(self) -> GroupTime {
         GroupTime((self.0 >> 80) as u64)
     }
 
-    /// How much later than another one it was made.
+    /// Returns how much later than `other` this ID was created.
     pub(super) fn later_than(self, other: Self) -> Duration {
-        self.made_at() - other.made_at()
+        self.created_at() - other.created_at()
     }
 
     pub(super) const fn to_bytes(self) -> [u8; 16] {
         self.0.to_be_bytes()
     }
 
-    /// As it stands in the log: it was checked before it got there.
+    /// Decodes an ID from the log. It was validated before it was appended.
     pub(super) const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(u128::from_be_bytes(bytes))
     }
@@ -112,9 +111,9 @@ impl FromStr for RequestId {
     type Err = ParseRequestIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseRequestIdError> {
-        let id = Uuid::try_parse(text).map_err(|why| ParseRequestIdError::NoUuid {
+        let id = Uuid::try_parse(text).map_err(|reason| ParseRequestIdError::InvalidUuid {
             text: text.chars().take(50).collect(),
-            why: why.to_string(),
+            reason: reason.to_string(),
         })?;
         id.as_u128().try_into()
     }

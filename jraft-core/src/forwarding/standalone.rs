@@ -1,12 +1,12 @@
-//! A state machine without a node: a simulator gives it commands by hand, as a routed group would.
+//! Drives a forwarding state machine without a node, for the simulator.
 
 use bytes::Bytes;
 use jraft_spi::LogEntry;
 
-use super::command_result::bytes_of;
+use super::command_result::reply_bytes;
 use super::handle::RawHandle;
 use super::hash_check::digests::digest;
-use super::member::Program;
+use super::member::AppInfo;
 use crate::cli::StateHash;
 use crate::closure::Reply;
 use crate::fsm::{
@@ -14,11 +14,11 @@ use crate::fsm::{
 };
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
-/// Applies one command, and returns the reply.
+/// Applies one command and returns its reply.
 ///
 /// # Errors
-/// The state machine fails, or replies with something else than [`Bytes`].
-pub fn apply_alone(
+/// Returns an [`ApplyError`] if the state machine fails or its reply is not [`Bytes`].
+pub fn apply_standalone(
     machine: &mut dyn StateMachine,
     now: ApplyContext,
     command: Bytes,
@@ -29,25 +29,26 @@ pub fn apply_alone(
     machine.on_apply(
         &mut Entries::new(&entry, &mut slots, &mut |_| {}, &|| false).unwrapped(commands),
     )?;
-    Ok(bytes_of(Reply::new(slots[0].reply.take()))?)
+    Ok(reply_bytes(Reply::new(slots[0].reply.take()))?)
 }
 
-/// What tells the state from others; nothing if the state machine has no snapshots.
-pub fn state_alone(machine: &mut dyn StateMachine) -> Option<StateHash> {
+/// Returns the hash of the state, or `None` if the state machine does not support snapshots.
+pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
     Some(digest(machine.on_snapshot_save()?, 1, &[]))
 }
 
 impl RaftGroupBuilder {
-    /// As [`start_forwarding`](Self::start_forwarding), for this version of the application ([`App::VERSION`](crate::App::VERSION)).
+    /// Starts a node like [`start_forwarding`](Self::start_forwarding), with the given [application
+    /// version](crate::App::VERSION).
     ///
     /// # Errors
-    /// See [`StartError`].
-    pub async fn start_version(
+    /// Returns a [`StartError`] in the same cases as [`start`](Self::start).
+    pub async fn start_with_version(
         self,
         machine: impl ForwardingStateMachine,
         version: u32,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        let program = Program { check: |_| Ok(1), version, is_compared: true };
-        self.start_around(Box::new(machine), program).await
+        let app_info = AppInfo { check: |_| Ok(1), version, periodic_hash_check: true };
+        self.start_enveloped(Box::new(machine), app_info).await
     }
 }

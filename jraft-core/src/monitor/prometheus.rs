@@ -1,43 +1,50 @@
-//! Reports as the text that Prometheus reads (exposition format 0.0.4).
+//! Renders metrics in the Prometheus text exposition format, version 0.0.4.
 
 use std::fmt::Write;
 
 use super::metrics::{METRICS, Metric, Read};
-use super::text::{escaped, head, histogram, line};
+use super::text::{escaped, header, histogram, line};
 use super::{process, traffic};
 use crate::report::NodeReport;
 use crate::service::Runtime;
 
 impl Runtime {
-    /// How the nodes of this runtime are.
+    /// Returns a report for each node of this runtime.
     pub fn reports(&self) -> Vec<NodeReport> {
         self.node_manager().all().iter().map(|node| node.report()).collect()
     }
 
-    /// The metrics of all nodes of this runtime, as Prometheus reads them. For programs with an HTTP server of their own; serve it as
-    /// `text/plain; version=0.0.4`.
+    /// Returns the metrics of this runtime and its nodes in the Prometheus text format.
+    ///
+    /// Use this to export the metrics from your own HTTP server, with the content type
+    /// `text/plain; version=0.0.4`. `docs/monitoring/README.md` lists all metrics.
     pub fn prometheus_text(&self) -> String {
         let mut text = render(&self.reports());
-        traffic::ports(&mut text, &self.port_traffic());
-        traffic::calls(&mut text, &self.node_manager().all());
-        let timers = self.late_timers();
-        head(
+        traffic::ports(&mut text, &self.port_stats());
+        traffic::rpc_failures(&mut text, &self.node_manager().all());
+        let timers = self.event_loop_lag();
+        header(
             &mut text,
-            "loop_late_seconds",
-            "How late the loops of this process woke up",
+            "event_loop_lag_seconds",
+            "Delay with which timers fire on each event loop",
             "histogram",
         );
         for (number, late) in timers.iter().enumerate() {
-            histogram(&mut text, "loop_late_seconds", &format!("loop=\"{number}\""), late);
+            histogram(&mut text, "event_loop_lag_seconds", &format!("loop=\"{number}\""), late);
         }
-        head(&mut text, "build_info", "The version of jraft", "gauge");
+        header(
+            &mut text,
+            "build_info",
+            "Always 1. The `version` label is the jraft version",
+            "gauge",
+        );
         let _ = writeln!(text, "jraft_build_info{{version=\"{}\"}} 1", env!("CARGO_PKG_VERSION"));
         process::render(&mut text);
         text
     }
 }
 
-/// Writes to a `String` cannot fail, so their results are dropped here.
+/// Renders the per-node metrics.
 fn render(reports: &[NodeReport]) -> String {
     let mut text = String::new();
     let labels: Vec<String> = reports.iter().map(labels).collect();
@@ -47,7 +54,7 @@ fn render(reports: &[NodeReport]) -> String {
             Read::Counter(_) | Read::Counters(..) => "counter",
             Read::Histogram(_) => "histogram",
         };
-        head(&mut text, name, help, kind);
+        header(&mut text, name, help, kind);
         for (report, labels) in reports.iter().zip(&labels) {
             match read {
                 Read::Gauge(read) | Read::Counter(read) => {

@@ -1,4 +1,4 @@
-//! `Plan`: a start of a member with nothing left to ask for.
+//! Starts a node from validated settings.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 #[cfg(feature = "wal")]
@@ -22,8 +22,8 @@ use crate::sync::Mutex;
 
 pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> + Send>;
 
-/// A member on its way to the caller of `start`. The caller may give up at any moment, also when the member was sent already.
-/// Then it is dropped, and stops.
+/// A started member that the caller of `start` has not received yet. The caller can cancel at any
+/// time, even after the member was sent. Dropping this then stops the member.
 pub(super) struct Unclaimed(pub(super) Option<Arc<Member>>);
 
 impl Unclaimed {
@@ -40,11 +40,11 @@ impl Drop for Unclaimed {
     }
 }
 
-/// A start with nothing left to ask for.
-pub(super) struct Plan {
+/// Everything needed to start a node, validated and with defaults resolved.
+pub(super) struct StartPlan {
     pub(super) id: NodeId,
     pub(super) initial_conf: Configuration,
-    /// Where the port opens, if not at the address of the member.
+    /// The address to bind, if it differs from the member's address.
     pub(super) listen: Option<Endpoint>,
     pub(super) options: NodeOptions,
     pub(super) app_version: u32,
@@ -58,22 +58,22 @@ pub(super) struct Plan {
     pub(super) rpc: Arc<dyn RaftRpcFactory>,
     pub(super) transport: Transport,
     pub(super) processors: Vec<MakeProcessor>,
-    /// The data directory, and a copied snapshot from which it starts if it is new.
+    /// The data directory, and the snapshot copy that initializes it if it is new.
     #[cfg(feature = "wal")]
-    pub(super) recovers: Option<(PathBuf, PathBuf)>,
+    pub(super) recovery: Option<(PathBuf, PathBuf)>,
 }
 
-impl Plan {
-    pub(super) async fn carry_out(
+impl StartPlan {
+    pub(super) async fn execute(
         self,
         machine: Box<dyn StateMachine>,
     ) -> Result<Arc<Member>, StartError> {
         #[cfg(feature = "wal")]
-        if let Some((path, from)) = self.recovers {
+        if let Some((path, from)) = self.recovery {
             let group = (self.id.group.clone(), self.initial_conf.clone());
             super::storages::Storages::recover(path, from, group, &self.env).await?;
         }
-        let lanes = self.engine.lanes(&self.env, self.id.group.as_str(), &self.runtime);
+        let workers = self.engine.workers(&self.env, self.id.group.as_str(), &self.runtime);
         let id = self.id.clone();
         let at = self.listen.unwrap_or_else(|| id.peer.endpoint().clone());
         let parts = NodeParts {
@@ -85,8 +85,8 @@ impl Plan {
             env: self.env,
             timer: self.timer,
             client: self.rpc.client(),
-            lane: lanes.log,
-            reader: lanes.read,
+            lane: workers.log,
+            reader: workers.read,
             meta: self.meta,
             snapshots: self.snapshots,
             files: Arc::clone(&self.runtime.inner().manager.files),
@@ -99,7 +99,8 @@ impl Plan {
                 return Err(error.into());
             }
         };
-        // This is code of the application. If it panics, the node is shut down before the panic goes on.
+        // The factories are application code. If one panics, shut the node down before resuming the
+        // panic.
         let processors = match make_processors(self.processors, &node) {
             Ok(processors) => processors,
             Err(panic) => {
@@ -113,7 +114,7 @@ impl Plan {
             runtime: self.runtime,
             engine: Mutex::new(Some(self.engine)),
             port: Mutex::new(None),
-            given_back: tokio::sync::Mutex::new(false),
+            released: tokio::sync::Mutex::new(false),
         });
         let inner = Arc::clone(member.runtime.inner());
         if !inner.manager.add(&node) {

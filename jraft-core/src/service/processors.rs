@@ -1,4 +1,4 @@
-//! Requests of the application: the registry of a port, and processors made of closures.
+//! Application requests: a listener's processor registry, and processors built from closures.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -12,12 +12,12 @@ use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserProcessors, UserRe
 
 use crate::sync::RwLock;
 
-/// The processors of one port, by name.
+/// The processors of one listener, by request name.
 #[derive(Default)]
 pub(super) struct Registry(RwLock<BTreeMap<String, Arc<dyn UserProcessor>>>);
 
 impl Registry {
-    /// Registers all or none; the name that is taken already otherwise.
+    /// Registers all processors or none. Fails with the first duplicate name.
     pub(super) fn add(&self, processors: &[Arc<dyn UserProcessor>]) -> Result<(), String> {
         let mut registered = self.0.write();
         let mut names: Vec<&str> = processors.iter().map(|one| one.request_name()).collect();
@@ -51,7 +51,7 @@ impl UserProcessors for Registry {
     }
 }
 
-/// A processor made of an async closure; its futures are polled on the loop.
+/// A processor that runs an async closure on the event loop.
 pub(super) struct FnProcessor<F> {
     name: Arc<str>,
     access: Access,
@@ -59,8 +59,8 @@ pub(super) struct FnProcessor<F> {
     call: Arc<F>,
 }
 
-/// A handler that keeps the loop busy for so long at a time is worth a line: heartbeats wait for it.
-const TOO_LONG: Duration = Duration::from_secs(1);
+/// A single poll of a handler that takes this long is logged, because it delays heartbeats.
+const SLOW_POLL_THRESHOLD: Duration = Duration::from_secs(1);
 
 impl<F> FnProcessor<F> {
     pub(super) fn new(name: String, access: Access, env: Env, call: F) -> Self {
@@ -85,17 +85,18 @@ where
         let call = Arc::clone(&self.call);
         let name = Arc::clone(&self.name);
         let env = self.env.clone();
-        let mut answer = Box::pin(async move { reply.send(call(request).await) });
+        let mut response = Box::pin(async move { reply.send(call(request).await) });
         let watched = poll_fn(move |context| {
             let start = env.clock.now();
-            let polled = answer.as_mut().poll(context);
-            let lasted = env.clock.now().since(start);
-            if lasted >= TOO_LONG {
+            let polled = response.as_mut().poll(context);
+            let elapsed = env.clock.now().since(start);
+            if elapsed >= SLOW_POLL_THRESHOLD {
                 slog::warn!(
                     env.log,
-                    "the handler of the request {:?} has blocked the loop for {:?}, and all nodes with it",
+                    "the handler of request {:?} blocked the event loop for {:?}, stalling \
+                     all its nodes",
                     name,
-                    lasted
+                    elapsed
                 );
             }
             polled
@@ -117,11 +118,11 @@ mod tests {
     use crate::service::runtime::os_env::LoopThread;
     use crate::sync::Mutex;
 
-    /// Each look at it takes two seconds.
+    /// Advances by two seconds on every read.
     #[derive(Default)]
-    struct Jumps(AtomicU64);
+    struct JumpingClock(AtomicU64);
 
-    impl Clock for Jumps {
+    impl Clock for JumpingClock {
         fn now(&self) -> MonoTime {
             MonoTime::from_nanos(self.0.fetch_add(2_000_000_000, Ordering::Relaxed))
         }
@@ -136,20 +137,20 @@ mod tests {
     }
 
     #[test]
-    fn a_handler_that_blocks_the_loop_is_named() {
+    fn logs_handler_that_blocks_event_loop() {
         let (sender, lines) = channel();
         let sender = Mutex::new(sender);
         let log = calling(move |line| sender.lock().send(line).unwrap_or_default());
         let thread = LoopThread::start(0, &log).unwrap();
         let mut env = thread.env.clone();
-        env.clock = Arc::new(Jumps::default());
+        env.clock = Arc::new(JumpingClock::default());
         let slow = |_| ready(Ok(UserMessage::new("slow", "")));
         let processor = FnProcessor::new("slow".to_owned(), Access::Anyone, env, slow);
-        let (sender, answer) = channel();
-        let reply = Replier::new(move |answer| sender.send(answer).unwrap());
+        let (sender, response) = channel();
+        let reply = Replier::new(move |response| sender.send(response).unwrap());
         processor.handle(UserRequest::new("".into()), reply);
-        answer.recv().unwrap().unwrap();
+        response.recv().unwrap().unwrap();
         let line = lines.recv().unwrap();
-        assert!(line.contains("\"slow\" has blocked the loop for 2s"), "{line}");
+        assert!(line.contains("\"slow\" blocked the event loop for 2s"), "{line}");
     }
 }

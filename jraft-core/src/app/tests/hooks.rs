@@ -1,4 +1,4 @@
-//! The hooks of an `App`, and who waits for its state.
+//! Tests of the optional `App` methods, `read_after`, `wait_for` and `while_leading`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::fsm::{ApplyContext, GroupTime};
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService};
 
-/// Locks that end by themselves.
+/// Locks that expire.
 #[derive(Default, Serialize, Deserialize)]
 struct Locks {
     now: GroupTime,
     token: u64,
     held: BTreeMap<String, (GroupTime, u64)>,
-    /// Belongs to the process.
+    /// Process-local, not replicated.
     #[serde(skip)]
     forks: Arc<AtomicU64>,
 }
@@ -43,7 +43,7 @@ impl App for Locks {
         Some(self.token)
     }
 
-    fn on_moment(&mut self, now: &ApplyContext) {
+    fn on_time(&mut self, now: &ApplyContext) {
         (self.now, self.token) = (now.time, now.id.index.0);
         self.held.retain(|_, (until, _)| *until > now.time);
     }
@@ -63,7 +63,7 @@ impl App for Locks {
     }
 }
 
-async fn three<A: App + Default>(host: &Host) -> Vec<RaftGroupService<AppHandle<A>>> {
+async fn start_three<A: App + Default>(host: &Host) -> Vec<RaftGroupService<AppHandle<A>>> {
     let mut members = Vec::new();
     for me in ["a:1", "b:1", "c:1"] {
         let builder = host.builder(me, "a:1,b:1,c:1");
@@ -72,15 +72,15 @@ async fn three<A: App + Default>(host: &Host) -> Vec<RaftGroupService<AppHandle<
     members
 }
 
-/// A new member gets a snapshot then, and not the entries before it.
+/// Disables log retention, so a new member receives a snapshot instead of old entries.
 fn without_old_entries(builder: RaftGroupBuilder) -> RaftGroupBuilder {
     builder.configure(|options| options.raft.log_retention_bytes = 0)
 }
 
-/// Then the first entries of the log are gone.
+/// Time for compaction to finish after a snapshot.
 const COMPACTION: Duration = Duration::from_millis(300);
 
-/// An older program. It has no field for what the newer one counts.
+/// An older version that lacks a field of `Newer`.
 #[derive(Default, Serialize, Deserialize)]
 struct Older {
     sum: i64,
@@ -113,13 +113,13 @@ impl App for Newer {
         self.sum
     }
 
-    fn needs(add: &i64) -> u32 {
+    fn required_version(add: &i64) -> u32 {
         if *add < 0 { 2 } else { 1 }
     }
 }
 
 #[test]
-fn an_older_program_does_not_drop_a_part_of_a_newer_state() {
+fn older_version_halts_on_newer_snapshot() {
     within(async {
         let host = Host::new();
         let builder = without_old_entries(host.builder("a:1", "a:1"));
@@ -131,25 +131,25 @@ fn an_older_program_does_not_drop_a_part_of_a_newer_state() {
         let older = host.builder("b:1", "").start_app(Older::default()).await.unwrap();
         newer.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         let status = older.node().watch().until(|status| status.halted.is_some()).await;
-        let why = status.halted.unwrap().reason.to_string();
-        assert!(why.contains("the group runs version 2 of the application"), "{why}");
+        let error = status.halted.unwrap().reason.to_string();
+        assert!(error.contains("the group runs version 2 of the application"), "{error}");
         host.runtime.shutdown().await;
     });
 }
 
 #[test]
-fn a_lock_ends_by_itself_though_nobody_sends_a_command() {
+fn lock_expires_without_further_commands() {
     within(async {
         let host = Host::new();
-        let members = three::<Locks>(&host).await;
+        let members = start_three::<Locks>(&host).await;
         let lock = || Acquire("lock".to_owned(), 1000);
         let clock = host.runtime.env().clock;
-        let begun = clock.now();
+        let started = clock.now();
         let token = members[0].handle().propose(lock()).await.unwrap().unwrap();
         assert_eq!(members[1].handle().propose(lock()).await.unwrap(), None);
         for member in &members {
-            member.handle().when(|locks| locks.held.is_empty().then_some(())).await.unwrap();
-            let after = clock.now().since(begun);
+            member.handle().wait_for(|locks| locks.held.is_empty().then_some(())).await.unwrap();
+            let after = clock.now().since(started);
             assert!(after >= Duration::from_millis(900), "{after:?}");
         }
         let next = members[2].handle().propose(lock()).await.unwrap().unwrap();
@@ -159,7 +159,7 @@ fn a_lock_ends_by_itself_though_nobody_sends_a_command() {
 }
 
 #[test]
-fn a_snapshot_is_taken_of_a_fork_and_what_belongs_to_the_process_survives_it() {
+fn snapshot_uses_fork_and_restore_keeps_local_fields() {
     within(async {
         let host = Host::new();
         let builder = without_old_entries(host.builder("a:1", "a:1"));
@@ -171,26 +171,28 @@ fn a_snapshot_is_taken_of_a_fork_and_what_belongs_to_the_process_survives_it() {
         old.handle().propose(Acquire("other".to_owned(), 600_000)).await.unwrap();
         let forks = old.handle().read(|locks| Arc::clone(&locks.forks)).await.unwrap();
         assert_eq!(forks.load(Ordering::Relaxed), 1);
-        // The state of a new member is replaced by the snapshot. Who watches it, goes on watching.
+        // The snapshot replaces the new member's state. A pending `wait_for` must survive that.
         let own = Arc::new(AtomicU64::new(77));
         // Not in the snapshot.
         let state = Locks { forks: Arc::clone(&own), token: 99, ..Locks::default() };
-        let young = host.builder("b:1", "").start_app(state).await.unwrap();
-        let watch = young.handle().when(|locks| locks.held.get("lock").map(|(_, token)| *token));
+        let joiner = host.builder("b:1", "").start_app(state).await.unwrap();
+        let watch =
+            joiner.handle().wait_for(|locks| locks.held.get("lock").map(|(_, token)| *token));
         old.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         assert_eq!(watch.await.unwrap(), at.0);
-        let kept = young.handle().read_after(at, |locks| Arc::clone(&locks.forks)).await.unwrap();
-        assert!(Arc::ptr_eq(&kept, &own));
-        assert_eq!(young.node().status().snapshot.index, old.node().status().snapshot.index);
+        let retained =
+            joiner.handle().read_after(at, |locks| Arc::clone(&locks.forks)).await.unwrap();
+        assert!(Arc::ptr_eq(&retained, &own));
+        assert_eq!(joiner.node().status().snapshot.index, old.node().status().snapshot.index);
         host.runtime.shutdown().await;
     });
 }
 
 #[test]
-fn a_client_reads_its_own_writes_on_any_member() {
+fn read_after_sees_own_writes_on_any_member() {
     within(async {
         let host = Host::new();
-        let members = three::<Count>(&host).await;
+        let members = start_three::<Count>(&host).await;
         for number in 1..30 {
             let (sum, at) = members[number % 3].handle().propose(1).with_index().await.unwrap();
             let reader = members[(number + 1) % 3].handle();
@@ -203,24 +205,24 @@ fn a_client_reads_its_own_writes_on_any_member() {
 }
 
 #[test]
-fn who_waits_for_a_state_sees_its_own_commands_on_any_member() {
+fn wait_for_sees_own_writes_on_any_member() {
     within(async {
         let host = Host::new();
-        let members = three::<Count>(&host).await;
+        let members = start_three::<Count>(&host).await;
         for number in 1..30 {
             let member = members[number % 3].handle();
             let sum = member.propose(1).await.unwrap();
-            assert!(member.when(|count| Some(count.0)).await.unwrap() >= sum);
+            assert!(member.wait_for(|count| Some(count.0)).await.unwrap() >= sum);
         }
         host.runtime.shutdown().await;
     });
 }
 
 #[test]
-fn only_the_leader_runs_what_is_for_one_member() {
+fn while_leading_runs_only_on_leader() {
     within(async {
         let host = Host::new();
-        let members = three::<Count>(&host).await;
+        let members = start_three::<Count>(&host).await;
         let runs = Arc::new(Mutex::new(Vec::<(String, Term)>::new()));
         let running = Arc::new(AtomicU64::new(0));
         for member in &members {
@@ -239,7 +241,7 @@ fn only_the_leader_runs_what_is_for_one_member() {
             });
         }
         for ended in 0..3 {
-            // The next one may have begun before the transfer returns.
+            // The next run may start before the transfer returns.
             while runs.lock().len() <= ended {
                 host.runtime.env().sleep(Duration::from_millis(5)).await;
             }
@@ -253,7 +255,7 @@ fn only_the_leader_runs_what_is_for_one_member() {
     });
 }
 
-/// Counts futures that are not dropped.
+/// Counts live futures.
 struct Running(Arc<AtomicU64>);
 
 impl Running {
@@ -269,7 +271,7 @@ impl Drop for Running {
     }
 }
 
-#[expect(clippy::disallowed_types, reason = "an application may do that")]
+#[expect(clippy::disallowed_types, reason = "tests an application that uses a HashMap")]
 type HashMap = std::collections::HashMap<u64, u64>;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -285,10 +287,10 @@ impl App for Unordered {
 }
 
 #[test]
-fn a_state_without_an_order_is_not_called_different() {
+fn unordered_state_is_not_reported_as_diverged() {
     within(async {
         let host = Host::new();
-        let members = three::<Unordered>(&host).await;
+        let members = start_three::<Unordered>(&host).await;
         for key in 0..20 {
             members[0].handle().propose(key).await.unwrap();
         }
@@ -304,7 +306,7 @@ fn a_state_without_an_order_is_not_called_different() {
 }
 
 #[test]
-fn callers_hear_that_the_service_of_their_handle_was_dropped() {
+fn errors_mention_dropped_service() {
     within(async {
         let host = Host::new();
         let dropped = host.builder("a:1", "a:1").start_app(Count(0)).await.unwrap();
@@ -313,8 +315,8 @@ fn callers_hear_that_the_service_of_their_handle_was_dropped() {
         handle.node().shutdown().await;
         let proposed = handle.propose(1).await.unwrap_err().to_string();
         let read = handle.read(|count| count.0).await.unwrap_err().to_string();
-        for why in [proposed, read] {
-            assert!(why.contains("was its `RaftGroupService` dropped?"), "{why}");
+        for error in [proposed, read] {
+            assert!(error.contains("was its `RaftGroupService` dropped?"), "{error}");
         }
         host.runtime.shutdown().await;
     });
