@@ -135,7 +135,7 @@ fn files_that_are_not_what_the_table_says_are_refused() {
             (size(3999), "\"state\" has more than 3999 bytes"),
             (size(4001), "\"state\" has 4000 bytes"),
             (size(1 << 62), "\"state\" has 4000 bytes"),
-            (size(1 << 63), "bytes"),
+            (size(1 << 63), "negative size"),
             (sent(b"evil"), "\"state\" has 4 bytes and CRC-32"),
             (sent(b""), "\"state\" has 0 bytes and CRC-32"),
             (sent(&b"live".repeat(1000)), "\"state\" has 4000 bytes and CRC-32"),

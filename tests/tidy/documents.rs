@@ -109,7 +109,7 @@ fn named_files_exist(files: &[Source]) -> Vec<String> {
     found
 }
 
-/// An option that nobody reads says so (`not_yet`), or a user would turn a screw that holds nothing.
+/// An option that nobody reads says so (`no_effect`), or a user would turn a screw that holds nothing.
 fn options_do_something(files: &[Source]) -> Vec<String> {
     let is_product = |file: &&Source| {
         let packages = ["jraft-core/src/", "jraft-rpc/src/", "jraft-storage/src/"];
@@ -129,7 +129,7 @@ fn options_do_something(files: &[Source]) -> Vec<String> {
                 continue;
             };
             let name = name.0;
-            let certain = row.contains("AlwaysTrue") || has_word(row, "not_yet");
+            let certain = row.contains("AlwaysTrue") || has_word(row, "no_effect");
             if !certain && !read.contains(name) {
                 found.push(format!("{}: nothing reads the option {name}", file.path));
             }
@@ -187,7 +187,7 @@ fn links_and_paths_in_documents_exist() {
 #[test]
 fn every_option_does_something_or_says_that_it_does_not() {
     assert_clean(&options_do_something(repository()));
-    let table = "\noptions! {\n pub struct O {\n /// A.\n idle: u32 = 1, Any;\n later: u32 = 1, Any, not_yet \"x\";\n }\n}";
+    let table = "\noptions! {\n pub struct O {\n /// A.\n idle: u32 = 1, Any;\n later: u32 = 1, Any, no_effect \"x\";\n }\n}";
     assert_finds(1, "jraft-core/spi/src/option/x.rs", table, options_do_something);
 }
 

@@ -34,9 +34,6 @@ const VALUES: &[&str] = &[
     // Other files of the folder.
     "super::",
     "self::",
-    "buffer::",
-    "retention::",
-    "terms::",
 ];
 
 /// What effects bring in besides: where answers go.
@@ -70,7 +67,7 @@ fn decisions_are_pure(files: &[Source]) -> Vec<String> {
         let is_effect = file.path.ends_with("effect.rs");
         for path in file.uses() {
             let reply = is_effect && WAYS_OUT.contains(&path.as_str());
-            if !reply && !is_value(&path) {
+            if !reply && !is_value(&path) && !is_from_child_module(file, &path) {
                 found.push(format!("{} decides, and must not know {path}", file.path));
             }
         }
@@ -82,6 +79,10 @@ fn decisions_are_pure(files: &[Source]) -> Vec<String> {
         }
     }
     found
+}
+
+fn is_from_child_module(file: &Source, path: &str) -> bool {
+    path.split_once("::").is_some_and(|(module, _)| file.code.contains(&format!("mod {module};")))
 }
 
 fn is_value(path: &str) -> bool {
@@ -109,7 +110,7 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     // The state of a node, behind its door.
     ("NodeState", "jraft-core/src/", &["jraft-core/src/raft/", "jraft-core/src/node/"]),
     // A part of it does not know the whole.
-    ("NodeState", "jraft-core/src/raft/state/", &[]),
+    ("NodeState", "jraft-core/src/raft/state/", &["jraft-core/src/raft/state/node_state.rs"]),
     (
         "RwLock",
         "jraft-core/src/node/",

@@ -50,6 +50,7 @@ impl Source {
     pub(crate) fn is_test(&self) -> bool {
         let folders = ["/tests/", "/benches/", "/suites/", "/testing/"];
         self.path.starts_with("tests/")
+            || self.path.starts_with("jraft-core/sim/")
             || folders.iter().any(|folder| self.path.contains(folder))
             || ["tests.rs", "testing.rs"].iter().any(|end| self.path.ends_with(end))
     }

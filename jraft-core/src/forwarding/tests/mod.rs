@@ -176,7 +176,7 @@ fn hash_check_names_diverged_member() {
         let divergent = tool.check_hash(&group, &conf).await.unwrap();
         let (at, before) = (divergent.index, equal.index);
         let text = format!(
-            "c:1 diverged from a:1 and b:1 at entry {at}; all were equal at entry {before}."
+            "c:1 diverged from a:1 and b:1 at index {at}; all states matched at index {before}."
         );
         assert!(divergent.to_string().starts_with(&text), "{divergent}");
         host.runtime.shutdown().await;

@@ -217,7 +217,7 @@ fn t_snp_2_an_install_replaces_a_shorter_log_and_is_answered_when_all_is_durable
     let mut loaded = node.news(job, SnapshotEvent::Loaded);
     assert_eq!(answers(&mut loaded), [], "the log is not reset on the disk yet");
     let mut durable = node.sync(1);
-    assert_eq!(work(&durable), ["settle"]);
+    assert_eq!(work(&durable), ["clearmarker"]);
     assert_eq!(answers(&mut durable), [Ok(true)]);
 }
 
@@ -229,7 +229,7 @@ fn an_install_keeps_what_follows_it_in_the_log() {
     let job = job(&effects);
     node.news(job, SnapshotEvent::Written(LogIndex(3)));
     let effects = node.news(job, SnapshotEvent::Published { last: members(3, 3), bytes: 5 });
-    assert_eq!(work(&effects), ["settle", "load"]);
+    assert_eq!(work(&effects), ["clearmarker", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(4, 3), LogIndex(3)));
     // A leader that asks again learns at once that this node has all of it.
     assert_eq!(answers(&mut node.install(3).0), [Ok(true)]);
@@ -313,14 +313,14 @@ fn t_snp_36_an_install_that_a_crash_interrupted_is_finished_at_the_start() {
     [1, 3].iter().zip(1..).for_each(|(&term, index)| short.push(&data(index, term)));
     let mut node = Lone::from(short.clone(), members(9, 3), true);
     assert_eq!(work(&node.step(NodeState::on_start)), ["reset 10"]);
-    assert_eq!(work(&node.sync(1)), ["settle"]);
+    assert_eq!(work(&node.sync(1)), ["clearmarker"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     // It contradicts the snapshot.
     let mut node = Lone::from(short.clone(), members(2, 2), true);
     assert_eq!(work(&node.step(NodeState::on_start)), ["reset 3"]);
     // It fits already.
     let mut node = Lone::from(short, members(2, 3), true);
-    assert_eq!(work(&node.step(NodeState::on_start)), ["settle"]);
+    assert_eq!(work(&node.step(NodeState::on_start)), ["clearmarker"]);
     assert_eq!(node.state.last_log(), at(2, 3));
 }
 
