@@ -66,5 +66,5 @@ installed=$((($(date +%s%N) - began) / 1000000))
 line=$(result 120)
 row "half, while the third member installs $mib MiB" "$line"
 echo
-echo "The third member had the snapshot after $installed ms, and installed $(grep -c 'installed snapshot' "$data/$late.err")."
+echo "The third member had the snapshot after $installed ms, and installed $(grep -c 'installed snapshot; last' "$data/$late.err")."
 stop -TERM

@@ -134,12 +134,12 @@ mod tests {
         assert_eq!(
             timeouts_until_campaign(10, &[100, 100, 10], Some(0)),
             2,
-            "another one is as high"
+            "another member has the same priority"
         );
         assert_eq!(
             timeouts_until_campaign(10, &[100, 50, 10], Some(1)),
             2,
-            "another member has the same priority"
+            "the highest priority may be alive"
         );
     }
 
