@@ -61,7 +61,8 @@ fn packages_follow_the_workspace(files: &[Source]) -> Vec<String> {
 fn products_have_no_planted_bugs(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with("Cargo.toml")) {
-        let is_simulator = ["jraft-core/sim/Cargo.toml", "tests/fuzz/Cargo.toml"].contains(&file.path.as_str());
+        let is_simulator =
+            ["jraft-core/sim/Cargo.toml", "tests/fuzz/Cargo.toml"].contains(&file.path.as_str());
         // Examples are built with the packages that tests need.
         let has_examples = file.path == "jraft-example/Cargo.toml";
         let turns_on = |line: &&str| {
