@@ -35,7 +35,7 @@ fn pre_votes() -> (Group, Vec<Packet>) {
 }
 
 #[test]
-fn a_pre_vote_needs_a_majority_of_grants() {
+fn pre_vote_needs_quorum_of_grants() {
     let (mut group, asked) = pre_votes();
     reply(&mut group, &asked[0], vote_answer(0, true));
     assert_eq!(group.state(0).role(), Role::Follower, "two of five");
@@ -46,7 +46,7 @@ fn a_pre_vote_needs_a_majority_of_grants() {
 }
 
 #[test]
-fn refusals_are_no_grants() {
+fn pre_vote_rejections_do_not_count() {
     let (mut group, asked) = pre_votes();
     for packet in &asked {
         reply(&mut group, packet, vote_answer(0, false));
@@ -55,7 +55,7 @@ fn refusals_are_no_grants() {
 }
 
 #[test]
-fn grants_of_an_older_term_are_no_grants() {
+fn pre_vote_grants_from_older_term_do_not_count() {
     let (mut group, asked) = pre_votes();
     group.heartbeat(4, 0, 1).accepted();
     for packet in &asked {
@@ -65,7 +65,7 @@ fn grants_of_an_older_term_are_no_grants() {
 }
 
 #[test]
-fn an_error_after_the_answer_blocks_nobody() {
+fn error_after_response_does_not_block_replicator() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 1);
@@ -80,7 +80,7 @@ fn an_error_after_the_answer_blocks_nobody() {
 }
 
 #[test]
-fn a_mismatch_of_a_heartbeat_from_before_a_reset_starts_no_probe() {
+fn heartbeat_mismatch_from_before_reset_starts_no_probe() {
     let mut group = Group::new(3);
     group.elect(0);
     group.fire(0, TimerKind::Heartbeat);
@@ -100,7 +100,7 @@ fn a_mismatch_of_a_heartbeat_from_before_a_reset_starts_no_probe() {
 }
 
 #[test]
-fn a_log_that_cannot_be_read_ends_the_leader() {
+fn unreadable_log_fails_leader() {
     let mut group = Group::new(3);
     group.elect(0);
     let version = group.state(0).replicator(&peer(2)).version();
@@ -109,12 +109,12 @@ fn a_log_that_cannot_be_read_ends_the_leader() {
 }
 
 #[test]
-fn failures_of_a_peer_are_told_less_and_less_often() {
+fn repeated_peer_failures_are_logged_with_backoff() {
     assert_eq!(told_of(&[super::net::lost()], 12), [1, 2, 4, 8]);
 }
 
 #[test]
-fn a_failure_for_another_reason_is_told_at_once() {
+fn peer_failure_of_new_kind_is_logged_immediately() {
     let to: Endpoint = "b:1".parse().unwrap();
     let after =
         |millis| RpcError::TimedOut { to: to.clone(), after: Duration::from_millis(millis) };
@@ -166,7 +166,7 @@ fn waits_for(group: &Group, kind: AppendKind) -> Vec<Duration> {
 }
 
 #[test]
-fn t_rep_13_heartbeats_and_probes_are_not_waited_for_as_long_as_entries() {
+fn heartbeats_and_probes_have_own_timeouts() {
     let options = NodeOptions::default();
     let (election, rpc) = (options.election_timeout_ms, options.rpc.rpc_default_timeout);
     let mut group = Group::with(2, options);

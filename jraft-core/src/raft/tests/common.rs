@@ -61,7 +61,7 @@ impl Group {
 }
 
 #[test]
-fn a_group_reads_what_its_oldest_member_reads() {
+fn cluster_version_is_minimum_of_members() {
     let mut group = Group::versions(&[3, 3, 2]);
     group.check(0, PROTOCOL_VERSION, 2, Some(2));
     group.check(1, PROTOCOL_VERSION, 2, None);
@@ -82,7 +82,7 @@ fn a_group_reads_what_its_oldest_member_reads() {
 }
 
 #[test]
-fn nobody_knows_what_a_new_group_reads_before_all_have_answered() {
+fn cluster_version_stays_minimal_until_all_members_respond() {
     let mut group = Group::founded(3, NodeOptions::default());
     group.elect(0);
     group.check(0, 1, 1, None);
@@ -95,7 +95,7 @@ fn nobody_knows_what_a_new_group_reads_before_all_have_answered() {
 }
 
 #[test]
-fn a_new_leader_believes_the_one_before_until_a_member_answers() {
+fn new_leader_inherits_cluster_version_until_members_respond() {
     let mut group = Group::versions(&[3, 3, 3]);
     group.isolate(0);
     group.elect(1);
@@ -116,7 +116,7 @@ fn a_new_leader_believes_the_one_before_until_a_member_answers() {
 }
 
 #[test]
-fn a_member_holds_the_version_back_however_long_it_is_silent() {
+fn unresponsive_member_holds_cluster_version_back() {
     let mut group = Group::versions(&[2, 2, 1]);
     group.isolate(2);
     (0..200).for_each(|_| group.rounds(0, &[]));
@@ -130,7 +130,7 @@ fn a_member_holds_the_version_back_however_long_it_is_silent() {
 }
 
 #[test]
-fn a_member_counts_while_it_is_one() {
+fn cluster_version_follows_membership() {
     let mut group = Group::versions(&[3, 3, 3, 3]);
     let remove = ConfigurationChange::remove_peers([peer(3)]);
     let add = ConfigurationChange::add_learners([peer(3)]);
@@ -157,7 +157,7 @@ fn a_member_counts_while_it_is_one() {
 }
 
 #[test]
-fn one_clock_that_jumps_moves_nothing() {
+fn single_clock_jump_does_not_move_group_time() {
     for jump in [HOUR_MS, -HOUR_MS, 63 * 365 * 24 * HOUR_MS, -(START_MS.cast_signed()), i64::MAX] {
         for jumping in 0..3 {
             let mut group = Group::versions(&[1, 1, 1]);
@@ -176,7 +176,7 @@ fn one_clock_that_jumps_moves_nothing() {
 }
 
 #[test]
-fn a_new_leader_does_not_take_its_own_clock_for_that_of_the_group() {
+fn new_leader_does_not_use_own_clock_as_group_time() {
     let mut group = Group::founded(3, NodeOptions::default());
     group.members[0].clock_ahead = HOUR_MS;
     group.elect(0);
@@ -194,7 +194,7 @@ fn a_new_leader_does_not_take_its_own_clock_for_that_of_the_group() {
 }
 
 #[test]
-fn of_two_clocks_the_lower_one_counts() {
+fn group_time_is_lower_of_two_clocks() {
     let mut group = Group::versions(&[1, 1]);
     for (ahead, error) in [([0, HOUR_MS], 0), ([HOUR_MS, 0], 0), ([5, -7], -7)] {
         [group.members[0].clock_ahead, group.members[1].clock_ahead] = ahead;
@@ -208,7 +208,7 @@ fn of_two_clocks_the_lower_one_counts() {
 }
 
 #[test]
-fn only_heartbeats_and_their_answers_tell() {
+fn only_heartbeats_carry_versions_and_reports() {
     let mut group = Group::versions(&[2, 2, 2]);
     group.propose(0, 1);
     for _ in 0..2 {

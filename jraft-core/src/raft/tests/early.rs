@@ -35,7 +35,7 @@ impl Group {
 }
 
 #[test]
-fn a_leader_that_is_gone_is_replaced_in_the_next_term() {
+fn exited_leader_is_replaced_in_next_term() {
     for all_ask in [false, true] {
         let mut group = led(5, NodeOptions::default());
         let term = group.state(0).term();
@@ -54,7 +54,7 @@ fn a_leader_that_is_gone_is_replaced_in_the_next_term() {
 }
 
 #[test]
-fn who_hears_of_it_first_does_not_win_alone() {
+fn early_campaign_needs_quorum_to_detect_exit() {
     let mut group = led(3, NodeOptions::default());
     group.crash(0, 0, false);
     assert!(group.is_refused(1));
@@ -68,7 +68,7 @@ fn who_hears_of_it_first_does_not_win_alone() {
 }
 
 #[test]
-fn a_false_refusal_deposes_nobody() {
+fn false_exit_detection_does_not_disrupt_leader() {
     let mut group = led(3, NodeOptions::default());
     let term = group.state(0).term();
     for _ in 0..20 {
@@ -86,7 +86,7 @@ fn a_false_refusal_deposes_nobody() {
 }
 
 #[test]
-fn what_was_heard_since_counts_more_than_a_refusal() {
+fn newer_heartbeat_overrides_exit_detection() {
     let mut group = led(3, NodeOptions::default());
     let (tried, at) = (group.now, peer(0).endpoint().clone());
     group.pass(1);
@@ -96,7 +96,7 @@ fn what_was_heard_since_counts_more_than_a_refusal() {
 }
 
 #[test]
-fn a_request_that_waits_for_its_turn_is_no_sign_of_life() {
+fn queued_request_does_not_override_exit_detection() {
     let mut group = led(3, NodeOptions::default());
     group.fire(0, TimerKind::Heartbeat);
     let waits = group.take(|packet| packet.to == 1).remove(0);
@@ -114,7 +114,7 @@ fn a_request_that_waits_for_its_turn_is_no_sign_of_life() {
 }
 
 #[test]
-fn a_lease_outlives_its_leader() {
+fn lease_delays_early_campaign() {
     let mut options = NodeOptions::default();
     options.raft.read_only_options = ReadOnlyOption::LeaseBased;
     let mut group = led(3, options);
@@ -132,7 +132,7 @@ fn a_lease_outlives_its_leader() {
 }
 
 #[test]
-fn nobody_stands_early_if_there_was_a_leader_meanwhile() {
+fn early_campaign_is_cancelled_by_newer_leader_contact() {
     let mut group = led(3, NodeOptions::default());
     let since = group.now;
     group.pass(10);
@@ -147,7 +147,7 @@ fn nobody_stands_early_if_there_was_a_leader_meanwhile() {
 }
 
 #[test]
-fn members_of_a_new_group_stand_at_once_and_others_wait() {
+fn only_new_group_without_priorities_campaigns_at_start() {
     let mut group = Group::new(3);
     assert_eq!(group.early, [0, 1, 2]);
     group.early.clear();

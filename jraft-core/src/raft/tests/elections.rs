@@ -39,7 +39,7 @@ fn is(group: &Group, i: usize, role: Role, term: u64) {
 }
 
 #[test]
-fn s4_q1_s4_02_an_election_timeout_alone_changes_no_term() {
+fn election_timeout_alone_does_not_change_term() {
     let mut group = Group::founded(3, NodeOptions::default());
     let before = group.disk(0).durable.clone();
     for _ in 0..100 {
@@ -66,7 +66,7 @@ fn s4_q1_s4_02_an_election_timeout_alone_changes_no_term() {
 }
 
 #[test]
-fn s4_q2_the_election_timer_runs_through_pre_votes_and_not_through_candidacies() {
+fn election_timer_runs_during_pre_vote_but_not_candidacy() {
     let mut group = Group::new(3);
     group.pass(2000);
     group.fire(0, TimerKind::Election);
@@ -80,7 +80,7 @@ fn s4_q2_the_election_timer_runs_through_pre_votes_and_not_through_candidacies()
 }
 
 #[test]
-fn s4_q3_s0_19_candidate_term_and_vote_change_in_one_step() {
+fn role_term_and_vote_change_in_one_step() {
     let mut group = Group::new(3);
     group.slow(0);
     group.step(0, |state, step| {
@@ -93,7 +93,7 @@ fn s4_q3_s0_19_candidate_term_and_vote_change_in_one_step() {
 }
 
 #[test]
-fn s4_06_t_vote_3_no_vote_request_leaves_before_the_own_vote_is_saved() {
+fn vote_requests_wait_for_own_vote_to_persist() {
     let mut group = Group::new(3);
     group.slow(0);
     group.pass(2000);
@@ -114,7 +114,7 @@ fn s4_06_t_vote_3_no_vote_request_leaves_before_the_own_vote_is_saved() {
 }
 
 #[test]
-fn s4_q4_s4_03_s4_04_what_a_vote_timeout_does() {
+fn vote_timeout_steps_down_or_campaigns_again() {
     for (options, grows, kind) in
         [(NodeOptions::default(), 1, "PreVote"), (impatient(), 21, "Vote")]
     {
@@ -140,7 +140,7 @@ fn s4_q4_s4_03_s4_04_what_a_vote_timeout_does() {
 }
 
 #[test]
-fn s4_05_a_vote_timeout_concerns_candidates_only() {
+fn vote_timeout_affects_only_candidates() {
     let mut group = Group::new(3);
     group.fire(0, TimerKind::Vote);
     is(&group, 0, Role::Follower, 0);
@@ -153,7 +153,7 @@ fn s4_05_a_vote_timeout_concerns_candidates_only() {
 }
 
 #[test]
-fn s4_q5_a_candidacy_that_ends_stops_its_timer() {
+fn vote_timer_stops_when_candidacy_ends() {
     let (mut group, _) = candidate(3);
     group.heartbeat(1, 0, 1).accepted();
     is(&group, 0, Role::Follower, 1);
@@ -166,7 +166,7 @@ fn s4_q5_a_candidacy_that_ends_stops_its_timer() {
 }
 
 #[test]
-fn s0_09_a_late_grant_does_not_elect_after_a_refusal_of_a_higher_term() {
+fn late_grant_after_higher_term_does_not_elect() {
     let (mut group, requests) = candidate(5);
     reply(&mut group, &requests[0], 1, true);
     reply(&mut group, &requests[1], 2, false);
@@ -176,7 +176,7 @@ fn s0_09_a_late_grant_does_not_elect_after_a_refusal_of_a_higher_term() {
 }
 
 #[test]
-fn s0_10_s4_15_answers_count_for_their_term_once_and_while_standing() {
+fn grants_count_once_and_only_for_current_candidacy() {
     // A grant of an older candidacy (M14).
     let (mut group, old) = candidate(3);
     group.fire(0, TimerKind::Vote);
@@ -206,7 +206,7 @@ fn s0_10_s4_15_answers_count_for_their_term_once_and_while_standing() {
 }
 
 #[test]
-fn s0_11_leadership_begins_once() {
+fn duplicate_grants_start_leadership_once() {
     let (mut group, requests) = candidate(5);
     for packet in requests.iter().chain(&requests) {
         reply(&mut group, packet, 1, true);
@@ -217,7 +217,7 @@ fn s0_11_leadership_begins_once() {
 }
 
 #[test]
-fn s0_18_blocked_answers_pile_nothing_up() {
+fn unanswered_pre_votes_do_not_accumulate() {
     let mut group = Group::new(3);
     group.pass(2000);
     for _ in 0..60 {
@@ -230,7 +230,7 @@ fn s0_18_blocked_answers_pile_nothing_up() {
 }
 
 #[test]
-fn s4_16_a_group_of_one_leads_at_once_and_again_after_a_restart() {
+fn single_node_leads_immediately_and_after_restart() {
     let mut group = Group::new(1);
     is(&group, 0, Role::Leader, 1);
     assert_eq!(group.state(0).committed().0, 1);
@@ -242,7 +242,7 @@ fn s4_16_a_group_of_one_leads_at_once_and_again_after_a_restart() {
 }
 
 #[test]
-fn s4_16_the_own_vote_counts_when_it_is_durable() {
+fn own_vote_counts_only_when_durable() {
     let mut group = Group::from(NodeOptions::default(), vec![Image::default()], "b:1");
     assert_eq!(group.state(0).role(), Role::Follower, "not a member");
     group = Group::founded(3, NodeOptions::default());
@@ -259,7 +259,7 @@ fn s4_16_the_own_vote_counts_when_it_is_durable() {
 }
 
 #[test]
-fn s4_17_a_node_outside_its_configuration_never_stands() {
+fn non_member_never_campaigns() {
     let options = NodeOptions::default();
     let mut group = Group::from(options, vec![Image::default()], "b:1,c:1,d:1");
     for _ in 0..50 {
@@ -272,7 +272,7 @@ fn s4_17_a_node_outside_its_configuration_never_stands() {
 }
 
 #[test]
-fn s4_19_a_pre_vote_is_no_promise() {
+fn granted_pre_vote_is_not_binding() {
     let mut group = Group::founded(3, NodeOptions::default());
     group.pass(2000);
     group.fire(0, TimerKind::Election);
@@ -289,7 +289,7 @@ fn s4_19_a_pre_vote_is_no_promise() {
 }
 
 #[test]
-fn s4_21_one_dead_peer_of_five_does_not_matter() {
+fn five_nodes_tolerate_one_failure() {
     let mut group = Group::founded(5, NodeOptions::default());
     group.crash(4, 0, false);
     group.elect(0);
@@ -299,7 +299,7 @@ fn s4_21_one_dead_peer_of_five_does_not_matter() {
 }
 
 #[test]
-fn a_leader_that_is_found_ends_the_pre_vote() {
+fn leader_contact_cancels_pre_vote() {
     let mut group = Group::new(3);
     group.pass(2000);
     group.fire(0, TimerKind::Election);
@@ -311,7 +311,7 @@ fn a_leader_that_is_found_ends_the_pre_vote() {
 }
 
 #[test]
-fn s0_03_to_s0_05_a_group_goes_on_without_its_leader_and_takes_it_back() {
+fn partitioned_leader_is_replaced_and_rejoins() {
     for size in [3, 5] {
         let mut group = Group::new(size);
         group.elect(0);
@@ -342,7 +342,7 @@ fn s0_03_to_s0_05_a_group_goes_on_without_its_leader_and_takes_it_back() {
 }
 
 #[test]
-fn s0_02_two_candidates_of_one_term_wait_for_their_timers() {
+fn split_vote_is_resolved_by_vote_timeout() {
     let mut group = Group::founded(3, impatient());
     group.crash(2, 0, false);
     group.pass(2000);
@@ -359,7 +359,7 @@ fn s0_02_two_candidates_of_one_term_wait_for_their_timers() {
 }
 
 #[test]
-fn s0_08_a_wiped_node_never_leads_those_who_have_more() {
+fn wiped_node_cannot_win_against_longer_log() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 2);
@@ -373,7 +373,7 @@ fn s0_08_a_wiped_node_never_leads_those_who_have_more() {
 }
 
 #[test]
-fn t_vote_10_a_joint_configuration_asks_both_majorities() {
+fn joint_election_needs_both_majorities() {
     use jraft_spi::{EntryPeers, LogEntry};
     let peers = EntryPeers {
         peers: vec![peer(0), peer(3), peer(4)],
@@ -404,7 +404,7 @@ fn t_vote_10_a_joint_configuration_asks_both_majorities() {
 }
 
 #[test]
-fn a_disk_slower_than_the_vote_timeout_does_not_raise_the_term_for_ever() {
+fn disk_slower_than_vote_timeout_does_not_inflate_term() {
     for step_down in [true, false] {
         let mut options = NodeOptions::default();
         options.raft.step_down_when_vote_timedout = step_down;

@@ -25,7 +25,7 @@ fn check(group: &Group, task: u64, ending: &str, code: RaftError) {
 }
 
 #[test]
-fn tasks_are_refused_by_nodes_that_do_not_lead() {
+fn non_leader_rejects_tasks() {
     let mut group = Group::new(3);
     let task = group.propose(0, 2);
     check(&group, task, "refused", RaftError::EPERM);
@@ -40,7 +40,7 @@ fn tasks_are_refused_by_nodes_that_do_not_lead() {
 }
 
 #[test]
-fn an_expected_term_refuses_one_task_and_not_its_neighbours() {
+fn expected_term_mismatch_rejects_only_that_task() {
     let mut group = Group::new(1);
     let tasks = (1..=3).map(|number| match group.task(number) {
         task if number == 2 => task.expected_term(Term(7)),
@@ -59,7 +59,7 @@ fn an_expected_term_refuses_one_task_and_not_its_neighbours() {
 }
 
 #[test]
-fn m36_a_step_down_leaves_the_outcome_unknown() {
+fn step_down_makes_pending_outcomes_unknown() {
     let mut group = Group::new(3);
     group.elect(0);
     group.isolate(0);
@@ -76,7 +76,7 @@ fn m36_a_step_down_leaves_the_outcome_unknown() {
 }
 
 #[test]
-fn what_is_committed_before_a_step_down_of_the_same_turn_is_committed() {
+fn commit_before_step_down_in_same_iteration_is_reported() {
     let mut group = Group::new(1);
     group.slow(0);
     let task = group.queue(0, 1);
@@ -94,7 +94,7 @@ fn what_is_committed_before_a_step_down_of_the_same_turn_is_committed() {
 }
 
 #[test]
-fn a_leader_deposed_with_unwritten_entries_writes_them_first() {
+fn leader_writes_queued_entries_when_stepping_down() {
     let mut group = Group::new(3);
     group.elect(0);
     let task = group.queue(0, 3);
@@ -108,7 +108,7 @@ fn a_leader_deposed_with_unwritten_entries_writes_them_first() {
 }
 
 #[test]
-fn m39_a_shutdown_ends_every_task_once() {
+fn shutdown_completes_every_task_once() {
     let mut group = Group::new(3);
     group.elect(0);
     group.isolate(0);
@@ -124,7 +124,7 @@ fn m39_a_shutdown_ends_every_task_once() {
 }
 
 #[test]
-fn an_error_while_leading_stops_everything() {
+fn leader_error_stops_timers_and_replication() {
     let mut group = Group::new(3);
     group.elect(0);
     let task = group.queue(0, 1);
@@ -149,7 +149,7 @@ fn an_error_while_leading_stops_everything() {
 }
 
 #[test]
-fn a_shutdown_while_standing_ends_the_candidacy() {
+fn shutdown_cancels_candidacy() {
     let mut group = Group::new(3);
     group.slow(0);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -160,7 +160,7 @@ fn a_shutdown_while_standing_ends_the_candidacy() {
 }
 
 #[test]
-fn a_broken_invariant_ends_the_node_and_not_its_shutdown() {
+fn node_can_shut_down_after_invariant_violation() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 1);
@@ -184,7 +184,7 @@ fn a_broken_invariant_ends_the_node_and_not_its_shutdown() {
 }
 
 #[test]
-fn a_broken_invariant_runs_no_code_of_the_application_under_the_lock() {
+fn invariant_violation_drops_tasks_outside_lock() {
     let mut group = Group::new(3);
     group.elect(0);
     let context = Arc::new(());
@@ -200,7 +200,7 @@ fn a_broken_invariant_runs_no_code_of_the_application_under_the_lock() {
 }
 
 #[test]
-fn a_broken_invariant_answers_peers_without_the_lock() {
+fn invariant_violation_responds_outside_lock() {
     let mut group = Group::new(3);
     group.slow(0);
     let mut vote = group.vote(1, 0, 5, LogId::NONE);
@@ -212,7 +212,7 @@ fn a_broken_invariant_answers_peers_without_the_lock() {
 }
 
 #[test]
-fn t_log_2_a_full_log_refuses_tasks_until_it_is_applied() {
+fn full_log_rejects_tasks_until_applied() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1500;
     let mut group = Group::with(3, options);
@@ -232,7 +232,7 @@ fn t_log_2_a_full_log_refuses_tasks_until_it_is_applied() {
 }
 
 #[test]
-fn a_node_that_fails_before_its_start_never_takes_part() {
+fn node_that_fails_before_start_stays_failed() {
     let mut group = Group::new(3);
     group.crash(0, 0, false);
     group.open(0);
@@ -244,7 +244,7 @@ fn a_node_that_fails_before_its_start_never_takes_part() {
 }
 
 #[test]
-fn one_batch_does_not_pass_the_limit_of_the_log_by_more_than_a_request() {
+fn batch_exceeds_log_limit_by_at_most_one_request() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1500;
     options.raft.max_entries_size = 2;

@@ -40,7 +40,7 @@ fn check(
 }
 
 #[test]
-fn t_log_6_entries_are_taken_where_they_fit_and_truncate_only_what_differs() {
+fn append_checks_previous_entry_and_truncates_only_conflicts() {
     let yes = (9, true, None);
     check(&[], LogId::NONE, &[1, 1], yes, &[1, 1]);
     check(&[1, 1], at(2, 1), &[2], yes, &[1, 1, 2]);
@@ -60,7 +60,7 @@ fn t_log_6_entries_are_taken_where_they_fit_and_truncate_only_what_differs() {
 }
 
 #[test]
-fn s0_12_a_higher_term_is_obeyed_in_every_role() {
+fn every_role_adopts_higher_term() {
     let leader = |group: &mut Group| group.elect(0);
     let candidate = |group: &mut Group| {
         group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -82,7 +82,7 @@ fn s0_12_a_higher_term_is_obeyed_in_every_role() {
 }
 
 #[test]
-fn s0_13_a_lower_term_has_no_effect_on_the_timer() {
+fn lower_term_does_not_reset_election_timer() {
     let mut group = follower(5, &[]);
     let timers = group.members[0].timers.clone();
     group.pass(900);
@@ -95,7 +95,7 @@ fn s0_13_a_lower_term_has_no_effect_on_the_timer() {
 }
 
 #[test]
-fn s0_13_a_candidate_steps_down_for_a_leader_of_its_term() {
+fn candidate_steps_down_for_leader_of_same_term() {
     let mut group = Group::new(3);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert!(group.heartbeat(2, 0, 1).accepted().unwrap().1);
@@ -104,7 +104,7 @@ fn s0_13_a_candidate_steps_down_for_a_leader_of_its_term() {
 }
 
 #[test]
-fn two_leaders_of_one_term_both_resign() {
+fn two_leaders_in_one_term_force_new_term() {
     let mut group = follower(5, &[]);
     group.heartbeat(1, 0, 5).accepted();
     assert_eq!(group.heartbeat(2, 0, 5).accepted(), Some((6, false, None)));
@@ -129,7 +129,7 @@ fn check_commit(prev: LogId, sent: &[u64], told: u64, committed: u64) {
 }
 
 #[test]
-fn t_bal_9_the_commit_index_is_bounded_by_what_a_request_proves() {
+fn commit_index_is_bounded_by_matched_prefix() {
     check_commit(at(4, 2), &[], 3, 3);
     check_commit(at(2, 1), &[], 4, 2);
     check_commit(LogId::NONE, &[], 4, 0);
@@ -140,7 +140,7 @@ fn t_bal_9_the_commit_index_is_bounded_by_what_a_request_proves() {
 }
 
 #[test]
-fn t_bal_8_a_commit_index_never_falls() {
+fn commit_index_never_decreases() {
     let mut group = follower(9, &[1, 1]);
     group.truth.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
     group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
@@ -150,7 +150,7 @@ fn t_bal_8_a_commit_index_never_falls() {
 }
 
 #[test]
-fn t_log_5_and_18_l_09_what_contradicts_a_committed_entry_is_fatal() {
+fn conflict_with_committed_entry_is_fatal() {
     let mut group = follower(9, &[1, 1, 2]);
     group.truth.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
     group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
@@ -177,7 +177,7 @@ fn lines(before: &[u64]) -> Vec<(String, Level)> {
 }
 
 #[test]
-fn a_node_says_which_entries_it_cuts_off() {
+fn truncation_logs_removed_range() {
     let few = "truncating conflicting entries 2 to 4 of terms 1 to 3 for leader b:1".to_owned();
     assert_eq!(lines(&[1, 1, 2, 3]), [(few, Level::Info)]);
     let (many, level) = lines(&[1; 1100]).remove(0);
@@ -186,7 +186,7 @@ fn a_node_says_which_entries_it_cuts_off() {
 }
 
 #[test]
-fn a_node_that_knows_of_two_histories_waits_for_a_person_to_choose() {
+fn log_divergence_persists_until_forced_configuration() {
     let mut group = follower(9, &[1, 1, 2]);
     group.truth.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
     group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
@@ -212,7 +212,7 @@ fn a_node_that_knows_of_two_histories_waits_for_a_person_to_choose() {
 }
 
 #[test]
-fn malformed_requests_are_refused_before_the_door() {
+fn check_request_rejects_malformed_entries() {
     let request = |prev, entries: &[LogEntry]| append((1, 0), 5, prev, entries, 0);
     let bad = |request| check_request(&request, true).is_err();
     assert!(!bad(request(at(1, 1), &[data(2, 1), data(3, 5)])));
@@ -226,7 +226,7 @@ fn malformed_requests_are_refused_before_the_door() {
 }
 
 #[test]
-fn a_configuration_counts_from_its_entry_on_and_is_undone_with_it() {
+fn configuration_applies_on_append_and_reverts_on_truncation() {
     let of = |index, term, voters: &[usize], old: &[usize]| {
         let list = |of: &[usize]| of.iter().map(|&i| peer(i)).collect();
         let peers =
@@ -250,7 +250,7 @@ fn a_configuration_counts_from_its_entry_on_and_is_undone_with_it() {
 }
 
 #[test]
-fn a_learner_that_becomes_a_voter_stands_like_one() {
+fn promoted_learner_campaigns() {
     let of = |index, voters: &[usize], learners: &[usize]| {
         let list = |of: &[usize]| of.iter().map(|&i| peer(i)).collect();
         let peers =
@@ -271,7 +271,7 @@ fn a_learner_that_becomes_a_voter_stands_like_one() {
 }
 
 #[test]
-fn leaders_come_and_go_in_pairs() {
+fn start_and_stop_following_alternate() {
     let mut group = follower(1, &[]);
     group.heartbeat(1, 0, 2).accepted();
     group.heartbeat(1, 0, 2).accepted();
@@ -293,7 +293,7 @@ fn leaders_come_and_go_in_pairs() {
 }
 
 #[test]
-fn a_full_log_refuses_entries_and_takes_them_again() {
+fn full_log_rejects_entries_until_persisted() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1000;
     let mut group = Group::from(options, vec![Image::default()], "a:1,b:1,c:1");
@@ -313,7 +313,7 @@ fn a_full_log_refuses_entries_and_takes_them_again() {
 }
 
 #[test]
-fn t_log_19_a_request_that_names_a_compacted_entry_matches() {
+fn compacted_previous_entry_matches() {
     let images = vec![Image { meta: voted(1, None), log: log(&[1, 1, 1, 1]) }; 3];
     let mut group = Group::from(NodeOptions::default(), images, "a:1,b:1,c:1");
     // Another leader has committed them; the truth must know.

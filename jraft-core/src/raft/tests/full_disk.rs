@@ -23,7 +23,7 @@ fn says_why(status: &Status) -> bool {
 }
 
 #[test]
-fn a_leader_refuses_tasks_with_the_reason_and_goes_on_when_there_is_room() {
+fn leader_rejects_tasks_until_disk_has_space() {
     let mut group = Group::new(3);
     group.elect(0);
     group.slow(0);
@@ -48,7 +48,7 @@ fn a_leader_refuses_tasks_with_the_reason_and_goes_on_when_there_is_room() {
 }
 
 #[test]
-fn a_leader_that_alone_has_no_room_leaves_to_others() {
+fn leader_steps_down_if_only_its_disk_is_full() {
     let mut group = Group::new(3);
     group.elect(0);
     group.slow(0);
@@ -73,7 +73,7 @@ fn a_leader_that_alone_has_no_room_leaves_to_others() {
 }
 
 #[test]
-fn a_follower_refuses_entries_and_answers_all_else() {
+fn follower_rejects_entries_but_serves_other_requests() {
     let mut group = Group::new(3);
     assert_eq!(group.heartbeat(0, 1, 1).accepted(), Some((1, true, Some(0))));
     group.slow(1);
@@ -98,7 +98,7 @@ fn a_follower_refuses_entries_and_answers_all_else() {
 
 /// Term and vote need room, too.
 #[test]
-fn a_candidate_whose_vote_finds_no_room_stands_when_there_is_some() {
+fn candidate_resumes_campaign_when_disk_has_space() {
     let mut group = Group::new(3);
     group.slow(0);
     group.pass(3000);
@@ -116,7 +116,7 @@ fn a_candidate_whose_vote_finds_no_room_stands_when_there_is_some() {
 }
 
 #[test]
-fn a_disk_that_is_full_again_at_once_counts_as_full_all_the_time() {
+fn disk_stays_full_until_last_blocked_write_is_durable() {
     let mut group = Group::new(3);
     group.elect(0);
     group.slow(0);

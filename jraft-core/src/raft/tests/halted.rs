@@ -38,7 +38,7 @@ fn three() -> Group {
 }
 
 #[test]
-fn a_leader_that_halts_asks_one_after_the_other_until_one_leads() {
+fn halted_leader_tries_each_transfer_target() {
     for halted in [&[0][..], &[2, 0], &[1, 0]] {
         let mut group = three();
         halted.iter().for_each(|&i| group.halt(i, 3));
@@ -48,7 +48,7 @@ fn a_leader_that_halts_asks_one_after_the_other_until_one_leads() {
 }
 
 #[test]
-fn if_all_are_halted_the_leader_leads_on_and_takes_no_tasks() {
+fn leader_stays_and_rejects_tasks_if_all_are_halted() {
     let mut group = three();
     [2, 1, 0].into_iter().for_each(|i| group.halt(i, 3));
     assert_eq!(group.leader(), Some(0));
@@ -63,7 +63,7 @@ fn if_all_are_halted_the_leader_leads_on_and_takes_no_tasks() {
 }
 
 #[test]
-fn a_halted_node_votes_and_stands_only_if_nobody_else_does() {
+fn halted_node_votes_and_campaigns_as_last_resort() {
     let mut group = three();
     group.halt(1, 3);
     group.crash(0, 0, false);
@@ -79,7 +79,7 @@ fn a_halted_node_votes_and_stands_only_if_nobody_else_does() {
 }
 
 #[test]
-fn a_halted_node_keeps_no_entries_in_memory_that_nobody_will_apply() {
+fn halted_node_evicts_unapplied_entries() {
     let mut group = three();
     group.halt(1, 3);
     group.propose(0, 1000);
@@ -91,7 +91,7 @@ fn a_halted_node_keeps_no_entries_in_memory_that_nobody_will_apply() {
 }
 
 #[test]
-fn nobody_is_asked_to_lead_who_has_told_that_it_is_halted() {
+fn transfer_skips_members_known_to_be_halted() {
     for halted in [1, 2] {
         let mut group = three();
         group.halt(halted, 3);
@@ -115,7 +115,7 @@ fn nobody_is_asked_to_lead_who_has_told_that_it_is_halted() {
 
 /// Otherwise a member without data gets a snapshot instead of the commands that made the difference.
 #[test]
-fn a_difference_that_the_leader_cannot_mend_holds_up_nobody() {
+fn unrepairable_divergence_does_not_block_replication() {
     for (at, is_halted) in [(99, false), (3, true)] {
         let mut group = three();
         group.states_differ(at);
@@ -157,7 +157,7 @@ impl Group {
 }
 
 #[test]
-fn a_diverged_member_is_repaired_with_a_snapshot_that_includes_the_difference() {
+fn diverged_member_is_repaired_by_snapshot_past_divergence() {
     let mut group = three();
     group.states_differ(3);
     group.wipe(2);

@@ -16,7 +16,7 @@ use crate::raft::state::reason::Reason;
 const SEEDS: u64 = 150;
 
 #[test]
-fn the_first_leader_gives_the_group_a_number_that_all_remember() {
+fn first_leader_generates_cluster_id_and_all_persist_it() {
     let mut group = Group::with_directories(3);
     let named = group.state(0).conf().cluster_id;
     assert!(named.current != 0 && named.parent == 0, "{named:?}");
@@ -30,7 +30,7 @@ fn the_first_leader_gives_the_group_a_number_that_all_remember() {
 }
 
 #[test]
-fn a_leader_whose_log_lacks_the_number_of_the_group_is_heard_by_who_knows_it() {
+fn follower_accepts_leader_whose_log_lacks_cluster_id() {
     let mut group = Group::founded(3, NodeOptions::default()).in_directories();
     // A leader that ran SOFAJRaft has left it out of what the others have.
     let mut knows = group.disk(1).durable.clone();
@@ -45,7 +45,7 @@ fn a_leader_whose_log_lacks_the_number_of_the_group_is_heard_by_who_knows_it() {
 }
 
 #[test]
-fn a_node_of_another_group_changes_nothing() {
+fn request_with_other_cluster_id_is_rejected() {
     let mut group = Group::with_directories(3);
     group.tick(0);
     let (term, last) = (group.state(1).term(), group.state(1).last_log());
@@ -63,7 +63,7 @@ fn a_node_of_another_group_changes_nothing() {
 }
 
 #[test]
-fn who_goes_on_alone_is_not_deposed_by_those_who_return() {
+fn returning_members_do_not_disrupt_survivor() {
     let mut group = Group::with_directories(3);
     let old = group.state(0).conf().cluster_id;
     group.crash(0, 0, false);
@@ -87,7 +87,7 @@ fn who_goes_on_alone_is_not_deposed_by_those_who_return() {
 /// Two members went on without the third, and then one without the second. A new member gets the log from its beginning, and reads of each
 /// history in it.
 #[test]
-fn a_new_member_follows_its_leader_through_all_histories_of_the_log() {
+fn new_member_replays_all_forced_configurations() {
     let mut group = Group::with_directories(3);
     group.crash(0, 0, false);
     group.restart(2);
@@ -114,7 +114,7 @@ fn a_new_member_follows_its_leader_through_all_histories_of_the_log() {
 
 /// A healthy group keeps its members, whoever is told to reset them.
 #[test]
-fn a_group_that_lives_cannot_be_reset() {
+fn healthy_group_rejects_forced_configuration() {
     let mut group = Group::with_directories(3);
     group.tick(0);
     let before = group.state(0).conf().clone();
@@ -136,7 +136,7 @@ fn a_group_that_lives_cannot_be_reset() {
 
 /// The machines have exchanged their addresses. The log knows each directory under another name.
 #[test]
-fn members_that_have_exchanged_their_directories_go_on_when_all_are_told() {
+fn forced_configuration_recovers_swapped_directories() {
     let mut group = Group::with_directories(3);
     let task = group.propose(0, 1);
     group.settle();
@@ -163,7 +163,7 @@ fn members_that_have_exchanged_their_directories_go_on_when_all_are_told() {
 
 /// Two members were started from a backup, though the third one has more than that.
 #[test]
-fn members_in_the_way_of_newer_data_say_so() {
+fn members_blocking_newer_data_report_remedy() {
     let mut group = Group::with_directories(3);
     group.elect(2);
     group.crash(0, 0, false);
@@ -189,7 +189,7 @@ fn members_in_the_way_of_newer_data_say_so() {
 
 /// A member that was emptied, and has a part of its data back, is all that is left.
 #[test]
-fn an_emptied_member_goes_on_alone_when_it_is_told_to() {
+fn wiped_member_leads_after_forced_configuration() {
     let mut group = Group::with_directories(3);
     group.wipe(1);
     group.tick(0);
@@ -203,7 +203,7 @@ fn an_emptied_member_goes_on_alone_when_it_is_told_to() {
 /// All but one have lost their disks, at any time. When all are told that they are the members, they go on, and forget nothing that the one
 /// has.
 #[test]
-fn members_that_are_named_by_hand_follow_the_most_complete_log() {
+fn forced_members_follow_most_complete_log() {
     let mut stuck = 0;
     for seed in 0..SEEDS {
         let mut group = schedule(seed, 400, Loses::AllButOne);
@@ -316,7 +316,7 @@ impl Group {
 /// Three of five members are lost. One or both survivors are told to go on, and the others return. Whatever happens: no log takes entries of
 /// the other group for its own, and the survivors keep what they have written since.
 #[test]
-fn survivors_and_those_who_return_never_mix() {
+fn survivors_and_returning_members_never_mix_logs() {
     for seed in 0..SEEDS {
         let mut dice = Dice(SeededRng::new(seed).stream("histories"));
         let mut group = Group::with(5, NodeOptions::default());

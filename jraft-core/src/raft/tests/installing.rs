@@ -16,12 +16,12 @@ fn install(end: LogId) -> (bool, LogIndex, LogId) {
 }
 
 #[test]
-fn a_log_that_holds_the_end_of_a_snapshot_keeps_what_follows() {
+fn log_matching_snapshot_keeps_later_entries() {
     assert_eq!(install(at(2, 1)), (true, LogIndex(3), at(3, 2)));
 }
 
 #[test]
-fn m75_a_log_that_ends_before_a_snapshot_or_contradicts_it_begins_anew() {
+fn shorter_or_conflicting_log_is_reset() {
     assert_eq!(install(at(9, 2)), (false, LogIndex(10), at(9, 2)));
     assert_eq!(install(at(2, 2)), (false, LogIndex(3), at(2, 2)));
 }

@@ -35,7 +35,7 @@ fn prev_of(packet: &Packet) -> u64 {
 }
 
 #[test]
-fn m16_a_leader_counts_itself_after_its_own_sync() {
+fn leader_counts_itself_only_after_fsync() {
     let mut group = Group::new(3);
     group.elect(0);
     group.slow(0);
@@ -50,7 +50,7 @@ fn m16_a_leader_counts_itself_after_its_own_sync() {
 }
 
 #[test]
-fn m5_entries_of_older_terms_are_not_committed_by_counting() {
+fn older_term_entries_are_not_committed_by_counting() {
     // Figure 8: node 0 leads term 4 and brings its entry of term 2 to a majority, its own entry to nobody.
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 1;
@@ -73,7 +73,7 @@ fn m5_entries_of_older_terms_are_not_committed_by_counting() {
 }
 
 #[test]
-fn m45_probes_and_heartbeats_are_no_acknowledgement() {
+fn probes_and_heartbeats_acknowledge_no_entries() {
     // All have entry 2 of a term before; the leader's first entry is 3, on nobody else's disk.
     let mut group = group_of(vec![image(3, &[1, 2]), image(3, &[1, 2]), image(3, &[1, 2])]);
     group.pass(3000);
@@ -96,7 +96,7 @@ fn m45_probes_and_heartbeats_are_no_acknowledgement() {
 }
 
 #[test]
-fn m17_answers_to_an_older_leadership_count_for_nothing() {
+fn responses_to_earlier_leadership_are_ignored() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 1);
@@ -123,7 +123,7 @@ fn m17_answers_to_an_older_leadership_count_for_nothing() {
 }
 
 #[test]
-fn s0_14_t_rep_5_and_16_a_higher_term_in_any_answer_deposes() {
+fn higher_term_in_any_append_response_steps_down() {
     for kind in [AppendKind::Heartbeat, AppendKind::Probe, AppendKind::Entries] {
         let mut group = Group::new(3);
         group.pass(3000);
@@ -144,7 +144,7 @@ fn s0_14_t_rep_5_and_16_a_higher_term_in_any_answer_deposes() {
 }
 
 #[test]
-fn m46_a_read_of_a_lost_term_reaches_nobody() {
+fn log_read_from_earlier_term_is_discarded() {
     // Node 0 leads, and reads entries 1 to 3 for a peer that has nothing. Before they come, another leader replaces entry 2,
     // and node 0 leads again.
     let images = vec![image(1, &[1, 1, 1]), image(1, &[]), image(1, &[1, 1])];
@@ -173,7 +173,7 @@ fn m46_a_read_of_a_lost_term_reaches_nobody() {
 }
 
 #[test]
-fn m65_a_batch_that_was_cut_is_forgotten_with_its_entries() {
+fn cached_batch_is_dropped_on_truncation() {
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 2;
     let mut group = Group::with(3, options);
@@ -193,7 +193,7 @@ fn m65_a_batch_that_was_cut_is_forgotten_with_its_entries() {
 }
 
 #[test]
-fn a_peer_far_behind_is_fed_from_the_disk() {
+fn lagging_peer_is_replicated_from_disk() {
     let mut group = group_of(vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()]);
     group.elect(0);
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
@@ -218,7 +218,7 @@ fn held(entries: usize, budget: usize) -> usize {
 }
 
 #[test]
-fn what_a_peer_lacks_is_kept_up_to_a_quarter_of_the_budget() {
+fn entries_for_lagging_peer_use_at_most_quarter_of_budget() {
     let each = held(1, 1 << 20);
     assert!(each > 0);
     let budget = 4 * 3 * each;
@@ -229,7 +229,7 @@ fn what_a_peer_lacks_is_kept_up_to_a_quarter_of_the_budget() {
 }
 
 #[test]
-fn a_read_that_began_before_a_reset_is_not_taken_for_the_next_one() {
+fn log_read_from_before_reset_is_discarded() {
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 8;
     let images = vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()];
@@ -261,7 +261,7 @@ fn a_read_that_began_before_a_reset_is_not_taken_for_the_next_one() {
 }
 
 #[test]
-fn a_probe_steps_back_one_by_one_through_a_longer_wrong_log() {
+fn probe_backtracks_through_longer_conflicting_log() {
     let theirs = [1, 1, 2, 2, 2, 2];
     let mut group = group_of(vec![image(3, &[1, 1, 3]), image(3, &[1, 1, 3]), image(2, &theirs)]);
     group.elect(0);
@@ -270,7 +270,7 @@ fn a_probe_steps_back_one_by_one_through_a_longer_wrong_log() {
 }
 
 #[test]
-fn a_lost_request_is_repeated_after_a_heartbeat_period() {
+fn lost_request_is_retried_after_heartbeat_interval() {
     let mut group = Group::new(3);
     group.elect(0);
     let task = group.propose(0, 2);
@@ -287,7 +287,7 @@ fn a_lost_request_is_repeated_after_a_heartbeat_period() {
 }
 
 #[test]
-fn t_rep_31_a_late_answer_after_a_reset_is_ignored_and_stops_nothing() {
+fn late_response_after_reset_is_ignored() {
     let mut group = Group::new(3);
     group.elect(0);
     group.crash(2, 0, false);
@@ -310,7 +310,7 @@ fn t_rep_31_a_late_answer_after_a_reset_is_ignored_and_stops_nothing() {
 }
 
 #[test]
-fn t_rep_14_one_heartbeat_at_a_time_and_never_none() {
+fn one_heartbeat_is_in_flight_per_peer() {
     let mut group = Group::new(3);
     group.elect(0);
     for _ in 0..3 {
@@ -327,7 +327,7 @@ fn t_rep_14_one_heartbeat_at_a_time_and_never_none() {
 }
 
 #[test]
-fn t_rep_34_a_peer_that_lost_its_disk_is_found_by_a_heartbeat() {
+fn heartbeat_detects_wiped_peer() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 3);
@@ -339,7 +339,7 @@ fn t_rep_34_a_peer_that_lost_its_disk_is_found_by_a_heartbeat() {
 }
 
 #[test]
-fn s0_04_a_leader_resigns_when_no_answer_has_arrived_for_the_lease() {
+fn leader_steps_down_without_responses_for_lease_timeout() {
     let mut group = Group::new(3);
     group.elect(0);
     group.pass(800);
@@ -356,7 +356,7 @@ fn s0_04_a_leader_resigns_when_no_answer_has_arrived_for_the_lease() {
 }
 
 #[test]
-fn clock_jumps_backwards_end_no_lease() {
+fn backward_clock_jump_expires_no_lease() {
     let mut group = Group::new(3);
     group.elect(0);
     let now = group.now;
@@ -388,7 +388,7 @@ fn check_joint(alive: &[usize], leads: bool) {
 }
 
 #[test]
-fn a_joint_configuration_needs_both_majorities_to_lead() {
+fn joint_leader_needs_both_majorities() {
     check_joint(&[1, 3], true);
     check_joint(&[1, 2], false);
     check_joint(&[3, 4], false);
@@ -396,7 +396,7 @@ fn a_joint_configuration_needs_both_majorities_to_lead() {
 }
 
 #[test]
-fn t_rep_36_learners_are_fed_and_never_counted() {
+fn learners_are_replicated_but_not_counted() {
     let options = NodeOptions::default();
     let mut group = Group::from(options, vec![Image::default(); 3], "a:1,b:1,c:1/learner");
     group.elect(0);
@@ -417,7 +417,7 @@ fn t_rep_36_learners_are_fed_and_never_counted() {
 }
 
 #[test]
-fn a_group_of_one_commits_what_it_finds_after_a_restart() {
+fn single_node_commits_recovered_log() {
     let options = NodeOptions::default();
     let mut group = Group::from(options, vec![image(3, &[1, 1, 3])], "a:1");
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 4));
@@ -427,7 +427,7 @@ fn a_group_of_one_commits_what_it_finds_after_a_restart() {
 }
 
 #[test]
-fn t_rep_32_the_window_bounds_what_is_outstanding() {
+fn window_bounds_requests_in_flight() {
     let mut options = NodeOptions::default();
     options.raft.max_replicator_inflight_msgs = 3;
     options.raft.max_entries_size = 1;
@@ -471,7 +471,7 @@ fn most(max_frame_bytes: u32) -> usize {
 }
 
 #[test]
-fn a_request_fits_into_a_frame_whatever_the_other_limits_are() {
+fn append_request_fits_max_frame_size() {
     assert_eq!(most(64 << 20), 11);
     // 512 bytes and the names are for the rest of the request, about 200 for each entry.
     assert_eq!((most(512 + 8 + 3 * 204), most(512 + 8 + 3 * 199 - 1)), (3, 2));
@@ -479,7 +479,7 @@ fn a_request_fits_into_a_frame_whatever_the_other_limits_are() {
 }
 
 #[test]
-fn s0_14_a_higher_term_counts_in_an_answer_that_nobody_awaits() {
+fn higher_term_in_unexpected_response_steps_down() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 1);
@@ -491,7 +491,7 @@ fn s0_14_a_higher_term_counts_in_an_answer_that_nobody_awaits() {
 }
 
 #[test]
-fn a_leader_does_not_guess_what_a_silent_peer_lacks() {
+fn lag_of_unresponsive_peer_is_unknown() {
     let mut group = Group::founded(3, NodeOptions::default());
     group.isolate(2);
     group.elect(0);

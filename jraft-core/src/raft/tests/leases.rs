@@ -80,7 +80,7 @@ impl Group {
 }
 
 #[test]
-fn t_read_7_a_leader_that_is_cut_off_for_longer_than_its_lease_answers_no_read_alone() {
+fn partitioned_leader_stops_local_reads_when_lease_expires() {
     let mut group = leased(3);
     let told = group.read_index(0);
     assert_eq!((Group::is_told(&told), group.net.len()), (Some(Ok(2)), 0), "no message leaves");
@@ -100,7 +100,7 @@ fn t_read_7_a_leader_that_is_cut_off_for_longer_than_its_lease_answers_no_read_a
 }
 
 #[test]
-fn a_lease_counts_from_when_the_request_left() {
+fn lease_starts_when_request_is_sent() {
     let mut group = leased(3);
     group.pass(800);
     group.fire(0, TimerKind::Heartbeat);
@@ -113,7 +113,7 @@ fn a_lease_counts_from_when_the_request_left() {
 }
 
 #[test]
-fn followers_share_the_lease_of_their_leader() {
+fn follower_reads_use_leader_lease() {
     let mut group = leased(3);
     let told = group.read_index(1);
     assert_eq!(group.deliver_if(|packet| packet.kind() == "ReadIndex"), 1);
@@ -126,7 +126,7 @@ fn followers_share_the_lease_of_their_leader() {
 }
 
 #[test]
-fn m33_a_vote_request_that_was_late_finds_nobody_who_votes() {
+fn voter_bound_by_lease_rejects_late_vote_request() {
     let mut group = leased(3);
     // b has won a pre-vote long ago. Its own lease has ended, the one of c has not.
     group.cut = vec![(0, 1), (1, 0)];
@@ -149,7 +149,7 @@ fn m33_a_vote_request_that_was_late_finds_nobody_who_votes() {
 }
 
 #[test]
-fn m21_a_voter_that_restarts_keeps_the_lease_that_it_has_forgotten() {
+fn restarted_voter_honors_earlier_lease() {
     let mut group = leased(3);
     group.isolate(0);
     group.restart(1);
@@ -168,7 +168,7 @@ fn m21_a_voter_that_restarts_keeps_the_lease_that_it_has_forgotten() {
 }
 
 #[test]
-fn what_was_granted_before_a_start_is_forgotten_when_it_is_over() {
+fn persisted_lease_bound_is_cleared_after_expiry() {
     let mut group = leased(3);
     group.isolate(0);
     group.restart(1);
@@ -181,7 +181,7 @@ fn what_was_granted_before_a_start_is_forgotten_when_it_is_over() {
 }
 
 #[test]
-fn a_longer_lease_than_ever_is_granted_when_its_length_is_durable() {
+fn longer_lease_is_granted_only_when_bound_is_durable() {
     let mut group = Group::new(3);
     group.slow(1);
     let mut ask = |ms: u64| {
@@ -203,7 +203,7 @@ fn a_longer_lease_than_ever_is_granted_when_its_length_is_durable() {
 }
 
 #[test]
-fn t_read_7_wall_clock_jumps_neither_shorten_nor_extend_a_lease() {
+fn wall_clock_jumps_do_not_affect_lease() {
     for jump in [-3_600_000, 3_600_000] {
         let mut group = leased(3);
         group.members[0].clock_ahead = jump;
@@ -217,7 +217,7 @@ fn t_read_7_wall_clock_jumps_neither_shorten_nor_extend_a_lease() {
 }
 
 #[test]
-fn t_read_8_no_lease_from_a_transfer_until_a_majority_has_agreed_again() {
+fn transfer_suspends_lease_until_quorum_grants_again() {
     let mut group = leased(3);
     let _answer = group.transfer(0, Some(1));
     assert_eq!(group.state(0).role(), Role::Transferring);
@@ -237,7 +237,7 @@ fn t_read_8_no_lease_from_a_transfer_until_a_majority_has_agreed_again() {
 }
 
 #[test]
-fn what_was_overtaken_does_not_free_a_voter() {
+fn reordered_release_does_not_free_voter() {
     let mut group = leased(3);
     let _answer = group.transfer(0, Some(1));
     let gives_back = group.take(|packet| packet.kind() == "Heartbeat");
@@ -253,7 +253,7 @@ fn what_was_overtaken_does_not_free_a_voter() {
 }
 
 #[test]
-fn a_successor_that_has_just_started_is_waited_for() {
+fn transfer_waits_for_restarted_target() {
     let mut group = leased(3);
     group.restart(1);
     group.pass(500);
@@ -270,7 +270,7 @@ fn a_successor_that_has_just_started_is_waited_for() {
 }
 
 #[test]
-fn a_new_leader_waits_for_a_successor_that_has_just_started() {
+fn new_leader_transfer_waits_for_restarted_target() {
     let mut group = leased(3);
     group.members[1].directory = 1;
     group.restart(1);
@@ -288,7 +288,7 @@ fn a_new_leader_waits_for_a_successor_that_has_just_started() {
 }
 
 #[test]
-fn a_member_that_has_just_started_is_no_heir_while_there_is_another() {
+fn transfer_prefers_member_that_has_not_just_restarted() {
     for restarted in 1..3 {
         let mut group = leased(3);
         group.members[restarted].directory = 1;
@@ -302,7 +302,7 @@ fn a_member_that_has_just_started_is_no_heir_while_there_is_another() {
 }
 
 #[test]
-fn a_leader_that_shuts_down_leaves_no_lease_behind() {
+fn leader_shutdown_releases_lease() {
     let mut group = leased(3);
     group.act(0, NodeState::on_shutdown);
     group.settle();
@@ -310,7 +310,7 @@ fn a_leader_that_shuts_down_leaves_no_lease_behind() {
 }
 
 #[test]
-fn a_lease_needs_both_majorities_while_the_members_change() {
+fn lease_needs_both_majorities_in_joint_configuration() {
     let mut group = leased(5);
     let change = ConfigurationChange::set_peers([peer(0), peer(1), peer(2)].to_vec());
     drop(group.change(0, &change));
@@ -324,7 +324,7 @@ fn a_lease_needs_both_majorities_while_the_members_change() {
 }
 
 #[test]
-fn members_of_the_reference_grant_no_lease() {
+fn sofajraft_members_grant_no_lease() {
     let mut group = Group::led_beside_the_reference(&[1, 2]);
     assert_eq!(group.leased(), None);
     let told = group.read_index(0);
@@ -335,7 +335,7 @@ fn members_of_the_reference_grant_no_lease() {
 }
 
 #[test]
-fn a_member_of_the_reference_is_the_heir_if_the_others_have_less_of_the_log() {
+fn transfer_picks_sofajraft_member_with_longest_log() {
     let mut group = Group::led_beside_the_reference(&[1]);
     // c has a data directory, so the leader knows that it keeps leases.
     group.members[2].directory = 1;
@@ -353,7 +353,7 @@ fn a_member_of_the_reference_is_the_heir_if_the_others_have_less_of_the_log() {
 }
 
 #[test]
-fn nobody_agrees_to_a_lease_that_would_delay_an_election() {
+fn lease_longer_than_election_timeout_is_not_granted() {
     let mut group = leased(3);
     group.pass(900);
     group.fire(0, TimerKind::Heartbeat);

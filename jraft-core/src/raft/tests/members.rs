@@ -54,7 +54,7 @@ pub(super) fn error_of(answer: Answer) -> RaftError {
 }
 
 #[test]
-fn t_node_31_a_peer_joins_and_counts() {
+fn added_peer_counts_toward_quorum() {
     let mut group = Group::with_strangers(4, &[0, 1, 2]);
     group.elect(0);
     group.propose(0, 5);
@@ -73,7 +73,7 @@ fn t_node_31_a_peer_joins_and_counts() {
 }
 
 #[test]
-fn t_node_32_a_peer_is_removed_by_two_entries() {
+fn peer_removal_takes_two_entries() {
     let mut group = Group::new(3);
     group.elect(0);
     let before = group.state(0).last_log().index.0;
@@ -86,7 +86,7 @@ fn t_node_32_a_peer_is_removed_by_two_entries() {
 }
 
 #[test]
-fn t_node_33_and_52_a_leader_that_removes_itself_hands_over_at_once() {
+fn leader_removing_itself_transfers_immediately() {
     let mut group = Group::new(3);
     group.elect(0);
     let mut removed = group.change(0, &Change::remove_peers([peer(0)]));
@@ -104,7 +104,7 @@ fn t_node_33_and_52_a_leader_that_removes_itself_hands_over_at_once() {
 }
 
 #[test]
-fn a_removed_leader_asks_only_one_to_stand() {
+fn removed_leader_sends_one_timeout_now() {
     let mut group = Group::new(4);
     group.elect(0);
     let _answer = group.change(0, &Change::remove_peers([peer(0)]));
@@ -119,7 +119,7 @@ fn a_removed_leader_asks_only_one_to_stand() {
 }
 
 #[test]
-fn t_node_59_any_set_to_any_other_one() {
+fn voters_can_change_to_disjoint_set() {
     let mut group = Group::with_strangers(5, &[0, 1, 2]);
     group.elect(0);
     let task = group.propose(0, 3);
@@ -133,7 +133,7 @@ fn t_node_59_any_set_to_any_other_one() {
 }
 
 #[test]
-fn m22_a_joint_configuration_needs_both_majorities() {
+fn joint_commit_needs_both_majorities() {
     let mut group = Group::with_strangers(5, &[0, 1, 2]);
     group.elect(0);
     let mut answer = group.change(0, &Change::set_peers([peer(0), peer(3), peer(4)]));
@@ -150,7 +150,7 @@ fn m22_a_joint_configuration_needs_both_majorities() {
 }
 
 #[test]
-fn t_node_61_the_next_leader_finishes_the_change() {
+fn next_leader_finishes_membership_change() {
     let mut group = Group::with_strangers(4, &[0, 1, 2]);
     group.elect(0);
     let mut answer = group.change(0, &Change::add_peers([peer(3)]));
@@ -167,7 +167,7 @@ fn t_node_61_the_next_leader_finishes_the_change() {
 }
 
 #[test]
-fn the_next_leader_finishes_the_change_before_it_begins_another() {
+fn next_leader_finishes_change_before_accepting_another() {
     let mut group = Group::with_strangers(4, &[0, 1, 2]);
     group.elect(0);
     drop(group.change(0, &Change::add_peers([peer(3)])));
@@ -188,7 +188,7 @@ fn the_next_leader_finishes_the_change_before_it_begins_another() {
 }
 
 #[test]
-fn a_removed_leader_stands_if_only_it_knows_that_it_is_removed() {
+fn removed_leader_campaigns_if_removal_is_unreplicated() {
     let mut group = Group::new(2);
     group.elect(1);
     drop(group.change(1, &Change::remove_peers([peer(1)])));
@@ -208,7 +208,7 @@ fn a_removed_leader_stands_if_only_it_knows_that_it_is_removed() {
 }
 
 #[test]
-fn a_removed_leader_stands_also_if_it_has_led_since_without_being_heard() {
+fn removed_leader_campaigns_again_after_unreplicated_term() {
     let mut group = Group::new(2);
     group.elect(1);
     drop(group.change(1, &Change::remove_peers([peer(1)])));
@@ -229,7 +229,7 @@ fn a_removed_leader_stands_also_if_it_has_led_since_without_being_heard() {
 }
 
 #[test]
-fn a_step_down_says_whether_the_change_may_still_happen() {
+fn step_down_reports_whether_change_may_commit() {
     let mut group = Group::with_strangers(4, &[0, 1, 2]);
     group.elect(0);
     group.crash(3, 0, false);
@@ -243,7 +243,7 @@ fn a_step_down_says_whether_the_change_may_still_happen() {
 }
 
 #[test]
-fn m25_no_change_before_the_first_entry_of_a_leader_is_committed() {
+fn change_is_rejected_until_first_entry_of_term_commits() {
     let mut group = Group::new(3);
     group.pass(3000);
     group.fire(0, TimerKind::Election);
@@ -256,7 +256,7 @@ fn m25_no_change_before_the_first_entry_of_a_leader_is_committed() {
 }
 
 #[test]
-fn t_node_60_a_peer_that_does_not_answer_is_not_added() {
+fn unreachable_peer_is_not_added() {
     let mut group = Group::with_strangers(4, &[0, 1, 2]);
     group.elect(0);
     group.crash(3, 0, false);
@@ -275,7 +275,7 @@ fn t_node_60_a_peer_that_does_not_answer_is_not_added() {
 }
 
 #[test]
-fn a_change_that_waits_can_be_cancelled() {
+fn change_can_be_cancelled_during_catch_up() {
     let mut group = Group::with_strangers(4, &[0, 1, 2]);
     group.elect(0);
     group.crash(3, 0, false);
@@ -286,7 +286,7 @@ fn a_change_that_waits_can_be_cancelled() {
 }
 
 #[test]
-fn a_new_majority_that_does_not_answer_is_refused_unless_forced() {
+fn change_to_unreachable_quorum_is_rejected_unless_forced() {
     let mut group = Group::new(3);
     group.elect(0);
     group.crash(2, 0, false);
@@ -308,7 +308,7 @@ fn a_new_majority_that_does_not_answer_is_refused_unless_forced() {
 }
 
 #[test]
-fn t_node_10_and_12_and_14_learners_come_go_and_never_count() {
+fn learners_are_added_promoted_and_never_counted() {
     let mut group = Group::with_strangers(4, &[0, 1, 2]);
     group.elect(0);
     let before = group.state(0).last_log().index.0;
@@ -330,7 +330,7 @@ fn t_node_10_and_12_and_14_learners_come_go_and_never_count() {
 }
 
 #[test]
-fn m24_a_configuration_that_is_truncated_was_never_there() {
+fn truncated_configuration_is_reverted() {
     let mut group = Group::new(3);
     group.elect(0);
     group.isolate(0);
@@ -347,7 +347,7 @@ fn m24_a_configuration_that_is_truncated_was_never_there() {
 }
 
 #[test]
-fn t_node_35_and_36_a_survivor_goes_on_alone_when_it_is_told_to() {
+fn survivor_leads_after_forced_configuration() {
     let mut group = Group::new(3);
     group.elect(0);
     let task = group.propose(0, 3);
@@ -366,7 +366,7 @@ fn t_node_35_and_36_a_survivor_goes_on_alone_when_it_is_told_to() {
 }
 
 #[test]
-fn a_change_of_priorities_alone_is_made() {
+fn priority_only_change_is_applied() {
     let mut group = Group::new(3);
     group.elect(0);
     let voters = ["a:1::100", "b:1::50", "c:1"].map(|peer| peer.parse().unwrap());

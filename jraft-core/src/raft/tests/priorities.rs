@@ -61,7 +61,7 @@ fn leader_of(priorities: [i32; 3]) -> Option<usize> {
 
 /// In the reference, a group of zeros has no leader.
 #[test]
-fn t_node_15_to_19_priority_elections() {
+fn election_respects_priorities() {
     assert_eq!(leader_of([100, 40, 40]), Some(0));
     assert_eq!(leader_of([40, 40, 100]), Some(2));
     assert!(leader_of([100, 40, -1]).is_some());
@@ -71,7 +71,7 @@ fn t_node_15_to_19_priority_elections() {
 }
 
 #[test]
-fn t_node_15_and_16_and_18_all_follow_the_leader_and_target_the_highest_priority() {
+fn all_follow_leader_and_target_highest_priority() {
     for (priorities, target) in [([100, 40, 40], 100), ([100, 40, -1], 100), ([50, 0, 0], 50)] {
         let mut group = with_priorities(&priorities, NodeOptions::default());
         group.run(20);
@@ -82,7 +82,7 @@ fn t_node_15_and_16_and_18_all_follow_the_leader_and_target_the_highest_priority
 }
 
 #[test]
-fn t_node_20_leader_stops_and_re_election_with_priority() {
+fn next_highest_priority_succeeds_stopped_leader() {
     let mut group = with_priorities(&[100, 60, 10], NodeOptions::default());
     group.run(10);
     assert_eq!(group.kill_leader().0, 1);
@@ -102,18 +102,18 @@ fn kill_leaders(one_of: usize) {
 }
 
 #[test]
-fn a_killed_leader_is_replaced_as_soon_as_without_priorities() {
+fn priorities_do_not_delay_failover() {
     kill_leaders(3);
 }
 
 #[test]
 #[ignore = "takes some seconds"]
-fn a_leader_that_is_killed_at_any_time_is_replaced_as_soon() {
+fn priorities_do_not_delay_failover_at_any_time() {
     kill_leaders(1);
 }
 
 #[test]
-fn each_dead_member_above_the_next_leader_costs_one_timeout() {
+fn each_dead_higher_priority_member_costs_one_timeout() {
     let mut group = with_priorities(&[100, 90, 80, 70, 60], NodeOptions::default());
     group.run(10);
     group.crash(1, 0, false);
@@ -123,7 +123,7 @@ fn each_dead_member_above_the_next_leader_costs_one_timeout() {
 }
 
 #[test]
-fn a_member_of_priority_0_brings_the_others_what_they_lack_and_hands_over() {
+fn zero_priority_member_replicates_missing_entries_then_transfers() {
     let mut group = with_priorities(&[100, 50, 0], NodeOptions::default());
     group.run(10);
     group.isolate(1);
@@ -142,7 +142,7 @@ fn a_member_of_priority_0_brings_the_others_what_they_lack_and_hands_over() {
 }
 
 #[test]
-fn a_member_that_waits_for_others_says_so() {
+fn member_deferring_to_higher_priority_reports_reason() {
     let mut group = with_priorities(&[100, 50, 0], NodeOptions::default());
     group.crash(0, 0, false);
     group.crash(1, 0, false);
@@ -154,7 +154,7 @@ fn a_member_that_waits_for_others_says_so() {
 }
 
 #[test]
-fn a_leader_hands_over_though_only_members_of_priority_0_are_left() {
+fn removed_leader_transfers_to_zero_priority_as_last_resort() {
     let mut group = with_priorities(&[100, 0, 0], NodeOptions::default());
     group.run(10);
     let mut answer = group.change(0, &ConfigurationChange::remove_peers([peer(0)]));
@@ -166,7 +166,7 @@ fn a_leader_hands_over_though_only_members_of_priority_0_are_left() {
 }
 
 #[test]
-fn t_grp_9_and_10_equal_logs_are_inherited_by_priority_and_never_by_one_of_zero() {
+fn transfer_target_among_equal_logs_is_chosen_by_priority() {
     for (priorities, successor) in [([1, 80, 100], 2), ([1, 0, -1], 2), ([1, 100, 80], 1)] {
         let mut group = with_priorities(&priorities, NodeOptions::default());
         group.depose(0);
@@ -177,7 +177,7 @@ fn t_grp_9_and_10_equal_logs_are_inherited_by_priority_and_never_by_one_of_zero(
 }
 
 #[test]
-fn a_preferred_member_gets_the_leadership_back_when_it_has_caught_up() {
+fn preferred_member_regains_leadership_after_catching_up() {
     let mut group = with_priorities(&[100, 60, 10], preferring());
     group.run(10);
     assert_eq!(group.kill_leader().0, 1);
@@ -188,7 +188,7 @@ fn a_preferred_member_gets_the_leadership_back_when_it_has_caught_up() {
 }
 
 #[test]
-fn a_member_that_was_asked_to_lead_does_so_for_a_while() {
+fn manual_transfer_delays_priority_transfer() {
     let mut group = with_priorities(&[100, 60, 0], preferring());
     group.run(10);
     for to in [1, 2] {
@@ -201,7 +201,7 @@ fn a_member_that_was_asked_to_lead_does_so_for_a_while() {
 }
 
 #[test]
-fn a_preferred_member_that_does_not_take_over_is_left_in_peace() {
+fn failed_priority_transfer_backs_off() {
     let mut group = with_priorities(&[10, 100, 10], preferring());
     group.depose(0);
     let mut asked = 0;
@@ -218,7 +218,7 @@ fn a_preferred_member_that_does_not_take_over_is_left_in_peace() {
 }
 
 #[test]
-fn a_preferred_member_that_cannot_lead_is_tried_ever_more_rarely() {
+fn priority_transfer_to_partitioned_member_backs_off() {
     let mut group = with_priorities(&[50, 100, 10, 10, 10], preferring());
     group.cut = (2..5).flat_map(|other| [(1, other), (other, 1)]).collect();
     group.run(10);

@@ -20,7 +20,7 @@ fn follower(terms: &[u64]) -> Group {
 const YES: Option<(u64, bool, Option<u64>)> = Some((1, true, None));
 
 #[test]
-fn t_log_15_m7_entries_are_accepted_when_they_are_durable() {
+fn entries_are_acknowledged_only_when_durable() {
     let mut group = follower(&[]);
     let mut asked = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
     assert_eq!(asked.accepted(), None);
@@ -31,7 +31,7 @@ fn t_log_15_m7_entries_are_accepted_when_they_are_durable() {
 }
 
 #[test]
-fn m41_every_word_of_a_new_term_waits_for_the_term() {
+fn responses_in_new_term_wait_for_term_to_persist() {
     let mut group = follower(&[1]);
     let mut raising = group.heartbeat(1, 0, 4);
     let mut heartbeat = group.heartbeat(1, 0, 4);
@@ -45,7 +45,7 @@ fn m41_every_word_of_a_new_term_waits_for_the_term() {
 }
 
 #[test]
-fn m44_a_duplicate_waits_for_the_original() {
+fn duplicate_append_waits_for_original_write() {
     let mut group = follower(&[]);
     let request = append((1, 0), 1, LogId::NONE, &[data(1, 1), data(2, 1)], 0);
     let (mut original, mut again) = (group.append(request.clone()), group.append(request));
@@ -58,7 +58,7 @@ fn m44_a_duplicate_waits_for_the_original() {
 }
 
 #[test]
-fn m18_an_acceptance_of_an_older_term_becomes_a_refusal() {
+fn deferred_acknowledgement_becomes_rejection_in_higher_term() {
     let mut group = follower(&[]);
     let mut old = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 1));
     let mut new = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], 0));
@@ -72,7 +72,7 @@ fn m18_an_acceptance_of_an_older_term_becomes_a_refusal() {
 }
 
 #[test]
-fn entries_reach_the_log_behind_their_term() {
+fn entries_are_written_after_their_term() {
     let mut group = follower(&[1]);
     group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));
     assert!(!group.write(0) && !group.sync(0), "the term is not durable");
@@ -94,7 +94,7 @@ fn entries_reach_the_log_behind_their_term() {
 }
 
 #[test]
-fn a_truncation_takes_back_what_writes_under_way_would_promise() {
+fn truncation_invalidates_writes_in_flight() {
     let mut group = follower(&[1]);
     // Entries 2 and 3 are on their way when a new leader replaces them; its entries take longer.
     group.append(append((1, 0), 1, at(1, 1), &[data(2, 1), data(3, 1)], 0));
@@ -118,7 +118,7 @@ fn a_truncation_takes_back_what_writes_under_way_would_promise() {
 }
 
 #[test]
-fn t_log_17_m34_after_an_error_nothing_that_waited_leaves() {
+fn storage_error_fails_deferred_responses() {
     let mut group = follower(&[]);
     let mut vote = group.vote(1, 0, 2, LogId::NONE);
     let mut entries = group.append(append((1, 0), 2, LogId::NONE, &[data(1, 2)], 1));
@@ -134,7 +134,7 @@ fn t_log_17_m34_after_an_error_nothing_that_waited_leaves() {
 }
 
 #[test]
-fn m34_a_leader_whose_disk_fails_acknowledges_nothing_more() {
+fn leader_acknowledges_nothing_after_disk_failure() {
     let mut group = Group::new(3);
     group.elect(0);
     group.slow(0);
@@ -147,7 +147,7 @@ fn m34_a_leader_whose_disk_fails_acknowledges_nothing_more() {
 }
 
 #[test]
-fn a_full_gate_gives_up_its_oldest_promise() {
+fn full_queue_fails_oldest_deferred_response() {
     let mut group = follower(&[]);
     let mut asks: Vec<_> = (0..=MAX_DEFERRED).map(|_| group.heartbeat(1, 0, 2)).collect();
     assert!(asks[0].get().unwrap().is_err(), "asked to come again");
@@ -158,7 +158,7 @@ fn a_full_gate_gives_up_its_oldest_promise() {
 }
 
 #[test]
-fn a_shutdown_answers_all_that_wait() {
+fn shutdown_fails_deferred_responses() {
     let mut group = follower(&[]);
     let mut vote = group.vote(1, 0, 2, LogId::NONE);
     group.act(0, |state, step| state.on_shutdown(step));

@@ -95,7 +95,7 @@ fn three_with(entries: u64) -> Group {
 }
 
 #[test]
-fn t_node_24_a_read_sees_what_is_committed_on_every_member() {
+fn read_sees_committed_entries_on_every_member() {
     let mut group = three_with(10);
     for (i, name) in NAMES[..3].iter().enumerate() {
         let told = group.read_index(i);
@@ -106,7 +106,7 @@ fn t_node_24_a_read_sees_what_is_committed_on_every_member() {
 }
 
 #[test]
-fn a_read_waits_for_answers_to_requests_that_left_after_it_came() {
+fn read_is_confirmed_only_by_later_requests() {
     let mut group = three_with(1);
     group.pass(100);
     group.fire(0, TimerKind::Heartbeat);
@@ -121,7 +121,7 @@ fn a_read_waits_for_answers_to_requests_that_left_after_it_came() {
 }
 
 #[test]
-fn entries_that_leave_anyway_confirm_a_read() {
+fn append_requests_confirm_reads() {
     let mut group = three_with(1);
     group.queue(0, 1);
     let told = group.read_index(0);
@@ -133,7 +133,7 @@ fn entries_that_leave_anyway_confirm_a_read() {
 }
 
 #[test]
-fn m12_a_new_leader_answers_when_an_entry_of_its_own_is_committed() {
+fn new_leader_serves_reads_after_committing_in_own_term() {
     let image = Image { meta: voted(1, None), log: log(&[1, 1]) };
     let mut group = Group::from(Default::default(), vec![image; 3], &NAMES[..3].join(","));
     group.pass(3000);
@@ -149,7 +149,7 @@ fn m12_a_new_leader_answers_when_an_entry_of_its_own_is_committed() {
 }
 
 #[test]
-fn t_read_9_a_single_node_answers_alone_and_after_a_restart_too() {
+fn single_node_serves_reads_locally_and_after_restart() {
     let mut group = Group::new(1);
     group.propose(0, 3);
     let told = group.read_index(0);
@@ -164,7 +164,7 @@ fn t_read_9_a_single_node_answers_alone_and_after_a_restart_too() {
 }
 
 #[test]
-fn t_read_10_reads_need_both_majorities_while_the_members_change() {
+fn reads_need_both_majorities_in_joint_configuration() {
     let mut group = Group::with(5, Default::default());
     group.elect(0);
     // From a, b, c, d, e to a, b, c: the majority of the new ones alone may be a minority of the old ones.
@@ -187,7 +187,7 @@ fn t_read_10_reads_need_both_majorities_while_the_members_change() {
 }
 
 #[test]
-fn a_leader_without_its_majority_answers_no_read() {
+fn leader_without_quorum_fails_reads() {
     let mut group = three_with(1);
     group.isolate(0);
     let told = [group.read_index(0), group.read_index(0)];
@@ -210,7 +210,7 @@ fn a_leader_without_its_majority_answers_no_read() {
 }
 
 #[test]
-fn one_failure_does_not_end_a_read() {
+fn read_survives_one_peer_failure() {
     let mut group = three_with(1);
     group.cut = vec![(0, 2)];
     let told = group.read_index(0);
@@ -222,7 +222,7 @@ fn one_failure_does_not_end_a_read() {
 }
 
 #[test]
-fn t_read_1_followers_share_questions_and_never_an_older_answer() {
+fn follower_batches_read_index_requests() {
     let mut group = three_with(1);
     let told: Vec<_> = (0..10).map(|_| group.read_index(1)).collect();
     let questions = |group: &Group| group.net.iter().filter(|p| p.kind() == "ReadIndex").count();
@@ -243,7 +243,7 @@ fn t_read_1_followers_share_questions_and_never_an_older_answer() {
 }
 
 #[test]
-fn a_follower_refuses_reads_without_a_leader_and_when_it_loses_it() {
+fn follower_fails_reads_without_leader() {
     let mut group = three_with(1);
     group.isolate(1);
     let asked = group.read_index(1);
@@ -259,7 +259,7 @@ fn a_follower_refuses_reads_without_a_leader_and_when_it_loses_it() {
 }
 
 #[test]
-fn only_members_may_ask_for_an_index() {
+fn read_index_request_needs_member_and_leader() {
     let mut group = three_with(1);
     let ask = |server: &str, to: usize| {
         RaftRequest::ReadIndex(ReadIndexRequest {
@@ -280,7 +280,7 @@ fn only_members_may_ask_for_an_index() {
 }
 
 #[test]
-fn t_read_11_a_node_that_fails_refuses_its_readers() {
+fn failed_node_fails_its_reads() {
     for i in 0..2 {
         let mut group = three_with(1);
         let told = group.read_index(i);
@@ -294,7 +294,7 @@ fn t_read_11_a_node_that_fails_refuses_its_readers() {
 }
 
 #[test]
-fn t_read_6_over_max_read_index_lag() {
+fn read_lag_is_checked_against_maximum() {
     let lags = |most, index, applied| {
         NodeState::exceeds_read_lag(most, LogIndex(index), LogIndex(applied))
     };

@@ -43,7 +43,7 @@ fn assert_changed(group: &mut Group, response: Answer, voters: &[usize]) {
 }
 
 #[test]
-fn t_node_5_without_a_leader_membership_changes_fail_with_eperm() {
+fn membership_change_without_leader_fails_with_eperm() {
     let mut group = Group::from(NodeOptions::default(), vec![Image::default()], "a:1,b:1,c:1");
     group.run(5);
     for change in [Change::add_peers([peer(3)]), Change::remove_peers([peer(1)])] {
@@ -52,7 +52,7 @@ fn t_node_5_without_a_leader_membership_changes_fail_with_eperm() {
 }
 
 #[test]
-fn t_node_31_peers_join_one_at_a_time_and_only_when_they_are_up() {
+fn peers_join_one_at_a_time_and_only_when_up() {
     let mut group = Group::with_strangers(4, &[0]);
     commit(&mut group, 0, 10);
     let add = |i| Change::add_peers([peer(i)]);
@@ -73,7 +73,7 @@ fn t_node_31_peers_join_one_at_a_time_and_only_when_they_are_up() {
 }
 
 #[test]
-fn t_node_33_a_removed_leader_is_wiped_and_added_again() {
+fn removed_leader_is_wiped_and_added_again() {
     let mut group = Group::new(3);
     group.elect(0);
     commit(&mut group, 0, 10);
@@ -87,7 +87,7 @@ fn t_node_33_a_removed_leader_is_wiped_and_added_again() {
 }
 
 #[test]
-fn t_node_36_the_survivor_resets_the_group_and_adds_the_wiped_members() {
+fn survivor_resets_group_and_adds_wiped_members() {
     let mut group = Group::new(3);
     let reset = |group: &mut Group, voters: &[usize]| {
         group.act(0, |state, step| state.on_reset_peers(conf(voters), step)).unwrap();
@@ -113,7 +113,7 @@ fn t_node_36_the_survivor_resets_the_group_and_adds_the_wiped_members() {
 }
 
 #[test]
-fn t_node_60_several_voters_are_added_only_when_all_of_them_are_up() {
+fn several_voters_are_added_only_when_all_are_up() {
     let mut group = Group::with_strangers(3, &[0]);
     commit(&mut group, 0, 10);
     let set = |voters: &[usize]| Change::set_all(conf(voters));
@@ -131,7 +131,7 @@ fn t_node_60_several_voters_are_added_only_when_all_of_them_are_up() {
 }
 
 #[test]
-fn t_node_61_a_joint_configuration_without_a_new_quorum_waits_for_it() {
+fn joint_configuration_waits_for_new_quorum() {
     let mut group = Group::new(4);
     group.elect(0);
     group.crash(3, 0, false);
@@ -150,7 +150,7 @@ fn t_node_61_a_joint_configuration_without_a_new_quorum_waits_for_it() {
 
 /// Callers wait on a oneshot channel, so a second response is impossible.
 #[test]
-fn t_rep_38_every_end_of_a_catch_up_answers_the_caller() {
+fn every_catch_up_outcome_reaches_caller() {
     let pending = || {
         let mut group = Group::with_strangers(4, &[0, 1, 2]);
         group.elect(0);
@@ -176,7 +176,7 @@ fn t_rep_38_every_end_of_a_catch_up_answers_the_caller() {
 }
 
 #[test]
-fn t_node_27_a_new_learner_reads_at_the_index_of_its_addition() {
+fn new_learner_reads_at_index_of_its_addition() {
     let mut group = Group::with_strangers(4, &[0, 1, 2]);
     group.elect(0);
     commit(&mut group, 0, 10);
@@ -188,7 +188,7 @@ fn t_node_27_a_new_learner_reads_at_the_index_of_its_addition() {
 }
 
 #[test]
-fn t_node_25_a_read_fails_if_one_acknowledgement_is_missing_from_the_quorum() {
+fn read_fails_one_acknowledgement_short_of_quorum() {
     let mut group = Group::new(4);
     group.elect(0);
     commit(&mut group, 0, 10);
@@ -204,7 +204,7 @@ fn t_node_25_a_read_fails_if_one_acknowledgement_is_missing_from_the_quorum() {
 }
 
 #[test]
-fn t_read_3_a_read_on_a_follower_fails_with_the_error_of_the_leader() {
+fn follower_read_fails_with_leader_error() {
     let mut group = Group::new(3);
     group.elect(0);
     let read = group.read_index(1);

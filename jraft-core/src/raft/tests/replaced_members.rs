@@ -42,7 +42,7 @@ impl Group {
 }
 
 #[test]
-fn a_leader_writes_down_who_the_members_are_once() {
+fn leader_records_incarnations_once() {
     let mut group = Group::founded(3, NodeOptions::default()).in_directories();
     assert_eq!(group.incarnations(0), [1, 2, 3]);
     assert_eq!(group.incarnations(2), [1, 2, 3]);
@@ -58,7 +58,7 @@ fn a_leader_writes_down_who_the_members_are_once() {
 }
 
 #[test]
-fn members_without_directories_are_known_by_their_names_alone() {
+fn members_without_directories_have_no_incarnation() {
     let mut group = Group::new(3);
     group.elect(0);
     group.tick(0);
@@ -72,7 +72,7 @@ fn members_without_directories_are_known_by_their_names_alone() {
 }
 
 #[test]
-fn the_vote_of_an_emptied_member_does_not_count() {
+fn vote_of_wiped_member_does_not_count() {
     let mut group = Group::with_directories(3);
     group.isolate(1);
     let task = group.propose(0, 1);
@@ -98,7 +98,7 @@ fn the_vote_of_an_emptied_member_does_not_count() {
 
 /// The last one was down when the second one was replaced, and still counts it among the voters. Emptied, that one waits to be added again.
 #[test]
-fn an_emptied_node_elects_nobody_who_has_not_heard_of_its_removal() {
+fn wiped_node_does_not_elect_candidate_with_stale_configuration() {
     let mut group = Group::with_strangers(4, &[0, 1, 2]).in_directories();
     group.crash(2, 0, false);
     let change = ConfigurationChange::set_peers([peer(0), peer(2), peer(3)]);
@@ -123,7 +123,7 @@ fn an_emptied_node_elects_nobody_who_has_not_heard_of_its_removal() {
 }
 
 #[test]
-fn the_acknowledgements_of_an_emptied_member_count_after_it_was_removed_and_added() {
+fn wiped_member_counts_after_removal_and_addition() {
     let mut group = Group::with_directories(3);
     group.wipe(2);
     group.isolate(1);
@@ -150,7 +150,7 @@ fn the_acknowledgements_of_an_emptied_member_count_after_it_was_removed_and_adde
 }
 
 #[test]
-fn an_emptied_member_does_not_stand_when_its_log_says_who_it_was() {
+fn wiped_member_does_not_campaign_if_log_has_old_incarnation() {
     let mut group = Group::with_directories(3);
     // As if a leader that runs SOFAJRaft had sent it the log.
     group.members[2].directory = 30;
@@ -162,7 +162,7 @@ fn an_emptied_member_does_not_stand_when_its_log_says_who_it_was() {
 }
 
 #[test]
-fn a_change_may_follow_at_once_when_the_members_were_only_named() {
+fn change_is_accepted_while_incarnation_entry_is_uncommitted() {
     let mut group = Group::founded(4, NodeOptions::default());
     for i in 0..4 {
         group.members[i].directory = i as u64 + 1;
@@ -180,7 +180,7 @@ fn a_change_may_follow_at_once_when_the_members_were_only_named() {
 }
 
 #[test]
-fn an_emptied_majority_founds_no_group_beside_the_member_that_has_the_data() {
+fn wiped_majority_does_not_bootstrap_second_group() {
     let mut group = Group::with_directories(3);
     let task = group.propose(0, 1);
     group.settle();
@@ -217,7 +217,7 @@ fn an_emptied_majority_founds_no_group_beside_the_member_that_has_the_data() {
 }
 
 #[test]
-fn nodes_that_have_swapped_their_directories_say_whose_they_have() {
+fn swapped_directories_are_reported_with_owner() {
     let mut group = Group::with_directories(3);
     group.propose(0, 1);
     group.settle();
@@ -247,7 +247,7 @@ fn nodes_that_have_swapped_their_directories_say_whose_they_have() {
 }
 
 #[test]
-fn a_new_node_whose_list_names_a_node_of_another_group_is_told_to_correct_it() {
+fn initial_configuration_with_foreign_node_is_reported() {
     let mut group = Group::new(3);
     let mut refused = vote_answer(0, false);
     if let RaftResponse::RequestVote(answer) = &mut refused {
@@ -267,7 +267,7 @@ fn a_new_node_whose_list_names_a_node_of_another_group_is_told_to_correct_it() {
 
 /// It may lack the news that its removal is committed.
 #[test]
-fn a_removed_member_is_told_to_stop() {
+fn removed_member_reports_its_removal() {
     for hears_it in [true, false] {
         let mut group = Group::with_directories(3);
         let _answer = group.change(0, &ConfigurationChange::remove_peers([peer(2)]));
@@ -288,7 +288,7 @@ fn a_removed_member_is_told_to_stop() {
 
 /// The survivor was told to go on alone, and the others came back without data.
 #[test]
-fn an_emptied_member_of_a_group_that_was_reset_is_told_to_be_added() {
+fn wiped_member_outside_forced_configuration_reports_remedy() {
     let mut group = Group::with_directories(3);
     group.wipe(1);
     group.wipe(2);
@@ -309,7 +309,7 @@ fn an_emptied_member_of_a_group_that_was_reset_is_told_to_be_added() {
 }
 
 #[test]
-fn a_new_group_waits_for_all_of_its_members_and_says_for_whom() {
+fn bootstrap_waits_for_all_members_and_reports_missing_ones() {
     let mut group = Group::new(3);
     group.isolate(2);
     for _ in 0..3 {
@@ -327,7 +327,7 @@ fn a_new_group_waits_for_all_of_its_members_and_says_for_whom() {
 }
 
 #[test]
-fn a_leader_heals_a_member_that_lost_its_data() {
+fn leader_readmits_member_after_data_loss() {
     let mut group = Group::with_directories(3);
     let task = group.propose(0, 1);
     group.settle();
@@ -359,7 +359,7 @@ fn a_leader_heals_a_member_that_lost_its_data() {
 }
 
 #[test]
-fn a_member_that_is_replaced_by_itself_is_restored_and_then_the_caller_hears_it() {
+fn replacing_member_with_itself_readmits_it() {
     let mut options = NodeOptions::default();
     options.raft.readmit_after_data_loss = false;
     let mut group = Group::founded(3, options).in_directories();
@@ -379,7 +379,7 @@ fn a_member_that_is_replaced_by_itself_is_restored_and_then_the_caller_hears_it(
 
 /// The second one votes for the third one, and then loses its disk. Its vote arrives when its new life counts already.
 #[test]
-fn a_late_vote_of_a_lost_directory_elects_nobody_who_lacks_a_committed_entry() {
+fn late_vote_of_old_incarnation_loses_no_committed_entry() {
     let mut group = Group::with_directories(3);
     for _ in 0..12 {
         group.pass(100);
@@ -410,7 +410,7 @@ fn a_late_vote_of_a_lost_directory_elects_nobody_who_lacks_a_committed_entry() {
 }
 
 #[test]
-fn an_old_copy_of_a_directory_does_not_count_before_it_is_restored() {
+fn stale_directory_copy_does_not_count_until_readmitted() {
     let mut group = Group::with_directories(3);
     let copy = group.disk(2).durable.clone();
     let task = group.propose(0, 1);
@@ -449,7 +449,7 @@ fn an_old_copy_of_a_directory_does_not_count_before_it_is_restored() {
 }
 
 #[test]
-fn an_old_copy_is_noticed_though_entries_come_before_the_next_heartbeat() {
+fn stale_copy_is_detected_by_append_before_heartbeat() {
     let mut group = Group::with_directories(3);
     let copy = group.disk(2).durable.clone();
     for i in 0..5 {
@@ -466,7 +466,7 @@ fn an_old_copy_is_noticed_though_entries_come_before_the_next_heartbeat() {
 }
 
 #[test]
-fn an_old_copy_is_noticed_though_its_log_is_as_long() {
+fn stale_copy_is_detected_despite_equal_log_length() {
     let mut group = Group::with_directories(3);
     let mut copy = group.disk(2).durable.clone();
     let last = group.state(2).last_log();

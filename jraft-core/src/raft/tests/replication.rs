@@ -50,7 +50,7 @@ fn in_flight(group: &Group) -> Vec<(AppendKind, u64, usize)> {
 }
 
 #[test]
-fn t_rep_1_and_9_and_10_t_grp_6_replication_starts_with_a_probe_and_ends_with_the_leadership() {
+fn replication_starts_with_probe_and_stops_on_step_down() {
     let mut group = probing(4);
     assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0); 3]);
     assert!(group.state(0).replicators().all(|to| to.matched() == LogIndex::ZERO));
@@ -64,7 +64,7 @@ fn t_rep_1_and_9_and_10_t_grp_6_replication_starts_with_a_probe_and_ends_with_th
 }
 
 #[test]
-fn t_rep_3_and_4_and_11_a_failed_probe_is_retried_after_a_pause() {
+fn failed_probe_is_retried_after_pause() {
     let mut group = probing(2);
     let timeout = RpcError::TimedOut { to: peer(1).endpoint().clone(), after: Duration::ZERO };
     for error in [lost(), timeout] {
@@ -82,7 +82,7 @@ fn t_rep_3_and_4_and_11_a_failed_probe_is_retried_after_a_pause() {
 }
 
 #[test]
-fn t_rep_8_and_12_and_30_an_idle_replicator_sends_new_entries_in_one_request() {
+fn idle_replicator_sends_new_entries_in_one_request() {
     let mut group = probing(2);
     let progress = |group: &Group| {
         let to = group.state(0).replicator(&peer(1));
@@ -101,7 +101,7 @@ fn t_rep_8_and_12_and_30_an_idle_replicator_sends_new_entries_in_one_request() {
 }
 
 #[test]
-fn t_rep_15_and_20_heartbeats_continue_after_any_response() {
+fn heartbeats_continue_after_any_response() {
     let mut group = probing(2);
     group.settle();
     for success in [true, false, true] {
@@ -115,7 +115,7 @@ fn t_rep_15_and_20_heartbeats_continue_after_any_response() {
 }
 
 #[test]
-fn t_rep_17_to_19_t_grp_8_timeout_now_waits_for_the_target_and_not_beyond_the_transfer() {
+fn timeout_now_waits_for_target_until_transfer_expires() {
     for expires in [false, true] {
         let mut group = probing(3);
         group.settle_but(|packet| packet.to == 2);
@@ -132,7 +132,7 @@ fn t_rep_17_to_19_t_grp_8_timeout_now_waits_for_the_target_and_not_beyond_the_tr
 }
 
 #[test]
-fn t_rep_21_and_24_a_stopping_leader_sends_timeout_now_and_ignores_its_failure() {
+fn stopping_leader_sends_timeout_now_and_ignores_failure() {
     let mut group = probing(2);
     group.settle();
     group.act(0, NodeState::on_shutdown);
@@ -146,7 +146,7 @@ fn t_rep_21_and_24_a_stopping_leader_sends_timeout_now_and_ignores_its_failure()
 }
 
 #[test]
-fn t_grp_1_to_5_each_member_has_a_replicator_whether_it_is_reachable_or_not() {
+fn every_member_has_replicator_even_if_unreachable() {
     let conf = "a:1,b:1,c:1,d:1/learner,e:1/learner";
     let image = Image { meta: voted(1, None), log: log(&[1]) };
     let mut group = Group::from(NodeOptions::default(), vec![image; 5], conf);
@@ -166,7 +166,7 @@ fn t_grp_1_to_5_each_member_has_a_replicator_whether_it_is_reachable_or_not() {
 }
 
 #[test]
-fn t_bal_3_to_5_and_7_only_a_leader_has_pending_entries_and_only_a_quorum_commits_them() {
+fn only_leader_has_pending_entries_and_only_quorum_commits() {
     let mut group = Group::new(3);
     let early = group.propose(0, 1);
     assert_eq!(group.ending(early), "refused");
@@ -260,12 +260,12 @@ fn installed(term: u64, success: bool) -> Result<RaftResponse, RpcError> {
 }
 
 #[test]
-fn t_bal_2_the_commit_index_starts_at_the_snapshot() {
+fn commit_index_starts_at_snapshot() {
     assert_eq!(Compacted::open().state.committed(), LogIndex(11));
 }
 
 #[test]
-fn t_rep_23_and_26_replication_continues_behind_an_installed_snapshot() {
+fn replication_continues_after_installed_snapshot() {
     let (mut node, install) = Compacted::installing();
     let sent = node.respond(&install, installed(2, true));
     assert!(matches!(sent[..], [SentRequest { kind: RequestKind::Append { .. }, .. }]), "{sent:?}");
@@ -273,7 +273,7 @@ fn t_rep_23_and_26_replication_continues_behind_an_installed_snapshot() {
 }
 
 #[test]
-fn t_rep_22_and_27_and_28_a_failed_install_is_retried_after_a_pause() {
+fn failed_install_is_retried_after_pause() {
     // The first error is what a leader reports to itself if its snapshot is missing.
     let missing = RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot"));
     for failure in [Err(missing), Err(lost()), installed(2, false)] {
@@ -287,7 +287,7 @@ fn t_rep_22_and_27_and_28_a_failed_install_is_retried_after_a_pause() {
 }
 
 #[test]
-fn s0_14_a_higher_term_in_an_install_response_ends_the_leadership() {
+fn higher_term_in_install_response_steps_down() {
     let (mut node, install) = Compacted::installing();
     node.respond(&install, installed(5, false));
     assert_eq!((node.state.role(), node.state.term()), (Role::Follower, Term(5)));

@@ -27,7 +27,7 @@ impl Group {
 
 /// A rolling restart that took it for ready would stop the next member, and with it the group.
 #[test]
-fn a_member_that_lost_its_data_is_not_ready_and_no_spare_until_it_counts_again() {
+fn wiped_member_is_not_ready_until_readmitted() {
     let mut options = NodeOptions::default();
     options.raft.readmit_after_data_loss = false;
     let mut group = Group::founded(3, options).in_directories();

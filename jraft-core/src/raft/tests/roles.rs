@@ -37,7 +37,7 @@ fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
 }
 
 #[test]
-fn t_node_7_a_leader_without_followers_cannot_force_its_reelection() {
+fn leader_without_followers_cannot_force_reelection() {
     let mut group = led_by_0();
     group.crash(1, 0, false);
     group.crash(2, 0, false);
@@ -63,7 +63,7 @@ fn follow_counts(group: &Group, i: usize) -> (usize, usize) {
 }
 
 #[test]
-fn t_node_55_each_change_of_leader_stops_and_starts_following_once() {
+fn leader_change_stops_and_starts_following_once() {
     let mut group = Group::new(5);
     let counts = |group: &Group| [1, 2, 3, 4].map(|i| follow_counts(group, i));
     group.elect(0);
@@ -77,7 +77,7 @@ fn t_node_55_each_change_of_leader_stops_and_starts_following_once() {
 }
 
 #[test]
-fn s0_02_simultaneous_candidates_elect_a_leader_in_any_message_order() {
+fn simultaneous_candidates_elect_leader_in_any_message_order() {
     for seed in 0..1000 {
         let mut random = SeededRng::new(seed).stream("order");
         let mut group = founded(3);
@@ -124,7 +124,7 @@ impl Voter {
 }
 
 #[test]
-fn s0_07_and_16_role_term_and_vote_follow_a_sequential_model() {
+fn role_term_and_vote_follow_sequential_model() {
     for seed in 0..100 {
         let mut random = SeededRng::new(seed).stream("events");
         let image = Image { meta: voted(1, None), log: log(&[1, 1]) };
@@ -164,7 +164,7 @@ fn s0_07_and_16_role_term_and_vote_follow_a_sequential_model() {
 }
 
 #[test]
-fn s0_12_a_transferring_leader_obeys_a_higher_term() {
+fn transferring_leader_adopts_higher_term() {
     let mut group = led_by_0();
     let _response = group.transfer(0, Some(2));
     assert_role(&group, 0, Role::Transferring, 1);
@@ -176,7 +176,7 @@ fn s0_12_a_transferring_leader_obeys_a_higher_term() {
 }
 
 #[test]
-fn s0_13_a_heartbeat_of_the_same_term_postpones_the_election() {
+fn heartbeat_of_same_term_postpones_election() {
     let mut group = led_by_0();
     group.pass(900);
     group.heartbeat(0, 1, 1);
@@ -189,7 +189,7 @@ fn s0_13_a_heartbeat_of_the_same_term_postpones_the_election() {
 }
 
 #[test]
-fn s0_14_s4_15_a_higher_term_in_a_vote_response_is_adopted_and_not_counted() {
+fn higher_term_in_vote_response_is_adopted_and_not_counted() {
     for kind in ["PreVote", "Vote"] {
         let mut group = founded(3);
         group.pass(2000);
@@ -204,7 +204,7 @@ fn s0_14_s4_15_a_higher_term_in_a_vote_response_is_adopted_and_not_counted() {
 }
 
 #[test]
-fn s0_14_t_rep_25_a_higher_term_in_a_timeout_now_response_ends_the_leadership() {
+fn higher_term_in_timeout_now_response_steps_down() {
     let mut group = led_by_0();
     let _response = group.transfer(0, Some(2));
     let request = group.take(asks_to_stand).remove(0);
@@ -217,7 +217,7 @@ fn s0_14_t_rep_25_a_higher_term_in_a_timeout_now_response_ends_the_leadership() 
 }
 
 #[test]
-fn s0_18_without_step_down_the_term_rises_once_per_vote_timeout() {
+fn term_rises_once_per_vote_timeout_without_step_down() {
     let mut options = NodeOptions::default();
     options.raft.step_down_when_vote_timedout = false;
     let mut group = Group::founded(3, options);
@@ -231,7 +231,7 @@ fn s0_18_without_step_down_the_term_rises_once_per_vote_timeout() {
 }
 
 #[test]
-fn s0_21_a_peer_that_never_responds_does_not_delay_an_election() {
+fn unresponsive_peer_does_not_delay_election() {
     let mut group = founded(3);
     group.pass(2000);
     group.fire(0, TimerKind::Election);
@@ -244,7 +244,7 @@ fn s0_21_a_peer_that_never_responds_does_not_delay_an_election() {
 }
 
 #[test]
-fn s4_05_a_vote_timeout_reports_etimedout_and_is_ignored_after_a_failure() {
+fn vote_timeout_reports_etimedout_and_is_ignored_after_failure() {
     let mut group = founded(3);
     campaign(&mut group, 0);
     group.step(0, |state, step| state.on_vote_timeout(step));
@@ -265,7 +265,7 @@ fn s4_05_a_vote_timeout_reports_etimedout_and_is_ignored_after_a_failure() {
 }
 
 #[test]
-fn s4_11_a_vote_that_was_not_persisted_is_free_after_a_crash() {
+fn unpersisted_vote_is_free_after_crash() {
     let mut group = founded(3);
     group.slow(0);
     let mut response = group.vote(1, 0, 2, at(1, 0));
@@ -278,7 +278,7 @@ fn s4_11_a_vote_that_was_not_persisted_is_free_after_a_crash() {
 
 /// One task decides all events of a node, so the race has only these two outcomes.
 #[test]
-fn s4_13_a_campaign_and_a_vote_request_share_one_vote_in_either_order() {
+fn campaign_and_vote_request_share_one_vote_in_either_order() {
     let start = || {
         let mut group = founded(3);
         group.pass(2000);
@@ -314,7 +314,7 @@ fn stop_reason(i: usize, cause: impl FnOnce(&mut Group)) -> Status {
 }
 
 #[test]
-fn s4_22_callbacks_get_the_status_codes_of_sofajraft() {
+fn callbacks_get_sofajraft_status_codes() {
     let after_timeout = |i, timer| {
         stop_reason(i, |group| {
             group.pass(3000);

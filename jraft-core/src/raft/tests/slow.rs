@@ -23,7 +23,7 @@ fn live(group: &mut Group, leader: usize, millis: u64) {
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_leaves_to_the_follower_that_has_most() {
+fn leader_with_stalled_disk_transfers_leadership() {
     let mut group = Group::new(3);
     group.elect(0);
     group.slow(0);
@@ -51,7 +51,7 @@ fn a_leader_whose_disk_hangs_leaves_to_the_follower_that_has_most() {
 
 /// The third member needs entries that only disks hold, and without it nothing is committed.
 #[test]
-fn a_leader_that_cannot_read_for_the_majority_leaves_to_the_follower_that_can() {
+fn leader_with_stalled_log_reads_transfers_leadership() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1000;
     let mut group = Group::with(3, options);
@@ -72,7 +72,7 @@ fn a_leader_that_cannot_read_for_the_majority_leaves_to_the_follower_that_can() 
 }
 
 #[test]
-fn a_hiccup_of_all_disks_deposes_nobody() {
+fn stall_of_all_disks_causes_no_step_down() {
     let mut group = Group::new(3);
     group.elect(0);
     group.slow(0);
@@ -89,7 +89,7 @@ fn a_hiccup_of_all_disks_deposes_nobody() {
 }
 
 #[test]
-fn a_disk_that_is_slow_but_answers_deposes_nobody() {
+fn slow_but_progressing_disk_causes_no_step_down() {
     let mut group = Group::new(3);
     group.elect(0);
     group.slow(0);
@@ -105,7 +105,7 @@ fn a_disk_that_is_slow_but_answers_deposes_nobody() {
 }
 
 #[test]
-fn a_full_memory_of_the_leader_counts_as_a_majority_that_went_on() {
+fn leader_with_stalled_disk_and_full_log_steps_down() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 5000;
     let mut group = Group::with(3, options);
@@ -147,7 +147,7 @@ fn refuse_entries(group: &mut Group, refusal: &Status) -> usize {
 }
 
 #[test]
-fn a_peer_without_room_is_asked_more_and_more_seldom_and_with_one_request() {
+fn busy_peer_is_retried_with_backoff_and_single_request() {
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 1;
     let mut group = Group::with(2, options);
@@ -174,7 +174,7 @@ fn a_peer_without_room_is_asked_more_and_more_seldom_and_with_one_request() {
 }
 
 #[test]
-fn idle_followers_hear_what_is_committed_before_the_next_heartbeat() {
+fn idle_followers_get_commit_index_before_next_heartbeat() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 3);
@@ -201,7 +201,7 @@ fn idle_followers_hear_what_is_committed_before_the_next_heartbeat() {
 }
 
 #[test]
-fn followers_that_get_entries_are_told_by_these() {
+fn commit_broadcast_skips_followers_receiving_entries() {
     let mut group = Group::new(3);
     group.elect(0);
     for _ in 0..5 {
@@ -229,7 +229,7 @@ fn stuck_for(group: &mut Group, i: usize, seconds: std::ops::Range<u64>) -> Vec<
 }
 
 #[test]
-fn a_leader_whose_state_machine_is_stuck_hands_over() {
+fn leader_with_stuck_state_machine_transfers_leadership() {
     let mut group = Group::new(3);
     group.elect(0);
     live(&mut group, 0, 100);
@@ -241,7 +241,7 @@ fn a_leader_whose_state_machine_is_stuck_hands_over() {
 }
 
 #[test]
-fn members_that_are_stuck_take_over_from_nobody() {
+fn stuck_members_are_not_transfer_targets() {
     let mut group = Group::new(3);
     group.elect(0);
     for i in [1, 2] {

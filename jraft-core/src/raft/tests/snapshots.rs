@@ -161,7 +161,7 @@ fn job(effects: &[Effect]) -> JobId {
 }
 
 #[test]
-fn t_snp_4_a_snapshot_is_published_when_the_log_is_durable_up_to_its_end() {
+fn snapshot_is_published_once_log_is_durable_to_its_index() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
     for index in [4, 5] {
@@ -186,7 +186,7 @@ fn t_snp_4_a_snapshot_is_published_when_the_log_is_durable_up_to_its_end() {
 }
 
 #[test]
-fn t_log_10_a_log_is_compacted_behind_a_snapshot_and_no_further() {
+fn log_is_compacted_only_up_to_snapshot() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit_as_follower(LogIndex(3), step));
@@ -201,7 +201,7 @@ fn t_log_10_a_log_is_compacted_behind_a_snapshot_and_no_further() {
 }
 
 #[test]
-fn t_snp_2_an_install_replaces_a_shorter_log_and_is_answered_when_all_is_durable() {
+fn install_replaces_shorter_log_and_responds_when_durable() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3], false);
     node.step(NodeState::on_start);
     let (mut effects, _answer) = node.install(9);
@@ -222,7 +222,7 @@ fn t_snp_2_an_install_replaces_a_shorter_log_and_is_answered_when_all_is_durable
 }
 
 #[test]
-fn an_install_keeps_what_follows_it_in_the_log() {
+fn install_keeps_later_log_entries() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
     node.step(NodeState::on_start);
     let (effects, _answer) = node.install(3);
@@ -236,7 +236,7 @@ fn an_install_keeps_what_follows_it_in_the_log() {
 }
 
 #[test]
-fn a_snapshot_that_contradicts_a_committed_entry_is_not_acknowledged() {
+fn snapshot_conflicting_with_committed_entry_is_rejected() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 2, 2], false);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit(LogIndex(2), step));
@@ -246,7 +246,7 @@ fn a_snapshot_that_contradicts_a_committed_entry_is_not_acknowledged() {
 }
 
 #[test]
-fn t_fsm_13_what_the_log_brought_meanwhile_is_not_installed() {
+fn install_is_discarded_if_commit_index_passes_it() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
     node.step(NodeState::on_start);
     let (effects, _answer) = node.install(3);
@@ -260,7 +260,7 @@ fn t_fsm_13_what_the_log_brought_meanwhile_is_not_installed() {
 
 /// The rows of the reference's `registerDownloadingSnapshot`.
 #[test]
-fn requests_to_install_meet_each_other() {
+fn concurrent_install_requests_are_arbitrated() {
     let code = RaftError::number;
     let mut node = Lone::new(ConfigurationEntry::default(), &[1], false);
     node.step(NodeState::on_start);
@@ -284,7 +284,7 @@ fn requests_to_install_meet_each_other() {
 }
 
 #[test]
-fn a_node_that_saves_or_has_no_snapshots_installs_none() {
+fn install_is_rejected_while_saving_or_if_unsupported() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1], false);
     node.step(NodeState::on_start);
     let save = node.step(|state, step| state.save_snapshot(step));
@@ -294,7 +294,7 @@ fn a_node_that_saves_or_has_no_snapshots_installs_none() {
 }
 
 #[test]
-fn a_higher_term_interrupts_a_fetch() {
+fn higher_term_interrupts_snapshot_fetch() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1], false);
     node.step(NodeState::on_start);
     let (_effects, _answer) = node.install(5);
@@ -307,7 +307,7 @@ fn a_higher_term_interrupts_a_fetch() {
 }
 
 #[test]
-fn t_snp_36_an_install_that_a_crash_interrupted_is_finished_at_the_start() {
+fn interrupted_install_is_finished_at_startup() {
     // The log ends before the snapshot.
     let mut short = Recovered::empty();
     [1, 3].iter().zip(1..).for_each(|(&term, index)| short.push(&data(index, term)));
@@ -339,7 +339,7 @@ fn saves_after(applied: u64, change: impl FnOnce(&mut NodeOptions)) -> Option<u6
 }
 
 #[test]
-fn t_snp_7_and_8_a_snapshot_is_saved_when_enough_was_applied() {
+fn snapshot_is_saved_when_enough_entries_are_applied() {
     let with = |margin| {
         move |options: &mut NodeOptions| {
             options.snapshot_interval_secs = 10;
@@ -353,7 +353,7 @@ fn t_snp_7_and_8_a_snapshot_is_saved_when_enough_was_applied() {
 }
 
 #[test]
-fn a_snapshot_is_saved_when_the_log_has_grown_enough() {
+fn snapshot_is_saved_when_log_reaches_size_limit() {
     let with = |bytes| move |options: &mut NodeOptions| options.raft.snapshot_log_bytes = bytes;
     assert_eq!(saves_after(20, with(2000)), Some(1));
     assert_eq!(saves_after(20, with(2500)), None);
@@ -361,7 +361,7 @@ fn a_snapshot_is_saved_when_the_log_has_grown_enough() {
 }
 
 #[test]
-fn t_snp_33_a_save_that_fails_does_not_stop_later_ones() {
+fn failed_save_does_not_block_later_saves() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
     let (sender, _answer) = oneshot::channel();
@@ -381,7 +381,7 @@ fn t_snp_33_a_save_that_fails_does_not_stop_later_ones() {
 }
 
 #[test]
-fn members_that_people_have_named_take_the_place_of_those_of_a_snapshot() {
+fn forced_configuration_overrides_snapshot_configuration() {
     let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
     let alone: Configuration = "a:1".parse().unwrap();
@@ -410,7 +410,7 @@ fn halted() -> Lone {
 }
 
 #[test]
-fn a_halted_node_does_not_fetch_a_snapshot_of_entries_that_it_has() {
+fn halted_node_does_not_fetch_snapshot_covered_by_log() {
     let (mut effects, _answer) = halted().install(3);
     assert_eq!(answers(&mut effects), [Ok(true)]);
     assert_eq!(work(&effects), [""; 0]);

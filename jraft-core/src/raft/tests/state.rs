@@ -21,7 +21,7 @@ fn after(spoil: impl FnOnce(&mut NodeState)) {
 }
 
 #[test]
-fn a_vote_may_be_repeated_and_a_newer_term_begins_without_one() {
+fn vote_is_idempotent_and_cleared_by_new_term() {
     after(|state| {
         state.set_term_and_vote(Term(3), Some(peer(1)));
         state.set_term_and_vote(Term(4), None);
@@ -31,47 +31,47 @@ fn a_vote_may_be_repeated_and_a_newer_term_begins_without_one() {
 
 #[test]
 #[should_panic(expected = "a node must not vote twice in one term")]
-fn a_second_vote_in_a_term_is_never_written() {
+fn second_vote_in_term_panics() {
     after(|state| state.set_term_and_vote(Term(3), Some(peer(2))));
 }
 
 #[test]
 #[should_panic(expected = "a node must not vote twice in one term")]
-fn a_vote_is_never_taken_back() {
+fn retracting_vote_panics() {
     after(|state| state.set_term_and_vote(Term(3), None));
 }
 
 #[test]
 #[should_panic(expected = "term must not decrease")]
-fn a_term_never_falls() {
+fn decreasing_term_panics() {
     after(|state| state.set_term_and_vote(Term(2), Some(peer(1))));
 }
 
 #[test]
 #[should_panic(expected = "last log term must not exceed the current term")]
-fn a_log_of_a_newer_term_is_no_state() {
+fn entry_newer_than_term_panics() {
     after(|state| state.term = Term(2));
 }
 
 #[test]
 #[should_panic(expected = "a candidate must have voted for itself")]
-fn a_candidate_of_somebody_else_is_no_state() {
+fn candidate_without_own_vote_panics() {
     after(|state| state.role = Role::Candidate);
 }
 
 #[test]
 #[should_panic(expected = "a leader must record itself as the leader")]
-fn a_leader_that_does_not_know_is_no_state() {
+fn leader_with_wrong_leader_id_panics() {
     after(|state| state.role = Role::Leader);
 }
 
 #[test]
-fn a_node_that_is_down_is_asked_nothing() {
+fn invariants_are_not_checked_after_shutdown() {
     after(|state| (state.role, state.term) = (Role::Shutdown, Term(2)));
 }
 
 #[test]
-fn a_role_is_told_when_it_changes_and_only_then() {
+fn role_event_is_logged_only_on_change() {
     let mut group = Group::new(3);
     let state = group.members[0].state.as_mut().unwrap();
     let told = |step: &[Effect]| {
@@ -102,7 +102,7 @@ fn holding(budget: usize) -> (usize, bool) {
 }
 
 #[test]
-fn a_log_is_full_when_it_holds_more_than_it_may() {
+fn log_is_full_only_above_its_budget() {
     let (held, _) = holding(1 << 20);
     assert_eq!(holding(held), (held, false));
     assert_eq!(holding(held - 1), (held, true));

@@ -56,7 +56,7 @@ fn three_with_a_leader() -> Group {
 }
 
 #[test]
-fn t_node_8_and_47_leader_transfer() {
+fn transfer_makes_target_leader() {
     let mut group = three_with_a_leader();
     let mut answer = group.transfer(0, Some(2));
     assert_eq!(group.state(0).role(), Role::Transferring);
@@ -73,7 +73,7 @@ fn t_node_8_and_47_leader_transfer() {
 
 /// The reference refuses tasks until its successor is back, or the transfer has failed.
 #[test]
-fn t_node_48_before_the_log_is_complete_the_leader_serves() {
+fn leader_serves_while_target_catches_up() {
     let mut group = three_with_a_leader();
     group.crash(1, 0, false);
     let missed = group.propose(0, 5);
@@ -92,7 +92,7 @@ fn t_node_48_before_the_log_is_complete_the_leader_serves() {
 }
 
 #[test]
-fn a_transfer_to_a_dead_member_ends_with_what_keeps_the_leader_from_it() {
+fn transfer_to_dead_member_reports_connection_error() {
     let mut group = three_with_a_leader();
     group.crash(2, 0, false);
     group.propose(0, 1);
@@ -109,7 +109,7 @@ fn a_transfer_to_a_dead_member_ends_with_what_keeps_the_leader_from_it() {
 }
 
 #[test]
-fn t_node_49_resumes_on_failure() {
+fn leader_resumes_after_failed_transfer() {
     let mut group = three_with_a_leader();
     let answer = group.transfer(0, Some(2));
     assert_eq!(group.take(asks_to_stand).len(), 1, "the request is lost");
@@ -127,7 +127,7 @@ fn t_node_49_resumes_on_failure() {
 }
 
 #[test]
-fn a_request_to_stand_that_comes_late_loses_nothing() {
+fn late_timeout_now_loses_no_entries() {
     let mut group = three_with_a_leader();
     let _answer = group.transfer(0, Some(2));
     let late = group.take(asks_to_stand);
@@ -148,7 +148,7 @@ fn a_request_to_stand_that_comes_late_loses_nothing() {
 }
 
 #[test]
-fn nobody_is_asked_to_stand_before_everything_is_committed_and_there() {
+fn timeout_now_waits_for_commit_and_catch_up() {
     let mut group = three_with_a_leader();
     group.slow(2);
     group.propose(0, 1);
@@ -166,7 +166,7 @@ fn nobody_is_asked_to_stand_before_everything_is_committed_and_there() {
 }
 
 #[test]
-fn a_successor_that_will_not_stand_ends_the_transfer_at_once() {
+fn transfer_fails_immediately_if_target_rejects() {
     let mut group = three_with_a_leader();
     let answer = group.transfer(0, Some(2));
     let disk = Status::new(RaftError::EIO, "the disk has failed");
@@ -177,7 +177,7 @@ fn a_successor_that_will_not_stand_ends_the_transfer_at_once() {
 }
 
 #[test]
-fn a_transfer_ends_with_its_leadership() {
+fn transfer_completes_when_leadership_ends() {
     let mut group = three_with_a_leader();
     let mut answer = group.transfer(0, Some(2));
     group.take(asks_to_stand);
@@ -190,7 +190,7 @@ fn a_transfer_ends_with_its_leadership() {
 }
 
 #[test]
-fn a_transfer_that_makes_no_sense_is_refused() {
+fn invalid_transfer_is_rejected() {
     let mut group = three_with_a_leader();
     assert_eq!(error_of(group.transfer(1, Some(2))), RaftError::EPERM, "it does not lead");
     assert_eq!(error_of(group.transfer(0, Some(4))), RaftError::EINVAL, "no member");
@@ -204,7 +204,7 @@ fn a_transfer_that_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn t_node_51_shutting_down_leader_triggers_timeout_now() {
+fn leader_shutdown_sends_timeout_now() {
     let mut group = three_with_a_leader();
     group.isolate(1);
     group.propose(0, 1);
@@ -216,7 +216,7 @@ fn t_node_51_shutting_down_leader_triggers_timeout_now() {
 }
 
 #[test]
-fn a_leader_that_fails_asks_another_one_to_stand() {
+fn failed_leader_sends_timeout_now() {
     let mut group = three_with_a_leader();
     let disk = Status::new(RaftError::EIO, "the disk has failed");
     group.act(0, |state, step| state.on_error(&disk, step));

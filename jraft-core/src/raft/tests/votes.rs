@@ -31,7 +31,7 @@ fn check(group: &mut Group, from: usize, term: u64, last: LogId, granted: bool) 
 }
 
 #[test]
-fn s0_06_an_equal_term_is_decided_by_the_vote() {
+fn grants_one_vote_per_term() {
     let mut group = voter(4, None, &[]);
     check(&mut group, 1, 4, LogId::NONE, true);
     check(&mut group, 1, 4, LogId::NONE, true);
@@ -44,7 +44,7 @@ fn s0_06_an_equal_term_is_decided_by_the_vote() {
 }
 
 #[test]
-fn s0_08_t_vote_7_a_shorter_log_gets_no_vote() {
+fn rejects_vote_for_stale_log() {
     for (last, granted) in [
         (at(2, 2), false),
         (at(3, 2), true),
@@ -59,7 +59,7 @@ fn s0_08_t_vote_7_a_shorter_log_gets_no_vote() {
 }
 
 #[test]
-fn a_vote_is_repeated_only_for_a_log_that_is_still_good() {
+fn repeats_vote_only_for_up_to_date_log() {
     let mut group = voter(5, Some(1), &[1, 2, 2]);
     check(&mut group, 1, 5, at(3, 2), true);
     check(&mut group, 1, 5, at(2, 2), false);
@@ -67,7 +67,7 @@ fn a_vote_is_repeated_only_for_a_log_that_is_still_good() {
 }
 
 #[test]
-fn s4_08_a_higher_term_is_taken_before_the_vote_is_decided() {
+fn adopts_higher_term_before_deciding_vote() {
     let mut group = voter(2, Some(2), &[1, 2]);
     check(&mut group, 1, 7, at(2, 2), true);
     let mut group = voter(2, Some(2), &[1, 2]);
@@ -76,7 +76,7 @@ fn s4_08_a_higher_term_is_taken_before_the_vote_is_decided() {
 }
 
 #[test]
-fn s4_09_an_equal_term_deposes_nobody() {
+fn vote_request_of_same_term_causes_no_step_down() {
     let mut group = Group::new(3);
     group.pass(2000);
     group.cut = vec![(1, 0), (2, 0)];
@@ -91,7 +91,7 @@ fn s4_09_an_equal_term_deposes_nobody() {
 }
 
 #[test]
-fn s4_07_t_vote_2_a_failing_save_grants_nothing() {
+fn grants_no_vote_if_persisting_fails() {
     let mut group = voter(2, None, &[]);
     group.slow(0);
     let mut asked = group.vote(1, 0, 3, LogId::NONE);
@@ -107,7 +107,7 @@ fn s4_07_t_vote_2_a_failing_save_grants_nothing() {
 }
 
 #[test]
-fn t_vote_1_a_vote_survives_a_restart() {
+fn vote_survives_restart() {
     let mut group = voter(1, None, &[]);
     check(&mut group, 1, 100, LogId::NONE, true);
     group.restart(0);
@@ -116,7 +116,7 @@ fn t_vote_1_a_vote_survives_a_restart() {
 }
 
 #[test]
-fn t_vote_4_an_own_vote_survives_a_crash_right_after_the_save() {
+fn own_vote_survives_crash_right_after_save() {
     let mut group = voter(1, None, &[1]);
     group.slow(0);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -131,7 +131,7 @@ fn t_vote_4_an_own_vote_survives_a_crash_right_after_the_save() {
 }
 
 #[test]
-fn t_vote_5_s4_12_a_repeat_waits_for_the_first_save() {
+fn repeated_vote_request_waits_for_first_save() {
     let mut group = voter(1, None, &[]);
     group.slow(0);
     let mut first = group.vote(1, 0, 2, LogId::NONE);
@@ -144,7 +144,7 @@ fn t_vote_5_s4_12_a_repeat_waits_for_the_first_save() {
 }
 
 #[test]
-fn s4_12_a_higher_term_voids_a_grant_that_waits() {
+fn higher_term_cancels_deferred_grant() {
     let mut group = voter(1, None, &[]);
     group.slow(0);
     let mut old = group.vote(1, 0, 2, LogId::NONE);
@@ -158,7 +158,7 @@ fn s4_12_a_higher_term_voids_a_grant_that_waits() {
 }
 
 #[test]
-fn s4_11_a_blocked_disk_holds_promises_and_nothing_else() {
+fn stalled_disk_defers_only_responses_that_need_durability() {
     let mut group = voter(1, None, &[]);
     group.slow(0);
     let mut vote = group.vote(1, 0, 2, LogId::NONE);
@@ -180,7 +180,7 @@ fn s4_11_a_blocked_disk_holds_promises_and_nothing_else() {
 }
 
 #[test]
-fn s4_10_t_vote_6_a_grant_pushes_the_own_election_out() {
+fn granting_vote_resets_election_timer() {
     let mut group = voter(1, None, &[]);
     group.pass(999);
     check(&mut group, 1, 2, LogId::NONE, true);
@@ -193,7 +193,7 @@ fn s4_10_t_vote_6_a_grant_pushes_the_own_election_out() {
 }
 
 #[test]
-fn a_refusal_in_the_same_term_does_not_touch_the_timer() {
+fn rejecting_vote_does_not_reset_election_timer() {
     let mut group = voter(5, None, &[1, 2]);
     let before = group.members[0].timers.clone();
     group.pass(500);
@@ -203,7 +203,7 @@ fn a_refusal_in_the_same_term_does_not_touch_the_timer() {
 }
 
 #[test]
-fn s4_18_t_vote_8_a_pre_vote_changes_nothing() {
+fn pre_vote_changes_no_state() {
     let mut group = voter(5, Some(2), &[1, 2]);
     group.pass(2000);
     // That a candidate has a log is remembered, and that another one lacks entries.
@@ -230,7 +230,7 @@ fn s4_18_t_vote_8_a_pre_vote_changes_nothing() {
 }
 
 #[test]
-fn t_vote_9_a_pre_vote_is_refused_while_a_leader_lives() {
+fn rejects_pre_vote_while_leader_is_alive() {
     let mut group = voter(1, None, &[]);
     group.heartbeat(2, 0, 3).accepted();
     group.pass(999);
@@ -244,7 +244,7 @@ fn t_vote_9_a_pre_vote_is_refused_while_a_leader_lives() {
 }
 
 #[test]
-fn a_stranger_is_heard_in_a_pre_vote_only_with_a_longer_log() {
+fn grants_pre_vote_to_non_member_only_with_longer_log() {
     let mut group = voter(5, None, &[1, 2]);
     group.pass(2000);
     assert_eq!(group.pre_vote(4, 0, 6, at(2, 2)).granted(), Some((5, false)));
@@ -252,7 +252,7 @@ fn a_stranger_is_heard_in_a_pre_vote_only_with_a_longer_log() {
 }
 
 #[test]
-fn timeout_now_is_obeyed_by_followers_of_its_term_only() {
+fn only_follower_of_same_term_accepts_timeout_now() {
     let mut group = voter(5, None, &[1]);
     assert_eq!(group.timeout_now(1, 0, 4).stands(), Some((5, false)));
     assert_eq!(group.timeout_now(1, 0, 7).stands(), Some((7, false)));
@@ -263,7 +263,7 @@ fn timeout_now_is_obeyed_by_followers_of_its_term_only() {
 }
 
 #[test]
-fn t_vote_11_a_learner_never_stands() {
+fn learner_never_campaigns() {
     let mut group =
         Group::from(NodeOptions::default(), vec![Image::default()], "b:1,c:1,a:1/learner");
     assert!(group.members[0].timers.is_empty(), "no timer");
@@ -279,7 +279,7 @@ fn t_vote_11_a_learner_never_stands() {
 }
 
 #[test]
-fn a_node_without_data_helps_to_found_a_group_only_if_all_are_asked() {
+fn empty_node_votes_for_bootstrap_only_if_unanimous() {
     let mut group = voter(0, None, &[]);
     group.pass(2000);
     let ask = |needs_all_votes: bool| {
