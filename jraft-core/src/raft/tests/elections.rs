@@ -2,7 +2,7 @@
 
 use jraft_spi::{NodeOptions, RaftError, Status};
 
-use super::asks::vote_answer;
+use super::messages::vote_answer;
 use super::disk::Image;
 use super::net::{Load, Packet};
 use super::random::check_timers;

@@ -2,7 +2,7 @@
 
 use jraft_spi::{RaftError, Status};
 
-use super::asks::append;
+use super::messages::append;
 use super::support::{Group, at, data};
 use crate::closure::Outcome;
 use crate::node_status::Role;

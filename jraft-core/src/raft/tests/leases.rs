@@ -3,7 +3,7 @@
 use jraft_spi::message::{LeaseRequest, RaftRequest, RaftResponse};
 use jraft_spi::{ConfigurationChange, LogId, LogIndex, NodeOptions, ReadOnlyOption, Term};
 
-use super::asks::append;
+use super::messages::append;
 use super::net::{Load, Packet};
 use super::support::{Group, peer};
 use super::transfer::asks_to_stand;

@@ -3,7 +3,7 @@
 use jraft_spi::{Configuration, ConfigurationChange as Change, NodeOptions, RaftError, Status};
 
 use super::disk::Image;
-use super::members::{Answer, conf, error_of, refusal_of};
+use super::membership::{Answer, conf, error_of, refusal_of};
 use super::support::{Group, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{ChangeError, TimerKind};

@@ -11,7 +11,7 @@ use jraft_spi::{
     ConfigurationChange, ConfigurationEntry, LogIndex, NodeId, NodeOptions, RaftError, Status, Term,
 };
 
-use super::asks::{append, append_answer, vote_answer};
+use super::messages::{append, append_answer, vote_answer};
 use super::disk::{Image, voted};
 use super::net::{Load, Packet, lost};
 use super::random::check_timers;

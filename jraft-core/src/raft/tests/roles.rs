@@ -6,7 +6,7 @@ use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::message::{RaftResponse, TimeoutNowResponse};
 use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
-use super::asks::{append_answer, vote_answer};
+use super::messages::{append_answer, vote_answer};
 use super::disk::{Image, voted};
 use super::random::check_timers;
 use super::support::{Group, at, log, peer};

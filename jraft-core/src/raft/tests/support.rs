@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use super::disk::{Disk, Image};
 use super::net::{Load, Packet, hear, lost};
 use super::reads::Waiting;
-use super::truth::{Before, Truth};
+use super::invariants::{Before, Truth};
 use crate::closure::{AcceptedTask, Committed, Done, Outcome, Rejection, Reply, Task};
 use crate::node_status::Role;
 use crate::raft::state::effect::{

@@ -3,7 +3,7 @@
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status};
 
-use super::asks::{append, vote_request};
+use super::messages::{append, vote_request};
 use super::disk::{Image, voted};
 use super::support::{Group, at, data, log, peer};
 use crate::node_status::Role;

@@ -3,7 +3,7 @@
 use jraft_spi::message::{RaftResponse, VoteRejection};
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
-use super::asks::vote_answer;
+use super::messages::vote_answer;
 use super::disk::Disk;
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;

@@ -6,7 +6,7 @@ use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{Endpoint, NodeOptions};
 
-use super::asks::{append_answer, vote_answer};
+use super::messages::{append_answer, vote_answer};
 use super::net::Packet;
 use super::support::{Group, peer};
 use crate::node_status::Role;

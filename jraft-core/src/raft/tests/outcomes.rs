@@ -102,7 +102,7 @@ fn leader_writes_queued_entries_when_stepping_down() {
     assert_eq!(group.ending(task), "unknown");
     assert_eq!(group.disk(0).durable.log.len(), 4, "the log on the disk has no hole");
     let replaced =
-        super::asks::append((1, 0), 4, super::support::at(1, 1), &[super::support::data(2, 4)], 1);
+        super::messages::append((1, 0), 4, super::support::at(1, 1), &[super::support::data(2, 4)], 1);
     assert!(group.append(replaced).accepted().unwrap().1);
     assert_eq!(group.disk(0).durable.log.len(), 2);
 }

@@ -2,7 +2,7 @@
 
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
-use super::asks::append;
+use super::messages::append;
 use super::disk::{Image, voted};
 use super::random::check_timers;
 use super::support::{Group, at, data, log, peer, reply_to};

@@ -3,7 +3,7 @@
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
 
-use super::asks::append;
+use super::messages::append;
 use super::disk::{Disk, Image, voted};
 use super::random::{Dice, Loses, Swarm, act, give_directories, heal, leader_of_all, schedule};
 use super::support::{Group, at, data, peer};

@@ -4,7 +4,7 @@ use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{EntryPeers, LogEntry, LogIndex, NodeOptions};
 
-use super::asks::append_answer;
+use super::messages::append_answer;
 use super::disk::{Image, voted};
 use super::net::{Load, Packet};
 use super::support::{Group, Read, at, data, log, peer};
@@ -104,7 +104,7 @@ fn responses_to_earlier_leadership_are_ignored() {
     assert_eq!(old.len(), 2);
     // Deposed, its entry replaced, elected again: entry 2 is another one now.
     group.heartbeat(1, 0, 2).accepted();
-    let replaced = super::asks::append((1, 0), 2, at(1, 1), &[data(2, 2)], 1);
+    let replaced = super::messages::append((1, 0), 2, at(1, 1), &[data(2, 2)], 1);
     group.append(replaced).accepted();
     group.pass(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -158,7 +158,7 @@ fn log_read_from_earlier_term_is_discarded() {
     let Read { peer, version, from, limit } = group.members[0].reads.pop_front().unwrap();
     let old = group.disk(0).written.read(from, limit);
     assert_eq!(old[..2], [data(1, 1), data(2, 1)]);
-    group.append(super::asks::append((2, 0), 3, at(1, 1), &[data(2, 3)], 0));
+    group.append(super::messages::append((2, 0), 3, at(1, 1), &[data(2, 3)], 0));
     group.quick(0);
     group.net.clear();
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -185,7 +185,7 @@ fn cached_batch_is_dropped_on_truncation() {
     group.run_disks(0);
     group.net.clear();
     for (prev, next) in [(at(1, 1), data(2, 2)), (at(2, 2), data(3, 2))] {
-        group.append(super::asks::append((1, 0), 2, prev, &[next], 0));
+        group.append(super::messages::append((1, 0), 2, prev, &[next], 0));
     }
     group.elect(0);
     assert_eq!(group.disk(1).durable.log[1..3], [data(2, 2), data(3, 2)]);
@@ -319,7 +319,7 @@ fn one_heartbeat_is_in_flight_per_peer() {
     let out = group.take(|packet| packet.kind() == "Heartbeat");
     assert_eq!(out.len(), 2);
     for packet in out {
-        group.answer(packet, Err(RpcError::Remote(super::endings::status())));
+        group.answer(packet, Err(RpcError::Remote(super::outcomes::status())));
     }
     group.settle();
     group.fire(0, TimerKind::Heartbeat);

@@ -2,7 +2,7 @@
 
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
-use super::asks::append;
+use super::messages::append;
 use super::disk::{Image, voted};
 use super::support::{Group, at, data, log};
 use crate::node_status::Role;
