@@ -3,7 +3,7 @@
 use jraft_spi::message::{MemberReport, RaftRequest, RaftResponse, SupportedVersions};
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
-use super::net::{Load, Packet};
+use super::net::{Packet, Payload};
 use super::support::{Group, peer};
 use super::time::START_MS;
 use crate::raft::state::effect::TimerKind;
@@ -14,7 +14,7 @@ const HOUR_MS: i64 = 3_600_000;
 impl Group {
     /// Members whose applications have these versions. The first one leads, and has heard the others.
     fn versions(versions: &[u32]) -> Self {
-        let mut group = Self::founded(versions.len(), NodeOptions::default());
+        let mut group = Self::bootstrapped(versions.len(), NodeOptions::default());
         for (i, version) in versions.iter().enumerate() {
             group.upgrade(i, *version);
         }
@@ -32,12 +32,14 @@ impl Group {
     /// Two heartbeats of `leader`, so that the others hear what it has heard. `silent` run SOFAJRaft, or the first version of this library.
     fn rounds(&mut self, leader: usize, silent: &[usize]) {
         for _ in 0..2 {
-            self.pass(100);
+            self.advance_ms(100);
             self.fire(leader, TimerKind::Heartbeat);
             self.deliver_if(Packet::is_request);
             for packet in self.net.iter_mut().filter(|packet| silent.contains(&packet.from)) {
-                if let Load::Answer(Ok(RaftResponse::AppendEntries(answer))) = &mut packet.load {
-                    answer.report = MemberReport::default();
+                if let Payload::Response(Ok(RaftResponse::AppendEntries(response))) =
+                    &mut packet.payload
+                {
+                    response.report = MemberReport::default();
                 }
             }
             self.settle();
@@ -83,7 +85,7 @@ fn cluster_version_is_minimum_of_members() {
 
 #[test]
 fn cluster_version_stays_minimal_until_all_members_respond() {
-    let mut group = Group::founded(3, NodeOptions::default());
+    let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.elect(0);
     group.check(0, 1, 1, None);
     group.isolate(2);
@@ -107,7 +109,7 @@ fn new_leader_inherits_cluster_version_until_members_respond() {
     // What it has heard itself is newer than what a told it before.
     group.rounds(1, &[2]);
     group.isolate(1);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.fire(1, TimerKind::StepDown);
     group.check(1, 1, 1, None);
     group.heal();
@@ -177,7 +179,7 @@ fn single_clock_jump_does_not_move_group_time() {
 
 #[test]
 fn new_leader_does_not_use_own_clock_as_group_time() {
-    let mut group = Group::founded(3, NodeOptions::default());
+    let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.members[0].clock_ahead = HOUR_MS;
     group.elect(0);
     assert_eq!(group.clock_error(0), None);
@@ -186,7 +188,7 @@ fn new_leader_does_not_use_own_clock_as_group_time() {
     assert_eq!(group.clock_error(1), None, "only the leader knows it");
     // A voter that is silent for long does not count, and neither does one that tells nothing.
     group.isolate(1);
-    group.pass(1000);
+    group.advance_ms(1000);
     group.rounds(0, &[]);
     assert_eq!(group.clock_error(0), Some(0), "the lower one of two");
     group.rounds(0, &[2]);
@@ -214,12 +216,12 @@ fn only_heartbeats_carry_versions_and_reports() {
     for _ in 0..2 {
         assert!(!group.net.is_empty());
         for packet in &group.net {
-            match &packet.load {
-                Load::Request(RaftRequest::AppendEntries(request)) => {
+            match &packet.payload {
+                Payload::Request(RaftRequest::AppendEntries(request)) => {
                     assert_eq!(request.versions, SupportedVersions::MIN);
                 }
-                Load::Answer(Ok(RaftResponse::AppendEntries(answer))) => {
-                    assert_eq!(answer.report, MemberReport::default());
+                Payload::Response(Ok(RaftResponse::AppendEntries(response))) => {
+                    assert_eq!(response.report, MemberReport::default());
                 }
                 other => panic!("{other:?}"),
             }

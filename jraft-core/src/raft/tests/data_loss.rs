@@ -3,8 +3,8 @@
 use jraft_spi::message::{RaftResponse, VoteRejection};
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
-use super::messages::vote_answer;
 use super::disk::Disk;
+use super::messages::vote_response;
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
@@ -43,7 +43,7 @@ impl Group {
 
 #[test]
 fn leader_records_incarnations_once() {
-    let mut group = Group::founded(3, NodeOptions::default()).in_directories();
+    let mut group = Group::bootstrapped(3, NodeOptions::default()).in_directories();
     assert_eq!(group.incarnations(0), [1, 2, 3]);
     assert_eq!(group.incarnations(2), [1, 2, 3]);
     let last = group.state(0).last_log();
@@ -52,7 +52,7 @@ fn leader_records_incarnations_once() {
     assert_eq!(group.state(0).last_log(), last);
     // The next leader knows it from its log.
     group.crash(0, 0, false);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.elect(1);
     assert_eq!(group.incarnations(1), [1, 2, 3]);
 }
@@ -68,7 +68,7 @@ fn members_without_directories_have_no_incarnation() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.tick(0);
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]
@@ -77,11 +77,11 @@ fn vote_of_wiped_member_does_not_count() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed", "the first and the last one have it");
+    assert_eq!(group.outcome(task), "committed", "the first and the last one have it");
     group.crash(0, 0, false);
     group.wipe(2);
     group.heal();
-    group.pass(3000);
+    group.advance_ms(3000);
     for _ in 0..3 {
         group.fire(1, TimerKind::Election);
         group.settle();
@@ -99,20 +99,20 @@ fn vote_of_wiped_member_does_not_count() {
 /// The last one was down when the second one was replaced, and still counts it among the voters. Emptied, that one waits to be added again.
 #[test]
 fn wiped_node_does_not_elect_candidate_with_stale_configuration() {
-    let mut group = Group::with_strangers(4, &[0, 1, 2]).in_directories();
+    let mut group = Group::with_non_members(4, &[0, 1, 2]).in_directories();
     group.crash(2, 0, false);
     let change = ConfigurationChange::set_peers([peer(0), peer(2), peer(3)]);
-    let mut answer = group.change(0, &change);
+    let mut response = group.change(0, &change);
     group.settle();
-    answer.try_recv().expect("the change has ended").expect("it is made");
+    response.try_recv().expect("the change has ended").expect("it is made");
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     group.wipe(1);
     group.crash(0, 0, false);
     group.start(2);
     for _ in 0..3 {
-        group.pass(3000);
+        group.advance_ms(3000);
         group.fire(2, TimerKind::Election);
         group.settle();
         assert_ne!(group.state(2).role(), Role::Leader, "it lacks a committed entry");
@@ -130,23 +130,23 @@ fn wiped_member_counts_after_removal_and_addition() {
     let task = group.propose(0, 1);
     group.settle();
     group.tick(0);
-    assert_eq!(group.ending(task), "open");
+    assert_eq!(group.outcome(task), "pending");
     group.heal();
-    group.pass(200);
+    group.advance_ms(200);
     group.tick(0);
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     for change in
         [ConfigurationChange::remove_peers([peer(2)]), ConfigurationChange::add_peers([peer(2)])]
     {
-        let mut answer = group.change(0, &change);
+        let mut response = group.change(0, &change);
         group.settle();
-        answer.try_recv().expect("the change has ended").expect("it is made");
+        response.try_recv().expect("the change has ended").expect("it is made");
     }
     assert_eq!(group.incarnations(0), [1, 2, 30]);
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]
@@ -156,14 +156,14 @@ fn wiped_member_does_not_campaign_if_log_has_old_incarnation() {
     group.members[2].directory = 30;
     group.restart(2);
     group.isolate(2);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.fire(2, TimerKind::Election);
     assert!(group.take(|packet| packet.from == 2).is_empty());
 }
 
 #[test]
 fn change_is_accepted_while_incarnation_entry_is_uncommitted() {
-    let mut group = Group::founded(4, NodeOptions::default());
+    let mut group = Group::bootstrapped(4, NodeOptions::default());
     for i in 0..4 {
         group.members[i].directory = i as u64 + 1;
         group.restart(i);
@@ -173,9 +173,9 @@ fn change_is_accepted_while_incarnation_entry_is_uncommitted() {
     group.settle();
     group.fire(0, TimerKind::StepDown);
     assert!(group.state(0).committed() < group.state(0).conf().id.index);
-    let mut answer = group.change(0, &ConfigurationChange::remove_peers([peer(3)]));
+    let mut response = group.change(0, &ConfigurationChange::remove_peers([peer(3)]));
     group.settle();
-    answer.try_recv().expect("the change has ended").expect("it is made");
+    response.try_recv().expect("the change has ended").expect("it is made");
     assert_eq!(group.incarnations(0), [1, 2, 3]);
 }
 
@@ -184,35 +184,35 @@ fn wiped_majority_does_not_bootstrap_second_group() {
     let mut group = Group::with_directories(3);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     group.crash(0, 0, false);
     group.wipe(1);
     group.wipe(2);
     for round in 0..6 {
-        group.pass(3000);
-        let stands = 1 + round % 2;
-        group.fire(stands, TimerKind::Election);
+        group.advance_ms(3000);
+        let candidate = 1 + round % 2;
+        group.fire(candidate, TimerKind::Election);
         group.settle();
-        assert_eq!(group.state(stands).role(), Role::Follower, "the first one is missing");
+        assert_eq!(group.state(candidate).role(), Role::Follower, "the first one is missing");
         if round == 3 {
             group.start(0);
         }
     }
     for _ in 0..6 {
-        group.pass(3000);
+        group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         group.settle();
     }
     assert_eq!(group.state(0).role(), Role::Follower, "alone, it is no majority");
-    let said = group.state(0).no_leader().expect("it says why").message();
-    assert!(said.contains("b:1 is excluded from the quorum because it lost its data"), "{said}");
+    let message = group.state(0).no_leader().expect("it says why").message();
+    assert!(message.contains("b:1 is excluded from the quorum because it lost its data"), "{message}");
     group.fire(1, TimerKind::Election);
     group.fire(1, TimerKind::Election);
     group.fire(1, TimerKind::Election);
-    let said = group.state(1).no_leader().expect("it says why").message();
+    let message = group.state(1).no_leader().expect("it says why").message();
     assert!(
-        said.contains("it has no data, but another member does") && said.contains("reset-peers"),
-        "{said}"
+        message.contains("it has no data, but another member does") && message.contains("reset-peers"),
+        "{message}"
     );
 }
 
@@ -228,61 +228,61 @@ fn swapped_directories_are_reported_with_owner() {
     (0..3).for_each(|i| group.members[i].wiped = true);
     (0..3).for_each(|i| group.start(i));
     for i in [1, 1, 1] {
-        group.pass(3000);
+        group.advance_ms(3000);
         group.fire(i, TimerKind::Election);
         group.settle();
     }
-    let said = group.state(1).no_leader().expect("it says why").message();
-    assert!(said.contains("its data directory belongs to c:1. Stop the nodes"), "{said}");
+    let message = group.state(1).no_leader().expect("it says why").message();
+    assert!(message.contains("its data directory belongs to c:1. Stop the nodes"), "{message}");
     for _ in 0..3 {
-        group.pass(3000);
+        group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         group.settle();
     }
-    let said = group.state(0).no_leader().expect("it says why").message();
+    let message = group.state(0).no_leader().expect("it says why").message();
     assert!(
-        said.contains("b:1 is excluded from the quorum because it has the data directory of c:1"),
-        "{said}"
+        message.contains("b:1 is excluded from the quorum because it has the data directory of c:1"),
+        "{message}"
     );
 }
 
 #[test]
 fn initial_configuration_with_foreign_node_is_reported() {
     let mut group = Group::new(3);
-    let mut refused = vote_answer(0, false);
-    if let RaftResponse::RequestVote(answer) = &mut refused {
-        answer.rejection = Some(VoteRejection::NotMember);
+    let mut rejected = vote_response(0, false);
+    if let RaftResponse::RequestVote(response) = &mut rejected {
+        response.rejection = Some(VoteRejection::NotMember);
     }
     for _ in 0..3 {
-        group.pass(3000);
+        group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         for packet in group.take(|packet| packet.is_request() && packet.to == 2) {
-            group.answer(packet, Ok(refused.clone()));
+            group.respond(packet, Ok(rejected.clone()));
         }
         group.settle();
     }
-    let said = group.state(0).no_leader().expect("it says why").message();
-    assert!(said.contains("c:1 rejected") && said.contains("correct the peer list"), "{said}");
+    let message = group.state(0).no_leader().expect("it says why").message();
+    assert!(message.contains("c:1 rejected") && message.contains("correct the peer list"), "{message}");
 }
 
 /// It may lack the news that its removal is committed.
 #[test]
 fn removed_member_reports_its_removal() {
-    for hears_it in [true, false] {
+    for knows_removal in [true, false] {
         let mut group = Group::with_directories(3);
-        let _answer = group.change(0, &ConfigurationChange::remove_peers([peer(2)]));
+        let _response = group.change(0, &ConfigurationChange::remove_peers([peer(2)]));
         group.settle();
-        if !hears_it {
+        if !knows_removal {
             group.restart(2);
         }
         for _ in 0..3 {
-            group.pass(3000);
+            group.advance_ms(3000);
             group.fire(2, TimerKind::Election);
             group.settle();
             group.tick(0);
         }
-        let said = group.state(2).no_leader().expect("it says why").message();
-        assert!(said.starts_with("c:1 was removed from the group; stop it"), "{said}");
+        let message = group.state(2).no_leader().expect("it says why").message();
+        assert!(message.starts_with("c:1 was removed from the group; stop it"), "{message}");
     }
 }
 
@@ -293,19 +293,19 @@ fn wiped_member_outside_forced_configuration_reports_remedy() {
     group.wipe(1);
     group.wipe(2);
     group.isolate(0);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.act(0, |state, step| state.on_reset_peers("a:1".parse().unwrap(), step)).unwrap();
     group.elect(0);
     group.heal();
     for _ in 0..4 {
-        group.pass(2000);
+        group.advance_ms(2000);
         // One that has data has asked the third one, which says so.
         group.pre_vote(0, 2, 1, at(1, 1));
         group.fire(1, TimerKind::Election);
         group.settle();
     }
-    let said = group.state(1).no_leader().expect("it says why").message();
-    assert!(said.contains("and run `jraft-admin .. add`"), "{said}");
+    let message = group.state(1).no_leader().expect("it says why").message();
+    assert!(message.contains("and run `jraft-admin .. add`"), "{message}");
 }
 
 #[test]
@@ -313,14 +313,14 @@ fn bootstrap_waits_for_all_members_and_reports_missing_ones() {
     let mut group = Group::new(3);
     group.isolate(2);
     for _ in 0..3 {
-        group.pass(3000);
+        group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         group.settle();
         assert_eq!(group.state(0).role(), Role::Follower);
     }
-    let said = group.state(0).no_leader().expect("it says why").message().to_owned();
-    assert!(said.contains("; c:1 is unreachable (") && !said.contains("b:1"), "{said}");
-    assert!(said.contains("If a missing member has data, start it."), "{said}");
+    let message = group.state(0).no_leader().expect("it says why").message().to_owned();
+    assert!(message.contains("; c:1 is unreachable (") && !message.contains("b:1"), "{message}");
+    assert!(message.contains("If a missing member has data, start it."), "{message}");
     group.heal();
     group.elect(0);
     assert_eq!(group.state(0).no_leader(), None);
@@ -331,10 +331,10 @@ fn leader_readmits_member_after_data_loss() {
     let mut group = Group::with_directories(3);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     group.wipe(2);
     for _ in 0..40 {
-        group.pass(100);
+        group.advance_ms(100);
         group.tick(0);
     }
     assert_eq!(group.incarnations(0), [1, 2, 30]);
@@ -342,16 +342,16 @@ fn leader_readmits_member_after_data_loss() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed", "it counts again");
+    assert_eq!(group.outcome(task), "committed", "it counts again");
     // And once more, the next one.
     group.heal();
     for _ in 0..10 {
-        group.pass(100);
+        group.advance_ms(100);
         group.tick(0);
     }
     group.wipe(1);
     for _ in 0..40 {
-        group.pass(100);
+        group.advance_ms(100);
         group.tick(0);
     }
     assert_eq!(group.incarnations(0), [1, 20, 30]);
@@ -362,19 +362,19 @@ fn leader_readmits_member_after_data_loss() {
 fn replacing_member_with_itself_readmits_it() {
     let mut options = NodeOptions::default();
     options.raft.readmit_after_data_loss = false;
-    let mut group = Group::founded(3, options).in_directories();
+    let mut group = Group::bootstrapped(3, options).in_directories();
     group.wipe(2);
     for _ in 0..40 {
-        group.pass(100);
+        group.advance_ms(100);
         group.tick(0);
     }
     assert_eq!(group.incarnations(0), [1, 2, 3], "the option says so");
-    let mut answer = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
+    let mut response = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
     group.settle();
-    assert!(answer.try_recv().is_err(), "not yet");
+    assert!(response.try_recv().is_err(), "not yet");
     group.tick(0);
     assert_eq!(group.incarnations(0), [1, 2, 30]);
-    answer.try_recv().expect("the change has ended").expect("it is made");
+    response.try_recv().expect("the change has ended").expect("it is made");
 }
 
 /// The second one votes for the third one, and then loses its disk. Its vote arrives when its new life counts already.
@@ -382,7 +382,7 @@ fn replacing_member_with_itself_readmits_it() {
 fn late_vote_of_old_incarnation_loses_no_committed_entry() {
     let mut group = Group::with_directories(3);
     for _ in 0..12 {
-        group.pass(100);
+        group.advance_ms(100);
         group.tick(0);
     }
     group.cut.extend([(0, 2), (2, 0)]);
@@ -393,16 +393,16 @@ fn late_vote_of_old_incarnation_loses_no_committed_entry() {
     group.wipe(1);
     group.cut.extend([(1, 2), (2, 1)]);
     for _ in 0..8 {
-        group.pass(50);
+        group.advance_ms(50);
         group.tick(0);
     }
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.state(0).role(), Role::Leader);
     assert!(!group.state(0).conf().is_stable(), "the change has begun");
-    assert_eq!(group.ending(task), "open", "it needs the third one");
+    assert_eq!(group.outcome(task), "pending", "it needs the third one");
     for vote in votes {
-        group.hand_in(vote);
+        group.deliver_packet(vote);
     }
     assert_eq!(group.state(2).role(), Role::Leader);
     group.heal();
@@ -416,26 +416,26 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     let task = group.propose(0, 1);
     group.settle();
     group.tick(0);
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     group.crash(2, 0, false);
     group.members[2].disk = Disk::of(copy);
     group.members[2].wiped = true;
     group.start(2);
     group.slow(2);
     // Its new number must be on the disk before it says anything.
-    group.pass(200);
+    group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    let mut ask = group.pre_vote(1, 2, 9, at(99, 9));
-    assert!(ask.get().expect("an answer").unwrap_err().message().contains("stale copy"));
+    let mut response = group.pre_vote(1, 2, 9, at(99, 9));
+    assert!(response.get().expect("an answer").unwrap_err().message().contains("stale copy"));
     group.quick(2);
     group.isolate(1);
     let open = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(open), "open", "it does not count");
+    assert_eq!(group.outcome(open), "pending", "it does not count");
     group.heal();
     for _ in 0..40 {
-        group.pass(100);
+        group.advance_ms(100);
         group.tick(0);
     }
     let known = group.incarnations(0);
@@ -445,7 +445,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed", "it counts again");
+    assert_eq!(group.outcome(task), "committed", "it counts again");
 }
 
 #[test]
@@ -470,7 +470,7 @@ fn stale_copy_is_detected_despite_equal_log_length() {
     let mut group = Group::with_directories(3);
     let mut copy = group.disk(2).durable.clone();
     let last = group.state(2).last_log();
-    group.pass(3000);
+    group.advance_ms(3000);
     group.elect(1);
     for i in 0..5 {
         group.propose(1, i);

@@ -2,8 +2,8 @@
 
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
-use super::messages::append;
 use super::disk::{Image, voted};
+use super::messages::append;
 use super::support::{Group, at, data, log};
 use crate::node_status::Role;
 use crate::raft::state::ids::WriteId;
@@ -22,12 +22,12 @@ const YES: Option<(u64, bool, Option<u64>)> = Some((1, true, None));
 #[test]
 fn entries_are_acknowledged_only_when_durable() {
     let mut group = follower(&[]);
-    let mut asked = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
-    assert_eq!(asked.accepted(), None);
+    let mut response = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
+    assert_eq!(response.accepted(), None);
     assert!(group.write(0));
-    assert_eq!(asked.accepted(), None, "written is not durable");
+    assert_eq!(response.accepted(), None, "written is not durable");
     assert!(group.sync(0));
-    assert_eq!(asked.accepted(), YES);
+    assert_eq!(response.accepted(), YES);
 }
 
 #[test]
@@ -143,18 +143,18 @@ fn leader_acknowledges_nothing_after_disk_failure() {
     group.act(0, |state, step| state.on_error(&error, step));
     group.settle();
     group.act(0, |state, step| state.on_durable(WriteId(3), step));
-    assert_eq!((group.ending(task), group.state(0).role()), ("unknown", Role::Error));
+    assert_eq!((group.outcome(task), group.state(0).role()), ("unknown", Role::Error));
 }
 
 #[test]
 fn full_queue_fails_oldest_deferred_response() {
     let mut group = follower(&[]);
-    let mut asks: Vec<_> = (0..=MAX_DEFERRED).map(|_| group.heartbeat(1, 0, 2)).collect();
-    assert!(asks[0].get().unwrap().is_err(), "asked to come again");
-    assert!(asks[1].get().is_none());
+    let mut responses: Vec<_> = (0..=MAX_DEFERRED).map(|_| group.heartbeat(1, 0, 2)).collect();
+    assert!(responses[0].get().unwrap().is_err(), "asked to come again");
+    assert!(responses[1].get().is_none());
     group.save(0);
-    let answered = asks[1..].iter_mut().filter_map(|ask| ask.accepted());
-    assert_eq!(answered.filter(|&(term, success, _)| success && term == 2).count(), MAX_DEFERRED);
+    let completed = responses[1..].iter_mut().filter_map(|response| response.accepted());
+    assert_eq!(completed.filter(|&(term, success, _)| success && term == 2).count(), MAX_DEFERRED);
 }
 
 #[test]

@@ -29,7 +29,7 @@ impl Image {
     pub(super) fn term_of(&self, index: LogIndex) -> Option<Term> {
         match index.0.checked_sub(1) {
             None => Some(Term::ZERO),
-            Some(place) => self.log.get(place as usize).map(|entry| entry.id.term),
+            Some(position) => self.log.get(position as usize).map(|entry| entry.id.term),
         }
     }
 
@@ -46,7 +46,7 @@ impl Image {
         found
     }
 
-    fn carry_out(&mut self, write: &Write) {
+    fn execute(&mut self, write: &Write) {
         match write {
             Write::Meta(meta) => self.meta = meta.clone(),
             Write::Log(LogChange::Append(slice)) => {
@@ -71,7 +71,7 @@ pub(super) struct Disk {
     pub(super) written: Image,
     /// Changes of the log that are written.
     unsynced: VecDeque<(Write, WriteId)>,
-    lane: VecDeque<(Write, WriteId)>,
+    queue: VecDeque<(Write, WriteId)>,
 }
 
 impl Disk {
@@ -79,28 +79,28 @@ impl Disk {
         Self { durable: image.clone(), written: image, ..Self::default() }
     }
 
-    pub(super) fn hand_over(&mut self, write: Write, ticket: WriteId) {
-        self.lane.push_back((write, ticket));
+    pub(super) fn enqueue(&mut self, write: Write, write_id: WriteId) {
+        self.queue.push_back((write, write_id));
     }
 
     /// Whether term and vote come next.
-    pub(super) fn saves(&self) -> bool {
-        matches!(self.lane.front(), Some((Write::Meta(_), _)))
+    pub(super) fn is_meta_next(&self) -> bool {
+        matches!(self.queue.front(), Some((Write::Meta(_), _)))
     }
 
     /// The save that comes next reaches the disk, and before it all that is written.
     pub(super) fn finish_save(&mut self) -> Option<WriteId> {
-        let (save, ticket) =
-            self.lane.pop_front_if(|(write, _)| matches!(write, Write::Meta(_)))?;
+        let (save, write_id) =
+            self.queue.pop_front_if(|(write, _)| matches!(write, Write::Meta(_)))?;
         self.sync();
-        self.durable.carry_out(&save);
-        self.written.carry_out(&save);
-        Some(ticket)
+        self.durable.execute(&save);
+        self.written.execute(&save);
+        Some(write_id)
     }
 
     /// The change of the log that comes next.
     pub(super) fn next_write(&self) -> Option<&Write> {
-        self.lane.front().map(|(write, _)| write).filter(|_| !self.saves())
+        self.queue.front().map(|(write, _)| write).filter(|_| !self.is_meta_next())
     }
 
     /// It is written, not synced. False if there is none.
@@ -108,18 +108,18 @@ impl Disk {
         if self.next_write().is_none() {
             return false;
         }
-        let Some((write, ticket)) = self.lane.pop_front() else { return false };
-        self.written.carry_out(&write);
-        self.unsynced.push_back((write, ticket));
+        let Some((write, write_id)) = self.queue.pop_front() else { return false };
+        self.written.execute(&write);
+        self.unsynced.push_back((write, write_id));
         true
     }
 
     /// What is written becomes durable.
     pub(super) fn sync(&mut self) -> Option<WriteId> {
         let mut newest = None;
-        for (write, ticket) in self.unsynced.drain(..) {
-            self.durable.carry_out(&write);
-            newest = Some(ticket);
+        for (write, write_id) in self.unsynced.drain(..) {
+            self.durable.execute(&write);
+            newest = Some(write_id);
         }
         newest
     }
@@ -127,15 +127,15 @@ impl Disk {
     /// What a crash leaves: what was durable, and `reached` of the writes that were not. Or, if it comes in the middle of a save, all
     /// before it, and term and vote as they are saved.
     pub(super) fn crash(&mut self, reached: usize, in_save: bool) -> Image {
-        let in_save = in_save && self.saves();
+        let in_save = in_save && self.is_meta_next();
         let reached = if in_save { self.unsynced.len() } else { reached };
         let mut image = self.durable.clone();
-        self.unsynced.iter().take(reached).for_each(|(write, _)| image.carry_out(write));
-        self.lane
+        self.unsynced.iter().take(reached).for_each(|(write, _)| image.execute(write));
+        self.queue
             .front()
             .filter(|_| in_save)
             .into_iter()
-            .for_each(|(save, _)| image.carry_out(save));
+            .for_each(|(save, _)| image.execute(save));
         image
     }
 
@@ -145,6 +145,6 @@ impl Disk {
 }
 
 /// A vote that is on a disk.
-pub(super) fn voted(term: u64, whom: Option<&PeerId>) -> RaftMeta {
-    RaftMeta::new(Term(term), whom.cloned())
+pub(super) fn voted(term: u64, candidate: Option<&PeerId>) -> RaftMeta {
+    RaftMeta::new(Term(term), candidate.cloned())
 }

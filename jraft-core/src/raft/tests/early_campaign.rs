@@ -4,7 +4,7 @@ use jraft_spi::message::RaftRequest;
 use jraft_spi::{NodeOptions, ReadOnlyOption};
 
 use super::disk::Image;
-use super::net::Load;
+use super::net::Payload;
 use super::support::{Group, peer, reply_to};
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
@@ -13,21 +13,21 @@ use crate::raft::state::effect::TimerKind;
 fn led(size: usize, options: NodeOptions) -> Group {
     let mut group = Group::with(size, options);
     group.elect(0);
-    group.beat();
-    group.pass(1);
+    group.heartbeat_round();
+    group.advance_ms(1);
     group
 }
 
 impl Group {
     /// Node `i` hears that the machine of node 0 refuses connections. False if it does not believe that.
-    fn is_refused(&mut self, i: usize) -> bool {
+    fn detect_leader_exit(&mut self, i: usize) -> bool {
         let tried = self.now;
         let at = peer(0).endpoint().clone();
         self.act(i, |state, step| state.on_leader_exited(&at, tried, step)).is_some()
     }
 
     /// Whether there is still no leader.
-    fn early_turn(&mut self, i: usize) -> bool {
+    fn campaign_early(&mut self, i: usize) -> bool {
         let since = self.now;
         self.act(i, |state, step| state.on_early_campaign(since, step));
         self.state(i).leader().is_none()
@@ -36,20 +36,20 @@ impl Group {
 
 #[test]
 fn exited_leader_is_replaced_in_next_term() {
-    for all_ask in [false, true] {
+    for all_campaign in [false, true] {
         let mut group = led(5, NodeOptions::default());
         let term = group.state(0).term();
         group.crash(0, 0, false);
         for i in 1..5 {
-            assert!(group.is_refused(i));
-            assert!(!group.is_refused(i), "that is no news");
+            assert!(group.detect_leader_exit(i));
+            assert!(!group.detect_leader_exit(i), "that is no news");
         }
-        let candidates = if all_ask { 1..5 } else { 3..4 };
-        candidates.clone().for_each(|i| assert!(group.early_turn(i)));
+        let candidates = if all_campaign { 1..5 } else { 3..4 };
+        candidates.clone().for_each(|i| assert!(group.campaign_early(i)));
         group.settle();
         assert_eq!(group.state(candidates.start).role(), Role::Leader);
         assert!((1..5).all(|i| group.state(i).term() == term.next()), "one election is enough");
-        assert!((1..5).all(|i| !group.early_turn(i)), "there is a leader");
+        assert!((1..5).all(|i| !group.campaign_early(i)), "there is a leader");
     }
 }
 
@@ -57,12 +57,12 @@ fn exited_leader_is_replaced_in_next_term() {
 fn early_campaign_needs_quorum_to_detect_exit() {
     let mut group = led(3, NodeOptions::default());
     group.crash(0, 0, false);
-    assert!(group.is_refused(1));
-    group.early_turn(1);
+    assert!(group.detect_leader_exit(1));
+    group.campaign_early(1);
     group.settle();
     assert_eq!(group.state(1).role(), Role::Follower, "node 2 still follows");
-    assert!(group.is_refused(2));
-    group.early_turn(2);
+    assert!(group.detect_leader_exit(2));
+    group.campaign_early(2);
     group.settle();
     assert_eq!(group.state(2).role(), Role::Leader);
 }
@@ -72,15 +72,15 @@ fn false_exit_detection_does_not_disrupt_leader() {
     let mut group = led(3, NodeOptions::default());
     let term = group.state(0).term();
     for _ in 0..20 {
-        assert!(group.is_refused(1));
+        assert!(group.detect_leader_exit(1));
         for _ in 0..3 {
-            assert!(group.early_turn(1));
+            assert!(group.campaign_early(1));
             group.settle();
-            group.pass(10);
+            group.advance_ms(10);
         }
-        group.beat();
+        group.heartbeat_round();
         assert_eq!(group.state(1).leader(), Some(&peer(0)), "it follows again");
-        group.pass(1);
+        group.advance_ms(1);
     }
     assert_eq!((group.state(0).role(), group.state(0).term()), (Role::Leader, term));
 }
@@ -89,8 +89,8 @@ fn false_exit_detection_does_not_disrupt_leader() {
 fn newer_heartbeat_overrides_exit_detection() {
     let mut group = led(3, NodeOptions::default());
     let (tried, at) = (group.now, peer(0).endpoint().clone());
-    group.pass(1);
-    group.beat();
+    group.advance_ms(1);
+    group.heartbeat_round();
     assert_eq!(group.act(1, |state, step| state.on_leader_exited(&at, tried, step)), None);
     assert_eq!(group.state(1).leader(), Some(&peer(0)));
 }
@@ -99,15 +99,15 @@ fn newer_heartbeat_overrides_exit_detection() {
 fn queued_request_does_not_override_exit_detection() {
     let mut group = led(3, NodeOptions::default());
     group.fire(0, TimerKind::Heartbeat);
-    let waits = group.take(|packet| packet.to == 1).remove(0);
-    let Load::Request(RaftRequest::AppendEntries(request)) = waits.load else {
-        panic!("{waits:?}")
+    let queued = group.take(|packet| packet.to == 1).remove(0);
+    let Payload::Request(RaftRequest::AppendEntries(request)) = queued.payload else {
+        panic!("{queued:?}")
     };
     let arrived = group.now;
     group.crash(0, 0, false);
-    group.pass(1);
+    group.advance_ms(1);
     let (tried, at) = (group.now, peer(0).endpoint().clone());
-    group.pass(1);
+    group.advance_ms(1);
     let (reply, _) = reply_to();
     group.act(1, |state, step| state.on_append_entries(&request, reply, arrived, step));
     assert!(group.act(1, |state, step| state.on_leader_exited(&at, tried, step)).is_some());
@@ -118,15 +118,15 @@ fn lease_delays_early_campaign() {
     let mut options = NodeOptions::default();
     options.raft.read_only_options = ReadOnlyOption::LeaseBased;
     let mut group = led(3, options);
-    (0..3).for_each(|_| group.beat());
+    (0..3).for_each(|_| group.heartbeat_round());
     group.crash(0, 0, false);
-    assert!(group.is_refused(1) && group.is_refused(2));
-    group.pass(900);
-    assert!(group.early_turn(1));
+    assert!(group.detect_leader_exit(1) && group.detect_leader_exit(2));
+    group.advance_ms(900);
+    assert!(group.campaign_early(1));
     group.settle();
     assert_eq!(group.state(1).role(), Role::Follower);
-    group.pass(100);
-    group.early_turn(1);
+    group.advance_ms(100);
+    group.campaign_early(1);
     group.settle();
     assert_eq!(group.state(1).role(), Role::Leader);
 }
@@ -135,15 +135,15 @@ fn lease_delays_early_campaign() {
 fn early_campaign_is_cancelled_by_newer_leader_contact() {
     let mut group = led(3, NodeOptions::default());
     let since = group.now;
-    group.pass(10);
-    group.beat();
+    group.advance_ms(10);
+    group.heartbeat_round();
     group.crash(0, 0, false);
-    let gone = peer(0).endpoint().clone();
+    let endpoint = peer(0).endpoint().clone();
     let now = group.now;
-    assert!(group.act(1, |state, step| state.on_leader_exited(&gone, now, step)).is_some());
+    assert!(group.act(1, |state, step| state.on_leader_exited(&endpoint, now, step)).is_some());
     group.act(1, |state, step| state.on_early_campaign(since, step));
     assert!(group.net.is_empty(), "the turn is older than the leader");
-    assert!(group.early_turn(1) && !group.net.is_empty());
+    assert!(group.campaign_early(1) && !group.net.is_empty());
 }
 
 #[test]

@@ -2,16 +2,16 @@
 
 use jraft_spi::{NodeOptions, RaftError, Status};
 
-use super::messages::vote_answer;
 use super::disk::Image;
-use super::net::{Load, Packet};
+use super::messages::vote_response;
+use super::net::{Packet, Payload};
 use super::random::check_timers;
 use super::support::{Group, at, data, log, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{FsmNotice, TimerKind};
 use crate::raft::state::reason::Reason;
 
-fn impatient() -> NodeOptions {
+fn without_step_down() -> NodeOptions {
     let mut options = NodeOptions::default();
     options.raft.step_down_when_vote_timedout = false;
     options
@@ -19,8 +19,8 @@ fn impatient() -> NodeOptions {
 
 /// A node that stands, in a group of `size` whose others are silent; its RequestVotes are taken away and returned.
 fn candidate(size: usize) -> (Group, Vec<Packet>) {
-    let mut group = Group::founded(size, NodeOptions::default());
-    group.pass(2000);
+    let mut group = Group::bootstrapped(size, NodeOptions::default());
+    group.advance_ms(2000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     let requests = group.take(|packet| packet.kind() == "Vote");
     assert_eq!(requests.len(), size - 1);
@@ -28,24 +28,24 @@ fn candidate(size: usize) -> (Group, Vec<Packet>) {
 }
 
 fn reply(group: &mut Group, to: &Packet, term: u64, granted: bool) {
-    group.answer(to.clone(), Ok(vote_answer(term, granted)));
+    group.respond(to.clone(), Ok(vote_response(term, granted)));
     group.deliver_if(|packet| !packet.is_request());
 }
 
 #[track_caller]
-fn is(group: &Group, i: usize, role: Role, term: u64) {
+fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
     assert_eq!((group.state(i).role(), group.state(i).term().0), (role, term));
     check_timers(group);
 }
 
 #[test]
 fn election_timeout_alone_does_not_change_term() {
-    let mut group = Group::founded(3, NodeOptions::default());
+    let mut group = Group::bootstrapped(3, NodeOptions::default());
     let before = group.disk(0).durable.clone();
     for _ in 0..100 {
-        group.pass(2000);
+        group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
-        is(&group, 0, Role::Follower, 0);
+        assert_role(&group, 0, Role::Follower, 0);
     }
     assert_eq!(group.disk(0).durable, before);
     let old = group.take(|_| true);
@@ -53,30 +53,30 @@ fn election_timeout_alone_does_not_change_term() {
     group.deliver_if(Packet::is_request);
     // Answers to rounds that are over do not count.
     for packet in old.iter().filter(|packet| packet.to == 1) {
-        group.hand_in(Packet {
+        group.deliver_packet(Packet {
             from: 1,
             to: 0,
-            load: Load::Answer(Ok(vote_answer(0, true))),
+            payload: Payload::Response(Ok(vote_response(0, true))),
             ..packet.clone()
         });
     }
-    is(&group, 0, Role::Follower, 0);
+    assert_role(&group, 0, Role::Follower, 0);
     group.deliver_if(|packet| packet.from == 1);
-    is(&group, 0, Role::Candidate, 1);
+    assert_role(&group, 0, Role::Candidate, 1);
 }
 
 #[test]
 fn election_timer_runs_during_pre_vote_but_not_candidacy() {
     let mut group = Group::new(3);
-    group.pass(2000);
+    group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
     assert!(group.members[0].timers.contains_key(&TimerKind::Election));
-    group.settle_but(|packet| packet.kind() == "Vote");
-    is(&group, 0, Role::Candidate, 1);
+    group.settle_except(|packet| packet.kind() == "Vote");
+    assert_role(&group, 0, Role::Candidate, 1);
     assert!(!group.members[0].timers.contains_key(&TimerKind::Election));
-    group.pass(9000);
+    group.advance_ms(9000);
     group.fire(0, TimerKind::Election);
-    is(&group, 0, Role::Candidate, 1);
+    assert_role(&group, 0, Role::Candidate, 1);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn role_term_and_vote_change_in_one_step() {
         let own = state.voted_for == Some(peer(0));
         assert!(own && state.role() == Role::Candidate && state.term().0 == 1);
     });
-    group.turn(0);
+    group.run_iteration(0);
     assert!(group.members[0].timers.keys().eq(&[TimerKind::Vote]), "started by the same decision");
 }
 
@@ -96,7 +96,7 @@ fn role_term_and_vote_change_in_one_step() {
 fn vote_requests_wait_for_own_vote_to_persist() {
     let mut group = Group::new(3);
     group.slow(0);
-    group.pass(2000);
+    group.advance_ms(2000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert!(group.net.is_empty());
     group.save(0);
@@ -110,20 +110,20 @@ fn vote_requests_wait_for_own_vote_to_persist() {
     group.act(0, |state, step| state.on_error(&error, step));
     group.save(0);
     assert!(group.net.is_empty());
-    is(&group, 0, Role::Error, 1);
+    assert_role(&group, 0, Role::Error, 1);
 }
 
 #[test]
 fn vote_timeout_steps_down_or_campaigns_again() {
     for (options, grows, kind) in
-        [(NodeOptions::default(), 1, "PreVote"), (impatient(), 21, "Vote")]
+        [(NodeOptions::default(), 1, "PreVote"), (without_step_down(), 21, "Vote")]
     {
         let mut group = Group::with(3, options);
-        group.pass(2000);
+        group.advance_ms(2000);
         group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         group.net.clear();
         for _ in 0..20 {
-            group.pass(2000);
+            group.advance_ms(2000);
             let timers = &group.members[0].timers;
             let kind = *timers.keys().next().unwrap();
             group.fire(0, kind);
@@ -131,11 +131,11 @@ fn vote_timeout_steps_down_or_campaigns_again() {
         assert!(group.net.iter().all(|packet| packet.kind() == kind), "only {kind}");
         assert_eq!(group.state(0).term().0, grows);
         group.net.clear();
-        group.pass(9000);
+        group.advance_ms(9000);
         let kind = *group.members[0].timers.keys().next().unwrap();
         group.fire(0, kind);
         group.settle();
-        is(&group, 0, Role::Leader, grows + 1);
+        assert_role(&group, 0, Role::Leader, grows + 1);
     }
 }
 
@@ -143,26 +143,26 @@ fn vote_timeout_steps_down_or_campaigns_again() {
 fn vote_timeout_affects_only_candidates() {
     let mut group = Group::new(3);
     group.fire(0, TimerKind::Vote);
-    is(&group, 0, Role::Follower, 0);
+    assert_role(&group, 0, Role::Follower, 0);
     group.elect(0);
     group.fire(0, TimerKind::Vote);
-    is(&group, 0, Role::Leader, 1);
+    assert_role(&group, 0, Role::Leader, 1);
     group.act(1, |state, step| state.on_shutdown(step));
     group.fire(1, TimerKind::Vote);
-    is(&group, 1, Role::Shutting, 1);
+    assert_role(&group, 1, Role::Shutting, 1);
 }
 
 #[test]
 fn vote_timer_stops_when_candidacy_ends() {
     let (mut group, _) = candidate(3);
     group.heartbeat(1, 0, 1).accepted();
-    is(&group, 0, Role::Follower, 1);
+    assert_role(&group, 0, Role::Follower, 1);
     let (mut group, _) = candidate(3);
     group.act(0, |state, step| state.on_shutdown(step));
-    is(&group, 0, Role::Shutting, 1);
+    assert_role(&group, 0, Role::Shutting, 1);
     let (mut group, requests) = candidate(3);
     reply(&mut group, &requests[0], 1, true);
-    is(&group, 0, Role::Leader, 1);
+    assert_role(&group, 0, Role::Leader, 1);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn late_grant_after_higher_term_does_not_elect() {
     reply(&mut group, &requests[0], 1, true);
     reply(&mut group, &requests[1], 2, false);
     reply(&mut group, &requests[2], 1, true);
-    is(&group, 0, Role::Follower, 2);
+    assert_role(&group, 0, Role::Follower, 2);
     assert_eq!(group.disk(0).durable.meta, super::disk::voted(2, None));
 }
 
@@ -181,28 +181,28 @@ fn grants_count_once_and_only_for_current_candidacy() {
     let (mut group, old) = candidate(3);
     group.fire(0, TimerKind::Vote);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    is(&group, 0, Role::Candidate, 2);
+    assert_role(&group, 0, Role::Candidate, 2);
     for packet in &old {
         reply(&mut group, packet, 1, true);
     }
-    is(&group, 0, Role::Candidate, 2);
+    assert_role(&group, 0, Role::Candidate, 2);
     // The same voter twice.
     let (mut group, requests) = candidate(5);
     reply(&mut group, &requests[0], 1, true);
     reply(&mut group, &requests[0], 1, true);
-    is(&group, 0, Role::Candidate, 1);
+    assert_role(&group, 0, Role::Candidate, 1);
     // A refusal, and a lost answer.
     reply(&mut group, &requests[1], 1, false);
     group.lose(requests[2].clone());
     group.deliver_if(|packet| !packet.is_request());
-    is(&group, 0, Role::Candidate, 1);
+    assert_role(&group, 0, Role::Candidate, 1);
     reply(&mut group, &requests[3], 1, true);
-    is(&group, 0, Role::Leader, 1);
+    assert_role(&group, 0, Role::Leader, 1);
     // A follower and a leader do not count votes.
     let (mut group, requests) = candidate(3);
     group.heartbeat(1, 0, 1).accepted();
     reply(&mut group, &requests[1], 1, true);
-    is(&group, 0, Role::Follower, 1);
+    assert_role(&group, 0, Role::Follower, 1);
 }
 
 #[test]
@@ -211,33 +211,33 @@ fn duplicate_grants_start_leadership_once() {
     for packet in requests.iter().chain(&requests) {
         reply(&mut group, packet, 1, true);
     }
-    is(&group, 0, Role::Leader, 1);
+    assert_role(&group, 0, Role::Leader, 1);
     assert_eq!(group.state(0).last_log(), at(2, 1), "one first entry");
-    assert_eq!(group.truth.stats.elections, 1);
+    assert_eq!(group.checker.stats.elections, 1);
 }
 
 #[test]
 fn unanswered_pre_votes_do_not_accumulate() {
     let mut group = Group::new(3);
-    group.pass(2000);
+    group.advance_ms(2000);
     for _ in 0..60 {
-        group.pass(2000);
+        group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
         assert!(group.net.len() <= 2, "one round at a time is sent");
         group.net.clear();
-        is(&group, 0, Role::Follower, 0);
+        assert_role(&group, 0, Role::Follower, 0);
     }
 }
 
 #[test]
 fn single_node_leads_immediately_and_after_restart() {
     let mut group = Group::new(1);
-    is(&group, 0, Role::Leader, 1);
+    assert_role(&group, 0, Role::Leader, 1);
     assert_eq!(group.state(0).committed().0, 1);
     let task = group.propose(0, 3);
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     group.restart(0);
-    is(&group, 0, Role::Leader, 2);
+    assert_role(&group, 0, Role::Leader, 2);
     assert_eq!((group.state(0).committed().0, group.members[0].applied.0), (5, 5));
 }
 
@@ -245,9 +245,9 @@ fn single_node_leads_immediately_and_after_restart() {
 fn own_vote_counts_only_when_durable() {
     let mut group = Group::from(NodeOptions::default(), vec![Image::default()], "b:1");
     assert_eq!(group.state(0).role(), Role::Follower, "not a member");
-    group = Group::founded(3, NodeOptions::default());
+    group = Group::bootstrapped(3, NodeOptions::default());
     group.slow(0);
-    group.pass(2000);
+    group.advance_ms(2000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.step(0, |state, _step| {
         assert!(!state.election.candidacy.as_ref().unwrap().ballot.is_granted())
@@ -255,7 +255,7 @@ fn own_vote_counts_only_when_durable() {
     group.save(0);
     group.deliver_if(Packet::is_request);
     group.deliver_if(|packet| packet.from == 1);
-    is(&group, 0, Role::Leader, 1);
+    assert_role(&group, 0, Role::Leader, 1);
 }
 
 #[test]
@@ -263,50 +263,50 @@ fn non_member_never_campaigns() {
     let options = NodeOptions::default();
     let mut group = Group::from(options, vec![Image::default()], "b:1,c:1,d:1");
     for _ in 0..50 {
-        group.pass(2000);
+        group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
     }
-    assert_eq!(group.timeout_now(1, 0, 0).stands(), Some((0, false)));
-    is(&group, 0, Role::Follower, 0);
+    assert_eq!(group.timeout_now(1, 0, 0).campaigned(), Some((0, false)));
+    assert_role(&group, 0, Role::Follower, 0);
     assert!(group.net.is_empty());
 }
 
 #[test]
 fn granted_pre_vote_is_not_binding() {
-    let mut group = Group::founded(3, NodeOptions::default());
-    group.pass(2000);
+    let mut group = Group::bootstrapped(3, NodeOptions::default());
+    group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
-    group.settle_but(|packet| packet.kind() == "Vote");
+    group.settle_except(|packet| packet.kind() == "Vote");
     group.isolate(0);
     group.settle();
-    is(&group, 0, Role::Candidate, 1);
+    assert_role(&group, 0, Role::Candidate, 1);
     group.elect(1);
     group.heal();
     group.fire(1, TimerKind::Heartbeat);
     group.settle();
-    is(&group, 0, Role::Follower, 1);
+    assert_role(&group, 0, Role::Follower, 1);
     assert_eq!(group.state(0).leader(), Some(&peer(1)));
 }
 
 #[test]
 fn five_nodes_tolerate_one_failure() {
-    let mut group = Group::founded(5, NodeOptions::default());
+    let mut group = Group::bootstrapped(5, NodeOptions::default());
     group.crash(4, 0, false);
     group.elect(0);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]
 fn leader_contact_cancels_pre_vote() {
     let mut group = Group::new(3);
-    group.pass(2000);
+    group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
     group.deliver_if(Packet::is_request);
     group.heartbeat(2, 0, 0).accepted();
     group.settle();
-    is(&group, 0, Role::Follower, 0);
+    assert_role(&group, 0, Role::Follower, 0);
     assert_eq!(group.state(0).leader(), Some(&peer(2)));
 }
 
@@ -315,7 +315,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
     for size in [3, 5] {
         let mut group = Group::new(size);
         group.elect(0);
-        let kept = group.propose(0, 1);
+        let earlier = group.propose(0, 1);
         group.settle();
         group.isolate(0);
         let lost = group.propose(0, 2);
@@ -323,39 +323,39 @@ fn partitioned_leader_is_replaced_and_rejoins() {
         group.elect(1);
         // S0-04: the old leader resigns, and what it took in has an unknown end.
         group.fire(0, TimerKind::StepDown);
-        is(&group, 0, Role::Follower, 1);
-        assert_eq!((group.ending(kept), group.ending(lost)), ("committed", "unknown"));
+        assert_role(&group, 0, Role::Follower, 1);
+        assert_eq!((group.outcome(earlier), group.outcome(lost)), ("committed", "unknown"));
         let stops = group.members[0].notices.iter();
         let stops = stops.filter(|notice| matches!(notice, FsmNotice::LeaderStop(_))).count();
         assert_eq!(stops, 1);
         group.heal();
         let new = group.propose(1, 1);
         group.settle();
-        group.pass(200);
+        group.advance_ms(200);
         group.fire(1, TimerKind::Heartbeat);
         group.settle();
-        is(&group, 0, Role::Follower, 2);
-        is(&group, 1, Role::Leader, 2);
-        assert_eq!(group.ending(new), "committed");
+        assert_role(&group, 0, Role::Follower, 2);
+        assert_role(&group, 1, Role::Leader, 2);
+        assert_eq!(group.outcome(new), "committed");
         assert_eq!(group.disk(0).durable.log, group.disk(1).durable.log);
     }
 }
 
 #[test]
 fn split_vote_is_resolved_by_vote_timeout() {
-    let mut group = Group::founded(3, impatient());
+    let mut group = Group::bootstrapped(3, without_step_down());
     group.crash(2, 0, false);
-    group.pass(2000);
+    group.advance_ms(2000);
     for i in [0, 1] {
         group.act(i, |state, step| state.elect_self(Reason::TimeoutNow, step));
     }
     group.settle();
-    is(&group, 0, Role::Candidate, 1);
-    is(&group, 1, Role::Candidate, 1);
+    assert_role(&group, 0, Role::Candidate, 1);
+    assert_role(&group, 1, Role::Candidate, 1);
     group.fire(1, TimerKind::Vote);
     group.settle();
-    is(&group, 1, Role::Leader, 2);
-    is(&group, 0, Role::Follower, 2);
+    assert_role(&group, 1, Role::Leader, 2);
+    assert_role(&group, 0, Role::Follower, 2);
 }
 
 #[test]
@@ -366,7 +366,7 @@ fn wiped_node_cannot_win_against_longer_log() {
     group.settle();
     group.wipe(2);
     group.crash(0, 0, false);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle();
     assert_eq!(group.state(2).role(), Role::Candidate);
@@ -391,7 +391,7 @@ fn joint_election_needs_both_majorities() {
     ] {
         let images = (0..5).map(|_| image()).collect();
         let mut group = Group::from(NodeOptions::default(), images, "a:1,b:1,c:1");
-        group.pass(2000);
+        group.advance_ms(2000);
         group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         let requests = group.take(|packet| packet.kind() == "Vote");
         assert_eq!(requests.len(), 4);
@@ -410,7 +410,7 @@ fn disk_slower_than_vote_timeout_does_not_inflate_term() {
         options.raft.step_down_when_vote_timedout = step_down;
         let mut group = Group::with(3, options);
         group.slow(0);
-        group.pass(3000);
+        group.advance_ms(3000);
         group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         for _ in 0..5 {
             group.fire(0, TimerKind::Vote);

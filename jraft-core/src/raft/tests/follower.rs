@@ -2,8 +2,8 @@
 
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
-use super::messages::append;
 use super::disk::{Image, voted};
+use super::messages::append;
 use super::random::check_timers;
 use super::support::{Group, at, data, log, peer, reply_to};
 use crate::node_status::Role;
@@ -28,14 +28,14 @@ fn check(
     before: &[u64],
     prev: LogId,
     sent: &[u64],
-    answer: (u64, bool, Option<u64>),
+    response: (u64, bool, Option<u64>),
     after: &[u64],
 ) {
     let mut group = follower(9, before);
     let entries: Vec<LogEntry> =
         (prev.index.0 + 1..).zip(sent).map(|(index, &term)| data(index, term)).collect();
     let found = group.append(append((1, 0), 9, prev, &entries, 0)).accepted();
-    assert_eq!(found, Some(answer), "{sent:?} behind {prev}");
+    assert_eq!(found, Some(response), "{sent:?} behind {prev}");
     assert_eq!(terms(&group), after, "{sent:?} behind {prev}");
 }
 
@@ -66,12 +66,12 @@ fn every_role_adopts_higher_term() {
         group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     };
     let roles: [&dyn Fn(&mut Group); 3] = [&leader, &candidate, &|_| ()];
-    for become_it in roles {
+    for enter_role in roles {
         let mut group = Group::new(3);
-        become_it(&mut group);
-        group.pass(500);
-        let mut answer = group.heartbeat(1, 0, 8);
-        assert!(answer.accepted().unwrap().1);
+        enter_role(&mut group);
+        group.advance_ms(500);
+        let mut response = group.heartbeat(1, 0, 8);
+        assert!(response.accepted().unwrap().1);
         assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 8));
         assert_eq!(group.state(0).leader(), Some(&peer(1)));
         assert_eq!(group.disk(0).durable.meta, voted(8, None));
@@ -85,10 +85,10 @@ fn every_role_adopts_higher_term() {
 fn lower_term_does_not_reset_election_timer() {
     let mut group = follower(5, &[]);
     let timers = group.members[0].timers.clone();
-    group.pass(900);
+    group.advance_ms(900);
     assert_eq!(group.heartbeat(1, 0, 4).accepted(), Some((5, false, None)));
     assert_eq!(group.members[0].timers, timers);
-    group.pass(900);
+    group.advance_ms(900);
     group.fire(0, TimerKind::Election);
     assert_eq!(group.take(|packet| packet.kind() == "PreVote").len(), 0, "no members in the test");
     assert!(group.state(0).election.pre_vote.is_some(), "a dead leader suppresses no election");
@@ -117,13 +117,14 @@ fn two_leaders_in_one_term_force_new_term() {
 
 /// The commit index of a follower after one request: what is told, bounded by what the request proves (M10).
 #[track_caller]
-fn check_commit(prev: LogId, sent: &[u64], told: u64, committed: u64) {
+fn check_commit(prev: LogId, sent: &[u64], leader_commit: u64, committed: u64) {
     let mut group = follower(9, &[1, 1, 2, 2]);
     // Another leader has committed what this node applies; the truth must know.
-    group.truth.committed = [at(1, 1), at(2, 1), at(3, 2), at(4, 2)].map(|id| (id, Term(3))).into();
+    group.checker.committed =
+        [at(1, 1), at(2, 1), at(3, 2), at(4, 2)].map(|id| (id, Term(3))).into();
     let entries: Vec<LogEntry> =
         (prev.index.0 + 1..).zip(sent).map(|(index, &term)| data(index, term)).collect();
-    group.append(append((1, 0), 9, prev, &entries, told)).accepted();
+    group.append(append((1, 0), 9, prev, &entries, leader_commit)).accepted();
     assert_eq!(group.state(0).committed(), LogIndex(committed), "{sent:?} behind {prev}");
     assert_eq!(group.members[0].applied, LogIndex(committed));
 }
@@ -142,7 +143,7 @@ fn commit_index_is_bounded_by_matched_prefix() {
 #[test]
 fn commit_index_never_decreases() {
     let mut group = follower(9, &[1, 1]);
-    group.truth.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
+    group.checker.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
     group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
     group.append(append((1, 0), 9, at(2, 1), &[], 1)).accepted();
     group.append(append((1, 0), 9, at(1, 1), &[data(2, 1)], 2)).accepted();
@@ -152,10 +153,10 @@ fn commit_index_never_decreases() {
 #[test]
 fn conflict_with_committed_entry_is_fatal() {
     let mut group = follower(9, &[1, 1, 2]);
-    group.truth.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
+    group.checker.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
     group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
-    let mut answer = group.append(append((1, 0), 9, at(1, 1), &[data(2, 5)], 0));
-    assert!(answer.get().unwrap().is_err());
+    let mut response = group.append(append((1, 0), 9, at(1, 1), &[data(2, 5)], 0));
+    assert!(response.get().unwrap().is_err());
     assert_eq!(group.state(0).role(), Role::Error);
     assert_eq!(terms(&group), [1, 1, 2], "and nothing is truncated");
     check_timers(&group);
@@ -167,13 +168,13 @@ fn lines(before: &[u64]) -> Vec<(String, Level)> {
     let request = append((1, 0), 9, at(1, 1), &[data(2, 5)], 0);
     let (reply, _) = reply_to();
     group.step(0, |state, step| state.on_append_entries(&request, reply, step.now, step));
-    let notes = group.members[0].outbox.iter().filter_map(|effect| match effect {
-        Effect::LogEvent(_, note @ LogEvent::LogTruncated { .. }) => {
-            Some((note.to_string(), note.level()))
+    let events = group.members[0].outbox.iter().filter_map(|effect| match effect {
+        Effect::LogEvent(_, event @ LogEvent::LogTruncated { .. }) => {
+            Some((event.to_string(), event.level()))
         }
         _ => None,
     });
-    notes.collect()
+    events.collect()
 }
 
 #[test]
@@ -188,7 +189,7 @@ fn truncation_logs_removed_range() {
 #[test]
 fn log_divergence_persists_until_forced_configuration() {
     let mut group = follower(9, &[1, 1, 2]);
-    group.truth.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
+    group.checker.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
     group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
     let other = append((1, 0), 9, at(1, 1), &[data(2, 5)], 0);
     group.slow(0);
@@ -198,8 +199,8 @@ fn log_divergence_persists_until_forced_configuration() {
     assert_eq!(group.state(0).role(), Role::Error);
     // A supervisor starts it again.
     group.restart(0);
-    let refused = group.append(other.clone()).get().expect("an answer").unwrap_err();
-    assert!(refused.message().contains("its log has diverged"), "{refused}");
+    let rejected = group.append(other.clone()).get().expect("an answer").unwrap_err();
+    assert!(rejected.message().contains("its log has diverged"), "{rejected}");
     assert_eq!(terms(&group), [1, 1, 2]);
     assert!(group.members[0].timers.is_empty(), "nor does it stand for election");
     let status = group.state(0).no_leader().expect("its status says why");
@@ -219,10 +220,10 @@ fn check_request_rejects_malformed_entries() {
     assert!(bad(request(at(1, 1), &[data(3, 1)])), "a gap");
     assert!(bad(request(at(1, 1), &[data(2, 6)])), "newer than its leader");
     assert!(bad(request(at(1, 3), &[data(2, 2)])), "a falling term");
-    let mut rotten = data(2, 1);
-    rotten.checksum = Some(7);
-    assert!(bad(request(at(1, 1), &[rotten.clone()])), "a checksum");
-    assert!(check_request(&request(at(1, 1), &[rotten]), false).is_ok());
+    let mut corrupt = data(2, 1);
+    corrupt.checksum = Some(7);
+    assert!(bad(request(at(1, 1), &[corrupt.clone()])), "a checksum");
+    assert!(check_request(&request(at(1, 1), &[corrupt]), false).is_ok());
 }
 
 #[test]
@@ -263,7 +264,7 @@ fn promoted_learner_campaigns() {
     assert!(group.members[0].timers.is_empty(), "a learner has no timer");
     group.append(append((1, 0), 1, at(1, 1), &[of(2, &[0, 1, 2], &[])], 0)).accepted();
     check_timers(&group);
-    group.pass(10_000);
+    group.advance_ms(10_000);
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).election.pre_vote.is_some(), "it stands");
     group.append(append((1, 0), 1, at(2, 1), &[of(3, &[1, 2], &[0])], 0)).accepted();
@@ -276,12 +277,12 @@ fn start_and_stop_following_alternate() {
     group.heartbeat(1, 0, 2).accepted();
     group.heartbeat(1, 0, 2).accepted();
     group.heartbeat(2, 0, 3).accepted();
-    group.pass(2000);
+    group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
     group.fire(0, TimerKind::Election);
     group.heartbeat(2, 0, 3).accepted();
     group.act(0, |state, step| state.on_shutdown(step));
-    let story: Vec<String> = (group.members[0].notices.iter())
+    let events: Vec<String> = (group.members[0].notices.iter())
         .map(|notice| match notice {
             FsmNotice::StartFollowing { leader, term, .. } => format!("+{leader} in {term}"),
             FsmNotice::StopFollowing { leader, term, .. } => format!("-{leader} in {term}"),
@@ -289,7 +290,7 @@ fn start_and_stop_following_alternate() {
         })
         .collect();
     let expected = ["+b:1 in 2", "-b:1 in 2", "+c:1 in 3", "-c:1 in 3", "+c:1 in 3", "-c:1 in 3"];
-    assert_eq!(story, expected);
+    assert_eq!(events, expected);
 }
 
 #[test]
@@ -307,7 +308,7 @@ fn full_log_rejects_entries_until_persisted() {
     // Nothing is committed yet, and still there is room: a new leader's first entry may be what is missing.
     let mut third = group.append(append((2, 0), 2, at(6, 1), &[data(7, 2)], 0));
     assert_eq!(third.accepted(), Some((2, true, None)));
-    group.truth.committed = (1..8).map(|i| (at(i, 1 + i / 7), Term(2))).collect();
+    group.checker.committed = (1..8).map(|i| (at(i, 1 + i / 7), Term(2))).collect();
     group.append(append((2, 0), 2, at(7, 2), &[], 7)).accepted();
     assert_eq!(group.members[0].applied, LogIndex(7), "the rest is read from the disk");
 }
@@ -317,12 +318,12 @@ fn compacted_previous_entry_matches() {
     let images = vec![Image { meta: voted(1, None), log: log(&[1, 1, 1, 1]) }; 3];
     let mut group = Group::from(NodeOptions::default(), images, "a:1,b:1,c:1");
     // Another leader has committed them; the truth must know.
-    group.truth.committed = (1..=4).map(|index| (at(index, 1), Term(1))).collect();
+    group.checker.committed = (1..=4).map(|index| (at(index, 1), Term(1))).collect();
     group.append(append((1, 0), 1, at(4, 1), &[], 4));
     group.members[0].state.as_mut().unwrap().log.compact(LogIndex(3));
     for prev in [at(1, 1), at(3, 1), at(4, 1)] {
-        let asked = group.append(append((1, 0), 1, prev, &[], 4)).accepted();
-        assert_eq!(asked, Some((1, true, Some(4))), "{prev}");
+        let response = group.append(append((1, 0), 1, prev, &[], 4)).accepted();
+        assert_eq!(response, Some((1, true, Some(4))), "{prev}");
     }
     let again = append((1, 0), 1, at(1, 1), &log(&[1, 1, 1, 1])[1..], 4);
     assert_eq!(group.append(again).accepted(), Some((1, true, None)));

@@ -3,9 +3,11 @@
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
 
-use super::messages::append;
 use super::disk::{Disk, Image, voted};
-use super::random::{Dice, Loses, Swarm, act, give_directories, heal, leader_of_all, schedule};
+use super::messages::append;
+use super::random::{
+    DataLoss, Swarm, TestRng, act, give_directories, heal, newest_leader, schedule,
+};
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
@@ -31,17 +33,17 @@ fn first_leader_generates_cluster_id_and_all_persist_it() {
 
 #[test]
 fn follower_accepts_leader_whose_log_lacks_cluster_id() {
-    let mut group = Group::founded(3, NodeOptions::default()).in_directories();
+    let mut group = Group::bootstrapped(3, NodeOptions::default()).in_directories();
     // A leader that ran SOFAJRaft has left it out of what the others have.
-    let mut knows = group.disk(1).durable.clone();
-    knows.meta.cluster_id = ClusterId { current: 7, parent: 0 };
+    let mut image = group.disk(1).durable.clone();
+    image.meta.cluster_id = ClusterId { current: 7, parent: 0 };
     group.crash(1, 0, false);
-    group.members[1].disk = Disk::of(knows);
+    group.members[1].disk = Disk::of(image);
     group.start(1);
     group.crash(2, 0, false);
     let task = group.propose(0, 1);
     group.tick(0);
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]
@@ -53,8 +55,8 @@ fn request_with_other_cluster_id_is_rejected() {
     let next = last.index.0 + 1;
     let mut entries = append((0, 1), term.0 + 9, last, &[data(next, term.0 + 9)], last.index.0);
     entries.cluster_id = other;
-    let refused = group.append(entries.clone()).get().expect("an answer").unwrap_err();
-    assert_eq!(refused.error(), jraft_spi::RaftError::ESTALE, "{refused}");
+    let rejected = group.append(entries.clone()).get().expect("an answer").unwrap_err();
+    assert_eq!(rejected.error(), jraft_spi::RaftError::ESTALE, "{rejected}");
     assert_eq!((group.state(1).term(), group.state(1).last_log()), (term, last));
     // Members that run SOFAJRaft say nothing.
     entries.cluster_id = ClusterId::UNKNOWN;
@@ -76,7 +78,7 @@ fn returning_members_do_not_disrupt_survivor() {
     assert!(term.0 > 1 << 16, "{term}");
     group.start(0);
     for _ in 0..20 {
-        group.pass(3000);
+        group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         group.settle();
     }
@@ -119,17 +121,17 @@ fn healthy_group_rejects_forced_configuration() {
     group.tick(0);
     let before = group.state(0).conf().clone();
     for i in 0..3 {
-        let refused = group.try_reset(i, &[i]).unwrap_err().to_string();
-        assert!(refused.contains("has a live leader, a:1"), "{refused}");
+        let rejected = group.try_reset(i, &[i]).unwrap_err().to_string();
+        assert!(rejected.contains("has a live leader, a:1"), "{rejected}");
         group.try_reset(i, &[0, 1, 2]).expect("these are the members");
     }
     assert_eq!((group.state(0).conf(), group.state(0).role()), (&before, Role::Leader));
     // Its majority is gone, but it has not noticed yet.
     group.isolate(0);
-    group.pass(3000);
+    group.advance_ms(3000);
     assert_eq!(group.state(0).role(), Role::Leader);
-    let refused = group.try_reset(0, &[1]).unwrap_err().to_string();
-    assert!(refused.contains("a:1 is not a voter in b:1"), "{refused}");
+    let rejected = group.try_reset(0, &[1]).unwrap_err().to_string();
+    assert!(rejected.contains("a:1 is not a voter in b:1"), "{rejected}");
     group.reset(0, &[0]);
     group.elect(0);
 }
@@ -149,7 +151,7 @@ fn forced_configuration_recovers_swapped_directories() {
     }
     group.members[2].disk = first;
     (0..3).for_each(|i| group.start(i));
-    group.pass(3000);
+    group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
     group.settle();
     assert_ne!(group.state(0).role(), Role::Leader, "its own directory does not count");
@@ -157,7 +159,7 @@ fn forced_configuration_recovers_swapped_directories() {
         group.reset(i, &[0, 1, 2]);
     }
     group.elect(0);
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     assert_eq!(group.state(0).last_log(), group.state(2).last_log());
 }
 
@@ -175,15 +177,18 @@ fn members_blocking_newer_data_report_remedy() {
         group.reset(i, &[0, 1, 2]);
     }
     for i in [0, 1, 2].repeat(4) {
-        group.pass(3000);
+        group.advance_ms(3000);
         group.fire(i, TimerKind::Election);
         group.settle();
     }
     for (i, advice) in
         [(0, "elects the member with the most recent log"), (2, "If this member has newer data")]
     {
-        let said = group.state(i).no_leader().expect("it says why").message();
-        assert!(said.contains(advice) && said.contains("listing all running members"), "{said}");
+        let message = group.state(i).no_leader().expect("it says why").message();
+        assert!(
+            message.contains(advice) && message.contains("listing all running members"),
+            "{message}"
+        );
     }
 }
 
@@ -206,32 +211,32 @@ fn wiped_member_leads_after_forced_configuration() {
 fn forced_members_follow_most_complete_log() {
     let mut stuck = 0;
     for seed in 0..SEEDS {
-        let mut group = schedule(seed, 400, Loses::AllButOne);
+        let mut group = schedule(seed, 400, DataLoss::AllButOne);
         let all: Vec<usize> = (0..group.members.len()).collect();
         group.heal();
         for &i in &all {
             group.revive(i);
-            group.turn(i);
+            group.run_iteration(i);
             group.quick(i);
         }
         (0..100).for_each(|_| {
             group.next_timer();
             group.settle();
         });
-        if leader_of_all(&group).is_some() {
+        if newest_leader(&group).is_some() {
             continue;
         }
         stuck += 1;
-        let mut dice = Dice(SeededRng::new(seed).stream("told"));
-        group.restore_in_part(&mut dice);
-        let swarm = Swarm::without_changes(&mut dice);
+        let mut rng = TestRng(SeededRng::new(seed).stream("told"));
+        group.restore_in_part(&mut rng);
+        let swarm = Swarm::without_changes(&mut rng);
         for &i in &all {
             group.revive(i);
-            group.pass(2000);
+            group.advance_ms(2000);
             // It may hear a leader by now that the others have elected.
             drop(group.try_reset(i, &all));
-            let steps = [0, 5, 30][dice.below(3)];
-            group.play(&swarm, &mut dice, steps, &[]);
+            let steps = [0, 5, 30][rng.below(3)];
+            group.play(&swarm, &mut rng, steps, &[]);
         }
         heal(&mut group);
     }
@@ -240,14 +245,14 @@ fn forced_members_follow_most_complete_log() {
 
 impl Group {
     /// A leader was restoring the emptied members: each has some of the log again.
-    fn restore_in_part(&mut self, dice: &mut Dice) {
+    fn restore_in_part(&mut self, rng: &mut TestRng) {
         let intact = self.members.iter().filter(|member| !member.wiped);
         let logs = intact.map(|member| member.disk.durable.log.clone());
         let newest = |log: &Vec<LogEntry>| log.last().map(|entry| entry.id);
-        let whole = logs.max_by_key(newest).expect("one has its disk");
+        let longest = logs.max_by_key(newest).expect("one has its disk");
         for i in (0..self.members.len()).filter(|&i| self.members[i].wiped).collect::<Vec<_>>() {
             self.crash(i, 0, false);
-            let log = whole[..dice.below(whole.len() + 1)].to_vec();
+            let log = longest[..rng.below(longest.len() + 1)].to_vec();
             let term = self.disk(i).durable.meta.term.max(newest(&log).unwrap_or_default().term);
             self.members[i].disk = Disk::of(Image { meta: voted(term.0, None), log });
             self.start(i);
@@ -261,7 +266,7 @@ impl Group {
 
     /// People do that when there has been no leader for a while. A survivor that follows another one already hears of the members from it.
     fn reset(&mut self, i: usize, members: &[usize]) {
-        self.pass(2000);
+        self.advance_ms(2000);
         self.try_reset(i, members).unwrap();
     }
 
@@ -302,11 +307,11 @@ impl Group {
         }
     }
 
-    fn play(&mut self, swarm: &Swarm, dice: &mut Dice, steps: usize, gone: &[usize]) {
+    fn play(&mut self, swarm: &Swarm, rng: &mut TestRng, steps: usize, down: &[usize]) {
         for _ in 0..steps {
-            act(self, swarm, dice);
+            act(self, swarm, rng);
             self.check_followers();
-            for &i in gone.iter().filter(|&&i| self.is_up(i)).collect::<Vec<_>>() {
+            for &i in down.iter().filter(|&&i| self.is_up(i)).collect::<Vec<_>>() {
                 self.crash(i, 0, false);
             }
         }
@@ -318,45 +323,45 @@ impl Group {
 #[test]
 fn survivors_and_returning_members_never_mix_logs() {
     for seed in 0..SEEDS {
-        let mut dice = Dice(SeededRng::new(seed).stream("histories"));
+        let mut rng = TestRng(SeededRng::new(seed).stream("histories"));
         let mut group = Group::with(5, NodeOptions::default());
         give_directories(&mut group);
         // All know the number of the group.
         group.tick(0);
-        let swarm = Swarm::without_changes(&mut dice);
-        group.play(&swarm, &mut dice, 100, &[]);
-        let gone = [2, 3, 4];
-        group.play(&swarm, &mut dice, 10, &gone);
-        group.truth.has_several_groups = true;
-        let survivors = if dice.chance(30) { &[0][..] } else { &[0, 1] };
+        let swarm = Swarm::without_changes(&mut rng);
+        group.play(&swarm, &mut rng, 100, &[]);
+        let down = [2, 3, 4];
+        group.play(&swarm, &mut rng, 10, &down);
+        group.checker.has_several_groups = true;
+        let survivors = if rng.chance(30) { &[0][..] } else { &[0, 1] };
         survivors.iter().for_each(|&i| group.revive(i));
         while let Some(packet) = group.net.pop_front() {
             group.lose(packet);
         }
-        match dice.below(3) {
+        match rng.below(3) {
             0 => {
                 for &i in survivors {
                     group.revive(i);
                     group.reset(i, survivors);
-                    let steps = [0, 5, 30][dice.below(3)];
-                    group.play(&swarm, &mut dice, steps, &gone);
+                    let steps = [0, 5, 30][rng.below(3)];
+                    group.play(&swarm, &mut rng, steps, &down);
                 }
             }
             // The other one belongs to the old group until it hears of the new one.
-            told => {
+            mode => {
                 let newest = survivors.iter().max_by_key(|&&i| group.state(i).last_log());
                 let newest = *newest.expect("there is one");
                 group.reset(newest, survivors);
-                if told == 1 {
+                if mode == 1 {
                     group.check_survivors(seed, survivors, survivors);
                 } else {
                     // Both groups want it, and it may fail.
-                    group.play(&swarm, &mut dice, 400, &[]);
+                    group.play(&swarm, &mut rng, 400, &[]);
                     continue;
                 }
             }
         }
-        group.play(&swarm, &mut dice, 100, &[]);
+        group.play(&swarm, &mut rng, 100, &[]);
         group.check_survivors(seed, survivors, &[0, 1, 2, 3, 4]);
     }
 }

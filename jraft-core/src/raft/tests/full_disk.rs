@@ -9,17 +9,17 @@ use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::ids::WriteId;
 
-const WHY: &str = "no space left for /data/log: free some disk space";
+const DISK_FULL_MESSAGE: &str = "no space left for /data/log: free some disk space";
 
 /// The newest change of the log found no room.
 fn fill(group: &mut Group, i: usize) -> WriteId {
-    let waits = group.state(i).persist.writes.last_write_id();
-    group.act(i, |state, step| state.on_full_disk(waits, WHY, step));
-    waits
+    let write_id = group.state(i).persist.writes.last_write_id();
+    group.act(i, |state, step| state.on_full_disk(write_id, DISK_FULL_MESSAGE, step));
+    write_id
 }
 
-fn says_why(status: &Status) -> bool {
-    status.is(RaftError::EBUSY) && status.message().contains(WHY)
+fn is_disk_full(status: &Status) -> bool {
+    status.is(RaftError::EBUSY) && status.message().contains(DISK_FULL_MESSAGE)
 }
 
 #[test]
@@ -27,16 +27,16 @@ fn leader_rejects_tasks_until_disk_has_space() {
     let mut group = Group::new(3);
     group.elect(0);
     group.slow(0);
-    let kept = group.propose(0, 1);
+    let earlier = group.propose(0, 1);
     fill(&mut group, 0);
     group.settle();
-    assert_eq!(group.ending(kept), "committed", "the others have it");
+    assert_eq!(group.outcome(earlier), "committed", "the others have it");
     let late = group.propose(0, 1);
-    let endings = group.endings.lock().remove(&late);
-    let Some([Outcome::Rejected(why)]) = endings.as_deref() else { panic!("{endings:?}") };
-    assert!(says_why(why.status()), "{why}");
-    assert!(group.state(0).disk_full_status().is_some_and(says_why));
-    group.pass(100);
+    let outcomes = group.outcomes.lock().remove(&late);
+    let Some([Outcome::Rejected(reason)]) = outcomes.as_deref() else { panic!("{outcomes:?}") };
+    assert!(is_disk_full(reason.status()), "{reason}");
+    assert!(group.state(0).disk_full_status().is_some_and(is_disk_full));
+    group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
     assert_eq!(group.net.len(), 2, "heartbeats leave");
     group.settle();
@@ -44,7 +44,7 @@ fn leader_rejects_tasks_until_disk_has_space() {
     assert_eq!(group.state(0).disk_full_status(), None);
     let next = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(next), "committed");
+    assert_eq!(group.outcome(next), "committed");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn leader_steps_down_if_only_its_disk_is_full() {
     fill(&mut group, 0);
     group.settle();
     for _ in 0..3 {
-        group.pass(500);
+        group.advance_ms(500);
         group.fire(0, TimerKind::Heartbeat);
         group.settle();
         group.fire(0, TimerKind::StepDown);
@@ -66,8 +66,8 @@ fn leader_steps_down_if_only_its_disk_is_full() {
     let leader = [1, 2].into_iter().find(|&i| group.state(i).role() == Role::Leader);
     let task = group.propose(leader.expect("another one leads"), 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
-    group.pass(3000);
+    assert_eq!(group.outcome(task), "committed");
+    group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).election.pre_vote.is_none(), "it does not stand without room");
 }
@@ -78,21 +78,21 @@ fn follower_rejects_entries_but_serves_other_requests() {
     assert_eq!(group.heartbeat(0, 1, 1).accepted(), Some((1, true, Some(0))));
     group.slow(1);
     let entry = |index| data(index, 1);
-    let mut kept = group.append(append((0, 1), 1, at(0, 0), &[entry(1)], 0));
+    let mut earlier = group.append(append((0, 1), 1, at(0, 0), &[entry(1)], 0));
     let first = fill(&mut group, 1);
-    let refused = group.append(append((0, 1), 1, at(1, 1), &[entry(2)], 0)).get();
-    assert!(matches!(&refused, Some(Err(status)) if says_why(status)), "{refused:?}");
+    let rejected = group.append(append((0, 1), 1, at(1, 1), &[entry(2)], 0)).get();
+    assert!(matches!(&rejected, Some(Err(status)) if is_disk_full(status)), "{rejected:?}");
     assert_eq!(group.heartbeat(0, 1, 1).accepted(), Some((1, true, Some(1))));
-    group.pass(3000);
+    group.advance_ms(3000);
     assert_eq!(group.pre_vote(2, 1, 2, at(1, 1)).granted(), Some((1, true)));
-    assert_eq!(kept.get(), None, "nothing is promised that is not on the disk");
+    assert_eq!(earlier.get(), None, "nothing is promised that is not on the disk");
     group.quick(1);
-    assert_eq!(kept.accepted(), Some((1, true, None)));
+    assert_eq!(earlier.accepted(), Some((1, true, None)));
     assert_eq!(group.state(1).disk_full_status(), None);
     let next = append((0, 1), 1, at(1, 1), &[entry(2)], 0);
     assert_eq!(group.append(next).accepted(), Some((1, true, None)));
     // News that comes too late.
-    group.act(1, |state, step| state.on_full_disk(first, WHY, step));
+    group.act(1, |state, step| state.on_full_disk(first, DISK_FULL_MESSAGE, step));
     assert_eq!(group.state(1).disk_full_status(), None);
 }
 
@@ -101,14 +101,14 @@ fn follower_rejects_entries_but_serves_other_requests() {
 fn candidate_resumes_campaign_when_disk_has_space() {
     let mut group = Group::new(3);
     group.slow(0);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
     group.settle();
-    let waits = group.state(0).persist.writes.meta_write_id();
-    group.act(0, |state, step| state.on_full_disk(waits, WHY, step));
+    let write_id = group.state(0).persist.writes.meta_write_id();
+    group.act(0, |state, step| state.on_full_disk(write_id, DISK_FULL_MESSAGE, step));
     group.settle();
     assert_eq!(group.state(0).role(), Role::Candidate);
-    assert!(group.state(0).disk_full_status().is_some_and(says_why));
+    assert!(group.state(0).disk_full_status().is_some_and(is_disk_full));
     group.quick(0);
     group.settle();
     assert_eq!(group.state(0).role(), Role::Leader);
@@ -124,8 +124,8 @@ fn disk_stays_full_until_last_blocked_write_is_durable() {
         group.propose(0, 1);
         group.state(0).persist.writes.last_write_id()
     });
-    for waits in [first, second] {
-        group.act(0, |state, step| state.on_full_disk(waits, WHY, step));
+    for write_id in [first, second] {
+        group.act(0, |state, step| state.on_full_disk(write_id, DISK_FULL_MESSAGE, step));
     }
     group.act(0, |state, step| state.on_durable(first, step));
     assert!(group.state(0).disk_full_status().is_some());

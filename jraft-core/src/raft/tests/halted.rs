@@ -20,9 +20,9 @@ impl Group {
     }
 
     /// So many election timeouts in which nobody leads.
-    fn miss(&mut self, i: usize, timeouts: usize) {
+    fn time_out(&mut self, i: usize, timeouts: usize) {
         for _ in 0..timeouts {
-            self.pass(3000);
+            self.advance_ms(3000);
             self.fire(i, TimerKind::Election);
             self.settle();
         }
@@ -53,9 +53,9 @@ fn leader_stays_and_rejects_tasks_if_all_are_halted() {
     [2, 1, 0].into_iter().for_each(|i| group.halt(i, 3));
     assert_eq!(group.leader(), Some(0));
     let task = group.propose(0, 1);
-    let endings = group.endings.lock().remove(&task);
-    let Some([Outcome::Rejected(why)]) = endings.as_deref() else { panic!("{endings:?}") };
-    assert_eq!(why.status().message(), "too new");
+    let outcomes = group.outcomes.lock().remove(&task);
+    let Some([Outcome::Rejected(reason)]) = outcomes.as_deref() else { panic!("{outcomes:?}") };
+    assert_eq!(reason.status().message(), "too new");
     // One is restarted with a fixed binary: after a while it is asked again.
     group.restart(1);
     group.run(12);
@@ -67,14 +67,14 @@ fn halted_node_votes_and_campaigns_as_last_resort() {
     let mut group = three();
     group.halt(1, 3);
     group.crash(0, 0, false);
-    group.miss(1, 9);
+    group.time_out(1, 9);
     assert_eq!(group.leader(), None);
-    group.miss(1, 1);
+    group.time_out(1, 1);
     assert_eq!(group.leader(), Some(1), "the other one may be unable to lead");
     let mut group = three();
     group.halt(1, 3);
     group.crash(0, 0, false);
-    group.miss(2, 1);
+    group.time_out(2, 1);
     assert_eq!(group.leader(), Some(2), "the halted one votes");
 }
 
@@ -118,13 +118,13 @@ fn transfer_skips_members_known_to_be_halted() {
 fn unrepairable_divergence_does_not_block_replication() {
     for (at, is_halted) in [(99, false), (3, true)] {
         let mut group = three();
-        group.states_differ(at);
+        group.diverge_at(at);
         if is_halted {
             [2, 1, 0].into_iter().for_each(|i| group.halt(i, 3));
         }
         group.wipe(2);
         (0..5).for_each(|_| {
-            group.pass(200);
+            group.advance_ms(200);
             group.tick(0);
             group.settle();
         });
@@ -135,7 +135,7 @@ fn unrepairable_divergence_does_not_block_replication() {
 impl Group {
     /// The leader learns of a difference. It supports snapshots, but saves none during the test, so
     /// only the difference makes it withhold entries from an emptied member.
-    fn states_differ(&mut self, at: u64) {
+    fn diverge_at(&mut self, at: u64) {
         self.step(0, |state, step| {
             state.snapshots.supported = true;
             state.snapshots.not_before = step.now + Duration::from_secs(3600);
@@ -159,7 +159,7 @@ impl Group {
 #[test]
 fn diverged_member_is_repaired_by_snapshot_past_divergence() {
     let mut group = three();
-    group.states_differ(3);
+    group.diverge_at(3);
     group.wipe(2);
     (0..5).for_each(|_| group.run(1));
     assert_eq!(group.state(2).last_log(), LogId::NONE, "the log is withheld");
@@ -176,8 +176,8 @@ fn diverged_member_is_repaired_by_snapshot_past_divergence() {
         leadership.log_hash_check.record(&sent.peer, sum(2), &state.health.applied_hashes);
     });
     assert!(differences(&group).is_some());
-    let answer = InstallSnapshotResponse { term: group.state(0).term(), success: true };
-    let answer = Ok(RaftResponse::InstallSnapshot(answer));
-    group.step(0, |state, step| state.on_response(&sent, answer, step));
+    let response = InstallSnapshotResponse { term: group.state(0).term(), success: true };
+    let response = Ok(RaftResponse::InstallSnapshot(response));
+    group.step(0, |state, step| state.on_response(&sent, response, step));
     assert_eq!(differences(&group), None);
 }

@@ -19,7 +19,7 @@ impl Group {
 
     fn tick_for_a_second(&mut self) {
         for _ in 0..10 {
-            self.pass(100);
+            self.advance_ms(100);
             self.tick(0);
         }
     }
@@ -30,7 +30,7 @@ impl Group {
 fn wiped_member_is_not_ready_until_readmitted() {
     let mut options = NodeOptions::default();
     options.raft.readmit_after_data_loss = false;
-    let mut group = Group::founded(3, options).in_directories();
+    let mut group = Group::bootstrapped(3, options).in_directories();
     group.tick_for_a_second();
     assert_eq!(group.problems(2), [""; 0]);
     assert_eq!(group.report(0).failure_tolerance, Some(1));
@@ -44,7 +44,7 @@ fn wiped_member_is_not_ready_until_readmitted() {
     );
     assert_eq!(group.report(0).failure_tolerance, Some(0));
 
-    let _answer = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
+    let _response = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
     group.tick_for_a_second();
     assert_eq!(group.problems(2), [""; 0]);
     assert_eq!(group.report(0).failure_tolerance, Some(1));

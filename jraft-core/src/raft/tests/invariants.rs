@@ -55,14 +55,14 @@ impl Stats {
 
 /// A node right before a step.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Before {
+pub(super) struct StateBeforeStep {
     role: Role,
     term: Term,
     last: LogIndex,
     committed: LogIndex,
 }
 
-impl Before {
+impl StateBeforeStep {
     pub(super) fn of(state: &NodeState) -> Self {
         let (role, term) = (state.role(), state.term());
         Self { role, term, last: state.last_log().index, committed: state.committed() }
@@ -71,7 +71,7 @@ impl Before {
 
 /// The truth about a group, as far as it has been seen.
 #[derive(Debug, Default)]
-pub(super) struct Truth {
+pub(super) struct InvariantChecker {
     leaders: BTreeMap<Term, usize>,
     /// By index: what was committed, and in which leader's term.
     pub(super) committed: Vec<(LogId, Term)>,
@@ -83,13 +83,13 @@ pub(super) struct Truth {
     pub(super) has_several_groups: bool,
 }
 
-impl Truth {
+impl InvariantChecker {
     /// I-1, I-2, I-4, I-6, I-8, I-10, I-25.
     pub(super) fn after_step(
         &mut self,
         i: usize,
         now: MonoTime,
-        before: Before,
+        before: StateBeforeStep,
         members: &[Member],
     ) {
         let Some(state) = &members[i].state else { return };
@@ -149,7 +149,7 @@ impl Truth {
         }
     }
 
-    fn learn_commit(&mut self, before: Before, state: &NodeState, members: &[Member]) {
+    fn learn_commit(&mut self, before: StateBeforeStep, state: &NodeState, members: &[Member]) {
         // A leader that is removed steps down in the step that commits that.
         let leads = before.role.is_leader_like() || state.role().is_leader_like();
         for index in before.committed.next().0..=state.committed().0 {
@@ -227,13 +227,15 @@ impl Truth {
                 let newest = request.entries.entries().last().map_or(request.prev, |last| last.id);
                 assert!(newest.term <= request.term, "an entry newer than its request");
             }
-            RaftRequest::TimeoutNow(request) => Self::hands_over(member, &request.peer, members),
+            RaftRequest::TimeoutNow(request) => {
+                Self::check_timeout_now(member, &request.peer, members)
+            }
             _ => {}
         }
     }
 
     /// I-37: who is asked to take over has everything, and all of it is committed.
-    fn hands_over(leader: &Member, to: &PeerId, members: &[Member]) {
+    fn check_timeout_now(leader: &Member, to: &PeerId, members: &[Member]) {
         let Some(state) = leader.state.as_ref().filter(|state| state.role().is_leader_like())
         else {
             return;
@@ -246,35 +248,35 @@ impl Truth {
     }
 
     /// I-12, I-13.
-    pub(super) fn answers(
+    pub(super) fn check_response(
         &mut self,
         i: usize,
         member: &Member,
         request: &RaftRequest,
-        answer: &RaftResponse,
+        response: &RaftResponse,
     ) {
-        match (request, answer) {
-            (RaftRequest::RequestVote(request), RaftResponse::RequestVote(answer))
-                if answer.granted && !request.pre_vote =>
+        match (request, response) {
+            (RaftRequest::RequestVote(request), RaftResponse::RequestVote(response))
+                if response.granted && !request.pre_vote =>
             {
                 self.stats.grants += 1;
-                assert_eq!(answer.term, request.term, "a grant names its term");
+                assert_eq!(response.term, request.term, "a grant names its term");
                 self.votes_for(i, member, request, "a grant");
             }
-            (RaftRequest::AppendEntries(request), RaftResponse::AppendEntries(answer))
-                if answer.success =>
+            (RaftRequest::AppendEntries(request), RaftResponse::AppendEntries(response))
+                if response.success =>
             {
                 self.stats.acceptances += 1;
-                Self::accepts(member, request, *answer);
+                Self::accepts(member, request, *response);
             }
             _ => {}
         }
     }
 
-    fn votes_for(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, what: &str) {
+    fn votes_for(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, kind: &str) {
         let meta = &member.disk.durable.meta;
         let durable = meta.term == request.term && meta.voted_for.as_ref() == Some(&request.server);
-        assert!(durable, "I-13: {what} of {} in {} left, {meta:?} is durable", i, request.term);
+        assert!(durable, "I-13: {kind} of {} in {} left, {meta:?} is durable", i, request.term);
         if member.wiped {
             return;
         }
@@ -282,10 +284,10 @@ impl Truth {
         assert_eq!(*known, request.server, "I-9: {i} votes twice in term {}", request.term);
     }
 
-    fn accepts(member: &Member, request: &AppendEntriesRequest, answer: AppendEntriesResponse) {
+    fn accepts(member: &Member, request: &AppendEntriesRequest, response: AppendEntriesResponse) {
         let (me, durable) = (&member.id, &member.disk.durable);
-        assert_eq!(answer.term, request.term, "success names the leader's term");
-        assert!(durable.meta.term >= answer.term, "I-12: {me} accepts in a term it may forget");
+        assert_eq!(response.term, request.term, "success names the leader's term");
+        assert!(durable.meta.term >= response.term, "I-12: {me} accepts in a term it may forget");
         for entry in request.entries.entries() {
             let there = durable.term_of(entry.id.index);
             assert_eq!(there, Some(entry.id.term), "I-12: {me} may lose {}", entry.id);

@@ -4,9 +4,9 @@ use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{EntryPeers, LogEntry, LogIndex, NodeOptions};
 
-use super::messages::append_answer;
 use super::disk::{Image, voted};
-use super::net::{Load, Packet};
+use super::messages::append_response;
+use super::net::{Packet, Payload};
 use super::support::{Group, Read, at, data, log, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{RequestKind, TimerKind};
@@ -23,13 +23,13 @@ fn group_of(images: Vec<Image>) -> Group {
 
 /// Answers a request of the leader in the place of its peer, and delivers the answer.
 fn reply(group: &mut Group, to: &Packet, term: u64, success: bool, last: Option<u64>) {
-    group.answer(to.clone(), Ok(append_answer(term, success, last)));
+    group.respond(to.clone(), Ok(append_response(term, success, last)));
     group.deliver_if(|packet| !packet.is_request());
 }
 
 fn prev_of(packet: &Packet) -> u64 {
-    match &packet.load {
-        Load::Request(RaftRequest::AppendEntries(request)) => request.prev.index.0,
+    match &packet.payload {
+        Payload::Request(RaftRequest::AppendEntries(request)) => request.prev.index.0,
         _ => panic!("no AppendEntries"),
     }
 }
@@ -42,11 +42,11 @@ fn leader_counts_itself_only_after_fsync() {
     group.crash(2, 0, false);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "open", "one peer has it, the leader's disk does not");
+    assert_eq!(group.outcome(task), "pending", "one peer has it, the leader's disk does not");
     group.write(0);
-    assert_eq!(group.ending(task), "open");
+    assert_eq!(group.outcome(task), "pending");
     group.sync(0);
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn older_term_entries_are_not_committed_by_counting() {
     options.raft.max_entries_size = 1;
     let images = vec![image(3, &[1, 2]), image(3, &[1]), image(3, &[1])];
     let mut group = Group::from(options, images, "a:1,b:1,c:1");
-    group.pass(3000);
+    group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     let is_third = |packet: &Packet| packet.append_kind().is_some() && prev_of(packet) >= 2;
     group.deliver_if(|packet| packet.kind() == "Vote");
@@ -64,7 +64,7 @@ fn older_term_entries_are_not_committed_by_counting() {
     assert_eq!(group.state(0).role(), Role::Leader);
     // The first probes stand behind entry 2: they fail, and lead to entry 2 itself.
     group.deliver_if(Packet::is_request);
-    group.settle_but(is_third);
+    group.settle_except(is_third);
     let has = |i: usize| group.disk(i).durable.log.len();
     assert!(has(1) == 2 && has(2) == 2, "the old entry is on all disks");
     assert_eq!(group.state(0).committed(), LogIndex::ZERO);
@@ -76,13 +76,13 @@ fn older_term_entries_are_not_committed_by_counting() {
 fn probes_and_heartbeats_acknowledge_no_entries() {
     // All have entry 2 of a term before; the leader's first entry is 3, on nobody else's disk.
     let mut group = group_of(vec![image(3, &[1, 2]), image(3, &[1, 2]), image(3, &[1, 2])]);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.kind() == "Vote");
     group.deliver_if(|packet| packet.kind() == "Vote");
     group.take(|packet| packet.append_kind() == Some(AppendKind::Entries));
     group.fire(0, TimerKind::Heartbeat);
-    group.settle_but(|packet| packet.append_kind() == Some(AppendKind::Entries));
+    group.settle_except(|packet| packet.append_kind() == Some(AppendKind::Entries));
     assert_eq!(group.state(0).committed(), LogIndex::ZERO);
     // A heartbeat's or a probe's success names the peer's last index: it means nothing for the entries.
     group.take(|_| true);
@@ -106,9 +106,9 @@ fn responses_to_earlier_leadership_are_ignored() {
     group.heartbeat(1, 0, 2).accepted();
     let replaced = super::messages::append((1, 0), 2, at(1, 1), &[data(2, 2)], 1);
     group.append(replaced).accepted();
-    group.pass(3000);
+    group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    group.settle_but(|packet| packet.append_kind() == Some(AppendKind::Entries));
+    group.settle_except(|packet| packet.append_kind() == Some(AppendKind::Entries));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 3));
     // Two probes and then entries are out: the entries carry the number of the old ones.
     group.net.clear();
@@ -126,7 +126,7 @@ fn responses_to_earlier_leadership_are_ignored() {
 fn higher_term_in_any_append_response_steps_down() {
     for kind in [AppendKind::Heartbeat, AppendKind::Probe, AppendKind::Entries] {
         let mut group = Group::new(3);
-        group.pass(3000);
+        group.advance_ms(3000);
         group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         group.deliver_if(|packet| packet.kind() == "Vote");
         group.deliver_if(|packet| packet.kind() == "Vote");
@@ -150,7 +150,7 @@ fn log_read_from_earlier_term_is_discarded() {
     let images = vec![image(1, &[1, 1, 1]), image(1, &[]), image(1, &[1, 1])];
     let mut group = group_of(images);
     group.slow(0);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.save(0);
     group.settle();
@@ -181,7 +181,7 @@ fn cached_batch_is_dropped_on_truncation() {
     // Entries 2 and 3 come apart and leave together; nobody hears of them before a leader of term 2 replaces them.
     group.queue(0, 1);
     group.queue(0, 1);
-    group.turn(0);
+    group.run_iteration(0);
     group.run_disks(0);
     group.net.clear();
     for (prev, next) in [(at(1, 1), data(2, 2)), (at(2, 2), data(3, 2))] {
@@ -197,7 +197,7 @@ fn lagging_peer_is_replicated_from_disk() {
     let mut group = group_of(vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()]);
     group.elect(0);
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
-    assert!(group.truth.stats.reads > 0);
+    assert!(group.checker.stats.reads > 0);
     assert_eq!(group.members[0].applied, LogIndex(41));
 }
 
@@ -212,7 +212,7 @@ fn held(entries: usize, budget: usize) -> usize {
         group.propose(0, 1);
         group.settle();
     }
-    group.turn(0);
+    group.run_iteration(0);
     assert_eq!(group.members[0].applied, LogIndex(1 + entries as u64));
     group.state(0).log.bytes_in_memory()
 }
@@ -235,7 +235,7 @@ fn log_read_from_before_reset_is_discarded() {
     let images = vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()];
     let mut group = Group::from(options, images, "a:1,b:1,c:1");
     group.slow(0);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.save(0);
     group.settle();
@@ -244,7 +244,7 @@ fn log_read_from_before_reset_is_discarded() {
         group.lose(packet);
     }
     group.settle();
-    group.pass(100);
+    group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     let reads = &group.members[0].reads;
@@ -266,7 +266,7 @@ fn probe_backtracks_through_longer_conflicting_log() {
     let mut group = group_of(vec![image(3, &[1, 1, 3]), image(3, &[1, 1, 3]), image(2, &theirs)]);
     group.elect(0);
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
-    assert_eq!(group.truth.stats.truncations, 1);
+    assert_eq!(group.checker.stats.truncations, 1);
 }
 
 #[test]
@@ -278,12 +278,12 @@ fn lost_request_is_retried_after_heartbeat_interval() {
         group.lose(packet);
     }
     group.settle();
-    assert_eq!(group.ending(task), "open");
+    assert_eq!(group.outcome(task), "pending");
     assert!(group.net.is_empty(), "it waits");
-    group.pass(100);
+    group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    assert_eq!((group.ending(task), group.ending(task + 1)), ("committed", "committed"));
+    assert_eq!((group.outcome(task), group.outcome(task + 1)), ("committed", "committed"));
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn late_response_after_reset_is_ignored() {
     reply(&mut group, &second[0], 1, true, None);
     reply(&mut group, &first[0], 1, true, None);
     assert_eq!(group.state(0).committed(), LogIndex(1));
-    group.pass(100);
+    group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     assert_eq!(group.state(0).committed(), LogIndex(3));
@@ -319,7 +319,7 @@ fn one_heartbeat_is_in_flight_per_peer() {
     let out = group.take(|packet| packet.kind() == "Heartbeat");
     assert_eq!(out.len(), 2);
     for packet in out {
-        group.answer(packet, Err(RpcError::Remote(super::outcomes::status())));
+        group.respond(packet, Err(RpcError::Remote(super::outcomes::status())));
     }
     group.settle();
     group.fire(0, TimerKind::Heartbeat);
@@ -342,15 +342,15 @@ fn heartbeat_detects_wiped_peer() {
 fn leader_steps_down_without_responses_for_lease_timeout() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.pass(800);
+    group.advance_ms(800);
     group.fire(0, TimerKind::Heartbeat);
     group.deliver_if(Packet::is_request);
-    group.pass(800);
+    group.advance_ms(800);
     group.deliver_if(|packet| packet.from == 1);
-    group.pass(900);
+    group.advance_ms(900);
     group.fire(0, TimerKind::StepDown);
     assert_eq!(group.state(0).role(), Role::Leader, "900 ms since an answer to an old request");
-    group.pass(1);
+    group.advance_ms(1);
     group.fire(0, TimerKind::StepDown);
     assert_eq!(group.state(0).role(), Role::Follower);
 }
@@ -380,7 +380,7 @@ fn check_joint(alive: &[usize], leads: bool) {
     for i in (1..5).filter(|i| !alive.contains(i)) {
         group.isolate(i);
     }
-    group.pass(3000);
+    group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
     group.settle();
     assert_eq!(group.state(0).role() == Role::Leader, leads, "{alive:?}");
@@ -402,14 +402,14 @@ fn learners_are_replicated_but_not_counted() {
     group.elect(0);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
     assert_eq!(group.members[2].timers.len(), 0);
     group.crash(1, 0, false);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "open", "a learner is no majority");
-    group.pass(950);
+    assert_eq!(group.outcome(task), "pending", "a learner is no majority");
+    group.advance_ms(950);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     group.fire(0, TimerKind::StepDown);
@@ -441,11 +441,11 @@ fn window_bounds_requests_in_flight() {
     group.propose(0, 5);
     assert_eq!(out(&group), 3);
     group.settle();
-    assert!((task..task + 15).all(|task| group.ending(task) == "committed"));
+    assert!((task..task + 15).all(|task| group.outcome(task) == "committed"));
 }
 
 /// How many entries at most a request to node 2 carries, which has none of the eleven.
-fn most(max_frame_bytes: u32) -> usize {
+fn max_entries(max_frame_bytes: u32) -> usize {
     let mut options = NodeOptions::default();
     options.rpc.max_frame_bytes = max_frame_bytes;
     let images = vec![image(1, &[1; 6]), image(1, &[1; 6]), Image::default()];
@@ -454,28 +454,28 @@ fn most(max_frame_bytes: u32) -> usize {
     group.elect(0);
     group.propose(0, 4);
     group.heal();
-    group.pass(1000);
-    let mut most = 0;
+    group.advance_ms(1000);
+    let mut max_entries = 0;
     group.act(0, |_, _step| ());
     for _ in 0..100 {
         for packet in group.net.iter().filter(|packet| packet.to == 2) {
-            if let Load::Request(RaftRequest::AppendEntries(request)) = &packet.load {
-                most = most.max(request.entries.len());
+            if let Payload::Request(RaftRequest::AppendEntries(request)) = &packet.payload {
+                max_entries = max_entries.max(request.entries.len());
             }
         }
         group.deliver_if(|_| true);
     }
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
     assert_eq!(group.disk(2).durable.log.len(), 11);
-    most
+    max_entries
 }
 
 #[test]
 fn append_request_fits_max_frame_size() {
-    assert_eq!(most(64 << 20), 11);
+    assert_eq!(max_entries(64 << 20), 11);
     // 512 bytes and the names are for the rest of the request, about 200 for each entry.
-    assert_eq!((most(512 + 8 + 3 * 204), most(512 + 8 + 3 * 199 - 1)), (3, 2));
-    assert_eq!(most(600), 1);
+    assert_eq!((max_entries(512 + 8 + 3 * 204), max_entries(512 + 8 + 3 * 199 - 1)), (3, 2));
+    assert_eq!(max_entries(600), 1);
 }
 
 #[test]
@@ -492,13 +492,13 @@ fn higher_term_in_unexpected_response_steps_down() {
 
 #[test]
 fn lag_of_unresponsive_peer_is_unknown() {
-    let mut group = Group::founded(3, NodeOptions::default());
+    let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.isolate(2);
     group.elect(0);
     group.propose(0, 5);
     group.settle();
     let leadership = group.state(0).leadership.as_ref().expect("it leads");
-    let vitals = leadership.peer_health(LogIndex(6), group.now);
-    let lags: Vec<_> = vitals.peers.iter().map(|peer| peer.lag).collect();
+    let health = leadership.peer_health(LogIndex(6), group.now);
+    let lags: Vec<_> = health.peers.iter().map(|peer| peer.lag).collect();
     assert_eq!(lags, [Some(0), None]);
 }

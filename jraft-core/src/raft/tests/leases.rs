@@ -4,9 +4,9 @@ use jraft_spi::message::{LeaseRequest, RaftRequest, RaftResponse};
 use jraft_spi::{ConfigurationChange, LogId, LogIndex, NodeOptions, ReadOnlyOption, Term};
 
 use super::messages::append;
-use super::net::{Load, Packet};
+use super::net::{Packet, Payload};
 use super::support::{Group, peer};
-use super::transfer::asks_to_stand;
+use super::transfer::is_timeout_now;
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::node_state::NodeState;
@@ -34,47 +34,49 @@ impl Group {
         self.state(0).leased_index(self.now).map(|index| index.0)
     }
 
-    pub(super) fn beat(&mut self) {
+    pub(super) fn heartbeat_round(&mut self) {
         self.fire(0, TimerKind::Heartbeat);
         self.settle();
     }
 
     /// As long after a transfer as its successor may still stand.
-    fn lease_returns(&mut self) {
-        self.pass(1000);
-        self.beat();
+    fn regain_lease(&mut self) {
+        self.advance_ms(1000);
+        self.heartbeat_round();
         self.fire(0, TimerKind::StepDown);
-        self.beat();
+        self.heartbeat_round();
         assert_eq!((self.state(0).role(), self.leased()), (Role::Leader, Some(2)));
     }
 
     /// A round of messages in which `members` run SOFAJRaft: what they say of leases gets lost.
-    fn beside_the_reference(&mut self, members: &[usize]) {
+    fn round_with_sofajraft(&mut self, members: &[usize]) {
         self.deliver_if(Packet::is_request);
         for packet in self.net.iter_mut().filter(|packet| members.contains(&packet.from)) {
-            if let Load::Answer(Ok(RaftResponse::AppendEntries(answer))) = &mut packet.load {
-                answer.lease = 0;
+            if let Payload::Response(Ok(RaftResponse::AppendEntries(response))) =
+                &mut packet.payload
+            {
+                response.lease = 0;
             }
         }
         self.deliver_if(|_| true);
     }
 
     /// a leads, and `members` run SOFAJRaft.
-    fn led_beside_the_reference(members: &[usize]) -> Self {
+    fn led_with_sofajraft(members: &[usize]) -> Self {
         let mut group = Self::with(3, options());
-        group.pass(3000);
+        group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         for _ in 0..20 {
-            group.pass(100);
+            group.advance_ms(100);
             group.fire(0, TimerKind::Heartbeat);
-            group.beside_the_reference(members);
+            group.round_with_sofajraft(members);
         }
         assert_eq!(group.state(0).role(), Role::Leader);
         group
     }
 
     /// `i` stands at once, as if it had won its pre-vote before this leader was there.
-    fn stands(&mut self, i: usize) {
+    fn campaign(&mut self, i: usize) {
         self.act(i, |state, step| state.elect_self(Reason::PreVoteWon, step));
     }
 }
@@ -82,47 +84,47 @@ impl Group {
 #[test]
 fn partitioned_leader_stops_local_reads_when_lease_expires() {
     let mut group = leased(3);
-    let told = group.read_index(0);
-    assert_eq!((Group::is_told(&told), group.net.len()), (Some(Ok(2)), 0), "no message leaves");
+    let read = group.read_index(0);
+    assert_eq!((Group::read_result(&read), group.net.len()), (Some(Ok(2)), 0), "no message leaves");
     group.isolate(0);
-    group.pass(899);
+    group.advance_ms(899);
     assert_eq!(group.leased(), Some(2));
-    group.pass(1);
+    group.advance_ms(1);
     assert_eq!(group.leased(), None, "90 percent of the election timeout");
-    let told = group.read_index(0);
-    assert_eq!(Group::is_told(&told), None);
+    let read = group.read_index(0);
+    assert_eq!(Group::read_result(&read), None);
     group.settle();
     group.heal();
-    let told = group.read_index(0);
+    let read = group.read_index(0);
     group.settle();
-    assert_eq!(Group::is_told(&told), Some(Ok(2)));
+    assert_eq!(Group::read_result(&read), Some(Ok(2)));
     assert_eq!(group.leased(), Some(2), "the answers to the question have renewed it");
 }
 
 #[test]
 fn lease_starts_when_request_is_sent() {
     let mut group = leased(3);
-    group.pass(800);
+    group.advance_ms(800);
     group.fire(0, TimerKind::Heartbeat);
     group.deliver_if(Packet::is_request);
-    group.pass(800);
+    group.advance_ms(800);
     group.deliver_if(|_| true);
     assert_eq!(group.leased(), Some(2));
-    group.pass(100);
+    group.advance_ms(100);
     assert_eq!(group.leased(), None);
 }
 
 #[test]
 fn follower_reads_use_leader_lease() {
     let mut group = leased(3);
-    let told = group.read_index(1);
+    let read = group.read_index(1);
     assert_eq!(group.deliver_if(|packet| packet.kind() == "ReadIndex"), 1);
     assert_eq!(
         group.deliver_if(|packet| packet.kind() == "ReadIndex"),
         1,
         "it is answered at once"
     );
-    assert_eq!(Group::is_told(&told), Some(Ok(2)));
+    assert_eq!(Group::read_result(&read), Some(Ok(2)));
 }
 
 #[test]
@@ -131,17 +133,17 @@ fn voter_bound_by_lease_rejects_late_vote_request() {
     // b has won a pre-vote long ago. Its own lease has ended, the one of c has not.
     group.cut = vec![(0, 1), (1, 0)];
     for _ in 0..10 {
-        group.pass(100);
-        group.beat();
+        group.advance_ms(100);
+        group.heartbeat_round();
     }
-    group.stands(1);
+    group.campaign(1);
     assert_eq!(group.deliver_if(|packet| packet.kind() == "Vote" && packet.to == 2), 1);
     group.settle();
     assert_eq!((group.state(1).role(), group.state(2).term()), (Role::Candidate, Term(1)));
     assert!(group.leased().is_some());
     // Without news of its leader, c votes.
     group.isolate(0);
-    group.pass(1000);
+    group.advance_ms(1000);
     group.fire(1, TimerKind::Vote);
     group.fire(1, TimerKind::Election);
     group.settle();
@@ -154,15 +156,15 @@ fn restarted_voter_honors_earlier_lease() {
     group.isolate(0);
     group.restart(1);
     group.restart(2);
-    group.stands(1);
+    group.campaign(1);
     group.settle();
     assert_eq!((group.state(1).role(), group.state(1).term()), (Role::Follower, Term(1)));
     assert!(group.leased().is_some());
-    group.pass(999);
-    group.stands(1);
+    group.advance_ms(999);
+    group.campaign(1);
     assert_eq!(group.state(1).role(), Role::Follower, "whatever its options say now");
-    group.pass(1);
-    group.stands(1);
+    group.advance_ms(1);
+    group.campaign(1);
     group.settle();
     assert_eq!(group.state(1).role(), Role::Leader);
 }
@@ -173,8 +175,8 @@ fn persisted_lease_bound_is_cleared_after_expiry() {
     group.isolate(0);
     group.restart(1);
     assert_eq!(group.disk(1).durable.meta.longest_lease_ms, 1000);
-    group.pass(1000);
-    group.stands(2);
+    group.advance_ms(1000);
+    group.campaign(2);
     group.deliver_if(|packet| packet.kind() == "Vote" && packet.to == 1);
     let meta = &group.disk(1).durable.meta;
     assert_eq!((meta.term, meta.longest_lease_ms), (Term(2), 0));
@@ -184,22 +186,22 @@ fn persisted_lease_bound_is_cleared_after_expiry() {
 fn longer_lease_is_granted_only_when_bound_is_durable() {
     let mut group = Group::new(3);
     group.slow(1);
-    let mut ask = |ms: u64| {
+    let mut request_lease = |ms: u64| {
         let mut heartbeat = append((0, 1), 1, LogId::NONE, &[], 0);
         heartbeat.lease = Some(LeaseRequest { number: 1, ms });
-        let mut ask = group.request(1, RaftRequest::AppendEntries(heartbeat));
-        let early = ask.get();
+        let mut response = group.request(1, RaftRequest::AppendEntries(heartbeat));
+        let early = response.get();
         let at_once = early.is_some();
         group.run_disks(1);
-        match early.or_else(|| ask.get()) {
-            Some(Ok(RaftResponse::AppendEntries(answer))) => (at_once, answer.lease),
+        match early.or_else(|| response.get()) {
+            Some(Ok(RaftResponse::AppendEntries(response))) => (at_once, response.lease),
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(ask(0), (false, 1), "the term is new");
-    assert_eq!(ask(500), (false, 1));
-    assert_eq!(ask(500), (true, 1));
-    assert_eq!(ask(501), (false, 1));
+    assert_eq!(request_lease(0), (false, 1), "the term is new");
+    assert_eq!(request_lease(500), (false, 1));
+    assert_eq!(request_lease(500), (true, 1));
+    assert_eq!(request_lease(501), (false, 1));
 }
 
 #[test]
@@ -208,10 +210,10 @@ fn wall_clock_jumps_do_not_affect_lease() {
         let mut group = leased(3);
         group.members[0].clock_ahead = jump;
         group.members[1].clock_ahead = -jump;
-        group.beat();
-        group.pass(899);
+        group.heartbeat_round();
+        group.advance_ms(899);
         assert_eq!(group.leased(), Some(2));
-        group.pass(1);
+        group.advance_ms(1);
         assert_eq!(group.leased(), None);
     }
 }
@@ -219,19 +221,19 @@ fn wall_clock_jumps_do_not_affect_lease() {
 #[test]
 fn transfer_suspends_lease_until_quorum_grants_again() {
     let mut group = leased(3);
-    let _answer = group.transfer(0, Some(1));
+    let _response = group.transfer(0, Some(1));
     assert_eq!(group.state(0).role(), Role::Transferring);
     assert_eq!(group.leased(), None);
-    assert!(!group.net.iter().any(asks_to_stand), "b and c have not given the lease back");
-    group.settle_but(asks_to_stand);
-    let late = group.take(asks_to_stand);
+    assert!(!group.net.iter().any(is_timeout_now), "b and c have not given the lease back");
+    group.settle_except(is_timeout_now);
+    let late = group.take(is_timeout_now);
     assert_eq!(late.len(), 1);
-    group.pass(1000);
+    group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     assert_eq!((group.state(0).role(), group.leased()), (Role::Leader, None), "nobody has agreed");
     group.settle();
-    group.lease_returns();
-    late.into_iter().for_each(|packet| group.hand_in(packet));
+    group.regain_lease();
+    late.into_iter().for_each(|packet| group.deliver_packet(packet));
     group.settle();
     assert_eq!(group.state(1).role(), Role::Follower, "it has agreed");
 }
@@ -239,16 +241,16 @@ fn transfer_suspends_lease_until_quorum_grants_again() {
 #[test]
 fn reordered_release_does_not_free_voter() {
     let mut group = leased(3);
-    let _answer = group.transfer(0, Some(1));
-    let gives_back = group.take(|packet| packet.kind() == "Heartbeat");
-    assert_eq!(gives_back.len(), 2);
-    group.pass(1000);
+    let _response = group.transfer(0, Some(1));
+    let releases = group.take(|packet| packet.kind() == "Heartbeat");
+    assert_eq!(releases.len(), 2);
+    group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
-    gives_back.iter().for_each(|packet| group.lose(packet.clone()));
+    releases.iter().for_each(|packet| group.lose(packet.clone()));
     group.settle();
-    group.lease_returns();
-    gives_back.into_iter().for_each(|packet| group.hand_in(packet));
-    group.stands(1);
+    group.regain_lease();
+    releases.into_iter().for_each(|packet| group.deliver_packet(packet));
+    group.campaign(1);
     assert_eq!(group.state(1).role(), Role::Follower);
 }
 
@@ -256,16 +258,16 @@ fn reordered_release_does_not_free_voter() {
 fn transfer_waits_for_restarted_target() {
     let mut group = leased(3);
     group.restart(1);
-    group.pass(500);
-    group.beat();
-    let _answer = group.transfer(0, Some(1));
+    group.advance_ms(500);
+    group.heartbeat_round();
+    let _response = group.transfer(0, Some(1));
     group.settle();
     assert_eq!(group.state(0).role(), Role::Transferring, "b is bound by what it has forgotten");
-    group.pass(499);
-    group.beat();
+    group.advance_ms(499);
+    group.heartbeat_round();
     assert_eq!(group.state(1).role(), Role::Follower);
-    group.pass(1);
-    group.beat();
+    group.advance_ms(1);
+    group.heartbeat_round();
     assert_eq!(group.state(1).role(), Role::Leader);
 }
 
@@ -274,14 +276,14 @@ fn new_leader_transfer_waits_for_restarted_target() {
     let mut group = leased(3);
     group.members[1].directory = 1;
     group.restart(1);
-    group.pass(500);
-    let _answer = group.transfer(0, Some(2));
+    group.advance_ms(500);
+    let _response = group.transfer(0, Some(2));
     group.settle();
     assert_eq!(group.state(2).role(), Role::Leader);
-    let _answer = group.transfer(2, Some(1));
+    let _response = group.transfer(2, Some(1));
     group.settle();
     assert_eq!(group.state(2).role(), Role::Transferring, "b never granted a lease to this leader");
-    group.pass(500);
+    group.advance_ms(500);
     group.fire(2, TimerKind::Heartbeat);
     group.settle();
     assert_eq!(group.state(1).role(), Role::Leader);
@@ -293,9 +295,9 @@ fn transfer_prefers_member_that_has_not_just_restarted() {
         let mut group = leased(3);
         group.members[restarted].directory = 1;
         group.restart(restarted);
-        group.pass(500);
-        group.beat();
-        let _answer = group.transfer(0, None);
+        group.advance_ms(500);
+        group.heartbeat_round();
+        let _response = group.transfer(0, None);
         group.settle();
         assert_eq!(group.state(3 - restarted).role(), Role::Leader);
     }
@@ -317,48 +319,48 @@ fn lease_needs_both_majorities_in_joint_configuration() {
     group.take(|packet| packet.append_kind().is_some());
     assert!(!group.state(0).conf().is_stable());
     group.cut = vec![(0, 2), (0, 3), (0, 4)];
-    group.pass(900);
+    group.advance_ms(900);
     group.fire(0, TimerKind::Heartbeat);
-    group.settle_but(|packet| packet.kind() == "Append");
+    group.settle_except(|packet| packet.kind() == "Append");
     assert_eq!(group.leased(), None, "a and b are two of three, and two of five");
 }
 
 #[test]
 fn sofajraft_members_grant_no_lease() {
-    let mut group = Group::led_beside_the_reference(&[1, 2]);
+    let mut group = Group::led_with_sofajraft(&[1, 2]);
     assert_eq!(group.leased(), None);
-    let told = group.read_index(0);
-    group.beside_the_reference(&[1, 2]);
-    assert_eq!(Group::is_told(&told), Some(Ok(group.state(0).committed().0)));
-    let _answer = group.transfer(0, Some(1));
-    assert!(group.net.iter().any(asks_to_stand), "they have nothing to give back");
+    let read = group.read_index(0);
+    group.round_with_sofajraft(&[1, 2]);
+    assert_eq!(Group::read_result(&read), Some(Ok(group.state(0).committed().0)));
+    let _response = group.transfer(0, Some(1));
+    assert!(group.net.iter().any(is_timeout_now), "they have nothing to give back");
 }
 
 #[test]
 fn transfer_picks_sofajraft_member_with_longest_log() {
-    let mut group = Group::led_beside_the_reference(&[1]);
+    let mut group = Group::led_with_sofajraft(&[1]);
     // c has a data directory, so the leader knows that it keeps leases.
     group.members[2].directory = 1;
     group.restart(2);
-    group.pass(1000);
+    group.advance_ms(1000);
     group.propose(0, 1);
     group.take(|packet| packet.to == 2);
-    group.beside_the_reference(&[1]);
+    group.round_with_sofajraft(&[1]);
     group.fire(0, TimerKind::Heartbeat);
-    group.beside_the_reference(&[1]);
+    group.round_with_sofajraft(&[1]);
     assert!(group.leased().is_some(), "c grants it");
-    let _answer = group.transfer(0, None);
-    group.beside_the_reference(&[1]);
+    let _response = group.transfer(0, None);
+    group.round_with_sofajraft(&[1]);
     assert_eq!(group.state(1).role(), Role::Candidate);
 }
 
 #[test]
 fn lease_longer_than_election_timeout_is_not_granted() {
     let mut group = leased(3);
-    group.pass(900);
+    group.advance_ms(900);
     group.fire(0, TimerKind::Heartbeat);
     for packet in &mut group.net {
-        if let Load::Request(RaftRequest::AppendEntries(request)) = &mut packet.load {
+        if let Payload::Request(RaftRequest::AppendEntries(request)) = &mut packet.payload {
             request.lease.as_mut().expect("it asks for a lease").ms = 1001;
         }
     }

@@ -11,30 +11,30 @@ use crate::raft::state::effect::{ChangeError, ChangeResponder, TimerKind};
 use crate::raft::state::reason::Reason;
 
 /// The answer to who asked for a change.
-pub(super) type Answer = oneshot::Receiver<Result<Configuration, ChangeError>>;
+pub(super) type ResponseReceiver = oneshot::Receiver<Result<Configuration, ChangeError>>;
 
 type Change = ConfigurationChange;
 
 impl Group {
     /// Nodes of which only the first ones are members.
-    pub(super) fn with_strangers(size: usize, members: &[usize]) -> Self {
+    pub(super) fn with_non_members(size: usize, members: &[usize]) -> Self {
         let conf = conf(members).to_string();
         Self::from(NodeOptions::default(), vec![Image::default(); size], &conf)
     }
 
-    pub(super) fn change(&mut self, i: usize, change: &Change) -> Answer {
-        let (sender, answer) = oneshot::channel();
+    pub(super) fn change(&mut self, i: usize, change: &Change) -> ResponseReceiver {
+        let (sender, response) = oneshot::channel();
         let caller = ChangeResponder(sender);
         self.act(i, |state, step| state.on_change_members(change, caller, step));
-        answer
+        response
     }
 
     /// Changes the members, and delivers all that comes of it.
     #[track_caller]
     pub(super) fn changes(&mut self, i: usize, change: &Change) -> Configuration {
-        let mut answer = self.change(i, change);
+        let mut response = self.change(i, change);
         self.settle();
-        answer.try_recv().expect("the change has ended").expect("it is made")
+        response.try_recv().expect("the change has ended").expect("it is made")
     }
 }
 
@@ -42,20 +42,20 @@ pub(super) fn conf(members: &[usize]) -> Configuration {
     Configuration::new(members.iter().map(|&i| peer(i)).collect(), Vec::new())
 }
 
-pub(super) fn refusal_of(mut answer: Answer) -> Status {
-    match answer.try_recv().expect("there is an answer") {
-        Err(ChangeError::Rejected(why)) => why.status(),
+pub(super) fn rejection_of(mut response: ResponseReceiver) -> Status {
+    match response.try_recv().expect("there is an answer") {
+        Err(ChangeError::Rejected(reason)) => reason.status(),
         other => panic!("{other:?}"),
     }
 }
 
-pub(super) fn error_of(answer: Answer) -> RaftError {
-    refusal_of(answer).error()
+pub(super) fn error_of(response: ResponseReceiver) -> RaftError {
+    rejection_of(response).error()
 }
 
 #[test]
 fn added_peer_counts_toward_quorum() {
-    let mut group = Group::with_strangers(4, &[0, 1, 2]);
+    let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
     group.propose(0, 5);
     group.settle();
@@ -65,11 +65,11 @@ fn added_peer_counts_toward_quorum() {
     group.crash(1, 0, false);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     group.crash(2, 0, false);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "open");
+    assert_eq!(group.outcome(task), "pending");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn peer_removal_takes_two_entries() {
     assert_eq!(group.changes(0, &Change::remove_peers([peer(2)])), conf(&[0, 1]));
     assert_eq!(group.state(0).last_log().index.0, before + 2);
     group.isolate(2);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.fire(2, TimerKind::Election);
     assert_eq!(group.state(2).role(), Role::Follower, "it does not stand");
 }
@@ -97,8 +97,8 @@ fn leader_removing_itself_transfers_immediately() {
     }
     group.settle();
     assert_eq!(group.state(0).role(), Role::Follower);
-    assert!((1..=group.tasks).all(|task| ["committed", "refused"].contains(&group.ending(task))));
-    assert_eq!(group.ending(1), "committed");
+    assert!((1..=group.tasks).all(|task| ["committed", "rejected"].contains(&group.outcome(task))));
+    assert_eq!(group.outcome(1), "committed");
     let leads = |i: usize| group.state(i).role() == Role::Leader;
     assert!(leads(1) || leads(2), "without any timeout");
 }
@@ -107,59 +107,59 @@ fn leader_removing_itself_transfers_immediately() {
 fn removed_leader_sends_one_timeout_now() {
     let mut group = Group::new(4);
     group.elect(0);
-    let _answer = group.change(0, &Change::remove_peers([peer(0)]));
-    let is_hand_over = |packet: &Packet| packet.kind() == "TimeoutNow";
+    let _response = group.change(0, &Change::remove_peers([peer(0)]));
+    let is_transfer = |packet: &Packet| packet.kind() == "TimeoutNow";
     // The last one answers late: the successor is another one.
-    group.settle_but(|packet| packet.from == 3 || is_hand_over(packet));
-    group.settle_but(is_hand_over);
-    assert_eq!(group.deliver_if(is_hand_over), 1, "the request");
-    assert_eq!(group.deliver_if(is_hand_over), 1, "the answer, after which it steps down");
+    group.settle_except(|packet| packet.from == 3 || is_transfer(packet));
+    group.settle_except(is_transfer);
+    assert_eq!(group.deliver_if(is_transfer), 1, "the request");
+    assert_eq!(group.deliver_if(is_transfer), 1, "the answer, after which it steps down");
     assert_eq!(group.state(0).role(), Role::Follower);
-    assert_eq!(group.deliver_if(is_hand_over), 0, "another request");
+    assert_eq!(group.deliver_if(is_transfer), 0, "another request");
 }
 
 #[test]
 fn voters_can_change_to_disjoint_set() {
-    let mut group = Group::with_strangers(5, &[0, 1, 2]);
+    let mut group = Group::with_non_members(5, &[0, 1, 2]);
     group.elect(0);
     let task = group.propose(0, 3);
     assert_eq!(group.changes(0, &Change::set_peers([peer(3), peer(4)])), conf(&[3, 4]));
     let leads = |i: &usize| group.state(*i).role() == Role::Leader;
     let leader = (3..5).find(leads).expect("one of the new ones leads");
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     let task = group.propose(leader, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]
 fn joint_commit_needs_both_majorities() {
-    let mut group = Group::with_strangers(5, &[0, 1, 2]);
+    let mut group = Group::with_non_members(5, &[0, 1, 2]);
     group.elect(0);
-    let mut answer = group.change(0, &Change::set_peers([peer(0), peer(3), peer(4)]));
-    group.settle_but(|packet| packet.to == 0 || packet.from == 0);
+    let mut response = group.change(0, &Change::set_peers([peer(0), peer(3), peer(4)]));
+    group.settle_except(|packet| packet.to == 0 || packet.from == 0);
     // The new ones catch up, the old ones are gone.
     for _ in 0..20 {
         group.deliver_if(|packet| ![packet.from, packet.to].iter().any(|i| [1, 2].contains(i)));
     }
     assert!(!group.state(0).conf().is_stable(), "the joint entry is in the log");
-    assert!(answer.try_recv().is_err(), "the new majority has it, the old one has not");
+    assert!(response.try_recv().is_err(), "the new majority has it, the old one has not");
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!((group.ending(task), answer.try_recv().is_ok()), ("committed", true));
+    assert_eq!((group.outcome(task), response.try_recv().is_ok()), ("committed", true));
 }
 
 #[test]
 fn next_leader_finishes_membership_change() {
-    let mut group = Group::with_strangers(4, &[0, 1, 2]);
+    let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
-    let mut answer = group.change(0, &Change::add_peers([peer(3)]));
+    let mut response = group.change(0, &Change::add_peers([peer(3)]));
     // Everybody has the joint entry, and nobody has said so.
     while group.state(1).conf().is_stable() || group.state(3).conf().is_stable() {
         assert!(group.deliver_if(|_| true) > 0, "the change goes on");
     }
     group.crash(0, 0, false);
-    assert!(answer.try_recv().is_err(), "the caller has died with the leader");
+    assert!(response.try_recv().is_err(), "the caller has died with the leader");
     group.net.clear();
     group.elect(1);
     assert_eq!(group.state(1).conf().conf, conf(&[0, 1, 2, 3]));
@@ -168,7 +168,7 @@ fn next_leader_finishes_membership_change() {
 
 #[test]
 fn next_leader_finishes_change_before_accepting_another() {
-    let mut group = Group::with_strangers(4, &[0, 1, 2]);
+    let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
     drop(group.change(0, &Change::add_peers([peer(3)])));
     while group.state(1).conf().is_stable() {
@@ -176,7 +176,7 @@ fn next_leader_finishes_change_before_accepting_another() {
     }
     group.crash(0, 0, false);
     group.net.clear();
-    group.pass(3000);
+    group.advance_ms(3000);
     group.fire(1, TimerKind::Election);
     while group.state(1).role() != Role::Leader || !group.state(1).conf().is_stable() {
         assert!(group.deliver_if(|_| true) > 0, "it is elected, and goes on with the change");
@@ -201,7 +201,7 @@ fn removed_leader_campaigns_if_removal_is_unreplicated() {
     assert!(!group.state(0).conf().is_stable(), "it lacks the last entry, and cannot be elected");
     group.net.clear();
     group.restart(1);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.fire(1, TimerKind::Election);
     group.settle();
     assert!(group.state(0).conf().is_stable(), "it gets that entry");
@@ -218,7 +218,7 @@ fn removed_leader_campaigns_again_after_unreplicated_term() {
     for _ in 0..2 {
         group.net.clear();
         group.restart(1);
-        group.pass(3000);
+        group.advance_ms(3000);
         group.fire(1, TimerKind::Election);
         while group.state(1).role() != Role::Leader {
             assert!(group.deliver_if(|_| true) > 0, "it is elected");
@@ -230,12 +230,12 @@ fn removed_leader_campaigns_again_after_unreplicated_term() {
 
 #[test]
 fn step_down_reports_whether_change_may_commit() {
-    let mut group = Group::with_strangers(4, &[0, 1, 2]);
+    let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
     group.crash(3, 0, false);
-    let waiting = group.change(0, &Change::add_peers([peer(3)]));
+    let pending = group.change(0, &Change::add_peers([peer(3)]));
     group.act(0, |state, step| state.step_down(state.term().next(), Reason::VoteTimeout, step));
-    assert_eq!(error_of(waiting), RaftError::EPERM, "nothing was written");
+    assert_eq!(error_of(pending), RaftError::EPERM, "nothing was written");
     group.elect(0);
     let mut logged = group.change(0, &Change::remove_peers([peer(2)]));
     group.act(0, |state, step| state.step_down(state.term().next(), Reason::VoteTimeout, step));
@@ -245,7 +245,7 @@ fn step_down_reports_whether_change_may_commit() {
 #[test]
 fn change_is_rejected_until_first_entry_of_term_commits() {
     let mut group = Group::new(3);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
     while group.state(0).role() != Role::Leader {
         group.deliver_if(|_| true);
@@ -257,31 +257,31 @@ fn change_is_rejected_until_first_entry_of_term_commits() {
 
 #[test]
 fn unreachable_peer_is_not_added() {
-    let mut group = Group::with_strangers(4, &[0, 1, 2]);
+    let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
     group.crash(3, 0, false);
-    let answer = group.change(0, &Change::add_peers([peer(3)]));
+    let response = group.change(0, &Change::add_peers([peer(3)]));
     assert_eq!(error_of(group.change(0, &Change::remove_peers([peer(2)]))), RaftError::EBUSY);
     for _ in 0..60 {
-        group.pass(100);
+        group.advance_ms(100);
         group.fire(0, TimerKind::Heartbeat);
         group.settle();
     }
-    let why = refusal_of(answer);
-    assert_eq!(why.error(), RaftError::ECATCHUP);
-    assert!(why.message().ends_with(&format!("failed to catch up: {}", lost())), "{why}");
+    let reason = rejection_of(response);
+    assert_eq!(reason.error(), RaftError::ECATCHUP);
+    assert!(reason.message().ends_with(&format!("failed to catch up: {}", lost())), "{reason}");
     assert_eq!(group.state(0).conf().conf, conf(&[0, 1, 2]));
     assert_eq!(group.state(0).replicators().count(), 2);
 }
 
 #[test]
 fn change_can_be_cancelled_during_catch_up() {
-    let mut group = Group::with_strangers(4, &[0, 1, 2]);
+    let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
     group.crash(3, 0, false);
-    let answer = group.change(0, &Change::add_peers([peer(3)]));
+    let response = group.change(0, &Change::add_peers([peer(3)]));
     group.act(0, |state, step| state.on_cancel_change(step)).unwrap();
-    assert_eq!(error_of(answer), RaftError::ECANCELED);
+    assert_eq!(error_of(response), RaftError::ECANCELED);
     group.changes(0, &Change::remove_peers([peer(2)]));
 }
 
@@ -290,18 +290,18 @@ fn change_to_unreachable_quorum_is_rejected_unless_forced() {
     let mut group = Group::new(3);
     group.elect(0);
     group.crash(2, 0, false);
-    group.pass(1000);
+    group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     let shrink = Change::remove_peers([peer(1)]);
-    let why = refusal_of(group.change(0, &shrink));
-    assert_eq!(why.error(), RaftError::ECATCHUP);
-    assert!(why.message().ends_with(&format!("new voters are responsive: {}", lost())), "{why}");
+    let reason = rejection_of(group.change(0, &shrink));
+    assert_eq!(reason.error(), RaftError::ECATCHUP);
+    assert!(reason.message().ends_with(&format!("new voters are responsive: {}", lost())), "{reason}");
     let mut forced = group.change(0, &shrink.force());
     group.settle();
     assert!(forced.try_recv().is_err(), "it waits for the one that is down");
     group.start(2);
-    group.pass(2000);
+    group.advance_ms(2000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     assert_eq!(forced.try_recv().unwrap().unwrap(), conf(&[0, 2]));
@@ -309,7 +309,7 @@ fn change_to_unreachable_quorum_is_rejected_unless_forced() {
 
 #[test]
 fn learners_are_added_promoted_and_never_counted() {
-    let mut group = Group::with_strangers(4, &[0, 1, 2]);
+    let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
     let before = group.state(0).last_log().index.0;
     group.changes(0, &Change::add_learners([peer(3)]));
@@ -318,12 +318,12 @@ fn learners_are_added_promoted_and_never_counted() {
     group.crash(2, 0, false);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "open", "a learner is no majority");
+    assert_eq!(group.outcome(task), "pending", "a learner is no majority");
     group.start(1);
-    group.pass(2000);
+    group.advance_ms(2000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     assert_eq!(group.changes(0, &Change::promote(peer(3))), conf(&[0, 1, 2, 3]));
     group.changes(0, &Change::remove_peers([peer(3)]));
     assert_eq!(group.state(0).replicators().count(), 2);
@@ -334,12 +334,12 @@ fn truncated_configuration_is_reverted() {
     let mut group = Group::new(3);
     group.elect(0);
     group.isolate(0);
-    let _answer = group.change(0, &Change::remove_peers([peer(2)]));
+    let _response = group.change(0, &Change::remove_peers([peer(2)]));
     assert!(!group.state(0).conf().is_stable());
     group.elect(1);
     group.heal();
     group.propose(1, 1);
-    group.pass(2000);
+    group.advance_ms(2000);
     group.fire(1, TimerKind::Heartbeat);
     group.settle();
     assert_eq!(group.state(0).conf().conf, conf(&[0, 1, 2]));
@@ -354,11 +354,11 @@ fn survivor_leads_after_forced_configuration() {
     group.settle();
     group.crash(0, 0, false);
     group.crash(1, 0, false);
-    group.pass(2000);
+    group.advance_ms(2000);
     group.act(2, |state, step| state.on_reset_peers(conf(&[2]), step)).unwrap();
     group.elect(2);
     assert_eq!(
-        (group.ending(task), group.state(2).committed()),
+        (group.outcome(task), group.state(2).committed()),
         ("committed", group.state(2).last_log().index)
     );
     group.restart(2);
@@ -371,9 +371,9 @@ fn priority_only_change_is_applied() {
     group.elect(0);
     let voters = ["a:1::100", "b:1::50", "c:1"].map(|peer| peer.parse().unwrap());
     for _ in 0..2 {
-        let mut answer = group.change(0, &Change::set_peers(voters.clone()));
+        let mut response = group.change(0, &Change::set_peers(voters.clone()));
         group.settle();
-        assert!(answer.try_recv().expect("the change has ended").is_ok());
+        assert!(response.try_recv().expect("the change has ended").is_ok());
         for i in 0..3 {
             let conf = group.state(i).conf();
             assert_eq!(

@@ -6,7 +6,7 @@ use jraft_spi::message::{
 };
 use jraft_spi::{LogEntry, LogId, LogIndex, Term};
 
-use super::support::{Ask, Group, peer};
+use super::support::{Group, PendingResponse, peer};
 
 pub(super) fn vote_request(
     from: usize,
@@ -52,24 +52,36 @@ pub(super) fn append(
 
 impl Group {
     /// `from` asks `to` for its vote; last log ids are ordered as they are.
-    pub(super) fn vote(&mut self, from: usize, to: usize, term: u64, last_log: LogId) -> Ask {
+    pub(super) fn vote(
+        &mut self,
+        from: usize,
+        to: usize,
+        term: u64,
+        last_log: LogId,
+    ) -> PendingResponse {
         self.request(to, vote_request(from, to, term, last_log, false))
     }
 
-    pub(super) fn pre_vote(&mut self, from: usize, to: usize, term: u64, last_log: LogId) -> Ask {
+    pub(super) fn pre_vote(
+        &mut self,
+        from: usize,
+        to: usize,
+        term: u64,
+        last_log: LogId,
+    ) -> PendingResponse {
         self.request(to, vote_request(from, to, term, last_log, true))
     }
 
-    pub(super) fn append(&mut self, request: AppendEntriesRequest) -> Ask {
+    pub(super) fn append(&mut self, request: AppendEntriesRequest) -> PendingResponse {
         let to = self.members.iter().position(|member| member.id == request.peer).unwrap();
         self.request(to, RaftRequest::AppendEntries(request))
     }
 
-    pub(super) fn heartbeat(&mut self, from: usize, to: usize, term: u64) -> Ask {
+    pub(super) fn heartbeat(&mut self, from: usize, to: usize, term: u64) -> PendingResponse {
         self.append(append((from, to), term, LogId::NONE, &[], 0))
     }
 
-    pub(super) fn timeout_now(&mut self, from: usize, to: usize, term: u64) -> Ask {
+    pub(super) fn timeout_now(&mut self, from: usize, to: usize, term: u64) -> PendingResponse {
         let request = TimeoutNowRequest {
             cluster_id: Default::default(),
             cause: Default::default(),
@@ -82,7 +94,7 @@ impl Group {
     }
 }
 
-impl Ask {
+impl PendingResponse {
     /// (term, granted), if the answer has left.
     pub(super) fn granted(&mut self) -> Option<(u64, bool)> {
         match self.get()? {
@@ -96,8 +108,8 @@ impl Ask {
     /// (term, success, last index), if the answer has left.
     pub(super) fn accepted(&mut self) -> Option<(u64, bool, Option<u64>)> {
         match self.get()? {
-            Ok(RaftResponse::AppendEntries(answer)) => {
-                let AppendEntriesResponse { term, success, last_log_index, .. } = answer;
+            Ok(RaftResponse::AppendEntries(response)) => {
+                let AppendEntriesResponse { term, success, last_log_index, .. } = response;
                 Some((term.0, success, last_log_index.map(|last| last.0)))
             }
             other => panic!("no acceptance: {other:?}"),
@@ -105,7 +117,7 @@ impl Ask {
     }
 
     /// (term, success) of TimeoutNow.
-    pub(super) fn stands(&mut self) -> Option<(u64, bool)> {
+    pub(super) fn campaigned(&mut self) -> Option<(u64, bool)> {
         match self.get()? {
             Ok(RaftResponse::TimeoutNow(TimeoutNowResponse { term, success })) => {
                 Some((term.0, success))
@@ -116,7 +128,7 @@ impl Ask {
 }
 
 /// An answer to a vote request.
-pub(super) fn vote_answer(term: u64, granted: bool) -> RaftResponse {
+pub(super) fn vote_response(term: u64, granted: bool) -> RaftResponse {
     RaftResponse::RequestVote(RequestVoteResponse {
         term: Term(term),
         granted,
@@ -127,7 +139,7 @@ pub(super) fn vote_answer(term: u64, granted: bool) -> RaftResponse {
 }
 
 /// An answer to AppendEntries.
-pub(super) fn append_answer(term: u64, success: bool, last: Option<u64>) -> RaftResponse {
+pub(super) fn append_response(term: u64, success: bool, last: Option<u64>) -> RaftResponse {
     let last_log_index = last.map(LogIndex);
     RaftResponse::AppendEntries(AppendEntriesResponse {
         term: Term(term),

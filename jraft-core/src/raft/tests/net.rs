@@ -15,16 +15,16 @@ use crate::raft::state::node_state::NodeState;
 pub(super) struct Packet {
     pub(super) from: usize,
     pub(super) to: usize,
-    pub(super) load: Load,
+    pub(super) payload: Payload,
     pub(super) sent: SentRequest,
     /// Of the node that asked: an answer to a dead process is nobody's.
     pub(super) caller: u64,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Load {
+pub(super) enum Payload {
     Request(RaftRequest),
-    Answer(Result<RaftResponse, RpcError>),
+    Response(Result<RaftResponse, RpcError>),
 }
 
 impl Packet {
@@ -43,14 +43,14 @@ impl Packet {
 
     /// What a request of a leader carries.
     pub(super) const fn append_kind(&self) -> Option<AppendKind> {
-        match &self.load {
-            Load::Request(RaftRequest::AppendEntries(request)) => Some(request.kind),
+        match &self.payload {
+            Payload::Request(RaftRequest::AppendEntries(request)) => Some(request.kind),
             _ => None,
         }
     }
 
     pub(super) const fn is_request(&self) -> bool {
-        matches!(self.load, Load::Request(_))
+        matches!(self.payload, Payload::Request(_))
     }
 }
 
@@ -71,65 +71,67 @@ impl Group {
     }
 
     /// Delivers the packet at this place of the queue.
-    pub(super) fn deliver(&mut self, place: usize) {
-        let Some(packet) = self.net.remove(place) else { return };
+    pub(super) fn deliver(&mut self, position: usize) {
+        let Some(packet) = self.net.remove(position) else { return };
         if self.is_cut(packet.from, packet.to) {
             return self.lose(packet);
         }
-        self.hand_in(packet);
+        self.deliver_packet(packet);
     }
 
-    pub(super) fn hand_in(&mut self, packet: Packet) {
+    pub(super) fn deliver_packet(&mut self, packet: Packet) {
         let to = packet.to;
-        match packet.load.clone() {
-            Load::Request(_) if !self.is_up(to) => self.answer(packet, Err(lost())),
-            Load::Request(request) => self.ask(to, request, packet),
-            Load::Answer(answer) => {
+        match packet.payload.clone() {
+            Payload::Request(_) if !self.is_up(to) => self.respond(packet, Err(lost())),
+            Payload::Request(request) => self.deliver_request(to, request, packet),
+            Payload::Response(response) => {
                 let member = &self.members[to];
-                if member.state.is_some() && member.life == packet.caller {
+                if member.state.is_some() && member.generation == packet.caller {
                     let sent = packet.sent;
-                    self.act(to, |state, step| state.on_response(&sent, answer, step));
+                    self.act(to, |state, step| state.on_response(&sent, response, step));
                 }
             }
         }
     }
 
-    fn ask(&mut self, to: usize, request: RaftRequest, packet: Packet) {
-        let (reply, answer) = reply_to();
+    fn deliver_request(&mut self, to: usize, request: RaftRequest, packet: Packet) {
+        let (reply, response) = reply_to();
         if let RaftRequest::AppendEntries(append) = &request {
             check_request(append, true).expect("our own requests are valid");
         }
-        self.members[to].calls.push(Call { request: request.clone(), packet, answer });
-        self.act(to, |state, step| hear(state, &request, reply, step));
+        self.members[to].calls.push(Call { request: request.clone(), packet, response });
+        self.act(to, |state, step| dispatch_request(state, &request, reply, step));
     }
 
     /// A packet is lost. The sender learns of it in the end.
     pub(super) fn lose(&mut self, packet: Packet) {
         let error = Err(lost());
-        match packet.load {
-            Load::Request(_) => self.answer(packet, error),
+        match packet.payload {
+            Payload::Request(_) => self.respond(packet, error),
             // The caller's own clock tells it, no network is needed.
-            Load::Answer(_) => self.hand_in(Packet { load: Load::Answer(error), ..packet }),
+            Payload::Response(_) => {
+                self.deliver_packet(Packet { payload: Payload::Response(error), ..packet })
+            }
         }
     }
 
     /// Takes the packets that `which` names out of the network.
-    pub(super) fn take(&mut self, which: impl Fn(&Packet) -> bool) -> Vec<Packet> {
+    pub(super) fn take(&mut self, predicate: impl Fn(&Packet) -> bool) -> Vec<Packet> {
         let all = std::mem::take(&mut self.net).into_iter();
-        let (taken, left): (VecDeque<Packet>, VecDeque<Packet>) = all.partition(|p| which(p));
+        let (taken, left): (VecDeque<Packet>, VecDeque<Packet>) = all.partition(|p| predicate(p));
         self.net = left;
         taken.into()
     }
 
     /// Delivers what `which` names, once, in order, and nothing that comes of it. How many there were.
-    pub(super) fn deliver_if(&mut self, which: impl Fn(&Packet) -> bool) -> usize {
-        let taken = self.take(which);
+    pub(super) fn deliver_if(&mut self, predicate: impl Fn(&Packet) -> bool) -> usize {
+        let taken = self.take(predicate);
         let count = taken.len();
         for packet in taken {
             if self.is_cut(packet.from, packet.to) {
                 self.lose(packet);
             } else {
-                self.hand_in(packet);
+                self.deliver_packet(packet);
             }
         }
         count
@@ -137,21 +139,26 @@ impl Group {
 
     /// Delivers until nothing is under way.
     pub(super) fn settle(&mut self) {
-        self.settle_but(|_| false);
+        self.settle_except(|_| false);
     }
 
     /// The same, except for what `held` names, which stays under way.
-    pub(super) fn settle_but(&mut self, held: impl Fn(&Packet) -> bool) {
+    pub(super) fn settle_except(&mut self, held: impl Fn(&Packet) -> bool) {
         for _ in 0..20_000 {
-            let Some(place) = self.net.iter().position(|packet| !held(packet)) else { return };
-            self.deliver(place);
+            let Some(position) = self.net.iter().position(|packet| !held(packet)) else { return };
+            self.deliver(position);
         }
         panic!("the network never comes to rest");
     }
 }
 
 /// What the node's handle does with a request.
-pub(super) fn hear(state: &mut NodeState, request: &RaftRequest, reply: ReplyTo, step: &mut Step) {
+pub(super) fn dispatch_request(
+    state: &mut NodeState,
+    request: &RaftRequest,
+    reply: ReplyTo,
+    step: &mut Step,
+) {
     match request {
         RaftRequest::RequestVote(request) => state.on_request_vote(request, reply, step),
         RaftRequest::AppendEntries(request) => {

@@ -18,25 +18,25 @@ pub(super) fn status() -> Status {
 
 /// How a task ended, with the code.
 #[track_caller]
-fn check(group: &Group, task: u64, ending: &str, code: RaftError) {
-    assert_eq!(group.ending(task), ending);
-    let endings = group.endings.lock();
-    assert_eq!(endings[&task][0].status().error(), code);
+fn check(group: &Group, task: u64, outcome: &str, code: RaftError) {
+    assert_eq!(group.outcome(task), outcome);
+    let outcomes = group.outcomes.lock();
+    assert_eq!(outcomes[&task][0].status().error(), code);
 }
 
 #[test]
 fn non_leader_rejects_tasks() {
     let mut group = Group::new(3);
     let task = group.propose(0, 2);
-    check(&group, task, "refused", RaftError::EPERM);
-    check(&group, task + 1, "refused", RaftError::EPERM);
+    check(&group, task, "rejected", RaftError::EPERM);
+    check(&group, task + 1, "rejected", RaftError::EPERM);
     group.elect(0);
     group.act(0, |state, step| state.on_shutdown(step));
     let task = group.propose(0, 1);
-    check(&group, task, "refused", RaftError::ENODESHUTDOWN);
+    check(&group, task, "rejected", RaftError::ENODESHUTDOWN);
     group.act(1, |state, step| state.on_error(&status(), step));
     let task = group.propose(1, 1);
-    check(&group, task, "refused", RaftError::EPERM);
+    check(&group, task, "rejected", RaftError::EPERM);
 }
 
 #[test]
@@ -48,10 +48,10 @@ fn expected_term_mismatch_rejects_only_that_task() {
     });
     let mut tasks = tasks.collect();
     group.act(0, |state, step| state.on_apply(&mut tasks, step));
-    check(&group, 2, "refused", RaftError::EPERM);
-    assert_eq!((group.ending(1), group.ending(3)), ("committed", "committed"));
-    let endings = group.endings.lock();
-    let index = |task: u64| match &endings[&task][0] {
+    check(&group, 2, "rejected", RaftError::EPERM);
+    assert_eq!((group.outcome(1), group.outcome(3)), ("committed", "committed"));
+    let outcomes = group.outcomes.lock();
+    let index = |task: u64| match &outcomes[&task][0] {
         Outcome::Committed(committed) => committed.id.index.0,
         _ => 0,
     };
@@ -81,15 +81,15 @@ fn commit_before_step_down_in_same_iteration_is_reported() {
     group.slow(0);
     let task = group.queue(0, 1);
     let other = group.queue(0, 1);
-    group.turn(0);
+    group.run_iteration(0);
     // Durable and deposed, and only then a turn.
     while group.write(0) {}
-    let ticket = group.members[0].disk.sync().unwrap();
-    group.step(0, |state, step| state.on_durable(ticket, step));
+    let write_id = group.members[0].disk.sync().unwrap();
+    group.step(0, |state, step| state.on_durable(write_id, step));
     let late = group.queue(0, 1);
     group.step(0, |state, step| state.step_down(Term(5), Reason::VoteTimeout, step));
-    group.turn(0);
-    assert_eq!((group.ending(task), group.ending(other)), ("committed", "committed"));
+    group.run_iteration(0);
+    assert_eq!((group.outcome(task), group.outcome(other)), ("committed", "committed"));
     check(&group, late, "unknown", RaftError::EPERM);
 }
 
@@ -99,10 +99,15 @@ fn leader_writes_queued_entries_when_stepping_down() {
     group.elect(0);
     let task = group.queue(0, 3);
     group.heartbeat(1, 0, 4).accepted();
-    assert_eq!(group.ending(task), "unknown");
+    assert_eq!(group.outcome(task), "unknown");
     assert_eq!(group.disk(0).durable.log.len(), 4, "the log on the disk has no hole");
-    let replaced =
-        super::messages::append((1, 0), 4, super::support::at(1, 1), &[super::support::data(2, 4)], 1);
+    let replaced = super::messages::append(
+        (1, 0),
+        4,
+        super::support::at(1, 1),
+        &[super::support::data(2, 4)],
+        1,
+    );
     assert!(group.append(replaced).accepted().unwrap().1);
     assert_eq!(group.disk(0).durable.log.len(), 2);
 }
@@ -117,7 +122,7 @@ fn shutdown_completes_every_task_once() {
         group.act(0, |state, step| state.on_shutdown(step));
     }
     for task in task..task + 3 {
-        assert_eq!(group.ending(task), "unknown");
+        assert_eq!(group.outcome(task), "unknown");
     }
     assert_eq!(group.state(0).role(), Role::Shutting);
     check_timers(&group);
@@ -129,8 +134,8 @@ fn leader_error_stops_timers_and_replication() {
     group.elect(0);
     let task = group.queue(0, 1);
     group.act(0, |state, step| state.on_error(&status(), step));
-    assert_eq!(group.ending(task), "unknown");
-    let story: Vec<&str> = (group.members[0].notices.iter())
+    assert_eq!(group.outcome(task), "unknown");
+    let events: Vec<&str> = (group.members[0].notices.iter())
         .map(|notice| match notice {
             FsmNotice::LeaderStart(_) => "start",
             FsmNotice::LeaderStop(_) => "stop",
@@ -138,7 +143,7 @@ fn leader_error_stops_timers_and_replication() {
             _ => "follow",
         })
         .collect();
-    assert_eq!(story, ["start", "stop", "error"]);
+    assert_eq!(events, ["start", "stop", "error"]);
     check_timers(&group);
     for kind in TimerKind::ALL {
         group.fire(0, kind);
@@ -207,7 +212,7 @@ fn invariant_violation_responds_outside_lock() {
     assert!(vote.get().is_none(), "it waits for the disk");
     group.step(0, |state, step| state.on_invariant_violation("test", step));
     assert!(vote.get().is_none());
-    group.turn(0);
+    group.run_iteration(0);
     assert!(vote.get().expect("the peer need not wait for its timeout").is_err());
 }
 
@@ -219,16 +224,16 @@ fn full_log_rejects_tasks_until_applied() {
     group.elect(0);
     let first = group.propose(0, 8);
     let busy = group.propose(0, 1);
-    check(&group, busy, "refused", RaftError::EBUSY);
+    check(&group, busy, "rejected", RaftError::EBUSY);
     group.settle();
-    assert_eq!(group.ending(first), "committed");
+    assert_eq!(group.outcome(first), "committed");
     let again = group.propose(0, 1);
     group.settle();
     // The peers' logs were full, too, until they heard of the commit.
-    group.pass(200);
+    group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    assert_eq!(group.ending(again), "committed");
+    assert_eq!(group.outcome(again), "committed");
 }
 
 #[test]
@@ -240,7 +245,7 @@ fn node_that_fails_before_start_stays_failed() {
     group.act(0, NodeState::on_start);
     assert_eq!(group.state(0).role(), Role::Error);
     let task = group.propose(0, 1);
-    check(&group, task, "refused", RaftError::EPERM);
+    check(&group, task, "rejected", RaftError::EPERM);
 }
 
 #[test]
@@ -252,7 +257,7 @@ fn batch_exceeds_log_limit_by_at_most_one_request() {
     group.elect(0);
     let first = group.propose(0, 100);
     group.settle();
-    let committed = (first..first + 100).filter(|&task| group.ending(task) == "committed").count();
+    let committed = (first..first + 100).filter(|&task| group.outcome(task) == "committed").count();
     assert!((6..=10).contains(&committed), "{committed}");
-    check(&group, first + 99, "refused", RaftError::EBUSY);
+    check(&group, first + 99, "rejected", RaftError::EBUSY);
 }

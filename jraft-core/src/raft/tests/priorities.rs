@@ -5,9 +5,9 @@ use std::time::Duration;
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
 use super::disk::Image;
-use super::net::{Load, Packet, lost};
+use super::net::{Packet, Payload, lost};
 use super::support::{Group, log, peer};
-use super::transfer::asks_to_stand;
+use super::transfer::is_timeout_now;
 use crate::node_status::Role;
 
 /// Members with these priorities and an entry. The timers fire in the order of their times.
@@ -129,7 +129,7 @@ fn zero_priority_member_replicates_missing_entries_then_transfers() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
     let last = group.state(0).last_log();
     group.heal();
     let (leader, after) = group.kill_leader();
@@ -138,7 +138,7 @@ fn zero_priority_member_replicates_missing_entries_then_transfers() {
     group.run(2);
     assert_eq!(group.leader(), Some(1));
     assert!(group.state(1).committed() > last.index);
-    assert_eq!(group.truth.stats.elections, 3);
+    assert_eq!(group.checker.stats.elections, 3);
 }
 
 #[test]
@@ -146,31 +146,35 @@ fn member_deferring_to_higher_priority_reports_reason() {
     let mut group = with_priorities(&[100, 50, 0], NodeOptions::default());
     group.crash(0, 0, false);
     group.crash(1, 0, false);
-    let told = |group: &Group| group.state(2).no_leader().map(ToString::to_string);
+    let no_leader = |group: &Group| group.state(2).no_leader().map(ToString::to_string);
     group.run(10);
-    assert!(told(&group).unwrap().contains("c:1 cannot campaign: it is waiting for"));
+    assert!(no_leader(&group).unwrap().contains("c:1 cannot campaign: it is waiting for"));
     group.run(20);
-    assert!(told(&group).unwrap().contains("a:1::100 is unreachable"), "{:?}", told(&group));
+    assert!(
+        no_leader(&group).unwrap().contains("a:1::100 is unreachable"),
+        "{:?}",
+        no_leader(&group)
+    );
 }
 
 #[test]
 fn removed_leader_transfers_to_zero_priority_as_last_resort() {
     let mut group = with_priorities(&[100, 0, 0], NodeOptions::default());
     group.run(10);
-    let mut answer = group.change(0, &ConfigurationChange::remove_peers([peer(0)]));
+    let mut response = group.change(0, &ConfigurationChange::remove_peers([peer(0)]));
     group.settle();
-    assert!(answer.try_recv().expect("the change has ended").is_ok());
+    assert!(response.try_recv().expect("the change has ended").is_ok());
     assert!([Some(1), Some(2)].contains(&group.leader()), "without any timeout");
     group.run(20);
-    assert_eq!(group.truth.stats.elections, 2, "it stays");
+    assert_eq!(group.checker.stats.elections, 2, "it stays");
 }
 
 #[test]
 fn transfer_target_among_equal_logs_is_chosen_by_priority() {
     for (priorities, successor) in [([1, 80, 100], 2), ([1, 0, -1], 2), ([1, 100, 80], 1)] {
         let mut group = with_priorities(&priorities, NodeOptions::default());
-        group.depose(0);
-        let _answer = group.transfer(0, None);
+        group.force_election(0);
+        let _response = group.transfer(0, None);
         group.settle();
         assert_eq!(group.state(successor).role(), Role::Leader, "{priorities:?}");
     }
@@ -192,7 +196,7 @@ fn manual_transfer_delays_priority_transfer() {
     let mut group = with_priorities(&[100, 60, 0], preferring());
     group.run(10);
     for to in [1, 2] {
-        let _answer = group.transfer(0, Some(to));
+        let _response = group.transfer(0, Some(to));
         group.run(9);
         assert_eq!(group.leader(), Some(to));
         group.run(3);
@@ -203,18 +207,23 @@ fn manual_transfer_delays_priority_transfer() {
 #[test]
 fn failed_priority_transfer_backs_off() {
     let mut group = with_priorities(&[10, 100, 10], preferring());
-    group.depose(0);
-    let mut asked = 0;
+    group.force_election(0);
+    let mut attempts = 0;
     for _ in 0..200 {
         group.next_timer();
-        for packet in group.take(asks_to_stand) {
-            asked += 1;
-            group.hand_in(Packet { load: Load::Answer(Err(lost())), to: 0, from: 1, ..packet });
+        for packet in group.take(is_timeout_now) {
+            attempts += 1;
+            group.deliver_packet(Packet {
+                payload: Payload::Response(Err(lost())),
+                to: 0,
+                from: 1,
+                ..packet
+            });
         }
-        group.settle_but(|packet| packet.kind() == "TimeoutNow");
+        group.settle_except(|packet| packet.kind() == "TimeoutNow");
     }
     assert_eq!(group.state(0).role(), Role::Leader);
-    assert!((1..=3).contains(&asked), "asked {asked} times");
+    assert!((1..=3).contains(&attempts), "asked {attempts} times");
 }
 
 #[test]
@@ -222,9 +231,9 @@ fn priority_transfer_to_partitioned_member_backs_off() {
     let mut group = with_priorities(&[50, 100, 10, 10, 10], preferring());
     group.cut = (2..5).flat_map(|other| [(1, other), (other, 1)]).collect();
     group.run(10);
-    let before = group.truth.stats.elections;
+    let before = group.checker.stats.elections;
     group.run(300);
     // After 10, 20, 40, 80 and 160 timeouts.
-    let elections = group.truth.stats.elections - before;
+    let elections = group.checker.stats.elections - before;
     assert!((3..=8).contains(&elections), "{elections} elections");
 }

@@ -3,7 +3,7 @@
 use jraft_spi::{Configuration, ConfigurationChange as Change, NodeOptions, RaftError, Status};
 
 use super::disk::Image;
-use super::membership::{Answer, conf, error_of, refusal_of};
+use super::membership::{ResponseReceiver, conf, error_of, rejection_of};
 use super::support::{Group, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{ChangeError, TimerKind};
@@ -15,7 +15,7 @@ use crate::raft::state::reason::Reason;
 fn commit(group: &mut Group, leader: usize, count: u64) {
     let first = group.propose(leader, count);
     group.settle();
-    assert_eq!(group.ending(first + count - 1), "committed");
+    assert_eq!(group.outcome(first + count - 1), "committed");
 }
 
 /// Asserts that these members have the same log, with `commands` commands, and have applied it.
@@ -31,14 +31,14 @@ fn assert_same(group: &mut Group, members: &[usize], commands: usize) {
 }
 
 /// Waits for a change, which takes five election timeouts if a new voter is down.
-fn finish(group: &mut Group, response: Answer) -> Answer {
+fn finish(group: &mut Group, response: ResponseReceiver) -> ResponseReceiver {
     group.settle();
     group.run(7);
     response
 }
 
 #[track_caller]
-fn assert_changed(group: &mut Group, response: Answer, voters: &[usize]) {
+fn assert_changed(group: &mut Group, response: ResponseReceiver, voters: &[usize]) {
     assert_eq!(finish(group, response).try_recv().unwrap().unwrap(), conf(voters));
 }
 
@@ -53,7 +53,7 @@ fn membership_change_without_leader_fails_with_eperm() {
 
 #[test]
 fn peers_join_one_at_a_time_and_only_when_up() {
-    let mut group = Group::with_strangers(4, &[0]);
+    let mut group = Group::with_non_members(4, &[0]);
     commit(&mut group, 0, 10);
     let add = |i| Change::add_peers([peer(i)]);
     group.changes(0, &add(1));
@@ -68,7 +68,7 @@ fn peers_join_one_at_a_time_and_only_when_up() {
     group.start(2);
     assert_changed(&mut group, response, &[0, 1, 2]);
     let duplicate = Status::new(RaftError::EINVAL, "c:1 already exists in current configuration");
-    assert_eq!(refusal_of(group.change(0, &add(2))), duplicate);
+    assert_eq!(rejection_of(group.change(0, &add(2))), duplicate);
     assert_same(&mut group, &[0, 1, 2], 10);
 }
 
@@ -114,7 +114,7 @@ fn survivor_resets_group_and_adds_wiped_members() {
 
 #[test]
 fn several_voters_are_added_only_when_all_are_up() {
-    let mut group = Group::with_strangers(3, &[0]);
+    let mut group = Group::with_non_members(3, &[0]);
     commit(&mut group, 0, 10);
     let set = |voters: &[usize]| Change::set_all(conf(voters));
     group.crash(1, 0, false);
@@ -152,7 +152,7 @@ fn joint_configuration_waits_for_new_quorum() {
 #[test]
 fn every_catch_up_outcome_reaches_caller() {
     let pending = || {
-        let mut group = Group::with_strangers(4, &[0, 1, 2]);
+        let mut group = Group::with_non_members(4, &[0, 1, 2]);
         group.elect(0);
         group.crash(3, 0, false);
         let response = group.change(0, &Change::add_peers([peer(3)]));
@@ -177,14 +177,14 @@ fn every_catch_up_outcome_reaches_caller() {
 
 #[test]
 fn new_learner_reads_at_index_of_its_addition() {
-    let mut group = Group::with_strangers(4, &[0, 1, 2]);
+    let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
     commit(&mut group, 0, 10);
     let members: Configuration = "a:1,b:1,c:1,d:1/learner".parse().unwrap();
     assert_eq!(group.changes(0, &Change::add_learners([peer(3)])), members);
     let read = group.read_index(3);
     group.settle();
-    assert_eq!(Group::is_told(&read), Some(Ok(12)));
+    assert_eq!(Group::read_result(&read), Some(Ok(12)));
 }
 
 #[test]
@@ -196,10 +196,10 @@ fn read_fails_one_acknowledgement_short_of_quorum() {
     group.isolate(3);
     let read = group.read_index(0);
     group.settle();
-    assert_eq!(Group::is_told(&read), None, "two of four have confirmed the leader");
-    group.pass(2001);
+    assert_eq!(Group::read_result(&read), None, "two of four have confirmed the leader");
+    group.advance_ms(2001);
     group.fire(0, TimerKind::Heartbeat);
-    let error = Group::is_told(&read).expect("the read has ended").unwrap_err();
+    let error = Group::read_result(&read).expect("the read has ended").unwrap_err();
     assert!(error.starts_with("read-index request timeout"), "{error}");
 }
 
@@ -210,9 +210,9 @@ fn follower_read_fails_with_leader_error() {
     let read = group.read_index(1);
     let request = group.take(|packet| packet.kind() == "ReadIndex").remove(0);
     let status = Reason::NotLeader.status();
-    group.answer(request, Err(jraft_spi::rpc::RpcError::Remote(status.clone())));
+    group.respond(request, Err(jraft_spi::rpc::RpcError::Remote(status.clone())));
     group.settle();
-    let error = Group::is_told(&read).expect("the read has ended").unwrap_err();
+    let error = Group::read_result(&read).expect("the read has ended").unwrap_err();
     assert!(error.contains(status.message()), "{error}");
     assert_eq!(group.state(1).role(), Role::Follower);
 }

@@ -11,12 +11,12 @@ use jraft_spi::{
     ConfigurationChange, ConfigurationEntry, LogIndex, NodeId, NodeOptions, RaftError, Status, Term,
 };
 
-use super::messages::{append, append_answer, vote_answer};
 use super::disk::{Image, voted};
-use super::net::{Load, Packet, lost};
+use super::messages::{append, append_response, vote_response};
+use super::net::{Packet, Payload, lost};
 use super::random::check_timers;
 use super::support::{Group, at, log, peer};
-use super::transfer::asks_to_stand;
+use super::transfer::is_timeout_now;
 use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step, TimerKind};
 use crate::raft::state::ids::WriteId;
@@ -31,14 +31,14 @@ fn probing(size: usize) -> Group {
     let conf = super::support::NAMES[..size].join(",");
     let mut group = Group::from(NodeOptions::default(), vec![image; size], &conf);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    group.settle_but(|packet| packet.kind() == "Append");
+    group.settle_except(|packet| packet.kind() == "Append");
     assert_eq!(group.state(0).role(), Role::Leader);
     group
 }
 
 fn request(packet: &Packet) -> &AppendEntriesRequest {
-    match &packet.load {
-        Load::Request(RaftRequest::AppendEntries(request)) => request,
+    match &packet.payload {
+        Payload::Request(RaftRequest::AppendEntries(request)) => request,
         other => panic!("{other:?}"),
     }
 }
@@ -71,12 +71,12 @@ fn failed_probe_is_retried_after_pause() {
         let probe = group.take(|_| true).remove(0);
         // The second failure arrives during the pause, and does not extend it.
         for millis in [99, 1] {
-            group.answer(probe.clone(), Err(error.clone()));
+            group.respond(probe.clone(), Err(error.clone()));
             group.settle();
             assert!(group.net.is_empty());
-            group.pass(millis);
+            group.advance_ms(millis);
         }
-        group.turn(0);
+        group.run_iteration(0);
         assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0)]);
     }
 }
@@ -108,7 +108,7 @@ fn heartbeats_continue_after_any_response() {
         group.fire(0, TimerKind::Heartbeat);
         let mut heartbeats = group.take(|packet| packet.kind() == "Heartbeat");
         assert_eq!(heartbeats.len(), 1);
-        group.answer(heartbeats.remove(0), Ok(append_answer(2, success, Some(11))));
+        group.respond(heartbeats.remove(0), Ok(append_response(2, success, Some(11))));
         group.settle();
         check_timers(&group);
     }
@@ -118,16 +118,16 @@ fn heartbeats_continue_after_any_response() {
 fn timeout_now_waits_for_target_until_transfer_expires() {
     for expires in [false, true] {
         let mut group = probing(3);
-        group.settle_but(|packet| packet.to == 2);
+        group.settle_except(|packet| packet.to == 2);
         let _response = group.transfer(0, Some(2));
-        assert!(!group.net.iter().any(asks_to_stand), "the target lacks entry 11");
+        assert!(!group.net.iter().any(is_timeout_now), "the target lacks entry 11");
         if expires {
-            group.pass(10_000);
-            group.turn(0);
+            group.advance_ms(10_000);
+            group.run_iteration(0);
         }
-        group.settle_but(asks_to_stand);
+        group.settle_except(is_timeout_now);
         assert_eq!(group.state(2).last_log(), at(11, 2));
-        assert_eq!(group.take(asks_to_stand).len(), usize::from(!expires));
+        assert_eq!(group.take(is_timeout_now).len(), usize::from(!expires));
     }
 }
 
@@ -137,7 +137,7 @@ fn stopping_leader_sends_timeout_now_and_ignores_failure() {
     group.settle();
     group.act(0, NodeState::on_shutdown);
     assert_eq!(group.state(0).replicators().count(), 0);
-    let mut sent = group.take(asks_to_stand);
+    let mut sent = group.take(is_timeout_now);
     assert_eq!(sent.len(), 1);
     group.lose(sent.remove(0));
     group.deliver(0);
@@ -169,17 +169,17 @@ fn every_member_has_replicator_even_if_unreachable() {
 fn only_leader_has_pending_entries_and_only_quorum_commits() {
     let mut group = Group::new(3);
     let early = group.propose(0, 1);
-    assert_eq!(group.ending(early), "refused");
+    assert_eq!(group.outcome(early), "rejected");
     group.elect(0);
     let task = group.propose(0, 1);
     let requests = group.take(|_| true);
-    assert_eq!((group.ending(task), group.state(0).committed()), ("open", LogIndex(1)));
+    assert_eq!((group.outcome(task), group.state(0).committed()), ("pending", LogIndex(1)));
 
     // A leader takes no commit index from others: this request is a conflict between two leaders.
     group.append(append((1, 0), 1, at(2, 1), &[], 2));
-    assert_eq!((group.state(0).role(), group.ending(task)), (Role::Follower, "unknown"));
+    assert_eq!((group.state(0).role(), group.outcome(task)), (Role::Follower, "unknown"));
     for request in requests {
-        group.answer(request, Ok(append_answer(1, true, None)));
+        group.respond(request, Ok(append_response(1, true, None)));
     }
     group.settle();
     assert_eq!(group.state(0).committed(), LogIndex(1));
@@ -209,11 +209,11 @@ impl Compacted {
     /// Wins the election, finds that the peer's log ends at 5, and sends it the snapshot.
     fn installing() -> (Self, SentRequest) {
         let mut node = Self::open();
-        node.turn(NodeState::on_start);
-        let vote = node.turn(|state, step| state.elect_self(Reason::TimeoutNow, step));
-        let mut sent = node.respond(&vote[0], Ok(vote_answer(2, true)));
+        node.run_iteration(NodeState::on_start);
+        let vote = node.run_iteration(|state, step| state.elect_self(Reason::TimeoutNow, step));
+        let mut sent = node.respond(&vote[0], Ok(vote_response(2, true)));
         while matches!(sent[0].kind, RequestKind::Append { .. }) {
-            sent = node.respond(&sent[0], Ok(append_answer(2, false, Some(5))));
+            sent = node.respond(&sent[0], Ok(append_response(2, false, Some(5))));
         }
         assert!(
             matches!(sent[..], [SentRequest { kind: RequestKind::Snapshot { last, .. }, .. }] if last.0 == 11)
@@ -222,7 +222,10 @@ impl Compacted {
     }
 
     /// Runs a decision and finishes its writes. Returns the requests that were sent.
-    fn turn(&mut self, decide: impl FnOnce(&mut NodeState, &mut Step)) -> Vec<SentRequest> {
+    fn run_iteration(
+        &mut self,
+        decide: impl FnOnce(&mut NodeState, &mut Step),
+    ) -> Vec<SentRequest> {
         let mut step = Step { now: self.now, effects: Vec::new() };
         decide(&mut self.state, &mut step);
         self.state.on_iteration_end(LogIndex(11), &mut step);
@@ -233,8 +236,8 @@ impl Compacted {
                 Effect::Send { sent, .. } | Effect::SendSnapshot { sent, .. } => {
                     requests.push(sent)
                 }
-                Effect::Write { write_id: ticket, .. } => {
-                    requests.extend(self.persist(ticket));
+                Effect::Write { write_id, .. } => {
+                    requests.extend(self.persist(write_id));
                 }
                 _ => {}
             }
@@ -242,8 +245,8 @@ impl Compacted {
         requests
     }
 
-    fn persist(&mut self, ticket: WriteId) -> Vec<SentRequest> {
-        self.turn(|state, step| state.on_durable(ticket, step))
+    fn persist(&mut self, write_id: WriteId) -> Vec<SentRequest> {
+        self.run_iteration(|state, step| state.on_durable(write_id, step))
     }
 
     fn respond(
@@ -251,7 +254,7 @@ impl Compacted {
         sent: &SentRequest,
         response: Result<RaftResponse, RpcError>,
     ) -> Vec<SentRequest> {
-        self.turn(|state, step| state.on_response(sent, response, step))
+        self.run_iteration(|state, step| state.on_response(sent, response, step))
     }
 }
 
@@ -281,7 +284,7 @@ fn failed_install_is_retried_after_pause() {
         assert!(node.respond(&install, failure).is_empty());
         assert_eq!(node.state.replicator(&peer(1)).matched(), LogIndex::ZERO);
         node.now = node.now + Duration::from_millis(100);
-        assert_eq!(node.turn(|_, _| {}).len(), 1);
+        assert_eq!(node.run_iteration(|_, _| {}).len(), 1);
         assert_eq!(node.state.role(), Role::Leader);
     }
 }

@@ -6,7 +6,7 @@ use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{Endpoint, NodeOptions};
 
-use super::messages::{append_answer, vote_answer};
+use super::messages::{append_response, vote_response};
 use super::net::Packet;
 use super::support::{Group, peer};
 use crate::node_status::Role;
@@ -19,47 +19,47 @@ fn is_entries(packet: &Packet) -> bool {
 }
 
 /// Delivers an answer to a pre-vote or to a request of the leader.
-fn reply(group: &mut Group, to: &Packet, answer: jraft_spi::message::RaftResponse) {
-    group.answer(to.clone(), Ok(answer));
+fn reply(group: &mut Group, to: &Packet, response: jraft_spi::message::RaftResponse) {
+    group.respond(to.clone(), Ok(response));
     group.deliver_if(|packet| !packet.is_request());
 }
 
 /// A pre-vote of node 0, in a group of five.
 fn pre_votes() -> (Group, Vec<Packet>) {
-    let mut group = Group::founded(5, NodeOptions::default());
-    group.pass(2000);
+    let mut group = Group::bootstrapped(5, NodeOptions::default());
+    group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
-    let asked = group.take(|packet| packet.kind() == "PreVote");
-    assert_eq!(asked.len(), 4);
-    (group, asked)
+    let requests = group.take(|packet| packet.kind() == "PreVote");
+    assert_eq!(requests.len(), 4);
+    (group, requests)
 }
 
 #[test]
 fn pre_vote_needs_quorum_of_grants() {
-    let (mut group, asked) = pre_votes();
-    reply(&mut group, &asked[0], vote_answer(0, true));
+    let (mut group, requests) = pre_votes();
+    reply(&mut group, &requests[0], vote_response(0, true));
     assert_eq!(group.state(0).role(), Role::Follower, "two of five");
-    reply(&mut group, &asked[0], vote_answer(0, true));
+    reply(&mut group, &requests[0], vote_response(0, true));
     assert_eq!(group.state(0).role(), Role::Follower, "one voter counts once");
-    reply(&mut group, &asked[1], vote_answer(0, true));
+    reply(&mut group, &requests[1], vote_response(0, true));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Candidate, 1));
 }
 
 #[test]
 fn pre_vote_rejections_do_not_count() {
-    let (mut group, asked) = pre_votes();
-    for packet in &asked {
-        reply(&mut group, packet, vote_answer(0, false));
+    let (mut group, requests) = pre_votes();
+    for packet in &requests {
+        reply(&mut group, packet, vote_response(0, false));
     }
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 0));
 }
 
 #[test]
 fn pre_vote_grants_from_older_term_do_not_count() {
-    let (mut group, asked) = pre_votes();
+    let (mut group, requests) = pre_votes();
     group.heartbeat(4, 0, 1).accepted();
-    for packet in &asked {
-        reply(&mut group, packet, vote_answer(0, true));
+    for packet in &requests {
+        reply(&mut group, packet, vote_response(0, true));
     }
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 1));
 }
@@ -70,10 +70,10 @@ fn error_after_response_does_not_block_replicator() {
     group.elect(0);
     group.propose(0, 1);
     let sent = group.take(is_entries);
-    group.hand_in(sent[0].clone());
+    group.deliver_packet(sent[0].clone());
     assert_eq!(group.deliver_if(|packet| !packet.is_request()), 1);
     group.lose(sent[0].clone());
-    group.settle_but(is_entries);
+    group.settle_except(is_entries);
     group.propose(0, 1);
     let again = group.take(is_entries);
     assert!(again.iter().any(|packet| packet.to == sent[0].to), "the next entry leaves at once");
@@ -84,18 +84,18 @@ fn heartbeat_mismatch_from_before_reset_starts_no_probe() {
     let mut group = Group::new(3);
     group.elect(0);
     group.fire(0, TimerKind::Heartbeat);
-    let beat = group.take(|packet| packet.kind() == "Heartbeat" && packet.to == 1);
+    let heartbeat = group.take(|packet| packet.kind() == "Heartbeat" && packet.to == 1);
     group.propose(0, 1);
     for packet in group.take(|packet| packet.to == 1) {
         group.lose(packet);
     }
     group.settle();
-    group.pass(1000);
+    group.advance_ms(1000);
     // The turn finds the peer no longer blocked: a probe, then the entry.
     group.act(0, |_, _step| ());
     group.settle();
     assert_eq!(group.disk(1).durable.log, group.disk(0).durable.log);
-    reply(&mut group, &beat[0], append_answer(1, false, Some(0)));
+    reply(&mut group, &heartbeat[0], append_response(1, false, Some(0)));
     assert!(group.net.is_empty(), "{:?}", group.net.front().map(Packet::append_kind));
 }
 
@@ -110,7 +110,7 @@ fn unreadable_log_fails_leader() {
 
 #[test]
 fn repeated_peer_failures_are_logged_with_backoff() {
-    assert_eq!(told_of(&[super::net::lost()], 12), [1, 2, 4, 8]);
+    assert_eq!(logged_failures(&[super::net::lost()], 12), [1, 2, 4, 8]);
 }
 
 #[test]
@@ -118,25 +118,29 @@ fn peer_failure_of_new_kind_is_logged_immediately() {
     let to: Endpoint = "b:1".parse().unwrap();
     let after =
         |millis| RpcError::TimedOut { to: to.clone(), after: Duration::from_millis(millis) };
-    let why = || "connection refused".to_owned();
-    let refused = RpcError::NotConnected { to: to.clone(), reason: why() };
+    let reason = || "connection refused".to_owned();
+    let refused = RpcError::NotConnected { to: to.clone(), reason: reason() };
     assert_eq!(
-        told_of(&[after(1), after(2), after(3), after(4), after(5), refused], 6),
+        logged_failures(&[after(1), after(2), after(3), after(4), after(5), refused], 6),
         [1, 2, 4, 6]
     );
-    let turns = [after(1), RpcError::ConnectionLost { to: to.clone(), reason: why() }];
-    assert_eq!(told_of(&turns, 16), [1, 2, 3, 4, 7, 8, 15, 16], "no more if they take turns");
+    let alternating = [after(1), RpcError::ConnectionLost { to: to.clone(), reason: reason() }];
+    assert_eq!(
+        logged_failures(&alternating, 16),
+        [1, 2, 3, 4, 7, 8, 15, 16],
+        "no more if they take turns"
+    );
 }
 
 /// Which of so many failures are worth a line.
-fn told_of(errors: &[RpcError], failures: usize) -> Vec<usize> {
+fn logged_failures(errors: &[RpcError], failures: usize) -> Vec<usize> {
     let mut group = Group::new(2);
     group.elect(0);
-    let mut told = Vec::new();
+    let mut logged = Vec::new();
     for (failure, error) in (1..=failures).zip(errors.iter().cycle()) {
         group.queue(0, 1);
-        group.pass(1000);
-        group.turn(0);
+        group.advance_ms(1000);
+        group.run_iteration(0);
         group.run_disks(0);
         let sent = group.take(|packet| packet.kind() == "Append");
         assert_eq!(sent.len(), 1, "failure {failure}");
@@ -146,14 +150,14 @@ fn told_of(errors: &[RpcError], failures: usize) -> Vec<usize> {
             matches!(effect, Effect::LogEvent(_, LogEvent::ReplicationFailed { .. }))
         };
         if group.members[0].outbox.iter().any(is_warning) {
-            told.push(failure);
+            logged.push(failure);
         }
     }
-    told
+    logged
 }
 
 /// How long the leader waits for answers to requests of this kind, of those that it is about to send.
-fn waits_for(group: &Group, kind: AppendKind) -> Vec<Duration> {
+fn timeouts(group: &Group, kind: AppendKind) -> Vec<Duration> {
     let timeout = |effect: &Effect| match effect {
         Effect::Send { request: RaftRequest::AppendEntries(request), timeout, .. }
             if request.kind == kind =>
@@ -170,24 +174,24 @@ fn heartbeats_and_probes_have_own_timeouts() {
     let options = NodeOptions::default();
     let (election, rpc) = (options.election_timeout_ms, options.rpc.rpc_default_timeout);
     let mut group = Group::with(2, options);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.kind() == "Vote");
     let vote = group.take(|packet| packet.kind() == "Vote").remove(0);
-    let super::net::Load::Answer(Ok(answer)) = vote.load else { panic!("it votes") };
-    group.step(0, |state, step| state.on_response(&vote.sent, Ok(answer), step));
+    let super::net::Payload::Response(Ok(response)) = vote.payload else { panic!("it votes") };
+    group.step(0, |state, step| state.on_response(&vote.sent, Ok(response), step));
     let applied = group.members[0].applied;
     group.step(0, |state, step| state.on_iteration_end(applied, step));
-    assert_eq!(waits_for(&group, AppendKind::Probe), [Duration::from_millis(election)]);
-    group.turn(0);
+    assert_eq!(timeouts(&group, AppendKind::Probe), [Duration::from_millis(election)]);
+    group.run_iteration(0);
     group.run_disks(0);
     group.deliver_if(Packet::is_request);
     let probe = group.take(|packet| packet.kind() == "Append").remove(0);
-    let super::net::Load::Answer(Ok(answer)) = probe.load else { panic!("it matches") };
-    group.step(0, |state, step| state.on_response(&probe.sent, Ok(answer), step));
+    let super::net::Payload::Response(Ok(response)) = probe.payload else { panic!("it matches") };
+    group.step(0, |state, step| state.on_response(&probe.sent, Ok(response), step));
     group.step(0, |state, step| state.on_iteration_end(applied, step));
-    assert_eq!(waits_for(&group, AppendKind::Entries), [Duration::from_millis(rpc)]);
-    group.turn(0);
+    assert_eq!(timeouts(&group, AppendKind::Entries), [Duration::from_millis(rpc)]);
+    group.run_iteration(0);
     group.step(0, |state, step| state.on_heartbeat_tick(step));
-    assert_eq!(waits_for(&group, AppendKind::Heartbeat), [Duration::from_millis(election / 2)]);
+    assert_eq!(timeouts(&group, AppendKind::Heartbeat), [Duration::from_millis(election / 2)]);
 }

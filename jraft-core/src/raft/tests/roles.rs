@@ -6,18 +6,18 @@ use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::message::{RaftResponse, TimeoutNowResponse};
 use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
-use super::messages::{append_answer, vote_answer};
 use super::disk::{Image, voted};
+use super::messages::{append_response, vote_response};
 use super::random::check_timers;
 use super::support::{Group, at, log, peer};
-use super::transfer::asks_to_stand;
+use super::transfer::is_timeout_now;
 use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;
 
-fn founded(size: usize) -> Group {
-    Group::founded(size, NodeOptions::default())
+fn bootstrapped(size: usize) -> Group {
+    Group::bootstrapped(size, NodeOptions::default())
 }
 
 fn led_by_0() -> Group {
@@ -80,10 +80,10 @@ fn leader_change_stops_and_starts_following_once() {
 fn simultaneous_candidates_elect_leader_in_any_message_order() {
     for seed in 0..1000 {
         let mut random = SeededRng::new(seed).stream("order");
-        let mut group = founded(3);
-        group.spread = seed;
+        let mut group = bootstrapped(3);
+        group.jitter_seed = seed;
         group.crash(2, 0, false);
-        group.pass(2000);
+        group.advance_ms(2000);
         for i in 0..2 {
             // Even seeds split the pre-vote, odd seeds the vote.
             if seed % 2 == 0 { group.fire(i, TimerKind::Election) } else { campaign(&mut group, i) }
@@ -178,12 +178,12 @@ fn transferring_leader_adopts_higher_term() {
 #[test]
 fn heartbeat_of_same_term_postpones_election() {
     let mut group = led_by_0();
-    group.pass(900);
+    group.advance_ms(900);
     group.heartbeat(0, 1, 1);
-    group.pass(999);
+    group.advance_ms(999);
     group.fire(1, TimerKind::Election);
     assert!(group.net.is_empty());
-    group.pass(1);
+    group.advance_ms(1);
     group.fire(1, TimerKind::Election);
     assert_eq!(group.take(|packet| packet.kind() == "PreVote").len(), 2);
 }
@@ -191,12 +191,12 @@ fn heartbeat_of_same_term_postpones_election() {
 #[test]
 fn higher_term_in_vote_response_is_adopted_and_not_counted() {
     for kind in ["PreVote", "Vote"] {
-        let mut group = founded(3);
-        group.pass(2000);
+        let mut group = bootstrapped(3);
+        group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
-        group.settle_but(|packet| packet.kind() == kind);
+        group.settle_except(|packet| packet.kind() == kind);
         let request = group.take(|packet| packet.kind() == kind).remove(0);
-        group.answer(request, Ok(vote_answer(4, true)));
+        group.respond(request, Ok(vote_response(4, true)));
         group.settle();
         assert_role(&group, 0, Role::Follower, 4);
         assert_eq!(group.disk(0).durable.meta, voted(4, None));
@@ -207,9 +207,9 @@ fn higher_term_in_vote_response_is_adopted_and_not_counted() {
 fn higher_term_in_timeout_now_response_steps_down() {
     let mut group = led_by_0();
     let _response = group.transfer(0, Some(2));
-    let request = group.take(asks_to_stand).remove(0);
+    let request = group.take(is_timeout_now).remove(0);
     let rejected = TimeoutNowResponse { term: Term(12), success: false };
-    group.answer(request, Ok(RaftResponse::TimeoutNow(rejected)));
+    group.respond(request, Ok(RaftResponse::TimeoutNow(rejected)));
     group.settle();
     assert_role(&group, 0, Role::Follower, 12);
     assert_eq!(group.disk(0).durable.meta.term, Term(12));
@@ -220,37 +220,37 @@ fn higher_term_in_timeout_now_response_steps_down() {
 fn term_rises_once_per_vote_timeout_without_step_down() {
     let mut options = NodeOptions::default();
     options.raft.step_down_when_vote_timedout = false;
-    let mut group = Group::founded(3, options);
+    let mut group = Group::bootstrapped(3, options);
     campaign(&mut group, 0);
     for term in 1..=60 {
         assert_role(&group, 0, Role::Candidate, term);
         assert_eq!(group.take(|_| true).len(), 2, "one request per peer");
-        group.pass(1000);
+        group.advance_ms(1000);
         group.fire(0, TimerKind::Vote);
     }
 }
 
 #[test]
 fn unresponsive_peer_does_not_delay_election() {
-    let mut group = founded(3);
-    group.pass(2000);
+    let mut group = bootstrapped(3);
+    group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
     // No timer fires from here on, and requests to node 2 stay in flight.
-    group.settle_but(|packet| packet.to == 2);
+    group.settle_except(|packet| packet.to == 2);
     assert_role(&group, 0, Role::Leader, 1);
     let task = group.propose(0, 1);
-    group.settle_but(|packet| packet.to == 2);
-    assert_eq!(group.ending(task), "committed");
+    group.settle_except(|packet| packet.to == 2);
+    assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]
 fn vote_timeout_reports_etimedout_and_is_ignored_after_failure() {
-    let mut group = founded(3);
+    let mut group = bootstrapped(3);
     campaign(&mut group, 0);
     group.step(0, |state, step| state.on_vote_timeout(step));
     let reason = group.members[0].outbox.iter().find_map(|effect| match effect {
-        Effect::LogEvent(_, LogEvent::Role { to: (Role::Follower, _), reason: why, .. }) => {
-            Some(why.status())
+        Effect::LogEvent(_, LogEvent::Role { to: (Role::Follower, _), reason, .. }) => {
+            Some(reason.status())
         }
         _ => None,
     });
@@ -266,7 +266,7 @@ fn vote_timeout_reports_etimedout_and_is_ignored_after_failure() {
 
 #[test]
 fn unpersisted_vote_is_free_after_crash() {
-    let mut group = founded(3);
+    let mut group = bootstrapped(3);
     group.slow(0);
     let mut response = group.vote(1, 0, 2, at(1, 0));
     assert_eq!(response.granted(), None);
@@ -280,8 +280,8 @@ fn unpersisted_vote_is_free_after_crash() {
 #[test]
 fn campaign_and_vote_request_share_one_vote_in_either_order() {
     let start = || {
-        let mut group = founded(3);
-        group.pass(2000);
+        let mut group = bootstrapped(3);
+        group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
         group.deliver_if(|packet| packet.is_request());
         group
@@ -305,8 +305,8 @@ fn stop_reason(i: usize, cause: impl FnOnce(&mut Group)) -> Status {
     let mut group = led_by_0();
     cause(&mut group);
     let reason = group.members[i].notices.iter().rev().find_map(|notice| match notice {
-        FsmNotice::LeaderStop(why) | FsmNotice::StopFollowing { reason: why, .. } => {
-            Some(why.status())
+        FsmNotice::LeaderStop(reason) | FsmNotice::StopFollowing { reason, .. } => {
+            Some(reason.status())
         }
         _ => None,
     });
@@ -317,7 +317,7 @@ fn stop_reason(i: usize, cause: impl FnOnce(&mut Group)) -> Status {
 fn callbacks_get_sofajraft_status_codes() {
     let after_timeout = |i, timer| {
         stop_reason(i, |group| {
-            group.pass(3000);
+            group.advance_ms(3000);
             group.fire(i, timer);
         })
     };
@@ -328,7 +328,7 @@ fn callbacks_get_sofajraft_status_codes() {
     let higher_response = stop_reason(0, |group| {
         group.fire(0, TimerKind::Heartbeat);
         let request = group.take(|_| true).remove(0);
-        group.answer(request, Ok(append_answer(2, false, None)));
+        group.respond(request, Ok(append_response(2, false, None)));
         group.settle();
     });
     assert_eq!(higher_response.error(), RaftError::EHIGHERTERMRESPONSE);

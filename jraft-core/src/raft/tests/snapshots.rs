@@ -22,12 +22,12 @@ use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
 
 /// A node alone, and what it wants done.
-struct Lone {
+struct SingleNode {
     state: NodeState,
     now: MonoTime,
 }
 
-type Answer = oneshot::Receiver<Result<RaftResponse, Status>>;
+type ResponseReceiver = oneshot::Receiver<Result<RaftResponse, Status>>;
 
 fn members(index: u64, term: u64) -> ConfigurationEntry {
     ConfigurationEntry {
@@ -37,7 +37,7 @@ fn members(index: u64, term: u64) -> ConfigurationEntry {
     }
 }
 
-impl Lone {
+impl SingleNode {
     /// A follower of term 3 that has entries of these terms behind a snapshot.
     fn new(snapshot: ConfigurationEntry, terms: &[u64], installed: bool) -> Self {
         let mut recovered = Recovered::empty_after(snapshot.id.index);
@@ -94,8 +94,8 @@ impl Lone {
         });
     }
 
-    fn install(&mut self, index: u64) -> (Vec<Effect>, Answer) {
-        let (reply, answer) = reply_to();
+    fn install(&mut self, index: u64) -> (Vec<Effect>, ResponseReceiver) {
+        let (reply, response) = reply_to();
         let request = InstallSnapshotRequest {
             cluster_id: Default::default(),
             group: "g".parse().unwrap(),
@@ -107,27 +107,27 @@ impl Lone {
         };
         let effects =
             self.step(|state, step| state.on_install_snapshot(request, reply, step.now, step));
-        (effects, answer)
+        (effects, response)
     }
 
-    fn news(&mut self, job: JobId, news: SnapshotEvent) -> Vec<Effect> {
-        self.step(|state, step| state.on_snapshot_event(job, news, step))
+    fn on_event(&mut self, job: JobId, event: SnapshotEvent) -> Vec<Effect> {
+        self.step(|state, step| state.on_snapshot_event(job, event, step))
     }
 
     /// Everything that was handed to the disk is there.
-    fn sync(&mut self, ticket: u64) -> Vec<Effect> {
-        self.step(|state, step| state.on_durable(WriteId(ticket), step))
+    fn sync(&mut self, write_id: u64) -> Vec<Effect> {
+        self.step(|state, step| state.on_durable(WriteId(write_id), step))
     }
 }
 
 /// The code of the error with which each answer was given.
-fn answers(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
+fn responses(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
     let is_reply = |effect: &mut Effect| matches!(effect, Effect::Reply { .. });
     let replies = effects.extract_if(.., is_reply).map(|effect| match effect {
-        Effect::Reply { result: Ok(RaftResponse::InstallSnapshot(answer)), .. } => {
-            Ok(answer.success)
+        Effect::Reply { result: Ok(RaftResponse::InstallSnapshot(response)), .. } => {
+            Ok(response.success)
         }
-        Effect::Reply { result: Err(why), .. } => Err(why.status().code()),
+        Effect::Reply { result: Err(reason), .. } => Err(reason.status().code()),
         other => panic!("{other:?}"),
     });
     replies.collect()
@@ -162,37 +162,37 @@ fn job(effects: &[Effect]) -> JobId {
 
 #[test]
 fn snapshot_is_published_once_log_is_durable_to_its_index() {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
     for index in [4, 5] {
         node.append(index);
     }
-    let (sender, mut asked) = oneshot::channel();
+    let (sender, mut response) = oneshot::channel();
     let effects = node.step(|state, step| {
         state.on_snapshot_request(SnapshotResponder(sender), LogIndex(4), step);
     });
     assert_eq!(work(&effects), ["save"]);
     let job = job(&effects);
     let written = SnapshotEvent::Written(LogIndex(4));
-    assert_eq!(work(&node.news(job, written)), [""; 0], "entry 4 is not on the disk yet");
+    assert_eq!(work(&node.on_event(job, written)), [""; 0], "entry 4 is not on the disk yet");
     assert_eq!(work(&node.sync(1)), ["publish { installed: false }"], "entry 5 does not matter");
-    assert!(asked.try_recv().is_err());
-    let done = node.news(job, SnapshotEvent::Published { last: members(4, 3), bytes: 9 });
+    assert!(response.try_recv().is_err());
+    let done = node.on_event(job, SnapshotEvent::Published { last: members(4, 3), bytes: 9 });
     assert!(
         matches!(&done[..], [Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
     );
     assert_eq!(node.state.snapshot(), at(4, 3));
-    assert!(node.news(job, SnapshotEvent::Written(LogIndex(4))).is_empty(), "old news");
+    assert!(node.on_event(job, SnapshotEvent::Written(LogIndex(4))).is_empty(), "old news");
 }
 
 #[test]
 fn log_is_compacted_only_up_to_snapshot() {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit_as_follower(LogIndex(3), step));
     let save = node.step(|state, step| state.save_snapshot(step));
-    node.news(job(&save), SnapshotEvent::Written(LogIndex(2)));
-    node.news(job(&save), SnapshotEvent::Published { last: members(2, 3), bytes: 9 });
+    node.on_event(job(&save), SnapshotEvent::Written(LogIndex(2)));
+    node.on_event(job(&save), SnapshotEvent::Published { last: members(2, 3), bytes: 9 });
     node.now = node.now + Duration::from_secs(1);
     let effects = node.step(|state, step| state.on_iteration_end(LogIndex(3), step));
     assert_eq!(work(&effects), ["compact 3"]);
@@ -202,58 +202,58 @@ fn log_is_compacted_only_up_to_snapshot() {
 
 #[test]
 fn install_replaces_shorter_log_and_responds_when_durable() {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3], false);
     node.step(NodeState::on_start);
-    let (mut effects, _answer) = node.install(9);
-    assert_eq!((work(&effects), answers(&mut effects)), (vec!["fetch 9".to_owned()], vec![]));
+    let (mut effects, _response) = node.install(9);
+    assert_eq!((work(&effects), responses(&mut effects)), (vec!["fetch 9".to_owned()], vec![]));
     let job = job(&effects);
     assert_eq!(
-        work(&node.news(job, SnapshotEvent::Written(LogIndex(9)))),
+        work(&node.on_event(job, SnapshotEvent::Written(LogIndex(9)))),
         ["publish { installed: true }"]
     );
-    let effects = node.news(job, SnapshotEvent::Published { last: members(9, 3), bytes: 5 });
+    let effects = node.on_event(job, SnapshotEvent::Published { last: members(9, 3), bytes: 5 });
     assert_eq!(work(&effects), ["reset 10", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
-    let mut loaded = node.news(job, SnapshotEvent::Loaded);
-    assert_eq!(answers(&mut loaded), [], "the log is not reset on the disk yet");
+    let mut loaded = node.on_event(job, SnapshotEvent::Loaded);
+    assert_eq!(responses(&mut loaded), [], "the log is not reset on the disk yet");
     let mut durable = node.sync(1);
     assert_eq!(work(&durable), ["clearmarker"]);
-    assert_eq!(answers(&mut durable), [Ok(true)]);
+    assert_eq!(responses(&mut durable), [Ok(true)]);
 }
 
 #[test]
 fn install_keeps_later_log_entries() {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
     node.step(NodeState::on_start);
-    let (effects, _answer) = node.install(3);
+    let (effects, _response) = node.install(3);
     let job = job(&effects);
-    node.news(job, SnapshotEvent::Written(LogIndex(3)));
-    let effects = node.news(job, SnapshotEvent::Published { last: members(3, 3), bytes: 5 });
+    node.on_event(job, SnapshotEvent::Written(LogIndex(3)));
+    let effects = node.on_event(job, SnapshotEvent::Published { last: members(3, 3), bytes: 5 });
     assert_eq!(work(&effects), ["clearmarker", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(4, 3), LogIndex(3)));
     // A leader that asks again learns at once that this node has all of it.
-    assert_eq!(answers(&mut node.install(3).0), [Ok(true)]);
+    assert_eq!(responses(&mut node.install(3).0), [Ok(true)]);
 }
 
 #[test]
 fn snapshot_conflicting_with_committed_entry_is_rejected() {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1, 2, 2], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 2, 2], false);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit(LogIndex(2), step));
-    assert_eq!(answers(&mut node.install(2).0), [Err(RaftError::EINVAL.number())]);
+    assert_eq!(responses(&mut node.install(2).0), [Err(RaftError::EINVAL.number())]);
     node.sync(1);
     assert_eq!(node.state.role(), Role::Error);
 }
 
 #[test]
 fn install_is_discarded_if_commit_index_passes_it() {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
     node.step(NodeState::on_start);
-    let (effects, _answer) = node.install(3);
+    let (effects, _response) = node.install(3);
     node.step(|state, step| state.commit_as_follower(LogIndex(4), step));
-    let mut effects = node.news(job(&effects), SnapshotEvent::Written(LogIndex(3)));
+    let mut effects = node.on_event(job(&effects), SnapshotEvent::Written(LogIndex(3)));
     assert_eq!(
-        (work(&effects), answers(&mut effects)),
+        (work(&effects), responses(&mut effects)),
         (vec!["discard".to_owned()], vec![Ok(true)])
     );
 }
@@ -262,46 +262,50 @@ fn install_is_discarded_if_commit_index_passes_it() {
 #[test]
 fn concurrent_install_requests_are_arbitrated() {
     let code = RaftError::number;
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1], false);
     node.step(NodeState::on_start);
     let (first, _one) = node.install(5);
-    assert_eq!(answers(&mut node.install(5).0), [Err(code(RaftError::EINTR))], "the older request");
     assert_eq!(
-        answers(&mut node.install(4).0),
+        responses(&mut node.install(5).0),
+        [Err(code(RaftError::EINTR))],
+        "the older request"
+    );
+    assert_eq!(
+        responses(&mut node.install(4).0),
         [Err(code(RaftError::EINVAL))],
         "a newer one is under way"
     );
     let (mut newer, _two) = node.install(8);
-    assert_eq!(answers(&mut newer), [Err(code(RaftError::EBUSY))]);
+    assert_eq!(responses(&mut newer), [Err(code(RaftError::EBUSY))]);
     assert_eq!(work(&newer), ["interrupt"], "the older one makes room");
     let cancelled = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
-    let mut ended = node.news(job(&first), SnapshotEvent::Failed(cancelled));
-    assert_eq!(answers(&mut ended), [Err(code(RaftError::ECANCELED))]);
+    let mut ended = node.on_event(job(&first), SnapshotEvent::Failed(cancelled));
+    assert_eq!(responses(&mut ended), [Err(code(RaftError::ECANCELED))]);
     let (effects, _three) = node.install(8);
     assert_eq!(work(&effects), ["fetch 8"]);
-    node.news(job(&effects), SnapshotEvent::Written(LogIndex(8)));
+    node.on_event(job(&effects), SnapshotEvent::Written(LogIndex(8)));
     assert_eq!(work(&node.install(9).0), [""; 0], "what is being published is not interrupted");
 }
 
 #[test]
 fn install_is_rejected_while_saving_or_if_unsupported() {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1], false);
     node.step(NodeState::on_start);
     let save = node.step(|state, step| state.save_snapshot(step));
-    assert_eq!(answers(&mut node.install(5).0), [Err(RaftError::EBUSY.number())]);
-    node.news(job(&save), SnapshotEvent::NotSupported);
-    assert_eq!(answers(&mut node.install(5).0), [Err(RaftError::EINVAL.number())]);
+    assert_eq!(responses(&mut node.install(5).0), [Err(RaftError::EBUSY.number())]);
+    node.on_event(job(&save), SnapshotEvent::NotSupported);
+    assert_eq!(responses(&mut node.install(5).0), [Err(RaftError::EINVAL.number())]);
 }
 
 #[test]
 fn higher_term_interrupts_snapshot_fetch() {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1], false);
     node.step(NodeState::on_start);
-    let (_effects, _answer) = node.install(5);
-    let why = || crate::raft::state::reason::Reason::NewLeader(peer(2));
-    assert_eq!(work(&node.step(|state, step| state.step_down(Term(3), why(), step))), [""; 0]);
+    let (_effects, _response) = node.install(5);
+    let reason = || crate::raft::state::reason::Reason::NewLeader(peer(2));
+    assert_eq!(work(&node.step(|state, step| state.step_down(Term(3), reason(), step))), [""; 0]);
     assert_eq!(
-        work(&node.step(|state, step| state.step_down(Term(4), why(), step))),
+        work(&node.step(|state, step| state.step_down(Term(4), reason(), step))),
         ["interrupt"]
     );
 }
@@ -311,15 +315,15 @@ fn interrupted_install_is_finished_at_startup() {
     // The log ends before the snapshot.
     let mut short = Recovered::empty();
     [1, 3].iter().zip(1..).for_each(|(&term, index)| short.push(&data(index, term)));
-    let mut node = Lone::from(short.clone(), members(9, 3), true);
+    let mut node = SingleNode::from(short.clone(), members(9, 3), true);
     assert_eq!(work(&node.step(NodeState::on_start)), ["reset 10"]);
     assert_eq!(work(&node.sync(1)), ["clearmarker"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     // It contradicts the snapshot.
-    let mut node = Lone::from(short.clone(), members(2, 2), true);
+    let mut node = SingleNode::from(short.clone(), members(2, 2), true);
     assert_eq!(work(&node.step(NodeState::on_start)), ["reset 3"]);
     // It fits already.
-    let mut node = Lone::from(short, members(2, 3), true);
+    let mut node = SingleNode::from(short, members(2, 3), true);
     assert_eq!(work(&node.step(NodeState::on_start)), ["clearmarker"]);
     assert_eq!(node.state.last_log(), at(2, 3));
 }
@@ -329,7 +333,7 @@ fn saves_after(applied: u64, change: impl FnOnce(&mut NodeOptions)) -> Option<u6
     let mut recovered = Recovered::empty();
     (1..=20).for_each(|index| recovered.push(&data(index, 3)));
     recovered.bytes = 2000;
-    let mut node = Lone::with(recovered, ConfigurationEntry::default(), false, change);
+    let mut node = SingleNode::with(recovered, ConfigurationEntry::default(), false, change);
     node.step(NodeState::on_start);
     (1..=100).find(|_| {
         node.now = node.now + Duration::from_secs(1);
@@ -362,19 +366,19 @@ fn snapshot_is_saved_when_log_reaches_size_limit() {
 
 #[test]
 fn failed_save_does_not_block_later_saves() {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
-    let (sender, _answer) = oneshot::channel();
+    let (sender, _response) = oneshot::channel();
     let save = node.step(|state, step| {
         state.on_snapshot_request(SnapshotResponder(sender), LogIndex(2), step);
     });
     let full = || Status::new(RaftError::EIO, "no space left");
-    let told = node.news(job(&save), SnapshotEvent::Failed(full()));
-    let is_told = |effect: &Effect| match effect {
-        Effect::RespondSnapshot { result: Err(why), .. } => why.status() == full(),
+    let effects = node.on_event(job(&save), SnapshotEvent::Failed(full()));
+    let is_failure = |effect: &Effect| match effect {
+        Effect::RespondSnapshot { result: Err(reason), .. } => reason.status() == full(),
         _ => false,
     };
-    assert!(told.iter().any(is_told), "{told:?}");
+    assert!(effects.iter().any(is_failure), "{effects:?}");
     let again = node.step(|state, step| state.save_snapshot(step));
     assert_eq!(work(&again), ["save"]);
     assert_ne!(job(&again), job(&save));
@@ -382,7 +386,7 @@ fn failed_save_does_not_block_later_saves() {
 
 #[test]
 fn forced_configuration_overrides_snapshot_configuration() {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[1, 3, 3], false);
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
     let alone: Configuration = "a:1".parse().unwrap();
     let effects = node.step(|state, step| {
@@ -395,23 +399,23 @@ fn forced_configuration_overrides_snapshot_configuration() {
     // The snapshot says who the members were at its end, not where they stood in the log.
     let snapshot = OpenedSnapshot { supported: true, last: members(3, 3), ..Default::default() };
     let (recovered, options) = (Recovered::empty_after(LogIndex(3)), NodeOptions::default());
-    let again = Lone::open(saved.expect("it is saved"), recovered, snapshot, options);
+    let again = SingleNode::open(saved.expect("it is saved"), recovered, snapshot, options);
     assert_eq!(again.state.conf().conf, alone);
 }
 
 /// A node whose state machine has halted at entry 2 of 4, and has committed all of them.
-fn halted() -> Lone {
-    let mut node = Lone::new(ConfigurationEntry::default(), &[3; 4], false);
+fn halted() -> SingleNode {
+    let mut node = SingleNode::new(ConfigurationEntry::default(), &[3; 4], false);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit(LogIndex(4), step));
-    let why = Status::new(RaftError::ESTATEMACHINE, "too new");
-    node.step(|state, step| state.on_halted(Halted::new(LogIndex(2), why), step));
+    let reason = Status::new(RaftError::ESTATEMACHINE, "too new");
+    node.step(|state, step| state.on_halted(Halted::new(LogIndex(2), reason), step));
     node
 }
 
 #[test]
 fn halted_node_does_not_fetch_snapshot_covered_by_log() {
-    let (mut effects, _answer) = halted().install(3);
-    assert_eq!(answers(&mut effects), [Ok(true)]);
+    let (mut effects, _response) = halted().install(3);
+    assert_eq!(responses(&mut effects), [Ok(true)]);
     assert_eq!(work(&effects), [""; 0]);
 }

@@ -12,9 +12,9 @@ use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 
 /// Lets `millis` pass, during which heartbeats are answered and the leader checks its majority.
-fn live(group: &mut Group, leader: usize, millis: u64) {
+fn run_heartbeats(group: &mut Group, leader: usize, millis: u64) {
     for _ in 0..millis / 100 {
-        group.pass(100);
+        group.advance_ms(100);
         group.fire(leader, TimerKind::Heartbeat);
         group.settle();
         group.fire(leader, TimerKind::StepDown);
@@ -30,21 +30,21 @@ fn leader_with_stalled_disk_transfers_leadership() {
     let task = group.propose(0, 1);
     for _ in 0..12 {
         group.propose(0, 1);
-        live(&mut group, 0, 100);
+        run_heartbeats(&mut group, 0, 100);
     }
-    assert_eq!(group.ending(task), "committed", "followers need no disk of the leader");
+    assert_eq!(group.outcome(task), "committed", "followers need no disk of the leader");
     assert_eq!(group.state(0).role(), Role::Follower);
     let leaders = [1, 2].map(|i| group.state(i).role() == Role::Leader);
     assert_eq!(leaders.iter().filter(|&&leads| leads).count(), 1, "at once, without a timeout");
     // It does not stand as long as the disk hangs, and follows when that answers again.
     group.isolate(0);
-    group.pass(3000);
+    group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).election.pre_vote.is_none());
     group.heal();
     group.quick(0);
     let leader = if leaders[0] { 1 } else { 2 };
-    live(&mut group, leader, 300);
+    run_heartbeats(&mut group, leader, 300);
     assert_eq!(group.disk(0).durable.log, group.disk(leader).durable.log);
     assert!(group.state(0).can_campaign(group.now));
 }
@@ -62,11 +62,15 @@ fn leader_with_stalled_log_reads_transfers_leadership() {
     group.slow(0);
     group.heal();
     let task = group.propose(0, 1);
-    live(&mut group, 0, 4500);
-    assert_eq!((group.ending(task), group.state(0).role()), ("open", Role::Leader), "not at once");
-    live(&mut group, 0, 1000);
-    assert_eq!((group.ending(task), group.state(1).role()), ("unknown", Role::Leader));
-    live(&mut group, 1, 1000);
+    run_heartbeats(&mut group, 0, 4500);
+    assert_eq!(
+        (group.outcome(task), group.state(0).role()),
+        ("pending", Role::Leader),
+        "not at once"
+    );
+    run_heartbeats(&mut group, 0, 1000);
+    assert_eq!((group.outcome(task), group.state(1).role()), ("unknown", Role::Leader));
+    run_heartbeats(&mut group, 1, 1000);
     assert_eq!(group.state(1).committed(), group.state(1).last_log().index);
     assert_eq!(group.disk(2).durable.log, group.disk(1).durable.log);
 }
@@ -78,10 +82,10 @@ fn stall_of_all_disks_causes_no_step_down() {
     group.slow(0);
     let ahead = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(ahead), "committed");
+    assert_eq!(group.outcome(ahead), "committed");
     (1..3).for_each(|i| group.slow(i));
     group.propose(0, 1);
-    live(&mut group, 0, 5000);
+    run_heartbeats(&mut group, 0, 5000);
     assert_eq!(group.state(0).role(), Role::Leader);
     (0..3).for_each(|i| group.quick(i));
     group.settle();
@@ -96,7 +100,7 @@ fn slow_but_progressing_disk_causes_no_step_down() {
     for _ in 0..5 {
         for _ in 0..9 {
             group.propose(0, 1);
-            live(&mut group, 0, 100);
+            run_heartbeats(&mut group, 0, 100);
         }
         group.write(0);
         group.sync(0);
@@ -113,24 +117,24 @@ fn leader_with_stalled_disk_and_full_log_steps_down() {
     group.slow(0);
     group.propose(0, 100);
     group.settle();
-    let refused = group.propose(0, 1);
-    assert_eq!(group.ending(refused), "refused");
-    live(&mut group, 0, 1700);
+    let rejected = group.propose(0, 1);
+    assert_eq!(group.outcome(rejected), "rejected");
+    run_heartbeats(&mut group, 0, 1700);
     assert_eq!(group.state(0).role(), Role::Follower);
 }
 
 /// Answers what the leader sends to its only peer: heartbeats and probes well, entries with `refusal`. How many requests with
 /// entries there were.
-fn refuse_entries(group: &mut Group, refusal: &Status) -> usize {
-    let mut refused = 0;
-    while let Some(place) = group.net.iter().position(Packet::is_request) {
-        let packet = group.net.remove(place).unwrap();
-        let answer = if packet.append_kind() == Some(AppendKind::Entries) {
-            refused += 1;
-            Err(RpcError::Remote(refusal.clone()))
+fn reject_entries(group: &mut Group, rejection: &Status) -> usize {
+    let mut rejected = 0;
+    while let Some(position) = group.net.iter().position(Packet::is_request) {
+        let packet = group.net.remove(position).unwrap();
+        let response = if packet.append_kind() == Some(AppendKind::Entries) {
+            rejected += 1;
+            Err(RpcError::Remote(rejection.clone()))
         } else {
             let (term, last) = (packet.sent.term, Some(LogIndex(1)));
-            let answer = AppendEntriesResponse {
+            let response = AppendEntriesResponse {
                 term,
                 success: true,
                 last_log_index: last,
@@ -138,12 +142,12 @@ fn refuse_entries(group: &mut Group, refusal: &Status) -> usize {
                 lease: 0,
                 report: Default::default(),
             };
-            Ok(RaftResponse::AppendEntries(answer))
+            Ok(RaftResponse::AppendEntries(response))
         };
-        group.answer(packet, answer);
+        group.respond(packet, response);
         group.deliver_if(|packet| !packet.is_request());
     }
-    refused
+    rejected
 }
 
 #[test]
@@ -154,20 +158,20 @@ fn busy_peer_is_retried_with_backoff_and_single_request() {
     group.elect(0);
     group.propose(0, 50);
     let busy = Status::new(RaftError::EBUSY, "no room");
-    let first = refuse_entries(&mut group, &busy);
+    let first = reject_entries(&mut group, &busy);
     assert!(first > 1, "the whole window at first");
     let mut requests = Vec::new();
     for _ in 0..5 {
         let mut sent = 0;
         for _ in 0..10 {
-            group.pass(100);
+            group.advance_ms(100);
             group.fire(0, TimerKind::Heartbeat);
-            sent += refuse_entries(&mut group, &busy);
+            sent += reject_entries(&mut group, &busy);
         }
         requests.push(sent);
     }
     assert!(requests[0] <= 4 && requests[1..].iter().all(|&sent| sent <= 2), "{requests:?}");
-    group.pass(1000);
+    group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     assert_eq!(group.state(0).committed(), group.state(0).last_log().index, "it has room again");
@@ -218,7 +222,7 @@ fn commit_broadcast_skips_followers_receiving_entries() {
 fn stuck_for(group: &mut Group, i: usize, seconds: std::ops::Range<u64>) -> Vec<u64> {
     let mut lines = Vec::new();
     for second in seconds {
-        live(group, 0, 1000);
+        run_heartbeats(group, 0, 1000);
         let lasting = Duration::from_secs(second);
         if group.act(i, |state, step| state.on_long_call(lasting, step)) {
             lines.push(second);
@@ -232,10 +236,10 @@ fn stuck_for(group: &mut Group, i: usize, seconds: std::ops::Range<u64>) -> Vec<
 fn leader_with_stuck_state_machine_transfers_leadership() {
     let mut group = Group::new(3);
     group.elect(0);
-    live(&mut group, 0, 100);
+    run_heartbeats(&mut group, 0, 100);
     assert_eq!(stuck_for(&mut group, 0, 0..10), [5]);
     assert_eq!(group.state(0).role(), Role::Leader, "others may be stuck in the same entry");
-    live(&mut group, 0, 100);
+    run_heartbeats(&mut group, 0, 100);
     assert_eq!(stuck_for(&mut group, 0, 10..50), [10, 20, 40], "ever more rarely");
     assert_eq!(group.state(0).role(), Role::Follower);
 }
@@ -247,13 +251,13 @@ fn stuck_members_are_not_transfer_targets() {
     for i in [1, 2] {
         stuck_for(&mut group, i, 5..6);
     }
-    live(&mut group, 0, 100);
+    run_heartbeats(&mut group, 0, 100);
     stuck_for(&mut group, 0, 5..11);
     assert_eq!(group.state(0).role(), Role::Leader);
     for i in [1, 2] {
         assert!(!group.act(i, |state, step| state.on_long_call(Duration::ZERO, step)));
     }
-    live(&mut group, 0, 100);
+    run_heartbeats(&mut group, 0, 100);
     stuck_for(&mut group, 0, 20..21);
     assert_eq!(group.state(0).role(), Role::Follower, "their calls have returned");
 }

@@ -12,11 +12,11 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 /// A follower of term 3 that has voted for node 1, after `spoil`, at the end of a step.
-fn after(spoil: impl FnOnce(&mut NodeState)) {
+fn after(mutate: impl FnOnce(&mut NodeState)) {
     let image = Image { meta: voted(3, Some(&peer(1))), log: log(&[1, 3]) };
     let mut group = Group::from(NodeOptions::default(), vec![image; 3], "a:1,b:1,c:1");
     let state = group.members[0].state.as_mut().unwrap();
-    spoil(state);
+    mutate(state);
     state.finish_step(&mut Step { now: MonoTime::ZERO, effects: Vec::new() });
 }
 
@@ -74,18 +74,18 @@ fn invariants_are_not_checked_after_shutdown() {
 fn role_event_is_logged_only_on_change() {
     let mut group = Group::new(3);
     let state = group.members[0].state.as_mut().unwrap();
-    let told = |step: &[Effect]| {
+    let role_events = |step: &[Effect]| {
         step.iter()
             .filter(|effect| matches!(effect, Effect::LogEvent(_, LogEvent::Role { .. })))
             .count()
     };
     let mut step = Step { now: MonoTime::ZERO, effects: Vec::new() };
     state.change_role(Role::Follower, state.term, Reason::Started, &mut step);
-    assert_eq!(told(&step.effects), 0);
+    assert_eq!(role_events(&step.effects), 0);
     state.change_role(Role::Candidate, state.term, Reason::Started, &mut step);
-    assert_eq!(told(&step.effects), 1);
+    assert_eq!(role_events(&step.effects), 1);
     state.change_role(Role::Candidate, state.term.next(), Reason::Started, &mut step);
-    assert_eq!(told(&step.effects), 2, "the term is part of it");
+    assert_eq!(role_events(&step.effects), 2, "the term is part of it");
 }
 
 /// A leader of one with a slow disk and a second entry, that may hold so many bytes: what it holds, and whether it is full.
@@ -95,7 +95,7 @@ fn holding(budget: usize) -> (usize, bool) {
     let mut group = Group::with(1, options);
     group.slow(0);
     // The first entry is applied, and let go of at the end of a turn.
-    group.turn(0);
+    group.run_iteration(0);
     group.propose(0, 1);
     let state = group.state(0);
     (state.log.bytes_in_memory(), state.is_log_full())

@@ -1,6 +1,6 @@
 //! A group of pure nodes with a network, disks and a clock that only the test moves.
 //!
-//! `Group` does what `Turn` does with effects, one node at a time, and asks `Truth` after every step. With quick disks
+//! `Group` does what `Turn` does with effects, one node at a time, and asks `InvariantChecker` after every step. With quick disks
 //! (the default) whatever is handed to a disk is durable at the end of the call; see [`Group::slow`].
 
 use std::cell::Cell;
@@ -18,9 +18,9 @@ use jraft_spi::{
 use tokio::sync::oneshot;
 
 use super::disk::{Disk, Image};
-use super::net::{Load, Packet, hear, lost};
-use super::reads::Waiting;
-use super::invariants::{Before, Truth};
+use super::invariants::{InvariantChecker, StateBeforeStep};
+use super::net::{Packet, Payload, dispatch_request, lost};
+use super::reads::PendingRead;
 use crate::closure::{AcceptedTask, Committed, Done, Outcome, Rejection, Reply, Task};
 use crate::node_status::Role;
 use crate::raft::state::effect::{
@@ -37,7 +37,7 @@ use crate::sync::Mutex;
 pub(super) struct Call {
     pub(super) request: RaftRequest,
     pub(super) packet: Packet,
-    pub(super) answer: oneshot::Receiver<Result<RaftResponse, Status>>,
+    pub(super) response: oneshot::Receiver<Result<RaftResponse, Status>>,
 }
 
 /// What a peer asked to be read from the disk.
@@ -49,7 +49,7 @@ pub(super) struct Read {
 }
 
 /// How tasks ended, by number.
-pub(super) type Endings = Arc<Mutex<BTreeMap<u64, Vec<Outcome>>>>;
+pub(super) type Outcomes = Arc<Mutex<BTreeMap<u64, Vec<Outcome>>>>;
 
 /// One node of the group: up while it has a state.
 pub(super) struct Member {
@@ -67,11 +67,11 @@ pub(super) struct Member {
     /// Whether it lost its disk, for which Raft answers for nothing.
     pub(super) wiped: bool,
     pub(super) slow: bool,
-    pub(super) life: u64,
+    pub(super) generation: u64,
     /// The number of its data directory; 0 if it has none.
     pub(super) directory: u64,
     pending: VecDeque<AcceptedTask>,
-    pub(super) readers: Vec<Waiting>,
+    pub(super) readers: Vec<PendingRead>,
     pub(super) calls: Vec<Call>,
 }
 
@@ -80,8 +80,8 @@ pub(super) struct Group {
     pub(super) members: Vec<Member>,
     pub(super) net: VecDeque<Packet>,
     pub(super) now: MonoTime,
-    pub(super) truth: Truth,
-    pub(super) endings: Endings,
+    pub(super) checker: InvariantChecker,
+    pub(super) outcomes: Outcomes,
     /// Directed links that lose everything.
     pub(super) cut: Vec<(usize, usize)>,
     /// Who has started to stand without waiting for a timeout.
@@ -90,7 +90,7 @@ pub(super) struct Group {
     pub(super) options: Arc<NodeOptions>,
     conf: Configuration,
     /// Numbers for the random part of timeouts.
-    pub(super) spread: u64,
+    pub(super) jitter_seed: u64,
 }
 
 pub(super) const NAMES: [&str; 5] = ["a:1", "b:1", "c:1", "d:1", "e:1"];
@@ -123,7 +123,7 @@ impl Group {
     }
 
     /// Nodes with one entry in their logs: a majority elects a leader. Without data, all would have to vote for it.
-    pub(super) fn founded(size: usize, options: NodeOptions) -> Self {
+    pub(super) fn bootstrapped(size: usize, options: NodeOptions) -> Self {
         let image = Image { log: log(&[0]), ..Image::default() };
         Self::from(options, vec![image; size], &NAMES[..size].join(","))
     }
@@ -134,18 +134,18 @@ impl Group {
             members: Vec::new(),
             net: VecDeque::new(),
             now: MonoTime::from_nanos(1_000_000_000),
-            truth: Truth::default(),
-            endings: Endings::default(),
+            checker: InvariantChecker::default(),
+            outcomes: Outcomes::default(),
             cut: Vec::new(),
             early: Vec::new(),
             tasks: 0,
             options: Arc::new(options),
             conf: conf.parse().unwrap(),
-            spread: 0,
+            jitter_seed: 0,
         };
         for (i, image) in images.into_iter().enumerate() {
             let before = Term::ZERO;
-            group.truth.saw_entries(before, &image.log);
+            group.checker.saw_entries(before, &image.log);
             group.members.push(Member::new(peer(i), image));
             group.start(i);
         }
@@ -183,7 +183,7 @@ impl Group {
             snapshot: Default::default(),
             initial_conf: self.conf.clone(),
         };
-        member.life += 1;
+        member.generation += 1;
         member.applied = LogIndex::ZERO;
         let app_version = member.app_version;
         let setup = Setup { app_version, ..Setup::new(id, Arc::clone(&self.options)) };
@@ -194,13 +194,13 @@ impl Group {
     pub(super) fn crash(&mut self, i: usize, reached: usize, with_save: bool) {
         let member = &mut self.members[i];
         let image = member.disk.crash(reached, with_save);
-        let (id, life, slow) = (member.id.clone(), member.life, member.slow);
+        let (id, generation, slow) = (member.id.clone(), member.generation, member.slow);
         let (wiped, directory) = (member.wiped, member.directory);
         let (clock_ahead, app_version) = (member.clock_ahead, member.app_version);
         // Callers learn of a lost connection.
         let calls = std::mem::take(&mut member.calls);
         *member = Member {
-            life,
+            generation,
             wiped,
             slow,
             directory,
@@ -209,7 +209,7 @@ impl Group {
             ..Member::new(id, image)
         };
         for call in calls {
-            self.answer(call.packet, Err(lost()));
+            self.respond(call.packet, Err(lost()));
         }
     }
 
@@ -250,24 +250,24 @@ impl Group {
     ) -> R {
         let member = &mut self.members[i];
         let state = member.state.as_mut().expect("the node is up");
-        let before = Before::of(state);
+        let before = StateBeforeStep::of(state);
         let mut step = Step { now: self.now, effects: std::mem::take(&mut member.outbox) };
         DECIDES.set(true);
-        let answer = decide(state, &mut step);
+        let result = decide(state, &mut step);
         state.finish_step(&mut step);
         DECIDES.set(false);
         member.outbox = step.effects;
-        self.truth.after_step(i, self.now, before, &self.members);
-        answer
+        self.checker.after_step(i, self.now, before, &self.members);
+        result
     }
 
     /// Carries out what was decided.
-    pub(super) fn turn(&mut self, i: usize) {
+    pub(super) fn run_iteration(&mut self, i: usize) {
         let halted = self.state(i).halted().map(|halted| halted.index.prev());
         let applied = halted.unwrap_or(self.members[i].applied);
         self.step(i, |state, step| state.on_iteration_end(applied, step));
         for effect in std::mem::take(&mut self.members[i].outbox) {
-            self.carry_out(i, effect);
+            self.execute(i, effect);
         }
     }
 
@@ -277,12 +277,12 @@ impl Group {
         i: usize,
         decide: impl FnOnce(&mut NodeState, &mut Step) -> R,
     ) -> R {
-        let answer = self.step(i, decide);
-        self.turn(i);
+        let result = self.step(i, decide);
+        self.run_iteration(i);
         if !self.members[i].slow {
             self.run_disks(i);
         }
-        answer
+        result
     }
 
     pub(super) fn run_disks(&mut self, i: usize) {
@@ -291,9 +291,9 @@ impl Group {
 
     /// The save of term and vote under way is finished. False if there is none.
     pub(super) fn save(&mut self, i: usize) -> bool {
-        let Some(ticket) = self.members[i].disk.finish_save() else { return false };
-        self.step(i, |state, step| state.on_durable(ticket, step));
-        self.turn(i);
+        let Some(write_id) = self.members[i].disk.finish_save() else { return false };
+        self.step(i, |state, step| state.on_durable(write_id, step));
+        self.run_iteration(i);
         true
     }
 
@@ -301,16 +301,16 @@ impl Group {
     pub(super) fn write(&mut self, i: usize) -> bool {
         if let Some(Write::Log(LogChange::Append(slice))) = self.members[i].disk.next_write() {
             let before = self.members[i].disk.written.term_of(slice.first().prev());
-            self.truth.saw_entries(before.expect("the log has no holes"), slice.entries());
+            self.checker.saw_entries(before.expect("the log has no holes"), slice.entries());
         }
         self.members[i].disk.write_one()
     }
 
     /// What is written becomes durable.
     pub(super) fn sync(&mut self, i: usize) -> bool {
-        let Some(ticket) = self.members[i].disk.sync() else { return false };
-        self.step(i, |state, step| state.on_durable(ticket, step));
-        self.turn(i);
+        let Some(write_id) = self.members[i].disk.sync() else { return false };
+        self.step(i, |state, step| state.on_durable(write_id, step));
+        self.run_iteration(i);
         true
     }
 
@@ -321,51 +321,51 @@ impl Group {
             return false;
         };
         let entries = member.disk.written.read(from, limit);
-        self.truth.stats.reads += 1;
+        self.checker.stats.reads += 1;
         self.step(i, |state, step| state.on_log_read(&peer, version, entries, step));
-        self.turn(i);
+        self.run_iteration(i);
         true
     }
 
-    fn carry_out(&mut self, i: usize, effect: Effect) {
+    fn execute(&mut self, i: usize, effect: Effect) {
         let member = &mut self.members[i];
         match effect {
-            Effect::Write { write, write_id: ticket } => {
+            Effect::Write { write, write_id } => {
                 if let Write::Log(LogChange::TruncateSuffix(last_kept)) = &write {
-                    self.truth.truncates(member, *last_kept);
+                    self.checker.truncates(member, *last_kept);
                 }
-                member.disk.hand_over(write, ticket);
+                member.disk.enqueue(write, write_id);
             }
             Effect::ReadLog { peer, version, from, limit } => {
                 member.reads.push_back(Read { peer, version, from, limit });
             }
             Effect::Send { to, request, sent, .. } => self.send(i, &to, request, sent),
-            Effect::Reply { to, result: answer } => {
-                to.send(answer.map_err(|why| why.status()));
-                self.collect_answers(i);
+            Effect::Reply { to, result: response } => {
+                to.send(response.map_err(|reason| reason.status()));
+                self.collect_responses(i);
             }
-            Effect::ReplyHeartbeat { to, response: mut answer } => {
-                answer.report.wall_ms = member.wall_ms(self.now);
-                to.send(Ok(RaftResponse::AppendEntries(answer)));
-                self.collect_answers(i);
+            Effect::ReplyHeartbeat { to, mut response } => {
+                response.report.wall_ms = member.wall_ms(self.now);
+                to.send(Ok(RaftResponse::AppendEntries(response)));
+                self.collect_responses(i);
             }
             Effect::Commit { from_disk, slices, upto } => self.apply(i, from_disk, &slices, upto),
             Effect::Fsm(notice) => member.notices.push(notice),
             Effect::Accepted(tasks) => member.pending.extend(tasks),
-            Effect::Rejected { task, reason: why } => {
-                end(task.done, Outcome::Rejected(Rejection::Busy(why.status())));
+            Effect::Rejected { task, reason } => {
+                end(task.done, Outcome::Rejected(Rejection::Busy(reason.status())));
             }
-            Effect::OrphanPending { reason: why } => {
+            Effect::OrphanPending { reason } => {
                 for task in std::mem::take(&mut member.pending) {
-                    self.truth.stats.unknown += 1;
-                    end(task.done, Outcome::Unknown(why.status()));
+                    self.checker.stats.unknown += 1;
+                    end(task.done, Outcome::Unknown(reason.status()));
                 }
             }
-            Effect::Respond { to, result: answer } => {
-                drop(to.0.send(answer.map_err(|why| why.status())));
+            Effect::Respond { to, result: response } => {
+                drop(to.0.send(response.map_err(|reason| reason.status())));
             }
-            Effect::RespondChange { to, result: answer } => drop(to.0.send(answer)),
-            Effect::RespondReads { to, result: answer } => self.answer_reads(i, to, &answer),
+            Effect::RespondChange { to, result: response } => drop(to.0.send(response)),
+            Effect::RespondReads { to, result: response } => self.respond_reads(i, to, &response),
             Effect::Abandoned(effects) => drop(effects),
             Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),
             Effect::Timer(kind, TimerAction::Restart) => self.arm(i, kind, Duration::ZERO),
@@ -383,34 +383,40 @@ impl Group {
     }
 
     fn send(&mut self, i: usize, to: &PeerId, request: RaftRequest, sent: SentRequest) {
-        self.truth.sends(i, &self.members, &request);
-        let caller = self.members[i].life;
+        self.checker.sends(i, &self.members, &request);
+        let caller = self.members[i].generation;
         // Peers outside of the test are never reached, and never heard of.
         let Some(to) = self.members.iter().position(|member| member.id == *to) else { return };
-        self.net.push_back(Packet { from: i, to, load: Load::Request(request), sent, caller });
+        self.net.push_back(Packet {
+            from: i,
+            to,
+            payload: Payload::Request(request),
+            sent,
+            caller,
+        });
     }
 
-    pub(super) fn collect_answers(&mut self, i: usize) {
+    pub(super) fn collect_responses(&mut self, i: usize) {
         let mut calls = std::mem::take(&mut self.members[i].calls);
         let mut at = 0;
         while at < calls.len() {
-            let Ok(answer) = calls[at].answer.try_recv() else {
+            let Ok(response) = calls[at].response.try_recv() else {
                 at += 1;
                 continue;
             };
             let call = calls.remove(at);
-            if let Ok(answer) = &answer {
-                self.truth.answers(i, &self.members[i], &call.request, answer);
+            if let Ok(response) = &response {
+                self.checker.check_response(i, &self.members[i], &call.request, response);
             }
-            self.answer(call.packet, answer.map_err(RpcError::Remote));
+            self.respond(call.packet, response.map_err(RpcError::Remote));
         }
         self.members[i].calls = calls;
     }
 
     /// Sends an answer to the request that `packet` was.
-    pub(super) fn answer(&mut self, packet: Packet, answer: Result<RaftResponse, RpcError>) {
+    pub(super) fn respond(&mut self, packet: Packet, response: Result<RaftResponse, RpcError>) {
         let (from, to) = (packet.to, packet.from);
-        self.net.push_back(Packet { from, to, load: Load::Answer(answer), ..packet });
+        self.net.push_back(Packet { from, to, payload: Payload::Response(response), ..packet });
     }
 
     fn apply(
@@ -429,10 +435,10 @@ impl Group {
         slices.iter().for_each(|slice| entries.extend_from_slice(slice.entries()));
         for entry in &entries {
             assert_eq!(entry.id.index, member.applied.next(), "entries are applied in order");
-            self.truth.applies(entry);
+            self.checker.applies(entry);
             member.applied = entry.id.index;
-            let waits = |task: &mut AcceptedTask| task.id.index <= entry.id.index;
-            let Some(task) = member.pending.pop_front_if(waits) else { continue };
+            let is_due = |task: &mut AcceptedTask| task.id.index <= entry.id.index;
+            let Some(task) = member.pending.pop_front_if(is_due) else { continue };
             assert_eq!(task.id, entry.id, "a task waits for an entry that passed");
             let committed = Committed { id: entry.id, reply: Reply::default() };
             end(task.done, Outcome::Committed(committed));
@@ -445,7 +451,7 @@ impl Group {
     /// Proposes `count` tasks; the number of the first.
     pub(super) fn propose(&mut self, i: usize, count: u64) -> u64 {
         let first = self.queue(i, count);
-        self.turn(i);
+        self.run_iteration(i);
         if !self.members[i].slow {
             self.run_disks(i);
         }
@@ -462,17 +468,17 @@ impl Group {
     }
 
     pub(super) fn task(&self, number: u64) -> Task {
-        let endings = Arc::clone(&self.endings);
+        let outcomes = Arc::clone(&self.outcomes);
         Task::new(number.to_be_bytes().to_vec())
-            .done(move |outcome| endings.lock().entry(number).or_default().push(outcome))
+            .done(move |outcome| outcomes.lock().entry(number).or_default().push(outcome))
     }
 
-    /// How a task ended: "committed", "refused", "unknown", "open", or a complaint.
-    pub(super) fn ending(&self, number: u64) -> &'static str {
-        match self.endings.lock().get(&number).map(Vec::as_slice) {
-            None => "open",
+    /// How a task ended: "committed", "rejected", "unknown", "pending", or a complaint.
+    pub(super) fn outcome(&self, number: u64) -> &'static str {
+        match self.outcomes.lock().get(&number).map(Vec::as_slice) {
+            None => "pending",
             Some([Outcome::Committed(_)]) => "committed",
-            Some([Outcome::Rejected(_)]) => "refused",
+            Some([Outcome::Rejected(_)]) => "rejected",
             Some([Outcome::Unknown(_)]) => "unknown",
             Some(_) => "ended more than once",
         }
@@ -483,17 +489,17 @@ impl Group {
     /// Elects `i`, with whomever it reaches; whatever is sent then arrives.
     #[track_caller]
     pub(super) fn elect(&mut self, i: usize) {
-        self.pass(3000);
+        self.advance_ms(3000);
         self.fire(i, TimerKind::Election);
         self.settle();
         assert_eq!(self.state(i).role(), Role::Leader, "{} is elected", NAMES[i]);
     }
 
     /// An outsider's request, and the answer if it leaves at once.
-    pub(super) fn request(&mut self, to: usize, request: RaftRequest) -> Ask {
-        let (reply, answer) = reply_to();
-        self.act(to, |state, step| hear(state, &request, reply, step));
-        Ask(answer)
+    pub(super) fn request(&mut self, to: usize, request: RaftRequest) -> PendingResponse {
+        let (reply, response) = reply_to();
+        self.act(to, |state, step| dispatch_request(state, &request, reply, step));
+        PendingResponse(response)
     }
 }
 
@@ -504,18 +510,18 @@ thread_local! {
 
 /// Where an answer goes, and where it can be seen.
 pub(super) fn reply_to() -> (ReplyTo, oneshot::Receiver<Result<RaftResponse, Status>>) {
-    let (sender, answer) = oneshot::channel();
+    let (sender, response) = oneshot::channel();
     let reply = ReplyTo::new(move |result| {
         assert!(!DECIDES.get(), "answered under the lock of the node: {result:?}");
         drop(sender.send(result));
     });
-    (reply, answer)
+    (reply, response)
 }
 
 /// An answer that an outsider waits for.
-pub(super) struct Ask(oneshot::Receiver<Result<RaftResponse, Status>>);
+pub(super) struct PendingResponse(oneshot::Receiver<Result<RaftResponse, Status>>);
 
-impl Ask {
+impl PendingResponse {
     /// The answer, if it has left.
     pub(super) fn get(&mut self) -> Option<Result<RaftResponse, Status>> {
         self.0.try_recv().ok()
@@ -537,7 +543,7 @@ impl Member {
             app_version: 1,
             wiped: false,
             slow: false,
-            life: 0,
+            generation: 0,
             directory: 0,
             pending: VecDeque::new(),
             readers: Vec::new(),
@@ -546,7 +552,7 @@ impl Member {
     }
 
     /// The requests that wait for an answer of this node.
-    pub(super) fn unanswered(&self) -> usize {
+    pub(super) fn pending_calls(&self) -> usize {
         self.calls.len()
     }
 }

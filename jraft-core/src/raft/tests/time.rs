@@ -21,9 +21,9 @@ impl Group {
     pub(super) fn arm(&mut self, i: usize, kind: TimerKind, elapsed: Duration) {
         let timing = *self.state(i).timing();
         let random = matches!(kind, TimerKind::Election | TimerKind::Vote);
-        self.spread =
-            self.spread.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(i as u64 + 1);
-        let extra = if random { (self.spread >> 33) % 1000 } else { 0 };
+        self.jitter_seed =
+            self.jitter_seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(i as u64 + 1);
+        let extra = if random { (self.jitter_seed >> 33) % 1000 } else { 0 };
         let period = match kind {
             TimerKind::Election | TimerKind::Vote => timing.election_timeout,
             TimerKind::StepDown => timing.election_timeout / 2,
@@ -49,7 +49,7 @@ impl Group {
         });
     }
 
-    pub(super) fn pass(&mut self, millis: u64) {
+    pub(super) fn advance_ms(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
     }
 

@@ -13,22 +13,22 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 /// The answer to who asked for a transfer.
-pub(super) type Answer = oneshot::Receiver<Result<(), Status>>;
+pub(super) type ResponseReceiver = oneshot::Receiver<Result<(), Status>>;
 
 const WITHIN: Duration = Duration::from_secs(10);
 
 impl Group {
-    pub(super) fn transfer(&mut self, i: usize, to: Option<usize>) -> Answer {
-        let (sender, answer) = oneshot::channel();
+    pub(super) fn transfer(&mut self, i: usize, to: Option<usize>) -> ResponseReceiver {
+        let (sender, response) = oneshot::channel();
         let caller = Responder(sender);
         self.act(i, |state, step| {
             state.on_transfer(to.map(peer), WITHIN, Cause::Transfer, caller, step)
         });
-        answer
+        response
     }
 
     /// `i` stands, though nobody has asked it to, and wins.
-    pub(super) fn depose(&mut self, i: usize) {
+    pub(super) fn force_election(&mut self, i: usize) {
         self.act(i, |state, step| state.elect_self(Reason::PreVoteWon, step));
         self.settle();
         assert_eq!(self.state(i).role(), Role::Leader);
@@ -39,11 +39,11 @@ impl Group {
     }
 }
 
-fn error_of(mut answer: Answer) -> RaftError {
-    answer.try_recv().expect("there is an answer").unwrap_err().error()
+fn error_of(mut response: ResponseReceiver) -> RaftError {
+    response.try_recv().expect("there is an answer").unwrap_err().error()
 }
 
-pub(super) fn asks_to_stand(packet: &Packet) -> bool {
+pub(super) fn is_timeout_now(packet: &Packet) -> bool {
     packet.kind() == "TimeoutNow" && packet.is_request()
 }
 
@@ -58,17 +58,17 @@ fn three_with_a_leader() -> Group {
 #[test]
 fn transfer_makes_target_leader() {
     let mut group = three_with_a_leader();
-    let mut answer = group.transfer(0, Some(2));
+    let mut response = group.transfer(0, Some(2));
     assert_eq!(group.state(0).role(), Role::Transferring);
     group.settle();
     assert_eq!(group.roles(), [Role::Follower, Role::Follower, Role::Leader]);
-    assert_eq!(answer.try_recv(), Ok(Ok(())));
+    assert_eq!(response.try_recv(), Ok(Ok(())));
     assert_eq!(group.state(2).replicators().count(), 2);
     let stops = |notice: &&FsmNotice| matches!(notice, FsmNotice::LeaderStop(_));
     assert_eq!(group.members[0].notices.iter().filter(stops).count(), 1, "told once");
     let task = group.propose(2, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
 }
 
 /// The reference refuses tasks until its successor is back, or the transfer has failed.
@@ -78,17 +78,17 @@ fn leader_serves_while_target_catches_up() {
     group.crash(1, 0, false);
     let missed = group.propose(0, 5);
     group.settle();
-    let mut answer = group.transfer(0, Some(1));
+    let mut response = group.transfer(0, Some(1));
     let meanwhile = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(meanwhile), "committed", "the leader serves");
+    assert_eq!(group.outcome(meanwhile), "committed", "the leader serves");
     assert_eq!(group.state(0).role(), Role::Leader);
     group.start(1);
-    group.pass(1000);
+    group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     assert_eq!(group.roles(), [Role::Follower, Role::Leader, Role::Follower]);
-    assert_eq!((group.ending(missed), answer.try_recv()), ("committed", Ok(Ok(()))));
+    assert_eq!((group.outcome(missed), response.try_recv()), ("committed", Ok(Ok(()))));
 }
 
 #[test]
@@ -96,53 +96,53 @@ fn transfer_to_dead_member_reports_connection_error() {
     let mut group = three_with_a_leader();
     group.crash(2, 0, false);
     group.propose(0, 1);
-    let mut answer = group.transfer(0, Some(2));
+    let mut response = group.transfer(0, Some(2));
     for _ in 0..=WITHIN.as_millis() / 100 {
-        group.pass(100);
+        group.advance_ms(100);
         group.fire(0, TimerKind::Heartbeat);
         group.settle();
     }
-    let why = answer.try_recv().expect("there is an answer").unwrap_err();
-    assert!(why.message().starts_with("leadership transfer to c:1 timed out after"), "{why}");
-    assert!(why.message().ends_with(&format!(" ms: {}", lost())), "{why}");
-    assert_eq!(why.error(), RaftError::ECATCHUP, "it leads on for certain");
+    let reason = response.try_recv().expect("there is an answer").unwrap_err();
+    assert!(reason.message().starts_with("leadership transfer to c:1 timed out after"), "{reason}");
+    assert!(reason.message().ends_with(&format!(" ms: {}", lost())), "{reason}");
+    assert_eq!(reason.error(), RaftError::ECATCHUP, "it leads on for certain");
 }
 
 #[test]
 fn leader_resumes_after_failed_transfer() {
     let mut group = three_with_a_leader();
-    let answer = group.transfer(0, Some(2));
-    assert_eq!(group.take(asks_to_stand).len(), 1, "the request is lost");
-    let refused = group.propose(0, 1);
-    assert_eq!(group.ending(refused), "refused");
-    group.pass(1000);
+    let response = group.transfer(0, Some(2));
+    assert_eq!(group.take(is_timeout_now).len(), 1, "the request is lost");
+    let rejected = group.propose(0, 1);
+    assert_eq!(group.outcome(rejected), "rejected");
+    group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     assert_eq!(group.state(0).role(), Role::Leader);
-    assert_eq!(error_of(answer), RaftError::ETIMEDOUT);
+    assert_eq!(error_of(response), RaftError::ETIMEDOUT);
     let starts = |notice: &&FsmNotice| matches!(notice, FsmNotice::LeaderStart(_));
     assert_eq!(group.members[0].notices.iter().filter(starts).count(), 2, "leads again");
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]
 fn late_timeout_now_loses_no_entries() {
     let mut group = three_with_a_leader();
-    let _answer = group.transfer(0, Some(2));
-    let late = group.take(asks_to_stand);
-    group.pass(1000);
+    let _response = group.transfer(0, Some(2));
+    let late = group.take(is_timeout_now);
+    group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     group.isolate(2);
     let task = group.propose(0, 1);
     group.settle();
     group.heal();
-    late.into_iter().for_each(|packet| group.hand_in(packet));
+    late.into_iter().for_each(|packet| group.deliver_packet(packet));
     group.settle();
     assert_eq!(group.state(2).role(), Role::Candidate, "it lacks an entry");
     group.elect(1);
     assert_eq!(
-        (group.ending(task), group.state(2).last_log()),
+        (group.outcome(task), group.state(2).last_log()),
         ("committed", group.state(1).last_log())
     );
 }
@@ -153,12 +153,12 @@ fn timeout_now_waits_for_commit_and_catch_up() {
     group.slow(2);
     group.propose(0, 1);
     group.settle();
-    let _answer = group.transfer(0, Some(2));
+    let _response = group.transfer(0, Some(2));
     let task = group.propose(0, 1);
     group.write(2);
     group.sync(2);
     group.settle();
-    assert_eq!(group.ending(task), "committed", "the others have it");
+    assert_eq!(group.outcome(task), "committed", "the others have it");
     assert_eq!(group.state(0).role(), Role::Transferring, "the successor has it not yet");
     group.quick(2);
     group.settle();
@@ -168,25 +168,25 @@ fn timeout_now_waits_for_commit_and_catch_up() {
 #[test]
 fn transfer_fails_immediately_if_target_rejects() {
     let mut group = three_with_a_leader();
-    let answer = group.transfer(0, Some(2));
+    let response = group.transfer(0, Some(2));
     let disk = Status::new(RaftError::EIO, "the disk has failed");
     group.act(2, |state, step| state.on_error(&disk, step));
     group.settle();
     assert_eq!(group.state(0).role(), Role::Leader);
-    assert_eq!(error_of(answer), RaftError::EBUSY);
+    assert_eq!(error_of(response), RaftError::EBUSY);
 }
 
 #[test]
 fn transfer_completes_when_leadership_ends() {
     let mut group = three_with_a_leader();
-    let mut answer = group.transfer(0, Some(2));
-    group.take(asks_to_stand);
-    group.depose(1);
-    assert_eq!(answer.try_recv(), Ok(Ok(())));
-    group.depose(0);
+    let mut response = group.transfer(0, Some(2));
+    group.take(is_timeout_now);
+    group.force_election(1);
+    assert_eq!(response.try_recv(), Ok(Ok(())));
+    group.force_election(0);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.ending(task), "committed");
+    assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]

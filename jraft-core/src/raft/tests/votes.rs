@@ -3,8 +3,8 @@
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status};
 
-use super::messages::{append, vote_request};
 use super::disk::{Image, voted};
+use super::messages::{append, vote_request};
 use super::support::{Group, at, data, log, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
@@ -20,9 +20,9 @@ fn voter(term: u64, vote: Option<usize>, terms: &[u64]) -> Group {
 /// Asks for a vote and compares the answer; the disk must agree with it afterwards.
 #[track_caller]
 fn check(group: &mut Group, from: usize, term: u64, last: LogId, granted: bool) {
-    let answer = group.vote(from, 0, term, last).granted();
+    let response = group.vote(from, 0, term, last).granted();
     let current = group.state(0).term().0;
-    assert_eq!(answer, Some((current, granted)), "{from} in {term} with {last}");
+    assert_eq!(response, Some((current, granted)), "{from} in {term} with {last}");
     let meta = &group.disk(0).durable.meta;
     assert_eq!(meta.term.0, current, "the term on the disk");
     if granted {
@@ -78,7 +78,7 @@ fn adopts_higher_term_before_deciding_vote() {
 #[test]
 fn vote_request_of_same_term_causes_no_step_down() {
     let mut group = Group::new(3);
-    group.pass(2000);
+    group.advance_ms(2000);
     group.cut = vec![(1, 0), (2, 0)];
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_eq!(group.state(0).role(), Role::Candidate);
@@ -94,10 +94,10 @@ fn vote_request_of_same_term_causes_no_step_down() {
 fn grants_no_vote_if_persisting_fails() {
     let mut group = voter(2, None, &[]);
     group.slow(0);
-    let mut asked = group.vote(1, 0, 3, LogId::NONE);
+    let mut response = group.vote(1, 0, 3, LogId::NONE);
     let error = Status::new(RaftError::EIO, "no space");
     group.act(0, |state, step| state.on_error(&error, step));
-    assert!(asked.get().unwrap().is_err(), "what waited is dropped");
+    assert!(response.get().unwrap().is_err(), "what waited is dropped");
     group.save(0);
     assert_eq!(group.state(0).role(), Role::Error);
     for term in [3, 9] {
@@ -171,7 +171,7 @@ fn stalled_disk_defers_only_responses_that_need_durability() {
         group.append(append((1, 0), 2, LogId::NONE, &[], 0)).accepted(),
         Some((3, false, None))
     );
-    assert_eq!(group.timeout_now(1, 0, 2).stands(), Some((3, false)));
+    assert_eq!(group.timeout_now(1, 0, 2).campaigned(), Some((3, false)));
     assert_eq!(group.state(0).term().0, 3, "both were decided at once");
     group.quick(0);
     assert_eq!(vote.granted(), Some((3, false)));
@@ -182,11 +182,11 @@ fn stalled_disk_defers_only_responses_that_need_durability() {
 #[test]
 fn granting_vote_resets_election_timer() {
     let mut group = voter(1, None, &[]);
-    group.pass(999);
+    group.advance_ms(999);
     check(&mut group, 1, 2, LogId::NONE, true);
     let deadline = group.members[0].timers[&TimerKind::Election];
     assert!(deadline.since(group.now).as_millis() >= 1000, "the timer starts anew");
-    group.pass(999);
+    group.advance_ms(999);
     group.fire(0, TimerKind::Election);
     assert!(group.net.is_empty(), "a timeout that waited for the door does nothing");
     check(&mut group, 2, 2, LogId::NONE, false);
@@ -196,7 +196,7 @@ fn granting_vote_resets_election_timer() {
 fn rejecting_vote_does_not_reset_election_timer() {
     let mut group = voter(5, None, &[1, 2]);
     let before = group.members[0].timers.clone();
-    group.pass(500);
+    group.advance_ms(500);
     check(&mut group, 1, 5, at(1, 1), false);
     check(&mut group, 1, 4, at(9, 4), false);
     assert_eq!(group.members[0].timers, before);
@@ -205,7 +205,7 @@ fn rejecting_vote_does_not_reset_election_timer() {
 #[test]
 fn pre_vote_changes_no_state() {
     let mut group = voter(5, Some(2), &[1, 2]);
-    group.pass(2000);
+    group.advance_ms(2000);
     // That a candidate has a log is remembered, and that another one lacks entries.
     group.pre_vote(1, 0, 6, at(1, 2));
     group.pre_vote(1, 0, 6, at(2, 2));
@@ -219,34 +219,34 @@ fn pre_vote_changes_no_state() {
         (1, 6, at(1, 2), false),
         (1, 6, at(9, 1), false),
     ] {
-        let answer = group.pre_vote(from, 0, term, last).granted();
-        assert_eq!(answer, Some((5, granted)), "{from} in {term} with {last}");
+        let response = group.pre_vote(from, 0, term, last).granted();
+        assert_eq!(response, Some((5, granted)), "{from} in {term} with {last}");
     }
     // It only leaves the election to that candidate for a moment.
     group.members[0].state.as_mut().unwrap().election.pre_vote_grant.grant(&peer(1), since);
     assert_eq!(format!("{:?}", group.state(0)), before);
     assert_eq!(group.members[0].timers, timers);
-    assert!(!group.disk(0).saves());
+    assert!(!group.disk(0).is_meta_next());
 }
 
 #[test]
 fn rejects_pre_vote_while_leader_is_alive() {
     let mut group = voter(1, None, &[]);
     group.heartbeat(2, 0, 3).accepted();
-    group.pass(999);
+    group.advance_ms(999);
     assert_eq!(group.pre_vote(1, 0, 4, at(5, 3)).granted(), Some((3, false)));
-    group.pass(1);
+    group.advance_ms(1);
     assert_eq!(group.pre_vote(1, 0, 4, at(5, 3)).granted(), Some((3, true)));
     let mut group = Group::new(3);
     group.elect(0);
-    group.pass(5000);
+    group.advance_ms(5000);
     assert_eq!(group.pre_vote(1, 0, 9, at(9, 9)).granted(), Some((1, false)), "it leads");
 }
 
 #[test]
 fn grants_pre_vote_to_non_member_only_with_longer_log() {
     let mut group = voter(5, None, &[1, 2]);
-    group.pass(2000);
+    group.advance_ms(2000);
     assert_eq!(group.pre_vote(4, 0, 6, at(2, 2)).granted(), Some((5, false)));
     assert_eq!(group.pre_vote(4, 0, 6, at(3, 2)).granted(), Some((5, true)));
 }
@@ -254,12 +254,12 @@ fn grants_pre_vote_to_non_member_only_with_longer_log() {
 #[test]
 fn only_follower_of_same_term_accepts_timeout_now() {
     let mut group = voter(5, None, &[1]);
-    assert_eq!(group.timeout_now(1, 0, 4).stands(), Some((5, false)));
-    assert_eq!(group.timeout_now(1, 0, 7).stands(), Some((7, false)));
+    assert_eq!(group.timeout_now(1, 0, 4).campaigned(), Some((5, false)));
+    assert_eq!(group.timeout_now(1, 0, 7).campaigned(), Some((7, false)));
     assert_eq!(group.state(0).role(), Role::Follower);
-    assert_eq!(group.timeout_now(1, 0, 7).stands(), Some((8, true)));
+    assert_eq!(group.timeout_now(1, 0, 7).campaigned(), Some((8, true)));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Candidate, 8));
-    assert_eq!(group.timeout_now(1, 0, 8).stands(), Some((8, false)), "it stands already");
+    assert_eq!(group.timeout_now(1, 0, 8).campaigned(), Some((8, false)), "it stands already");
 }
 
 #[test]
@@ -267,13 +267,13 @@ fn learner_never_campaigns() {
     let mut group =
         Group::from(NodeOptions::default(), vec![Image::default()], "b:1,c:1,a:1/learner");
     assert!(group.members[0].timers.is_empty(), "no timer");
-    group.pass(60_000);
+    group.advance_ms(60_000);
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).election.pre_vote.is_none());
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 0));
     group.heartbeat(1, 0, 3).accepted();
-    assert_eq!(group.timeout_now(1, 0, 3).stands(), Some((3, false)));
+    assert_eq!(group.timeout_now(1, 0, 3).campaigned(), Some((3, false)));
     assert!(group.members[0].timers.is_empty() && group.net.is_empty());
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 3));
 }
@@ -281,20 +281,20 @@ fn learner_never_campaigns() {
 #[test]
 fn empty_node_votes_for_bootstrap_only_if_unanimous() {
     let mut group = voter(0, None, &[]);
-    group.pass(2000);
-    let ask = |needs_all_votes: bool| {
+    group.advance_ms(2000);
+    let request = |needs_all_votes: bool| {
         let mut request = vote_request(1, 0, 1, LogId::NONE, false);
         let RaftRequest::RequestVote(vote) = &mut request else { unreachable!() };
         vote.needs_all_votes = needs_all_votes;
         request
     };
-    assert_eq!(group.request(0, ask(false)).granted(), Some((1, false)), "as SOFAJRaft asks");
-    assert_eq!(group.request(0, ask(true)).granted(), Some((1, true)));
+    assert_eq!(group.request(0, request(false)).granted(), Some((1, false)), "as SOFAJRaft asks");
+    assert_eq!(group.request(0, request(true)).granted(), Some((1, true)));
     // Somebody has a log: there is a group already.
     let mut group = voter(0, None, &[]);
-    group.pass(2000);
+    group.advance_ms(2000);
     assert_eq!(group.pre_vote(2, 0, 5, at(7, 4)).granted(), Some((0, true)));
-    assert_eq!(group.request(0, ask(true)).granted(), Some((1, false)));
-    group.pass(10_000);
-    assert_eq!(group.request(0, ask(true)).granted(), Some((1, true)));
+    assert_eq!(group.request(0, request(true)).granted(), Some((1, false)));
+    group.advance_ms(10_000);
+    assert_eq!(group.request(0, request(true)).granted(), Some((1, true)));
 }
