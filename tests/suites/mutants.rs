@@ -19,8 +19,7 @@ use jraft_tests::programs::root;
 use jraft_tests::record;
 
 /// The random schedules of the decisions, and how many of them must meet a bug.
-const SCHEDULES: &str =
-    "raft::tests::random::s0_07_and_16_and_s4_01_random_schedules_keep_every_promise";
+const SCHEDULES: &str = "raft::tests::random::random_schedules_preserve_invariants";
 const SEEDS: &str = "4000";
 
 fn bugs() -> Vec<Bug> {

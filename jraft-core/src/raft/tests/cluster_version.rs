@@ -1,4 +1,4 @@
-//! What all members can read, and what time it is for the group.
+//! The cluster version and group time, which the leader derives from heartbeat responses.
 
 use jraft_spi::message::{MemberReport, RaftRequest, RaftResponse, SupportedVersions};
 use jraft_spi::{ConfigurationChange, NodeOptions};
@@ -12,7 +12,7 @@ use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 const HOUR_MS: i64 = 3_600_000;
 
 impl Group {
-    /// Members whose applications have these versions. The first one leads, and has heard the others.
+    /// Creates a group with these application versions. Node 0 leads and has all members' reports.
     fn versions(versions: &[u32]) -> Self {
         let mut group = Self::bootstrapped(versions.len(), NodeOptions::default());
         for (i, version) in versions.iter().enumerate() {
@@ -23,13 +23,14 @@ impl Group {
         group
     }
 
-    /// It starts again, with a program of this version.
+    /// Restarts node `i` with this application version.
     fn upgrade(&mut self, i: usize, app_version: u32) {
         self.members[i].app_version = app_version;
         self.restart(i);
     }
 
-    /// Two heartbeats of `leader`, so that the others hear what it has heard. `silent` run SOFAJRaft, or the first version of this library.
+    /// Runs two heartbeat rounds: one collects the members' reports, the next distributes the
+    /// result. Members in `silent` send empty reports, like SOFAJRaft or protocol version 1.
     fn rounds(&mut self, leader: usize, silent: &[usize]) {
         for _ in 0..2 {
             self.advance_ms(100);
@@ -53,7 +54,7 @@ impl Group {
         assert_eq!(common.last, last.map(peer));
     }
 
-    /// By how much the clock of the group, as `i` knows it, differs from that of the test.
+    /// Returns the offset of the group time on node `i` from the test clock, in milliseconds.
     fn clock_error(&self, i: usize) -> Option<i64> {
         let clock = self.state(i).group_info().clock?;
         let shown = clock.at(self.now, self.members[i].wall_ms(self.now));
@@ -74,7 +75,7 @@ fn cluster_version_is_minimum_of_members() {
     group.rounds(0, &[]);
     group.check(0, PROTOCOL_VERSION, 3, None);
     group.check(2, PROTOCOL_VERSION, 3, None);
-    // A member that has gone back to an older program knows by itself what it cannot read.
+    // A downgraded member caps the cluster version at its own, without waiting for the leader.
     group.upgrade(1, 2);
     group.fire(0, TimerKind::Heartbeat);
     group.deliver_if(Packet::is_request);
@@ -106,7 +107,7 @@ fn new_leader_inherits_cluster_version_until_members_respond() {
     group.check(1, 1, 1, Some(2));
     group.rounds(1, &[]);
     group.check(1, PROTOCOL_VERSION, 3, None);
-    // What it has heard itself is newer than what a told it before.
+    // The reports that node 1 collected as leader supersede the version announced by node 0.
     group.rounds(1, &[2]);
     group.isolate(1);
     group.advance_ms(3000);
@@ -123,7 +124,7 @@ fn unresponsive_member_holds_cluster_version_back() {
     group.isolate(2);
     (0..200).for_each(|_| group.rounds(0, &[]));
     group.check(0, PROTOCOL_VERSION, 1, Some(2));
-    // After a restart, only the log knows what the group has reached.
+    // After a restart, only the log records which version the group has reached.
     (0..2).for_each(|i| group.restart(i));
     group.elect(1);
     (0..200).for_each(|_| group.rounds(1, &[]));
@@ -143,12 +144,12 @@ fn cluster_version_follows_membership() {
     group.settle();
     group.check(0, PROTOCOL_VERSION, 3, None);
     group.rounds(0, &[]);
-    // What it said before its removal is forgotten.
+    // The version that it reported before its removal is discarded.
     group.isolate(3);
     drop(group.change(0, &add));
     group.settle();
     group.check(0, 1, 1, None);
-    // No heartbeat has told b of the new member.
+    // Node 1 has received no heartbeat since the learner was added.
     group.check(1, PROTOCOL_VERSION, 3, None);
     group.cut.extend([(0, 1), (0, 2)]);
     group.elect(1);
@@ -169,8 +170,11 @@ fn single_clock_jump_does_not_move_group_time() {
             assert_eq!(group.clock_error(0), Some(0));
             group.members[jumping].clock_ahead = jump;
             for _ in 0..3 {
-                let error = group.clock_error(0).expect("a majority tells");
-                assert!(error.abs() <= 300, "{jumping} jumps by {jump}, the group by {error}");
+                let error = group.clock_error(0).expect("a majority reports its clock");
+                assert!(
+                    error.abs() <= 300,
+                    "clock of node {jumping} jumped by {jump}, group time by {error}"
+                );
                 group.rounds(0, &[]);
             }
         }
@@ -185,12 +189,12 @@ fn new_leader_does_not_use_own_clock_as_group_time() {
     assert_eq!(group.clock_error(0), None);
     group.rounds(0, &[]);
     assert_eq!(group.clock_error(0), Some(0));
-    assert_eq!(group.clock_error(1), None, "only the leader knows it");
-    // A voter that is silent for long does not count, and neither does one that tells nothing.
+    assert_eq!(group.clock_error(1), None, "only the leader has the group time");
+    // A voter is ignored if its last response is too old or its report is empty.
     group.isolate(1);
     group.advance_ms(1000);
     group.rounds(0, &[]);
-    assert_eq!(group.clock_error(0), Some(0), "the lower one of two");
+    assert_eq!(group.clock_error(0), Some(0), "the lower of two clocks");
     group.rounds(0, &[2]);
     assert_eq!(group.clock_error(0), None);
 }
@@ -206,7 +210,7 @@ fn group_time_is_lower_of_two_clocks() {
     let mut alone = Group::versions(&[1]);
     alone.check(0, PROTOCOL_VERSION, 1, None);
     alone.members[0].clock_ahead = HOUR_MS;
-    assert_eq!(alone.clock_error(0), Some(HOUR_MS), "it has no other clock");
+    assert_eq!(alone.clock_error(0), Some(HOUR_MS), "a single node uses its own clock");
 }
 
 #[test]

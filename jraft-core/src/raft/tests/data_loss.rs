@@ -1,4 +1,4 @@
-//! Members that lost their data and come back under their names.
+//! Members that lose their data and return with the same peer ID: incarnations and readmission.
 
 use jraft_spi::message::{RaftResponse, VoteRejection};
 use jraft_spi::{ConfigurationChange, NodeOptions};
@@ -11,7 +11,7 @@ use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
 
 impl Group {
-    /// Nodes with data directories. The first one leads, and has written down who they are.
+    /// Creates nodes with data directories. Node 0 leads and has recorded their incarnations.
     pub(super) fn with_directories(size: usize) -> Self {
         Self::new(size).in_directories()
     }
@@ -26,7 +26,7 @@ impl Group {
         self
     }
 
-    /// The leader looks after its group, and hears from it.
+    /// Fires the heartbeat and step-down timers of leader `i`, and delivers all packets.
     pub(super) fn tick(&mut self, i: usize) {
         self.fire(i, TimerKind::Heartbeat);
         self.settle();
@@ -34,7 +34,7 @@ impl Group {
         self.settle();
     }
 
-    /// The incarnations in the newest configuration of a node.
+    /// Returns the incarnations in the latest configuration of node `i`.
     fn incarnations(&self, i: usize) -> Vec<u64> {
         let conf = self.state(i).conf();
         conf.list_peers().iter().filter_map(|peer| conf.incarnation_of(peer)).collect()
@@ -47,10 +47,10 @@ fn leader_records_incarnations_once() {
     assert_eq!(group.incarnations(0), [1, 2, 3]);
     assert_eq!(group.incarnations(2), [1, 2, 3]);
     let last = group.state(0).last_log();
-    assert_eq!(last.index.0, 3, "one entry of the election, and one more");
+    assert_eq!(last.index.0, 3, "one entry for the election and one for the incarnations");
     group.tick(0);
     assert_eq!(group.state(0).last_log(), last);
-    // The next leader knows it from its log.
+    // The next leader reads them from its log.
     group.crash(0, 0, false);
     group.advance_ms(3000);
     group.elect(1);
@@ -77,7 +77,7 @@ fn vote_of_wiped_member_does_not_count() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "committed", "the first and the last one have it");
+    assert_eq!(group.outcome(task), "committed", "nodes 0 and 2 have the entry");
     group.crash(0, 0, false);
     group.wipe(2);
     group.heal();
@@ -85,18 +85,15 @@ fn vote_of_wiped_member_does_not_count() {
     for _ in 0..3 {
         group.fire(1, TimerKind::Election);
         group.settle();
-        assert_eq!(
-            group.state(1).role(),
-            Role::Follower,
-            "it would lead without a committed entry"
-        );
+        assert_eq!(group.state(1).role(), Role::Follower, "node 1 lacks a committed entry");
     }
     group.start(0);
     group.elect(0);
     assert_eq!(group.state(1).last_log(), group.state(0).last_log());
 }
 
-/// The last one was down when the second one was replaced, and still counts it among the voters. Emptied, that one waits to be added again.
+/// Node 2 was down when node 1 was replaced, and still counts it as a voter. Node 1 is then wiped,
+/// and waits to be added again.
 #[test]
 fn wiped_node_does_not_elect_candidate_with_stale_configuration() {
     let mut group = Group::with_non_members(4, &[0, 1, 2]).in_directories();
@@ -104,7 +101,7 @@ fn wiped_node_does_not_elect_candidate_with_stale_configuration() {
     let change = ConfigurationChange::set_peers([peer(0), peer(2), peer(3)]);
     let mut response = group.change(0, &change);
     group.settle();
-    response.try_recv().expect("the change has ended").expect("it is made");
+    response.try_recv().expect("the change has completed").expect("the change succeeded");
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
@@ -115,7 +112,7 @@ fn wiped_node_does_not_elect_candidate_with_stale_configuration() {
         group.advance_ms(3000);
         group.fire(2, TimerKind::Election);
         group.settle();
-        assert_ne!(group.state(2).role(), Role::Leader, "it lacks a committed entry");
+        assert_ne!(group.state(2).role(), Role::Leader, "node 2 lacks a committed entry");
     }
     group.start(0);
     group.elect(0);
@@ -140,7 +137,7 @@ fn wiped_member_counts_after_removal_and_addition() {
     {
         let mut response = group.change(0, &change);
         group.settle();
-        response.try_recv().expect("the change has ended").expect("it is made");
+        response.try_recv().expect("the change has completed").expect("the change succeeded");
     }
     assert_eq!(group.incarnations(0), [1, 2, 30]);
     group.isolate(1);
@@ -152,7 +149,7 @@ fn wiped_member_counts_after_removal_and_addition() {
 #[test]
 fn wiped_member_does_not_campaign_if_log_has_old_incarnation() {
     let mut group = Group::with_directories(3);
-    // As if a leader that runs SOFAJRaft had sent it the log.
+    // As if a SOFAJRaft leader had replicated the log to it.
     group.members[2].directory = 30;
     group.restart(2);
     group.isolate(2);
@@ -175,7 +172,7 @@ fn change_is_accepted_while_incarnation_entry_is_uncommitted() {
     assert!(group.state(0).committed() < group.state(0).conf().id.index);
     let mut response = group.change(0, &ConfigurationChange::remove_peers([peer(3)]));
     group.settle();
-    response.try_recv().expect("the change has ended").expect("it is made");
+    response.try_recv().expect("the change has completed").expect("the change succeeded");
     assert_eq!(group.incarnations(0), [1, 2, 3]);
 }
 
@@ -193,7 +190,11 @@ fn wiped_majority_does_not_bootstrap_second_group() {
         let candidate = 1 + round % 2;
         group.fire(candidate, TimerKind::Election);
         group.settle();
-        assert_eq!(group.state(candidate).role(), Role::Follower, "the first one is missing");
+        assert_eq!(
+            group.state(candidate).role(),
+            Role::Follower,
+            "bootstrap needs the vote of node 0"
+        );
         if round == 3 {
             group.start(0);
         }
@@ -203,15 +204,19 @@ fn wiped_majority_does_not_bootstrap_second_group() {
         group.fire(0, TimerKind::Election);
         group.settle();
     }
-    assert_eq!(group.state(0).role(), Role::Follower, "alone, it is no majority");
-    let message = group.state(0).no_leader().expect("it says why").message();
-    assert!(message.contains("b:1 is excluded from the quorum because it lost its data"), "{message}");
-    group.fire(1, TimerKind::Election);
-    group.fire(1, TimerKind::Election);
-    group.fire(1, TimerKind::Election);
-    let message = group.state(1).no_leader().expect("it says why").message();
+    assert_eq!(group.state(0).role(), Role::Follower, "node 0 alone is not a quorum");
+    let message = group.state(0).no_leader().expect("the status has a reason").message();
     assert!(
-        message.contains("it has no data, but another member does") && message.contains("reset-peers"),
+        message.contains("b:1 is excluded from the quorum because it lost its data"),
+        "{message}"
+    );
+    group.fire(1, TimerKind::Election);
+    group.fire(1, TimerKind::Election);
+    group.fire(1, TimerKind::Election);
+    let message = group.state(1).no_leader().expect("the status has a reason").message();
+    assert!(
+        message.contains("it has no data, but another member does")
+            && message.contains("reset-peers"),
         "{message}"
     );
 }
@@ -232,16 +237,17 @@ fn swapped_directories_are_reported_with_owner() {
         group.fire(i, TimerKind::Election);
         group.settle();
     }
-    let message = group.state(1).no_leader().expect("it says why").message();
+    let message = group.state(1).no_leader().expect("the status has a reason").message();
     assert!(message.contains("its data directory belongs to c:1. Stop the nodes"), "{message}");
     for _ in 0..3 {
         group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         group.settle();
     }
-    let message = group.state(0).no_leader().expect("it says why").message();
+    let message = group.state(0).no_leader().expect("the status has a reason").message();
     assert!(
-        message.contains("b:1 is excluded from the quorum because it has the data directory of c:1"),
+        message
+            .contains("b:1 is excluded from the quorum because it has the data directory of c:1"),
         "{message}"
     );
 }
@@ -261,11 +267,14 @@ fn initial_configuration_with_foreign_node_is_reported() {
         }
         group.settle();
     }
-    let message = group.state(0).no_leader().expect("it says why").message();
-    assert!(message.contains("c:1 rejected") && message.contains("correct the peer list"), "{message}");
+    let message = group.state(0).no_leader().expect("the status has a reason").message();
+    assert!(
+        message.contains("c:1 rejected") && message.contains("correct the peer list"),
+        "{message}"
+    );
 }
 
-/// It may lack the news that its removal is committed.
+/// The member may not know that its removal is committed.
 #[test]
 fn removed_member_reports_its_removal() {
     for knows_removal in [true, false] {
@@ -281,12 +290,12 @@ fn removed_member_reports_its_removal() {
             group.settle();
             group.tick(0);
         }
-        let message = group.state(2).no_leader().expect("it says why").message();
+        let message = group.state(2).no_leader().expect("the status has a reason").message();
         assert!(message.starts_with("c:1 was removed from the group; stop it"), "{message}");
     }
 }
 
-/// The survivor was told to go on alone, and the others came back without data.
+/// A configuration is forced on the survivor, and the other members return without data.
 #[test]
 fn wiped_member_outside_forced_configuration_reports_remedy() {
     let mut group = Group::with_directories(3);
@@ -299,12 +308,12 @@ fn wiped_member_outside_forced_configuration_reports_remedy() {
     group.heal();
     for _ in 0..4 {
         group.advance_ms(2000);
-        // One that has data has asked the third one, which says so.
+        // Node 2 sees a pre-vote from a node with data, and reports that to node 1.
         group.pre_vote(0, 2, 1, at(1, 1));
         group.fire(1, TimerKind::Election);
         group.settle();
     }
-    let message = group.state(1).no_leader().expect("it says why").message();
+    let message = group.state(1).no_leader().expect("the status has a reason").message();
     assert!(message.contains("and run `jraft-admin .. add`"), "{message}");
 }
 
@@ -318,7 +327,7 @@ fn bootstrap_waits_for_all_members_and_reports_missing_ones() {
         group.settle();
         assert_eq!(group.state(0).role(), Role::Follower);
     }
-    let message = group.state(0).no_leader().expect("it says why").message().to_owned();
+    let message = group.state(0).no_leader().expect("the status has a reason").message().to_owned();
     assert!(message.contains("; c:1 is unreachable (") && !message.contains("b:1"), "{message}");
     assert!(message.contains("If a missing member has data, start it."), "{message}");
     group.heal();
@@ -342,8 +351,8 @@ fn leader_readmits_member_after_data_loss() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "committed", "it counts again");
-    // And once more, the next one.
+    assert_eq!(group.outcome(task), "committed", "the member counts again");
+    // Repeat with another member.
     group.heal();
     for _ in 0..10 {
         group.advance_ms(100);
@@ -368,16 +377,17 @@ fn replacing_member_with_itself_readmits_it() {
         group.advance_ms(100);
         group.tick(0);
     }
-    assert_eq!(group.incarnations(0), [1, 2, 3], "the option says so");
+    assert_eq!(group.incarnations(0), [1, 2, 3], "automatic readmission is disabled");
     let mut response = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
     group.settle();
-    assert!(response.try_recv().is_err(), "not yet");
+    assert!(response.try_recv().is_err(), "the member is not readmitted yet");
     group.tick(0);
     assert_eq!(group.incarnations(0), [1, 2, 30]);
-    response.try_recv().expect("the change has ended").expect("it is made");
+    response.try_recv().expect("the change has completed").expect("the change succeeded");
 }
 
-/// The second one votes for the third one, and then loses its disk. Its vote arrives when its new life counts already.
+/// Node 1 votes for node 2 and is then wiped. The vote arrives after the leader has started to
+/// readmit the new incarnation.
 #[test]
 fn late_vote_of_old_incarnation_loses_no_committed_entry() {
     let mut group = Group::with_directories(3);
@@ -399,8 +409,8 @@ fn late_vote_of_old_incarnation_loses_no_committed_entry() {
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.state(0).role(), Role::Leader);
-    assert!(!group.state(0).conf().is_stable(), "the change has begun");
-    assert_eq!(group.outcome(task), "pending", "it needs the third one");
+    assert!(!group.state(0).conf().is_stable(), "the change has started");
+    assert_eq!(group.outcome(task), "pending", "the commit needs node 2");
     for vote in votes {
         group.deliver_packet(vote);
     }
@@ -422,17 +432,17 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.members[2].wiped = true;
     group.start(2);
     group.slow(2);
-    // Its new number must be on the disk before it says anything.
+    // The node must persist its new incarnation before it responds.
     group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     let mut response = group.pre_vote(1, 2, 9, at(99, 9));
-    assert!(response.get().expect("an answer").unwrap_err().message().contains("stale copy"));
+    assert!(response.get().expect("a response").unwrap_err().message().contains("stale copy"));
     group.quick(2);
     group.isolate(1);
     let open = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(open), "pending", "it does not count");
+    assert_eq!(group.outcome(open), "pending", "the stale copy does not count");
     group.heal();
     for _ in 0..40 {
         group.advance_ms(100);
@@ -445,7 +455,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "committed", "it counts again");
+    assert_eq!(group.outcome(task), "committed", "the member counts again");
 }
 
 #[test]
@@ -462,7 +472,7 @@ fn stale_copy_is_detected_by_append_before_heartbeat() {
     group.start(2);
     group.propose(0, 9);
     group.settle();
-    assert_ne!(group.disk(2).durable.meta.incarnation, 0, "it has taken a new number");
+    assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node has a new incarnation");
 }
 
 #[test]
@@ -476,7 +486,7 @@ fn stale_copy_is_detected_despite_equal_log_length() {
         group.propose(1, i);
         group.settle();
     }
-    // Entries that were replaced later.
+    // Entries that a later leader overwrote.
     let replaced = last.index.0 + 1..=group.state(2).last_log().index.0;
     copy.log.extend(replaced.map(|index| data(index, last.term.0)));
     group.crash(2, 0, false);
@@ -485,5 +495,5 @@ fn stale_copy_is_detected_despite_equal_log_length() {
     group.start(2);
     group.propose(1, 9);
     group.settle();
-    assert_ne!(group.disk(2).durable.meta.incarnation, 0, "it has taken a new number");
+    assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node has a new incarnation");
 }

@@ -1,4 +1,5 @@
-//! The gate for promises: what leaves when, with two disks that sync as they like.
+//! Deferred responses: a response is sent only when the term, vote and entries that it depends on
+//! are durable.
 
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
@@ -9,7 +10,7 @@ use crate::node_status::Role;
 use crate::raft::state::ids::WriteId;
 use crate::raft::state::replication::after_persist::MAX_DEFERRED;
 
-/// A follower with slow disks, in term 1, with a log of these terms.
+/// Returns a follower in term 1 with a slow disk, whose log entries have the given `terms`.
 fn follower(terms: &[u64]) -> Group {
     let image = Image { meta: voted(1, None), log: log(terms) };
     let mut group = Group::from(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
@@ -25,7 +26,7 @@ fn entries_are_acknowledged_only_when_durable() {
     let mut response = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
     assert_eq!(response.accepted(), None);
     assert!(group.write(0));
-    assert_eq!(response.accepted(), None, "written is not durable");
+    assert_eq!(response.accepted(), None, "written but not synced");
     assert!(group.sync(0));
     assert_eq!(response.accepted(), YES);
 }
@@ -51,7 +52,11 @@ fn duplicate_append_waits_for_original_write() {
     let (mut original, mut again) = (group.append(request.clone()), group.append(request));
     let mut part = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
     let mut heartbeat = group.append(append((1, 0), 1, at(2, 1), &[], 0));
-    assert_eq!(heartbeat.accepted(), Some((1, true, Some(2))), "promises no entries");
+    assert_eq!(
+        heartbeat.accepted(),
+        Some((1, true, Some(2))),
+        "a heartbeat acknowledges no entries"
+    );
     assert_eq!([original.accepted(), again.accepted(), part.accepted()], [None; 3]);
     group.quick(0);
     assert_eq!([original.accepted(), again.accepted(), part.accepted()], [YES; 3]);
@@ -64,7 +69,7 @@ fn deferred_acknowledgement_becomes_rejection_in_higher_term() {
     let mut new = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], 0));
     group.write(0);
     group.sync(0);
-    assert_eq!(old.accepted(), Some((3, false, None)), "its entries were replaced");
+    assert_eq!(old.accepted(), Some((3, false, None)), "the entries were overwritten");
     assert_eq!((new.accepted(), group.state(0).committed()), (None, LogIndex::ZERO));
     group.quick(0);
     assert_eq!(new.accepted(), Some((3, true, None)));
@@ -78,7 +83,7 @@ fn entries_are_written_after_their_term() {
     assert!(!group.write(0) && !group.sync(0), "the term is not durable");
     group.save(0);
     assert!(group.write(0) && group.sync(0));
-    // A crash at any moment leaves no entry above the saved term; the node starts again.
+    // No crash leaves an entry with a term above the persisted term, so the node can restart.
     for (reached, with_save) in [(0, false), (0, true), (1, true)] {
         let mut group = follower(&[1]);
         group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));
@@ -96,16 +101,20 @@ fn entries_are_written_after_their_term() {
 #[test]
 fn truncation_invalidates_writes_in_flight() {
     let mut group = follower(&[1]);
-    // Entries 2 and 3 are on their way when a new leader replaces them; its entries take longer.
+    // A new leader overwrites entries 2 and 3 while their write is in flight.
     group.append(append((1, 0), 1, at(1, 1), &[data(2, 1), data(3, 1)], 0));
     let mut new = group.append(append((2, 0), 2, at(1, 1), &[data(2, 2), data(3, 2)], 0));
     group.write(0);
     group.sync(0);
-    assert_eq!(group.state(0).log.durable(), LogIndex(1), "what is durable is not what is there");
+    assert_eq!(
+        group.state(0).log.durable(),
+        LogIndex(1),
+        "the synced entries are no longer in the log"
+    );
     group.save(0);
     group.write(0);
     group.sync(0);
-    assert_eq!(group.state(0).log.durable(), LogIndex(1), "the truncation alone");
+    assert_eq!(group.state(0).log.durable(), LogIndex(1), "only the truncation is durable");
     assert_eq!(new.accepted(), None);
     group.write(0);
     group.sync(0);
@@ -113,7 +122,7 @@ fn truncation_invalidates_writes_in_flight() {
         (group.state(0).log.durable(), new.accepted()),
         (LogIndex(3), Some((2, true, None)))
     );
-    // And a leader counts itself for durable entries of its own only.
+    // The durable index now refers to the new entries.
     assert_eq!(group.state(0).log.last(), at(3, 2));
 }
 
@@ -125,7 +134,7 @@ fn storage_error_fails_deferred_responses() {
     let error = Status::new(RaftError::EIO, "fsync failed");
     group.act(0, |state, step| state.on_error(&error, step));
     assert!(vote.get().unwrap().is_err() && entries.get().unwrap().is_err());
-    // The disk may come back; this node does not.
+    // The node stays failed even if the write completes later.
     group.act(0, |state, step| {
         state.on_durable(WriteId(2), step);
     });
@@ -150,7 +159,7 @@ fn leader_acknowledges_nothing_after_disk_failure() {
 fn full_queue_fails_oldest_deferred_response() {
     let mut group = follower(&[]);
     let mut responses: Vec<_> = (0..=MAX_DEFERRED).map(|_| group.heartbeat(1, 0, 2)).collect();
-    assert!(responses[0].get().unwrap().is_err(), "asked to come again");
+    assert!(responses[0].get().unwrap().is_err(), "the oldest response fails");
     assert!(responses[1].get().is_none());
     group.save(0);
     let completed = responses[1..].iter_mut().filter_map(|response| response.accepted());

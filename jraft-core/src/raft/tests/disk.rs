@@ -1,4 +1,4 @@
-//! The disks of a node under test: nothing becomes durable before the test says so.
+//! A simulated disk for one node. Writes become durable only when the test syncs them.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use jraft_spi::{LogEntry, LogIndex, PeerId, Term};
 use crate::raft::state::effect::{LogChange, Write};
 use crate::raft::state::ids::WriteId;
 
-/// What a disk holds.
+/// The contents of a disk.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Image {
     pub(super) meta: RaftMeta,
@@ -33,7 +33,7 @@ impl Image {
         }
     }
 
-    /// As a reader of the log sees it.
+    /// Reads entries starting at `from`, as the read worker would.
     pub(super) fn read(&self, from: LogIndex, limit: ReadLimit) -> Vec<LogEntry> {
         let (mut bytes, mut found) = (0, Vec::new());
         for entry in self.log.iter().skip(from.prev().0 as usize).take(limit.entries) {
@@ -50,26 +50,26 @@ impl Image {
         match write {
             Write::Meta(meta) => self.meta = meta.clone(),
             Write::Log(LogChange::Append(slice)) => {
-                assert_eq!(slice.first(), self.last().next(), "the disk is written in order");
+                assert_eq!(slice.first(), self.last().next(), "appends must be contiguous");
                 self.log.extend_from_slice(slice.entries());
             }
             Write::Log(LogChange::TruncateSuffix(last_kept)) => {
-                assert!(*last_kept <= self.last(), "a suffix ends inside the log");
+                assert!(*last_kept <= self.last(), "truncation beyond the end of the log");
                 self.log.truncate(last_kept.0 as usize);
             }
-            Write::Log(LogChange::Reset(next)) => panic!("a reset to {next} without a snapshot"),
+            Write::Log(LogChange::Reset(next)) => panic!("log reset to {next} without a snapshot"),
         }
     }
 }
 
-/// Term, vote and log, which change in the order of the decisions.
+/// Stores the term, vote and log, and executes writes in the order in which they were issued.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
-    /// What survives a power failure.
+    /// The state that survives a power failure.
     pub(super) durable: Image,
-    /// What a reader sees, and what survives the end of the process.
+    /// The state that readers see, and that survives a process crash.
     pub(super) written: Image,
-    /// Changes of the log that are written.
+    /// Log changes that are written but not synced.
     unsynced: VecDeque<(Write, WriteId)>,
     queue: VecDeque<(Write, WriteId)>,
 }
@@ -83,12 +83,12 @@ impl Disk {
         self.queue.push_back((write, write_id));
     }
 
-    /// Whether term and vote come next.
+    /// Returns whether the next queued write is a metadata save.
     pub(super) fn is_meta_next(&self) -> bool {
         matches!(self.queue.front(), Some((Write::Meta(_), _)))
     }
 
-    /// The save that comes next reaches the disk, and before it all that is written.
+    /// If the next queued write is a metadata save, syncs the log and then persists the metadata.
     pub(super) fn finish_save(&mut self) -> Option<WriteId> {
         let (save, write_id) =
             self.queue.pop_front_if(|(write, _)| matches!(write, Write::Meta(_)))?;
@@ -98,12 +98,12 @@ impl Disk {
         Some(write_id)
     }
 
-    /// The change of the log that comes next.
+    /// Returns the next queued write if it is a log change.
     pub(super) fn next_write(&self) -> Option<&Write> {
         self.queue.front().map(|(write, _)| write).filter(|_| !self.is_meta_next())
     }
 
-    /// It is written, not synced. False if there is none.
+    /// Writes the next log change without syncing it. Returns `false` if there is none.
     pub(super) fn write_one(&mut self) -> bool {
         if self.next_write().is_none() {
             return false;
@@ -114,7 +114,7 @@ impl Disk {
         true
     }
 
-    /// What is written becomes durable.
+    /// Makes all written changes durable. Returns the ID of the last one.
     pub(super) fn sync(&mut self) -> Option<WriteId> {
         let mut newest = None;
         for (write, write_id) in self.unsynced.drain(..) {
@@ -124,8 +124,9 @@ impl Disk {
         newest
     }
 
-    /// What a crash leaves: what was durable, and `reached` of the writes that were not. Or, if it comes in the middle of a save, all
-    /// before it, and term and vote as they are saved.
+    /// Returns the contents after a crash: the durable state plus the first `reached` unsynced
+    /// writes. If `in_save` is set and a metadata save is next, all unsynced writes and that save
+    /// survive.
     pub(super) fn crash(&mut self, reached: usize, in_save: bool) -> Image {
         let in_save = in_save && self.is_meta_next();
         let reached = if in_save { self.unsynced.len() } else { reached };
@@ -144,7 +145,7 @@ impl Disk {
     }
 }
 
-/// A vote that is on a disk.
+/// Returns metadata with this term and vote.
 pub(super) fn voted(term: u64, candidate: Option<&PeerId>) -> RaftMeta {
     RaftMeta::new(Term(term), candidate.cloned())
 }

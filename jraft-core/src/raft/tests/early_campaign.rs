@@ -1,4 +1,5 @@
-//! A leader whose process has ended: its machine refuses connections, and the others replace it at once.
+//! Early campaigns: followers replace a leader without waiting for the election timeout if its port
+//! refuses connections.
 
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{NodeOptions, ReadOnlyOption};
@@ -9,7 +10,7 @@ use super::support::{Group, peer, reply_to};
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 
-/// Node 0 leads, and everybody knows.
+/// Returns a group in which all members follow node 0.
 fn led(size: usize, options: NodeOptions) -> Group {
     let mut group = Group::with(size, options);
     group.elect(0);
@@ -19,14 +20,15 @@ fn led(size: usize, options: NodeOptions) -> Group {
 }
 
 impl Group {
-    /// Node `i` hears that the machine of node 0 refuses connections. False if it does not believe that.
+    /// Reports to node `i` that node 0 refuses connections. Returns `false` if the report is
+    /// ignored.
     fn detect_leader_exit(&mut self, i: usize) -> bool {
         let tried = self.now;
         let at = peer(0).endpoint().clone();
         self.act(i, |state, step| state.on_leader_exited(&at, tried, step)).is_some()
     }
 
-    /// Whether there is still no leader.
+    /// Triggers an early campaign on node `i`. Returns whether it still has no leader.
     fn campaign_early(&mut self, i: usize) -> bool {
         let since = self.now;
         self.act(i, |state, step| state.on_early_campaign(since, step));
@@ -42,7 +44,7 @@ fn exited_leader_is_replaced_in_next_term() {
         group.crash(0, 0, false);
         for i in 1..5 {
             assert!(group.detect_leader_exit(i));
-            assert!(!group.detect_leader_exit(i), "that is no news");
+            assert!(!group.detect_leader_exit(i), "a repeated report is ignored");
         }
         let candidates = if all_campaign { 1..5 } else { 3..4 };
         candidates.clone().for_each(|i| assert!(group.campaign_early(i)));
@@ -60,7 +62,7 @@ fn early_campaign_needs_quorum_to_detect_exit() {
     assert!(group.detect_leader_exit(1));
     group.campaign_early(1);
     group.settle();
-    assert_eq!(group.state(1).role(), Role::Follower, "node 2 still follows");
+    assert_eq!(group.state(1).role(), Role::Follower, "node 2 still follows the old leader");
     assert!(group.detect_leader_exit(2));
     group.campaign_early(2);
     group.settle();
@@ -79,7 +81,7 @@ fn false_exit_detection_does_not_disrupt_leader() {
             group.advance_ms(10);
         }
         group.heartbeat_round();
-        assert_eq!(group.state(1).leader(), Some(&peer(0)), "it follows again");
+        assert_eq!(group.state(1).leader(), Some(&peer(0)), "node 1 follows again");
         group.advance_ms(1);
     }
     assert_eq!((group.state(0).role(), group.state(0).term()), (Role::Leader, term));
@@ -142,7 +144,7 @@ fn early_campaign_is_cancelled_by_newer_leader_contact() {
     let now = group.now;
     assert!(group.act(1, |state, step| state.on_leader_exited(&endpoint, now, step)).is_some());
     group.act(1, |state, step| state.on_early_campaign(since, step));
-    assert!(group.net.is_empty(), "the turn is older than the leader");
+    assert!(group.net.is_empty(), "the campaign predates the last leader contact");
     assert!(group.campaign_early(1) && !group.net.is_empty());
 }
 
@@ -153,7 +155,7 @@ fn only_new_group_without_priorities_campaigns_at_start() {
     group.early.clear();
     group.elect(0);
     group.restart(1);
-    assert!(group.early.is_empty(), "it has a log");
+    assert!(group.early.is_empty(), "a node with a log waits for its timeout");
     let group = Group::from(NodeOptions::default(), vec![Image::default(); 3], "a:1:0:9,b:1,c:1");
     assert!(group.early.is_empty(), "the preferred member might be the last to start");
 }

@@ -1,4 +1,4 @@
-//! Standing for election: pre-votes, candidacies, their timers and their ends.
+//! Campaigning: pre-votes, candidacies and their timers.
 
 use jraft_spi::{NodeOptions, RaftError, Status};
 
@@ -17,7 +17,7 @@ fn without_step_down() -> NodeOptions {
     options
 }
 
-/// A node that stands, in a group of `size` whose others are silent; its RequestVotes are taken away and returned.
+/// Makes node 0 of `size` a candidate, and takes its vote requests off the network.
 fn candidate(size: usize) -> (Group, Vec<Packet>) {
     let mut group = Group::bootstrapped(size, NodeOptions::default());
     group.advance_ms(2000);
@@ -51,7 +51,7 @@ fn election_timeout_alone_does_not_change_term() {
     let old = group.take(|_| true);
     group.fire(0, TimerKind::Election);
     group.deliver_if(Packet::is_request);
-    // Answers to rounds that are over do not count.
+    // Responses to earlier rounds do not count.
     for packet in old.iter().filter(|packet| packet.to == 1) {
         group.deliver_packet(Packet {
             from: 1,
@@ -89,7 +89,10 @@ fn role_term_and_vote_change_in_one_step() {
         assert!(own && state.role() == Role::Candidate && state.term().0 == 1);
     });
     group.run_iteration(0);
-    assert!(group.members[0].timers.keys().eq(&[TimerKind::Vote]), "started by the same decision");
+    assert!(
+        group.members[0].timers.keys().eq(&[TimerKind::Vote]),
+        "the same step starts the vote timer"
+    );
 }
 
 #[test]
@@ -102,7 +105,7 @@ fn vote_requests_wait_for_own_vote_to_persist() {
     group.save(0);
     let sent = group.take(|packet| packet.kind() == "Vote");
     assert_eq!(sent.len(), 2);
-    // A failed save: nothing leaves, the term of the others does not move.
+    // If persisting fails, no request is sent, so the other nodes keep their term.
     let mut group = Group::new(3);
     group.slow(0);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -177,7 +180,7 @@ fn late_grant_after_higher_term_does_not_elect() {
 
 #[test]
 fn grants_count_once_and_only_for_current_candidacy() {
-    // A grant of an older candidacy (M14).
+    // A grant from an earlier candidacy.
     let (mut group, old) = candidate(3);
     group.fire(0, TimerKind::Vote);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -191,14 +194,14 @@ fn grants_count_once_and_only_for_current_candidacy() {
     reply(&mut group, &requests[0], 1, true);
     reply(&mut group, &requests[0], 1, true);
     assert_role(&group, 0, Role::Candidate, 1);
-    // A refusal, and a lost answer.
+    // A rejection and a lost response.
     reply(&mut group, &requests[1], 1, false);
     group.lose(requests[2].clone());
     group.deliver_if(|packet| !packet.is_request());
     assert_role(&group, 0, Role::Candidate, 1);
     reply(&mut group, &requests[3], 1, true);
     assert_role(&group, 0, Role::Leader, 1);
-    // A follower and a leader do not count votes.
+    // A follower does not count votes.
     let (mut group, requests) = candidate(3);
     group.heartbeat(1, 0, 1).accepted();
     reply(&mut group, &requests[1], 1, true);
@@ -212,7 +215,7 @@ fn duplicate_grants_start_leadership_once() {
         reply(&mut group, packet, 1, true);
     }
     assert_role(&group, 0, Role::Leader, 1);
-    assert_eq!(group.state(0).last_log(), at(2, 1), "one first entry");
+    assert_eq!(group.state(0).last_log(), at(2, 1), "the leader appends one initial entry");
     assert_eq!(group.checker.stats.elections, 1);
 }
 
@@ -223,7 +226,7 @@ fn unanswered_pre_votes_do_not_accumulate() {
     for _ in 0..60 {
         group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
-        assert!(group.net.len() <= 2, "one round at a time is sent");
+        assert!(group.net.len() <= 2, "one round of requests per timeout");
         group.net.clear();
         assert_role(&group, 0, Role::Follower, 0);
     }
@@ -321,7 +324,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
         let lost = group.propose(0, 2);
         group.settle();
         group.elect(1);
-        // S0-04: the old leader resigns, and what it took in has an unknown end.
+        // The old leader steps down, and the outcome of its uncommitted tasks is unknown.
         group.fire(0, TimerKind::StepDown);
         assert_role(&group, 0, Role::Follower, 1);
         assert_eq!((group.outcome(earlier), group.outcome(lost)), ("committed", "unknown"));

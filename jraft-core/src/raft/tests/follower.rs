@@ -1,4 +1,4 @@
-//! AppendEntries on the receiving node: whom to follow, what to take, what to commit.
+//! AppendEntries on the follower: term checks, log matching, truncation and the commit index.
 
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
@@ -12,7 +12,7 @@ use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
 use crate::raft::state::log_event::{Level, LogEvent};
 use crate::raft::state::reason::Reason;
 
-/// A follower in term `term` with a log of these terms.
+/// Returns a follower in `term` whose log entries have the given `terms`.
 fn follower(term: u64, terms: &[u64]) -> Group {
     let image = Image { meta: voted(term, None), log: log(terms) };
     Group::from(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
@@ -22,7 +22,8 @@ fn terms(group: &Group) -> Vec<u64> {
     group.disk(0).durable.log.iter().map(|entry| entry.id.term.0).collect()
 }
 
-/// Sends entries of these terms behind `prev` and compares the answer and the log afterwards.
+/// Appends entries with the terms `sent` after `prev`, and asserts the response and the resulting
+/// log.
 #[track_caller]
 fn check(
     before: &[u64],
@@ -35,8 +36,8 @@ fn check(
     let entries: Vec<LogEntry> =
         (prev.index.0 + 1..).zip(sent).map(|(index, &term)| data(index, term)).collect();
     let found = group.append(append((1, 0), 9, prev, &entries, 0)).accepted();
-    assert_eq!(found, Some(response), "{sent:?} behind {prev}");
-    assert_eq!(terms(&group), after, "{sent:?} behind {prev}");
+    assert_eq!(found, Some(response), "{sent:?} after {prev}");
+    assert_eq!(terms(&group), after, "{sent:?} after {prev}");
 }
 
 #[test]
@@ -44,7 +45,7 @@ fn append_checks_previous_entry_and_truncates_only_conflicts() {
     let yes = (9, true, None);
     check(&[], LogId::NONE, &[1, 1], yes, &[1, 1]);
     check(&[1, 1], at(2, 1), &[2], yes, &[1, 1, 2]);
-    // M8: what is there already truncates nothing, however much lies behind it.
+    // Entries that are already in the log do not truncate later ones.
     check(&[1, 1, 2, 2], LogId::NONE, &[1, 1], yes, &[1, 1, 2, 2]);
     check(&[1, 1, 2, 2], at(1, 1), &[1], yes, &[1, 1, 2, 2]);
     check(&[1, 1], LogId::NONE, &[1, 1, 2], yes, &[1, 1, 2]);
@@ -52,7 +53,7 @@ fn append_checks_previous_entry_and_truncates_only_conflicts() {
     check(&[1, 1, 2, 2], at(1, 1), &[1, 3], yes, &[1, 1, 3]);
     check(&[1, 1, 2, 2], LogId::NONE, &[5], yes, &[5]);
     check(&[1, 1, 2], at(2, 1), &[3, 3], yes, &[1, 1, 3, 3]);
-    // M9: what does not fit changes nothing and names the last index.
+    // A mismatch changes nothing and reports the last index.
     check(&[1, 1], at(3, 1), &[1], (9, false, Some(2)), &[1, 1]);
     check(&[1, 1], at(2, 3), &[3], (9, false, Some(2)), &[1, 1]);
     check(&[1, 1], at(1, 2), &[3], (9, false, Some(2)), &[1, 1]);
@@ -90,8 +91,15 @@ fn lower_term_does_not_reset_election_timer() {
     assert_eq!(group.members[0].timers, timers);
     group.advance_ms(900);
     group.fire(0, TimerKind::Election);
-    assert_eq!(group.take(|packet| packet.kind() == "PreVote").len(), 0, "no members in the test");
-    assert!(group.state(0).election.pre_vote.is_some(), "a dead leader suppresses no election");
+    assert_eq!(
+        group.take(|packet| packet.kind() == "PreVote").len(),
+        0,
+        "the peers are not part of this test"
+    );
+    assert!(
+        group.state(0).election.pre_vote.is_some(),
+        "a stale leader does not suppress the election"
+    );
 }
 
 #[test]
@@ -115,17 +123,17 @@ fn two_leaders_in_one_term_force_new_term() {
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 2));
 }
 
-/// The commit index of a follower after one request: what is told, bounded by what the request proves (M10).
+/// Asserts the commit index after one request: the leader's, capped at the last matched index.
 #[track_caller]
 fn check_commit(prev: LogId, sent: &[u64], leader_commit: u64, committed: u64) {
     let mut group = follower(9, &[1, 1, 2, 2]);
-    // Another leader has committed what this node applies; the truth must know.
+    // The checker must know that an earlier leader committed these entries.
     group.checker.committed =
         [at(1, 1), at(2, 1), at(3, 2), at(4, 2)].map(|id| (id, Term(3))).into();
     let entries: Vec<LogEntry> =
         (prev.index.0 + 1..).zip(sent).map(|(index, &term)| data(index, term)).collect();
     group.append(append((1, 0), 9, prev, &entries, leader_commit)).accepted();
-    assert_eq!(group.state(0).committed(), LogIndex(committed), "{sent:?} behind {prev}");
+    assert_eq!(group.state(0).committed(), LogIndex(committed), "{sent:?} after {prev}");
     assert_eq!(group.members[0].applied, LogIndex(committed));
 }
 
@@ -158,11 +166,12 @@ fn conflict_with_committed_entry_is_fatal() {
     let mut response = group.append(append((1, 0), 9, at(1, 1), &[data(2, 5)], 0));
     assert!(response.get().unwrap().is_err());
     assert_eq!(group.state(0).role(), Role::Error);
-    assert_eq!(terms(&group), [1, 1, 2], "and nothing is truncated");
+    assert_eq!(terms(&group), [1, 1, 2], "nothing is truncated");
     check_timers(&group);
 }
 
-/// The lines that a follower of this log writes when its leader has another entry at the second place.
+/// Returns the truncation log lines of a follower with the log `before` when its leader has a
+/// different entry at index 2.
 fn lines(before: &[u64]) -> Vec<(String, Level)> {
     let mut group = follower(9, before);
     let request = append((1, 0), 9, at(1, 1), &[data(2, 5)], 0);
@@ -194,16 +203,20 @@ fn log_divergence_persists_until_forced_configuration() {
     let other = append((1, 0), 9, at(1, 1), &[data(2, 5)], 0);
     group.slow(0);
     assert!(group.append(other.clone()).get().unwrap().is_err());
-    assert_eq!(group.state(0).role(), Role::Follower, "it ends when it will remember why");
+    assert_eq!(
+        group.state(0).role(),
+        Role::Follower,
+        "the node fails only after persisting the divergence"
+    );
     group.quick(0);
     assert_eq!(group.state(0).role(), Role::Error);
-    // A supervisor starts it again.
+    // A supervisor restarts the node.
     group.restart(0);
-    let rejected = group.append(other.clone()).get().expect("an answer").unwrap_err();
+    let rejected = group.append(other.clone()).get().expect("a response").unwrap_err();
     assert!(rejected.message().contains("its log has diverged"), "{rejected}");
     assert_eq!(terms(&group), [1, 1, 2]);
-    assert!(group.members[0].timers.is_empty(), "nor does it stand for election");
-    let status = group.state(0).no_leader().expect("its status says why");
+    assert!(group.members[0].timers.is_empty(), "the node does not campaign");
+    let status = group.state(0).no_leader().expect("the status has a reason");
     assert!(status.message().contains("log divergence: entry 2"), "{status}");
     let alone = "a:1".parse().unwrap();
     group.act(0, |state, step| state.on_reset_peers(alone, step)).unwrap();
@@ -217,12 +230,12 @@ fn check_request_rejects_malformed_entries() {
     let request = |prev, entries: &[LogEntry]| append((1, 0), 5, prev, entries, 0);
     let bad = |request| check_request(&request, true).is_err();
     assert!(!bad(request(at(1, 1), &[data(2, 1), data(3, 5)])));
-    assert!(bad(request(at(1, 1), &[data(3, 1)])), "a gap");
-    assert!(bad(request(at(1, 1), &[data(2, 6)])), "newer than its leader");
-    assert!(bad(request(at(1, 3), &[data(2, 2)])), "a falling term");
+    assert!(bad(request(at(1, 1), &[data(3, 1)])), "index gap");
+    assert!(bad(request(at(1, 1), &[data(2, 6)])), "entry term above the request term");
+    assert!(bad(request(at(1, 3), &[data(2, 2)])), "decreasing term");
     let mut corrupt = data(2, 1);
     corrupt.checksum = Some(7);
-    assert!(bad(request(at(1, 1), &[corrupt.clone()])), "a checksum");
+    assert!(bad(request(at(1, 1), &[corrupt.clone()])), "wrong checksum");
     assert!(check_request(&request(at(1, 1), &[corrupt]), false).is_ok());
 }
 
@@ -243,9 +256,9 @@ fn configuration_applies_on_append_and_reverts_on_truncation() {
     group.append(append((1, 0), 1, at(2, 1), &[of(3, 1, &[0, 3], &[])], 0)).accepted();
     assert!(group.state(0).conf().is_stable());
     group.append(append((2, 0), 2, at(2, 1), &[data(3, 2)], 0)).accepted();
-    assert!(!group.state(0).conf().is_stable(), "back to the joint one");
+    assert!(!group.state(0).conf().is_stable(), "reverts to the joint configuration");
     group.append(append((2, 0), 3, at(1, 1), &[data(2, 3)], 0)).accepted();
-    assert_eq!(conf(&group), "a:1,b:1,c:1", "back to the initial one");
+    assert_eq!(conf(&group), "a:1,b:1,c:1", "reverts to the initial configuration");
     group.restart(0);
     assert_eq!(conf(&group), "a:1,b:1,c:1");
 }
@@ -266,9 +279,9 @@ fn promoted_learner_campaigns() {
     check_timers(&group);
     group.advance_ms(10_000);
     group.fire(0, TimerKind::Election);
-    assert!(group.state(0).election.pre_vote.is_some(), "it stands");
+    assert!(group.state(0).election.pre_vote.is_some(), "the new voter campaigns");
     group.append(append((1, 0), 1, at(2, 1), &[of(3, &[1, 2], &[0])], 0)).accepted();
-    assert!(group.members[0].timers.is_empty(), "a learner again");
+    assert!(group.members[0].timers.is_empty(), "demoted to learner");
 }
 
 #[test]
@@ -305,19 +318,20 @@ fn full_log_rejects_entries_until_persisted() {
     assert!(second.get().unwrap().is_err(), "busy");
     group.quick(0);
     assert_eq!(first.accepted(), Some((1, true, None)));
-    // Nothing is committed yet, and still there is room: a new leader's first entry may be what is missing.
+    // Persisted entries are evicted even if uncommitted: committing them may require a new leader's
+    // first entry.
     let mut third = group.append(append((2, 0), 2, at(6, 1), &[data(7, 2)], 0));
     assert_eq!(third.accepted(), Some((2, true, None)));
     group.checker.committed = (1..8).map(|i| (at(i, 1 + i / 7), Term(2))).collect();
     group.append(append((2, 0), 2, at(7, 2), &[], 7)).accepted();
-    assert_eq!(group.members[0].applied, LogIndex(7), "the rest is read from the disk");
+    assert_eq!(group.members[0].applied, LogIndex(7), "evicted entries are read from disk");
 }
 
 #[test]
 fn compacted_previous_entry_matches() {
     let images = vec![Image { meta: voted(1, None), log: log(&[1, 1, 1, 1]) }; 3];
     let mut group = Group::from(NodeOptions::default(), images, "a:1,b:1,c:1");
-    // Another leader has committed them; the truth must know.
+    // The checker must know that an earlier leader committed these entries.
     group.checker.committed = (1..=4).map(|index| (at(index, 1), Term(1))).collect();
     group.append(append((1, 0), 1, at(4, 1), &[], 4));
     group.members[0].state.as_mut().unwrap().log.compact(LogIndex(3));

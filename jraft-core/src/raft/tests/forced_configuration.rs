@@ -1,4 +1,5 @@
-//! Groups that go on with few survivors, and members of the old group that return.
+//! Cluster IDs and forced configurations: survivors continue after quorum loss, and members of the
+//! old group return.
 
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
@@ -14,7 +15,7 @@ use crate::raft::state::effect::TimerKind;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
-/// The groups of one seed.
+/// Number of seeds for each randomized test.
 const SEEDS: u64 = 150;
 
 #[test]
@@ -27,14 +28,18 @@ fn first_leader_generates_cluster_id_and_all_persist_it() {
     group.tick(1);
     for i in 0..3 {
         assert_eq!(group.state(i).conf().cluster_id, named);
-        assert_eq!(group.disk(i).durable.meta.cluster_id, named, "on the disk of {i}");
+        assert_eq!(
+            group.disk(i).durable.meta.cluster_id,
+            named,
+            "cluster ID persisted by node {i}"
+        );
     }
 }
 
 #[test]
 fn follower_accepts_leader_whose_log_lacks_cluster_id() {
     let mut group = Group::bootstrapped(3, NodeOptions::default()).in_directories();
-    // A leader that ran SOFAJRaft has left it out of what the others have.
+    // Only node 1 has the cluster ID, as if a SOFAJRaft leader had omitted it from the other logs.
     let mut image = group.disk(1).durable.clone();
     image.meta.cluster_id = ClusterId { current: 7, parent: 0 };
     group.crash(1, 0, false);
@@ -55,12 +60,12 @@ fn request_with_other_cluster_id_is_rejected() {
     let next = last.index.0 + 1;
     let mut entries = append((0, 1), term.0 + 9, last, &[data(next, term.0 + 9)], last.index.0);
     entries.cluster_id = other;
-    let rejected = group.append(entries.clone()).get().expect("an answer").unwrap_err();
+    let rejected = group.append(entries.clone()).get().expect("a response").unwrap_err();
     assert_eq!(rejected.error(), jraft_spi::RaftError::ESTALE, "{rejected}");
     assert_eq!((group.state(1).term(), group.state(1).last_log()), (term, last));
-    // Members that run SOFAJRaft say nothing.
+    // SOFAJRaft members send no cluster ID.
     entries.cluster_id = ClusterId::UNKNOWN;
-    assert!(group.append(entries).accepted().expect("an answer").1);
+    assert!(group.append(entries).accepted().expect("a response").1);
     assert_eq!(group.state(1).last_log(), at(next, term.0 + 9));
 }
 
@@ -74,7 +79,7 @@ fn returning_members_do_not_disrupt_survivor() {
     group.elect(2);
     let (new, term) = (group.state(2).conf().cluster_id, group.state(2).term());
     assert!(new.current != old.current && new.parent == old.current, "{new:?} after {old:?}");
-    // Old and new entries can have the same index. They never have the same term.
+    // Old and new entries may share an index, but never a term.
     assert!(term.0 > 1 << 16, "{term}");
     group.start(0);
     for _ in 0..20 {
@@ -83,11 +88,15 @@ fn returning_members_do_not_disrupt_survivor() {
         group.settle();
     }
     assert_eq!((group.state(2).role(), group.state(2).term()), (Role::Leader, term));
-    assert_ne!(group.state(0).role(), Role::Leader, "the survivor does not vote for it");
+    assert_ne!(
+        group.state(0).role(),
+        Role::Leader,
+        "the survivor does not vote for the old member"
+    );
 }
 
-/// Two members went on without the third, and then one without the second. A new member gets the log from its beginning, and reads of each
-/// history in it.
+/// The configuration is forced twice: to two members, then to one. A new member receives the log
+/// from the start, and so sees every cluster ID in it.
 #[test]
 fn new_member_replays_all_forced_configurations() {
     let mut group = Group::with_directories(3);
@@ -108,13 +117,13 @@ fn new_member_replays_all_forced_configurations() {
         let id = entry.id;
         let mut request = append((2, 0), term.0, prev, &[entry], id.index.0);
         request.cluster_id = now;
-        assert!(group.append(request).accepted().expect("an answer").1, "entry {id}");
+        assert!(group.append(request).accepted().expect("a response").1, "entry {id}");
         prev = id;
     }
     assert_eq!(group.disk(0).durable.meta.cluster_id, now);
 }
 
-/// A healthy group keeps its members, whoever is told to reset them.
+/// A healthy group keeps its configuration, whichever member receives the request.
 #[test]
 fn healthy_group_rejects_forced_configuration() {
     let mut group = Group::with_directories(3);
@@ -123,10 +132,10 @@ fn healthy_group_rejects_forced_configuration() {
     for i in 0..3 {
         let rejected = group.try_reset(i, &[i]).unwrap_err().to_string();
         assert!(rejected.contains("has a live leader, a:1"), "{rejected}");
-        group.try_reset(i, &[0, 1, 2]).expect("these are the members");
+        group.try_reset(i, &[0, 1, 2]).expect("the current configuration is accepted");
     }
     assert_eq!((group.state(0).conf(), group.state(0).role()), (&before, Role::Leader));
-    // Its majority is gone, but it has not noticed yet.
+    // The leader has lost its quorum, but has not stepped down yet.
     group.isolate(0);
     group.advance_ms(3000);
     assert_eq!(group.state(0).role(), Role::Leader);
@@ -136,7 +145,7 @@ fn healthy_group_rejects_forced_configuration() {
     group.elect(0);
 }
 
-/// The machines have exchanged their addresses. The log knows each directory under another name.
+/// The hosts have swapped addresses, so the log maps each directory to a different peer ID.
 #[test]
 fn forced_configuration_recovers_swapped_directories() {
     let mut group = Group::with_directories(3);
@@ -154,7 +163,7 @@ fn forced_configuration_recovers_swapped_directories() {
     group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
     group.settle();
-    assert_ne!(group.state(0).role(), Role::Leader, "its own directory does not count");
+    assert_ne!(group.state(0).role(), Role::Leader, "its own incarnation does not count");
     for i in 0..3 {
         group.reset(i, &[0, 1, 2]);
     }
@@ -163,7 +172,7 @@ fn forced_configuration_recovers_swapped_directories() {
     assert_eq!(group.state(0).last_log(), group.state(2).last_log());
 }
 
-/// Two members were started from a backup, though the third one has more than that.
+/// Two members are restored from a backup, although the third has newer data.
 #[test]
 fn members_blocking_newer_data_report_remedy() {
     let mut group = Group::with_directories(3);
@@ -184,7 +193,7 @@ fn members_blocking_newer_data_report_remedy() {
     for (i, advice) in
         [(0, "elects the member with the most recent log"), (2, "If this member has newer data")]
     {
-        let message = group.state(i).no_leader().expect("it says why").message();
+        let message = group.state(i).no_leader().expect("the status has a reason").message();
         assert!(
             message.contains(advice) && message.contains("listing all running members"),
             "{message}"
@@ -192,21 +201,21 @@ fn members_blocking_newer_data_report_remedy() {
     }
 }
 
-/// A member that was emptied, and has a part of its data back, is all that is left.
+/// The only survivor was wiped and has recovered part of the log.
 #[test]
 fn wiped_member_leads_after_forced_configuration() {
     let mut group = Group::with_directories(3);
     group.wipe(1);
     group.tick(0);
-    assert_ne!(group.state(1).last_log().index, LogIndex(0), "it is being restored");
+    assert_ne!(group.state(1).last_log().index, LogIndex(0), "the member is catching up");
     group.crash(0, 0, false);
     group.crash(2, 0, false);
     group.reset(1, &[1]);
     group.elect(1);
 }
 
-/// All but one have lost their disks, at any time. When all are told that they are the members, they go on, and forget nothing that the one
-/// has.
+/// All members but one lose their disks, at random times. After the full configuration is forced on
+/// each, the group recovers and keeps every entry of the intact member.
 #[test]
 fn forced_members_follow_most_complete_log() {
     let mut stuck = 0;
@@ -233,23 +242,23 @@ fn forced_members_follow_most_complete_log() {
         for &i in &all {
             group.revive(i);
             group.advance_ms(2000);
-            // It may hear a leader by now that the others have elected.
+            // This fails if the other members have elected a leader in the meantime.
             drop(group.try_reset(i, &all));
             let steps = [0, 5, 30][rng.below(3)];
             group.play(&swarm, &mut rng, steps, &[]);
         }
         heal(&mut group);
     }
-    assert!(stuck > SEEDS / 4, "{stuck} groups stood still");
+    assert!(stuck > SEEDS / 4, "only {stuck} groups lost their quorum");
 }
 
 impl Group {
-    /// A leader was restoring the emptied members: each has some of the log again.
+    /// Gives each wiped member a prefix of the log, as if a leader had been restoring it.
     fn restore_in_part(&mut self, rng: &mut TestRng) {
         let intact = self.members.iter().filter(|member| !member.wiped);
         let logs = intact.map(|member| member.disk.durable.log.clone());
         let newest = |log: &Vec<LogEntry>| log.last().map(|entry| entry.id);
-        let longest = logs.max_by_key(newest).expect("one has its disk");
+        let longest = logs.max_by_key(newest).expect("one member is intact");
         for i in (0..self.members.len()).filter(|&i| self.members[i].wiped).collect::<Vec<_>>() {
             self.crash(i, 0, false);
             let log = longest[..rng.below(longest.len() + 1)].to_vec();
@@ -264,13 +273,14 @@ impl Group {
         self.act(i, |state, step| state.on_reset_peers(conf, step))
     }
 
-    /// People do that when there has been no leader for a while. A survivor that follows another one already hears of the members from it.
+    /// Forces a configuration after a period without a leader, as an operator would. A survivor
+    /// that already follows another one receives the configuration from it.
     fn reset(&mut self, i: usize, members: &[usize]) {
         self.advance_ms(2000);
         self.try_reset(i, members).unwrap();
     }
 
-    /// Starts a node again if it has ended. It may have failed only because it was told to.
+    /// Restarts node `i` if it is down or has failed. Only injected failures are allowed.
     fn revive(&mut self, i: usize) {
         if let Some(error) = self.members[i].state.as_ref().and_then(|state| state.error()) {
             assert!(error.message().contains("disk is full"), "{error}");
@@ -281,7 +291,7 @@ impl Group {
         }
     }
 
-    /// What a leader believes a follower to have is the same in both logs.
+    /// Asserts that each follower's log equals its leader's up to the match index.
     fn check_followers(&self) {
         let up = || self.members.iter().filter_map(|member| member.state.as_ref());
         for leader in up() {
@@ -318,15 +328,16 @@ impl Group {
     }
 }
 
-/// Three of five members are lost. One or both survivors are told to go on, and the others return. Whatever happens: no log takes entries of
-/// the other group for its own, and the survivors keep what they have written since.
+/// Three of five members are lost. A configuration is forced on one or both survivors, and the
+/// others return. No log may accept entries of the other group, and the survivors must keep
+/// everything that they wrote afterward.
 #[test]
 fn survivors_and_returning_members_never_mix_logs() {
     for seed in 0..SEEDS {
         let mut rng = TestRng(SeededRng::new(seed).stream("histories"));
         let mut group = Group::with(5, NodeOptions::default());
         give_directories(&mut group);
-        // All know the number of the group.
+        // Distribute the cluster ID to all members.
         group.tick(0);
         let swarm = Swarm::without_changes(&mut rng);
         group.play(&swarm, &mut rng, 100, &[]);
@@ -347,15 +358,15 @@ fn survivors_and_returning_members_never_mix_logs() {
                     group.play(&swarm, &mut rng, steps, &down);
                 }
             }
-            // The other one belongs to the old group until it hears of the new one.
+            // The other survivor stays in the old group until the new leader contacts it.
             mode => {
                 let newest = survivors.iter().max_by_key(|&&i| group.state(i).last_log());
-                let newest = *newest.expect("there is one");
+                let newest = *newest.expect("at least one survivor");
                 group.reset(newest, survivors);
                 if mode == 1 {
                     group.check_survivors(seed, survivors, survivors);
                 } else {
-                    // Both groups want it, and it may fail.
+                    // Both groups compete for the other survivor, which may fail as a result.
                     group.play(&swarm, &mut rng, 400, &[]);
                     continue;
                 }
@@ -367,7 +378,7 @@ fn survivors_and_returning_members_never_mix_logs() {
 }
 
 impl Group {
-    /// When `up` are up, the survivors agree on a leader among them.
+    /// Starts the members in `up`, and asserts that the survivors elect one of them and converge.
     fn check_survivors(&mut self, seed: u64, survivors: &[usize], up: &[usize]) {
         self.heal();
         for &i in up {

@@ -1,4 +1,5 @@
-//! A full disk: what a node refuses meanwhile, what it goes on with, and that it needs no restart.
+//! A full disk: which requests a node rejects, which it still serves, and recovery without a
+//! restart.
 
 use jraft_spi::{RaftError, Status};
 
@@ -11,7 +12,7 @@ use crate::raft::state::ids::WriteId;
 
 const DISK_FULL_MESSAGE: &str = "no space left for /data/log: free some disk space";
 
-/// The newest change of the log found no room.
+/// Reports that the latest write of node `i` is blocked by a full disk. Returns its ID.
 fn fill(group: &mut Group, i: usize) -> WriteId {
     let write_id = group.state(i).persist.writes.last_write_id();
     group.act(i, |state, step| state.on_full_disk(write_id, DISK_FULL_MESSAGE, step));
@@ -30,7 +31,7 @@ fn leader_rejects_tasks_until_disk_has_space() {
     let earlier = group.propose(0, 1);
     fill(&mut group, 0);
     group.settle();
-    assert_eq!(group.outcome(earlier), "committed", "the others have it");
+    assert_eq!(group.outcome(earlier), "committed", "the followers form a quorum");
     let late = group.propose(0, 1);
     let outcomes = group.outcomes.lock().remove(&late);
     let Some([Outcome::Rejected(reason)]) = outcomes.as_deref() else { panic!("{outcomes:?}") };
@@ -38,7 +39,7 @@ fn leader_rejects_tasks_until_disk_has_space() {
     assert!(group.state(0).disk_full_status().is_some_and(is_disk_full));
     group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
-    assert_eq!(group.net.len(), 2, "heartbeats leave");
+    assert_eq!(group.net.len(), 2, "heartbeats are still sent");
     group.settle();
     group.quick(0);
     assert_eq!(group.state(0).disk_full_status(), None);
@@ -64,12 +65,15 @@ fn leader_steps_down_if_only_its_disk_is_full() {
     }
     assert_eq!(group.state(0).role(), Role::Follower);
     let leader = [1, 2].into_iter().find(|&i| group.state(i).role() == Role::Leader);
-    let task = group.propose(leader.expect("another one leads"), 1);
+    let task = group.propose(leader.expect("a new leader"), 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
     group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
-    assert!(group.state(0).election.pre_vote.is_none(), "it does not stand without room");
+    assert!(
+        group.state(0).election.pre_vote.is_none(),
+        "a node with a full disk does not campaign"
+    );
 }
 
 #[test]
@@ -85,18 +89,18 @@ fn follower_rejects_entries_but_serves_other_requests() {
     assert_eq!(group.heartbeat(0, 1, 1).accepted(), Some((1, true, Some(1))));
     group.advance_ms(3000);
     assert_eq!(group.pre_vote(2, 1, 2, at(1, 1)).granted(), Some((1, true)));
-    assert_eq!(earlier.get(), None, "nothing is promised that is not on the disk");
+    assert_eq!(earlier.get(), None, "only durable entries are acknowledged");
     group.quick(1);
     assert_eq!(earlier.accepted(), Some((1, true, None)));
     assert_eq!(group.state(1).disk_full_status(), None);
     let next = append((0, 1), 1, at(1, 1), &[entry(2)], 0);
     assert_eq!(group.append(next).accepted(), Some((1, true, None)));
-    // News that comes too late.
+    // A stale report is ignored.
     group.act(1, |state, step| state.on_full_disk(first, DISK_FULL_MESSAGE, step));
     assert_eq!(group.state(1).disk_full_status(), None);
 }
 
-/// Term and vote need room, too.
+/// Persisting the term and vote also needs disk space.
 #[test]
 fn candidate_resumes_campaign_when_disk_has_space() {
     let mut group = Group::new(3);

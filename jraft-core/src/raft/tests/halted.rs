@@ -1,4 +1,4 @@
-//! State machines that have halted: their nodes go on, and others lead.
+//! Halted state machines: the node keeps replicating and voting, but avoids leadership.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::raft::state::effect::{Effect, SentRequest, TimerKind};
 use crate::raft::state::event::Event;
 
 impl Group {
-    /// The state machine of `i` has halted at this entry.
+    /// Halts the state machine of node `i` at index `at`.
     fn halt(&mut self, i: usize, at: u64) {
         let halted = Halted::new(LogIndex(at), Status::new(RaftError::ESTATEMACHINE, "too new"));
         self.act(i, |state, step| state.on_halted(halted, step));
         self.settle();
     }
 
-    /// So many election timeouts in which nobody leads.
+    /// Fires the election timer of node `i` the given number of times.
     fn time_out(&mut self, i: usize, timeouts: usize) {
         for _ in 0..timeouts {
             self.advance_ms(3000);
@@ -42,8 +42,8 @@ fn halted_leader_tries_each_transfer_target() {
     for halted in [&[0][..], &[2, 0], &[1, 0]] {
         let mut group = three();
         halted.iter().for_each(|&i| group.halt(i, 3));
-        let leader = group.leader().expect("one goes on");
-        assert!(!halted.contains(&leader), "{leader} leads");
+        let leader = group.leader().expect("a leader");
+        assert!(!halted.contains(&leader), "halted node {leader} is the leader");
     }
 }
 
@@ -56,7 +56,7 @@ fn leader_stays_and_rejects_tasks_if_all_are_halted() {
     let outcomes = group.outcomes.lock().remove(&task);
     let Some([Outcome::Rejected(reason)]) = outcomes.as_deref() else { panic!("{outcomes:?}") };
     assert_eq!(reason.status().message(), "too new");
-    // One is restarted with a fixed binary: after a while it is asked again.
+    // Node 1 restarts with a fixed binary. The leader eventually retries the transfer.
     group.restart(1);
     group.run(12);
     assert_eq!(group.leader(), Some(1));
@@ -70,12 +70,12 @@ fn halted_node_votes_and_campaigns_as_last_resort() {
     group.time_out(1, 9);
     assert_eq!(group.leader(), None);
     group.time_out(1, 1);
-    assert_eq!(group.leader(), Some(1), "the other one may be unable to lead");
+    assert_eq!(group.leader(), Some(1), "the other node may be unable to lead");
     let mut group = three();
     group.halt(1, 3);
     group.crash(0, 0, false);
     group.time_out(2, 1);
-    assert_eq!(group.leader(), Some(2), "the halted one votes");
+    assert_eq!(group.leader(), Some(2), "the halted node votes");
 }
 
 #[test]
@@ -108,12 +108,13 @@ fn transfer_skips_members_known_to_be_halted() {
     group.halt(0, 3);
     assert!(
         !group.state(0).health.halt.as_ref().unwrap().has_rejected(&peer(2)),
-        "nobody was asked"
+        "no transfer was attempted"
     );
     assert_eq!(group.leader(), Some(0));
 }
 
-/// Otherwise a member without data gets a snapshot instead of the commands that made the difference.
+/// A leader that can repair the divergence sends a wiped member a snapshot instead of the commands
+/// that caused it.
 #[test]
 fn unrepairable_divergence_does_not_block_replication() {
     for (at, is_halted) in [(99, false), (3, true)] {
@@ -133,8 +134,8 @@ fn unrepairable_divergence_does_not_block_replication() {
 }
 
 impl Group {
-    /// The leader learns of a difference. It supports snapshots, but saves none during the test, so
-    /// only the difference makes it withhold entries from an emptied member.
+    /// Reports a state divergence to the leader. It supports snapshots but saves none during the
+    /// test, so only the divergence makes it withhold entries from a wiped member.
     fn diverge_at(&mut self, at: u64) {
         self.step(0, |state, step| {
             state.snapshots.supported = true;
@@ -143,7 +144,7 @@ impl Group {
         });
     }
 
-    /// Gives the leader a snapshot up to `end`, and returns the request in which it sends it.
+    /// Gives the leader a snapshot up to `end`. Returns the request that sends it, if any.
     fn offer_snapshot(&mut self, end: u64) -> Option<SentRequest> {
         self.step(0, |state, step| {
             state.snapshots.push(at(end, 1), 5, 1);
@@ -164,7 +165,7 @@ fn diverged_member_is_repaired_by_snapshot_past_divergence() {
     (0..5).for_each(|_| group.run(1));
     assert_eq!(group.state(2).last_log(), LogId::NONE, "the log is withheld");
     assert_eq!(group.offer_snapshot(2), None);
-    let sent = group.offer_snapshot(3).expect("it includes the difference");
+    let sent = group.offer_snapshot(3).expect("the snapshot covers the divergence");
 
     let sum = |sum| AppliedHash { after: LogIndex(0), last: LogIndex(4096), hash: sum };
     let differences = |group: &Group| {

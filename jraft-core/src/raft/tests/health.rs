@@ -1,4 +1,4 @@
-//! What a node says about its own health, and a leader about that of the group.
+//! Health reports: the readiness of a node and the failure tolerance of its group.
 
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
@@ -12,7 +12,7 @@ impl Group {
         report
     }
 
-    /// What keeps a node from being ready.
+    /// Returns the failed readiness checks of node `i`.
     fn problems(&self, i: usize) -> Vec<String> {
         self.report(i).checks.into_iter().filter_map(|check| check.problem).collect()
     }
@@ -25,7 +25,8 @@ impl Group {
     }
 }
 
-/// A rolling restart that took it for ready would stop the next member, and with it the group.
+/// If the member were reported ready, a rolling restart would stop the next one and lose the
+/// quorum.
 #[test]
 fn wiped_member_is_not_ready_until_readmitted() {
     let mut options = NodeOptions::default();
@@ -36,7 +37,7 @@ fn wiped_member_is_not_ready_until_readmitted() {
     assert_eq!(group.report(0).failure_tolerance, Some(1));
     group.wipe(2);
     group.tick_for_a_second();
-    assert_eq!(group.state(2).last_log(), group.state(0).last_log(), "it has everything");
+    assert_eq!(group.state(2).last_log(), group.state(0).last_log(), "the member has caught up");
     let problems = group.problems(2);
     assert!(
         problems.len() == 1 && problems[0].contains("excluded from the quorum"),

@@ -1,5 +1,5 @@
-//! What must hold for the group as a whole, whatever happens. Asked after every step and whenever a
-//! promise leaves.
+//! Checks the safety invariants of the group after every step and whenever a message is sent.
+//! `tests/sim/INVARIANTS.md` defines their numbers.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::support::Member;
 use crate::node_status::Role;
 use crate::raft::state::node_state::NodeState;
 
-/// What the checker saw; a search that never sees much finds nothing.
+/// Event counts, which show that a random search has exercised the checks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stats {
     pub(super) elections: u64,
@@ -23,7 +23,7 @@ pub(super) struct Stats {
     pub(super) grants: u64,
     pub(super) acceptances: u64,
     pub(super) reads: u64,
-    /// Reads that were told what they must see.
+    /// Reads that returned a read index.
     pub(super) indexes: u64,
     pub(super) restarts: u64,
     pub(super) wipes: u64,
@@ -53,7 +53,7 @@ impl Stats {
     }
 }
 
-/// A node right before a step.
+/// The state of a node just before a step.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StateBeforeStep {
     role: Role,
@@ -69,22 +69,23 @@ impl StateBeforeStep {
     }
 }
 
-/// The truth about a group, as far as it has been seen.
+/// Records the history of a group and checks new events against it.
 #[derive(Debug, Default)]
 pub(super) struct InvariantChecker {
     leaders: BTreeMap<Term, usize>,
-    /// By index: what was committed, and in which leader's term.
+    /// The committed entries in index order, each with the term in which it was committed.
     pub(super) committed: Vec<(LogId, Term)>,
     votes: BTreeMap<(usize, Term), PeerId>,
-    /// Every entry ever seen: the term before it, its payload.
+    /// The previous term and the payload of every entry seen so far.
     entries: BTreeMap<LogId, (Term, Bytes)>,
     pub(super) stats: Stats,
-    /// The members were reset: then there are two groups, and nothing is true for both together.
+    /// Set after a forced configuration. The invariants do not hold across the two resulting
+    /// groups.
     pub(super) has_several_groups: bool,
 }
 
 impl InvariantChecker {
-    /// I-1, I-2, I-4, I-6, I-8, I-10, I-25.
+    /// Checks I-1, I-2, I-4, I-5, I-6, I-8, I-10 and I-25 after a step of node `i`.
     pub(super) fn after_step(
         &mut self,
         i: usize,
@@ -97,8 +98,8 @@ impl InvariantChecker {
             return;
         }
         let (role, term, last) = (state.role(), state.term(), state.last_log().index);
-        assert!(term >= before.term, "I-6: the term of {i} fell");
-        assert!(state.committed() >= before.committed, "I-6: the commit index of {i} fell");
+        assert!(term >= before.term, "I-6: the term of {i} decreased");
+        assert!(state.committed() >= before.committed, "I-6: the commit index of {i} decreased");
         assert!(state.committed() <= last, "I-6: {i} committed beyond its log");
         let led = before.role.is_leader_like() && term == before.term && role.is_leader_like();
         assert!(!led || last >= before.last, "I-2: leader {i} shortened its log");
@@ -133,7 +134,7 @@ impl InvariantChecker {
         }
     }
 
-    /// I-25: a leader that may answer reads alone is the newest one.
+    /// I-25: only the newest leader may hold a lease.
     fn check_leases(&mut self, i: usize, now: MonoTime, state: &NodeState, members: &[Member]) {
         for (old, member) in members.iter().enumerate() {
             let Some(other) = &member.state else { continue };
@@ -142,7 +143,7 @@ impl InvariantChecker {
             let is_old = other.term() < state.term();
             assert!(
                 !is_leased || !is_old,
-                "I-25: {old} has a lease of {}, {i} leads {}",
+                "I-25: {old} has a lease in term {} while {i} leads term {}",
                 other.term(),
                 state.term()
             );
@@ -150,15 +151,20 @@ impl InvariantChecker {
     }
 
     fn learn_commit(&mut self, before: StateBeforeStep, state: &NodeState, members: &[Member]) {
-        // A leader that is removed steps down in the step that commits that.
+        // A removed leader steps down in the step that commits its removal.
         let leads = before.role.is_leader_like() || state.role().is_leader_like();
         for index in before.committed.next().0..=state.committed().0 {
             let index = LogIndex(index);
-            let id = LogId::new(index, state.log.term_of(index).expect("committed is in the log"));
+            let id = LogId::new(
+                index,
+                state.log.term_of(index).expect("a committed entry is in the log"),
+            );
             match self.committed.get(index.0 as usize - 1) {
-                Some(&(known, _)) => assert_eq!(known, id, "I-5: two entries are committed"),
+                Some(&(known, _)) => {
+                    assert_eq!(known, id, "I-5: two entries are committed at one index")
+                }
                 None => {
-                    assert!(leads, "I-10: {id} is committed by no leader");
+                    assert!(leads, "I-10: {id} was committed by a non-leader");
                     self.committed.push((id, state.term()));
                     self.stats.commits += 1;
                     let conf = state.log.conf_at(index);
@@ -171,10 +177,14 @@ impl InvariantChecker {
         }
     }
 
-    /// I-10: the entry is of the leader's term and durable on a majority of each configuration.
+    /// I-10: the entry at the commit index is from the leader's term and durable on a quorum.
     fn check_quorum(state: &NodeState, members: &[Member]) {
         let index = state.committed();
-        assert_eq!(state.log.term_of(index), Some(state.term()), "I-10: committed by counting");
+        assert_eq!(
+            state.log.term_of(index),
+            Some(state.term()),
+            "I-10: an entry of an older term was committed by counting"
+        );
         let conf = state.log.conf_at(index);
         for part in [&conf.conf, &conf.old_conf].into_iter().filter(|part| !part.is_empty()) {
             let has = |peer: &&PeerId| {
@@ -188,7 +198,7 @@ impl InvariantChecker {
         }
     }
 
-    /// I-3: what has the same index and term has the same payload and the same before it.
+    /// I-3: entries with the same index and term have the same payload and previous term.
     pub(super) fn saw_entries(&mut self, before: Term, entries: &[LogEntry]) {
         if self.has_several_groups {
             return;
@@ -197,25 +207,30 @@ impl InvariantChecker {
         for entry in entries {
             let known =
                 self.entries.entry(entry.id).or_insert_with(|| (before, entry.data.clone()));
-            assert_eq!(*known, (before, entry.data.clone()), "I-3: two entries {}", entry.id);
+            assert_eq!(
+                *known,
+                (before, entry.data.clone()),
+                "I-3: two different entries have the ID {}",
+                entry.id
+            );
             before = entry.id.term;
         }
     }
 
-    /// I-5: what is applied is what was committed.
+    /// I-5: only committed entries are applied.
     pub(super) fn applies(&self, entry: &LogEntry) {
         let known = self.committed.get(entry.id.index.0 as usize - 1).map(|&(id, _)| id);
         let is_known = self.has_several_groups || known == Some(entry.id);
         assert!(is_known, "I-5: applied, but not committed");
     }
 
-    /// I-7.
+    /// I-7: applied entries are never truncated.
     pub(super) fn truncates(&mut self, member: &Member, last_kept: LogIndex) {
         assert!(last_kept >= member.applied, "I-7: {} truncates applied entries", member.id);
         self.stats.truncations += 1;
     }
 
-    /// I-13 for the own vote, I-3 for entries.
+    /// Checks an outgoing request: I-13 for a vote request, I-3 for entries, I-37 for TimeoutNow.
     pub(super) fn sends(&mut self, i: usize, members: &[Member], request: &RaftRequest) {
         let member = &members[i];
         match request {
@@ -225,7 +240,7 @@ impl InvariantChecker {
             RaftRequest::AppendEntries(request) => {
                 self.saw_entries(request.prev.term, request.entries.entries());
                 let newest = request.entries.entries().last().map_or(request.prev, |last| last.id);
-                assert!(newest.term <= request.term, "an entry newer than its request");
+                assert!(newest.term <= request.term, "an entry's term is above its request's term");
             }
             RaftRequest::TimeoutNow(request) => {
                 Self::check_timeout_now(member, &request.peer, members)
@@ -234,20 +249,20 @@ impl InvariantChecker {
         }
     }
 
-    /// I-37: who is asked to take over has everything, and all of it is committed.
+    /// I-37: the target of TimeoutNow has the whole log, and all of it is committed.
     fn check_timeout_now(leader: &Member, to: &PeerId, members: &[Member]) {
         let Some(state) = leader.state.as_ref().filter(|state| state.role().is_leader_like())
         else {
             return;
         };
         let last = state.last_log();
-        assert_eq!(state.committed(), last.index, "I-37: the leader has more to commit");
+        assert_eq!(state.committed(), last.index, "I-37: the leader has uncommitted entries");
         let Some(successor) = members.iter().find(|member| member.id == *to) else { return };
         let has = successor.wiped || successor.disk.durable.term_of(last.index) == Some(last.term);
         assert!(has, "I-37: {to} lacks {last}");
     }
 
-    /// I-12, I-13.
+    /// Checks an outgoing response: I-12 for entries, I-13 for votes.
     pub(super) fn check_response(
         &mut self,
         i: usize,
@@ -260,7 +275,7 @@ impl InvariantChecker {
                 if response.granted && !request.pre_vote =>
             {
                 self.stats.grants += 1;
-                assert_eq!(response.term, request.term, "a grant names its term");
+                assert_eq!(response.term, request.term, "a grant carries the request's term");
                 self.votes_for(i, member, request, "a grant");
             }
             (RaftRequest::AppendEntries(request), RaftResponse::AppendEntries(response))
@@ -276,7 +291,11 @@ impl InvariantChecker {
     fn votes_for(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, kind: &str) {
         let meta = &member.disk.durable.meta;
         let durable = meta.term == request.term && meta.voted_for.as_ref() == Some(&request.server);
-        assert!(durable, "I-13: {kind} of {} in {} left, {meta:?} is durable", i, request.term);
+        assert!(
+            durable,
+            "I-13: {kind} was sent by {} in term {}, but its disk has {meta:?}",
+            i, request.term
+        );
         if member.wiped {
             return;
         }
@@ -286,8 +305,11 @@ impl InvariantChecker {
 
     fn accepts(member: &Member, request: &AppendEntriesRequest, response: AppendEntriesResponse) {
         let (me, durable) = (&member.id, &member.disk.durable);
-        assert_eq!(response.term, request.term, "success names the leader's term");
-        assert!(durable.meta.term >= response.term, "I-12: {me} accepts in a term it may forget");
+        assert_eq!(response.term, request.term, "an acknowledgement carries the leader's term");
+        assert!(
+            durable.meta.term >= response.term,
+            "I-12: {me} acknowledges in a term that is not durable"
+        );
         for entry in request.entries.entries() {
             let there = durable.term_of(entry.id.index);
             assert_eq!(there, Some(entry.id.term), "I-12: {me} may lose {}", entry.id);

@@ -1,4 +1,4 @@
-//! The leader's side: replication, commit, the lease, and what becomes of answers that come late.
+//! The leader: replication, commit, quorum checks and late responses.
 
 use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::RpcError;
@@ -21,7 +21,7 @@ fn group_of(images: Vec<Image>) -> Group {
     Group::from(NodeOptions::default(), images, &super::support::NAMES[..size].join(","))
 }
 
-/// Answers a request of the leader in the place of its peer, and delivers the answer.
+/// Responds to the request `to` on behalf of its receiver, and delivers the response.
 fn reply(group: &mut Group, to: &Packet, term: u64, success: bool, last: Option<u64>) {
     group.respond(to.clone(), Ok(append_response(term, success, last)));
     group.deliver_if(|packet| !packet.is_request());
@@ -30,7 +30,7 @@ fn reply(group: &mut Group, to: &Packet, term: u64, success: bool, last: Option<
 fn prev_of(packet: &Packet) -> u64 {
     match &packet.payload {
         Payload::Request(RaftRequest::AppendEntries(request)) => request.prev.index.0,
-        _ => panic!("no AppendEntries"),
+        _ => panic!("expected an AppendEntries request"),
     }
 }
 
@@ -42,7 +42,7 @@ fn leader_counts_itself_only_after_fsync() {
     group.crash(2, 0, false);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "pending", "one peer has it, the leader's disk does not");
+    assert_eq!(group.outcome(task), "pending", "durable on one follower, but not on the leader");
     group.write(0);
     assert_eq!(group.outcome(task), "pending");
     group.sync(0);
@@ -51,7 +51,8 @@ fn leader_counts_itself_only_after_fsync() {
 
 #[test]
 fn older_term_entries_are_not_committed_by_counting() {
-    // Figure 8: node 0 leads term 4 and brings its entry of term 2 to a majority, its own entry to nobody.
+    // Figure 8 of the Raft paper: node 0 leads term 4 and replicates its entry of term 2 to a
+    // majority, but not its entry of term 4.
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 1;
     let images = vec![image(3, &[1, 2]), image(3, &[1]), image(3, &[1])];
@@ -62,19 +63,23 @@ fn older_term_entries_are_not_committed_by_counting() {
     group.deliver_if(|packet| packet.kind() == "Vote");
     group.deliver_if(|packet| packet.kind() == "Vote");
     assert_eq!(group.state(0).role(), Role::Leader);
-    // The first probes stand behind entry 2: they fail, and lead to entry 2 itself.
+    // The first probes have entry 2 as their previous entry. They fail, so entry 2 is sent.
     group.deliver_if(Packet::is_request);
     group.settle_except(is_third);
     let has = |i: usize| group.disk(i).durable.log.len();
     assert!(has(1) == 2 && has(2) == 2, "the old entry is on all disks");
     assert_eq!(group.state(0).committed(), LogIndex::ZERO);
     group.settle();
-    assert_eq!(group.state(0).committed(), LogIndex(3), "with its own entry all is committed");
+    assert_eq!(
+        group.state(0).committed(),
+        LogIndex(3),
+        "an entry of the current term commits the older ones"
+    );
 }
 
 #[test]
 fn probes_and_heartbeats_acknowledge_no_entries() {
-    // All have entry 2 of a term before; the leader's first entry is 3, on nobody else's disk.
+    // All nodes have entry 2 from an earlier term. Only the leader has its first entry, entry 3.
     let mut group = group_of(vec![image(3, &[1, 2]), image(3, &[1, 2]), image(3, &[1, 2])]);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -84,7 +89,7 @@ fn probes_and_heartbeats_acknowledge_no_entries() {
     group.fire(0, TimerKind::Heartbeat);
     group.settle_except(|packet| packet.append_kind() == Some(AppendKind::Entries));
     assert_eq!(group.state(0).committed(), LogIndex::ZERO);
-    // A heartbeat's or a probe's success names the peer's last index: it means nothing for the entries.
+    // A successful heartbeat or probe reports the peer's last index, but acknowledges no entries.
     group.take(|_| true);
     group.fire(0, TimerKind::Heartbeat);
     for packet in group.take(|packet| packet.kind() == "Heartbeat") {
@@ -102,7 +107,7 @@ fn responses_to_earlier_leadership_are_ignored() {
     group.propose(0, 1);
     let old = group.take(|packet| packet.append_kind() == Some(AppendKind::Entries));
     assert_eq!(old.len(), 2);
-    // Deposed, its entry replaced, elected again: entry 2 is another one now.
+    // The leader steps down, entry 2 is overwritten, and the node is elected again.
     group.heartbeat(1, 0, 2).accepted();
     let replaced = super::messages::append((1, 0), 2, at(1, 1), &[data(2, 2)], 1);
     group.append(replaced).accepted();
@@ -110,16 +115,16 @@ fn responses_to_earlier_leadership_are_ignored() {
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle_except(|packet| packet.append_kind() == Some(AppendKind::Entries));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 3));
-    // Two probes and then entries are out: the entries carry the number of the old ones.
+    // After two probes, the new append requests have the same sequence number as the old ones.
     group.net.clear();
     for to in group.state(0).replicators() {
-        assert!(to.awaits(2), "the number of the old request");
+        assert!(to.awaits(2), "the sequence number of the old request is in flight");
     }
     for packet in &old {
         reply(&mut group, packet, 1, true, None);
         reply(&mut group, packet, 3, true, None);
     }
-    assert_eq!(group.state(0).committed(), LogIndex(1), "as the leader of term 2 said");
+    assert_eq!(group.state(0).committed(), LogIndex(1), "the commit index from term 2");
 }
 
 #[test]
@@ -145,8 +150,8 @@ fn higher_term_in_any_append_response_steps_down() {
 
 #[test]
 fn log_read_from_earlier_term_is_discarded() {
-    // Node 0 leads, and reads entries 1 to 3 for a peer that has nothing. Before they come, another leader replaces entry 2,
-    // and node 0 leads again.
+    // Node 0 leads and reads entries 1 to 3 for an empty peer. Before the read completes, another
+    // leader overwrites entry 2 and node 0 is elected again.
     let images = vec![image(1, &[1, 1, 1]), image(1, &[]), image(1, &[1, 1])];
     let mut group = group_of(images);
     group.slow(0);
@@ -178,7 +183,8 @@ fn cached_batch_is_dropped_on_truncation() {
     options.raft.max_entries_size = 2;
     let mut group = Group::with(3, options);
     group.elect(0);
-    // Entries 2 and 3 come apart and leave together; nobody hears of them before a leader of term 2 replaces them.
+    // Entries 2 and 3 are proposed separately and sent as one batch. The batch is lost, and a
+    // leader of term 2 overwrites both.
     group.queue(0, 1);
     group.queue(0, 1);
     group.run_iteration(0);
@@ -201,7 +207,8 @@ fn lagging_peer_is_replicated_from_disk() {
     assert_eq!(group.members[0].applied, LogIndex(41));
 }
 
-/// What a leader holds in memory, with a budget, after so many entries that one of its two peers lacks.
+/// Returns the bytes that a leader with this `budget` holds in memory after committing `entries`
+/// entries that one of its two peers lacks.
 fn held(entries: usize, budget: usize) -> usize {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = budget as i64;
@@ -223,7 +230,7 @@ fn entries_for_lagging_peer_use_at_most_quarter_of_budget() {
     assert!(each > 0);
     let budget = 4 * 3 * each;
     assert_eq!((held(0, budget), held(2, budget)), (0, 2 * each));
-    // The third is too much: what is applied goes, and the third stays.
+    // The third entry exceeds the limit: the applied entries are evicted and the third remains.
     assert_eq!(held(3, budget), each);
     assert_eq!(held(3, budget + 4), 3 * each);
 }
@@ -239,7 +246,7 @@ fn log_read_from_before_reset_is_discarded() {
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.save(0);
     group.settle();
-    assert!(group.read(0), "entries 1 to 8, then 9 to 16 are asked for");
+    assert!(group.read(0), "entries 1 to 8 are read, then 9 to 16 are requested");
     for packet in group.take(|packet| packet.to == 2) {
         group.lose(packet);
     }
@@ -253,7 +260,7 @@ fn log_read_from_before_reset_is_discarded() {
     assert_eq!(
         (group.state(0).role(), group.net.len()),
         (Role::Leader, 0),
-        "the first is too late"
+        "the first read is stale"
     );
     group.quick(0);
     group.settle();
@@ -279,7 +286,7 @@ fn lost_request_is_retried_after_heartbeat_interval() {
     }
     group.settle();
     assert_eq!(group.outcome(task), "pending");
-    assert!(group.net.is_empty(), "it waits");
+    assert!(group.net.is_empty(), "the retry is delayed");
     group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -299,7 +306,7 @@ fn late_response_after_reset_is_ignored() {
         group.take(|packet| packet.append_kind() == Some(AppendKind::Entries) && packet.to == 1);
     group.lose(first[0].clone());
     group.settle();
-    // The reset forgot both; these answers belong to nothing.
+    // The reset discarded both requests, so their responses match nothing.
     reply(&mut group, &second[0], 1, true, None);
     reply(&mut group, &first[0], 1, true, None);
     assert_eq!(group.state(0).committed(), LogIndex(1));
@@ -349,7 +356,7 @@ fn leader_steps_down_without_responses_for_lease_timeout() {
     group.deliver_if(|packet| packet.from == 1);
     group.advance_ms(900);
     group.fire(0, TimerKind::StepDown);
-    assert_eq!(group.state(0).role(), Role::Leader, "900 ms since an answer to an old request");
+    assert_eq!(group.state(0).role(), Role::Leader, "the last response arrived only 900 ms ago");
     group.advance_ms(1);
     group.fire(0, TimerKind::StepDown);
     assert_eq!(group.state(0).role(), Role::Follower);
@@ -367,7 +374,8 @@ fn backward_clock_jump_expires_no_lease() {
     assert!(group.state(1).election.pre_vote.is_none());
 }
 
-/// A leader of a joint configuration, {a, d, e} after {a, b, c}, and who answers.
+/// Asserts whether node 0 wins in the joint configuration of {a, b, c} and {a, d, e} if only the
+/// peers in `alive` respond.
 #[track_caller]
 fn check_joint(alive: &[usize], leads: bool) {
     let list = |of: [usize; 3]| of.into_iter().map(peer).collect();
@@ -408,7 +416,7 @@ fn learners_are_replicated_but_not_counted() {
     group.crash(1, 0, false);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "pending", "a learner is no majority");
+    assert_eq!(group.outcome(task), "pending", "a learner does not count toward the quorum");
     group.advance_ms(950);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -444,7 +452,7 @@ fn window_bounds_requests_in_flight() {
     assert!((task..task + 15).all(|task| group.outcome(task) == "committed"));
 }
 
-/// How many entries at most a request to node 2 carries, which has none of the eleven.
+/// Replicates eleven entries to the empty node 2. Returns the most entries in one request.
 fn max_entries(max_frame_bytes: u32) -> usize {
     let mut options = NodeOptions::default();
     options.rpc.max_frame_bytes = max_frame_bytes;
@@ -473,7 +481,7 @@ fn max_entries(max_frame_bytes: u32) -> usize {
 #[test]
 fn append_request_fits_max_frame_size() {
     assert_eq!(max_entries(64 << 20), 11);
-    // 512 bytes and the names are for the rest of the request, about 200 for each entry.
+    // 512 bytes plus the names are reserved for the header, and about 200 bytes for each entry.
     assert_eq!((max_entries(512 + 8 + 3 * 204), max_entries(512 + 8 + 3 * 199 - 1)), (3, 2));
     assert_eq!(max_entries(600), 1);
 }
@@ -484,7 +492,7 @@ fn higher_term_in_unexpected_response_steps_down() {
     group.elect(0);
     group.propose(0, 1);
     let sent = group.take(|packet| packet.append_kind() == Some(AppendKind::Entries));
-    // Answered once, so that the second answer belongs to no request any more.
+    // The first response completes the request, so the second matches no request in flight.
     reply(&mut group, &sent[0], 1, false, Some(1));
     reply(&mut group, &sent[0], 4, false, None);
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 4));
@@ -497,7 +505,7 @@ fn lag_of_unresponsive_peer_is_unknown() {
     group.elect(0);
     group.propose(0, 5);
     group.settle();
-    let leadership = group.state(0).leadership.as_ref().expect("it leads");
+    let leadership = group.state(0).leadership.as_ref().expect("node 0 is the leader");
     let health = leadership.peer_health(LogIndex(6), group.now);
     let lags: Vec<_> = health.peers.iter().map(|peer| peer.lag).collect();
     assert_eq!(lags, [Some(0), None]);

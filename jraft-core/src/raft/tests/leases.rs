@@ -1,4 +1,4 @@
-//! Leases: when a leader answers reads alone, and what its voters refuse meanwhile.
+//! Leader leases: when a leader serves reads locally, and what its voters reject in the meantime.
 
 use jraft_spi::message::{LeaseRequest, RaftRequest, RaftResponse};
 use jraft_spi::{ConfigurationChange, LogId, LogIndex, NodeOptions, ReadOnlyOption, Term};
@@ -18,7 +18,7 @@ fn options() -> NodeOptions {
     options
 }
 
-/// a leads, and its voters have just agreed to a lease.
+/// Returns a group whose leader, node 0, has just been granted a lease.
 fn leased(size: usize) -> Group {
     let mut group = Group::with(size, options());
     group.elect(0);
@@ -29,7 +29,7 @@ fn leased(size: usize) -> Group {
 }
 
 impl Group {
-    /// What a would answer a reader alone.
+    /// Returns the read index that node 0 can serve from its lease.
     fn leased(&self) -> Option<u64> {
         self.state(0).leased_index(self.now).map(|index| index.0)
     }
@@ -39,7 +39,8 @@ impl Group {
         self.settle();
     }
 
-    /// As long after a transfer as its successor may still stand.
+    /// Waits until the target of a failed transfer can no longer campaign, and asserts that the
+    /// leader has its lease again.
     fn regain_lease(&mut self) {
         self.advance_ms(1000);
         self.heartbeat_round();
@@ -48,7 +49,7 @@ impl Group {
         assert_eq!((self.state(0).role(), self.leased()), (Role::Leader, Some(2)));
     }
 
-    /// A round of messages in which `members` run SOFAJRaft: what they say of leases gets lost.
+    /// Delivers one round of messages in which `members` act like SOFAJRaft, which grants no lease.
     fn round_with_sofajraft(&mut self, members: &[usize]) {
         self.deliver_if(Packet::is_request);
         for packet in self.net.iter_mut().filter(|packet| members.contains(&packet.from)) {
@@ -61,7 +62,7 @@ impl Group {
         self.deliver_if(|_| true);
     }
 
-    /// a leads, and `members` run SOFAJRaft.
+    /// Returns a group that node 0 leads and in which `members` act like SOFAJRaft.
     fn led_with_sofajraft(members: &[usize]) -> Self {
         let mut group = Self::with(3, options());
         group.advance_ms(3000);
@@ -75,7 +76,7 @@ impl Group {
         group
     }
 
-    /// `i` stands at once, as if it had won its pre-vote before this leader was there.
+    /// Makes node `i` campaign, as if it had won a pre-vote before the current leader was elected.
     fn campaign(&mut self, i: usize) {
         self.act(i, |state, step| state.elect_self(Reason::PreVoteWon, step));
     }
@@ -85,7 +86,11 @@ impl Group {
 fn partitioned_leader_stops_local_reads_when_lease_expires() {
     let mut group = leased(3);
     let read = group.read_index(0);
-    assert_eq!((Group::read_result(&read), group.net.len()), (Some(Ok(2)), 0), "no message leaves");
+    assert_eq!(
+        (Group::read_result(&read), group.net.len()),
+        (Some(Ok(2)), 0),
+        "no message is sent"
+    );
     group.isolate(0);
     group.advance_ms(899);
     assert_eq!(group.leased(), Some(2));
@@ -98,7 +103,7 @@ fn partitioned_leader_stops_local_reads_when_lease_expires() {
     let read = group.read_index(0);
     group.settle();
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
-    assert_eq!(group.leased(), Some(2), "the answers to the question have renewed it");
+    assert_eq!(group.leased(), Some(2), "the heartbeats for the read renewed the lease");
 }
 
 #[test]
@@ -122,7 +127,7 @@ fn follower_reads_use_leader_lease() {
     assert_eq!(
         group.deliver_if(|packet| packet.kind() == "ReadIndex"),
         1,
-        "it is answered at once"
+        "the leader responds immediately"
     );
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
 }
@@ -130,7 +135,7 @@ fn follower_reads_use_leader_lease() {
 #[test]
 fn voter_bound_by_lease_rejects_late_vote_request() {
     let mut group = leased(3);
-    // b has won a pre-vote long ago. Its own lease has ended, the one of c has not.
+    // Node 1 won a pre-vote long ago. The lease that it granted has expired, but node 2's has not.
     group.cut = vec![(0, 1), (1, 0)];
     for _ in 0..10 {
         group.advance_ms(100);
@@ -141,7 +146,7 @@ fn voter_bound_by_lease_rejects_late_vote_request() {
     group.settle();
     assert_eq!((group.state(1).role(), group.state(2).term()), (Role::Candidate, Term(1)));
     assert!(group.leased().is_some());
-    // Without news of its leader, c votes.
+    // Node 2 votes once it has lost contact with the leader.
     group.isolate(0);
     group.advance_ms(1000);
     group.fire(1, TimerKind::Vote);
@@ -162,7 +167,11 @@ fn restarted_voter_honors_earlier_lease() {
     assert!(group.leased().is_some());
     group.advance_ms(999);
     group.campaign(1);
-    assert_eq!(group.state(1).role(), Role::Follower, "whatever its options say now");
+    assert_eq!(
+        group.state(1).role(),
+        Role::Follower,
+        "the persisted lease bound applies, regardless of current options"
+    );
     group.advance_ms(1);
     group.campaign(1);
     group.settle();
@@ -224,18 +233,22 @@ fn transfer_suspends_lease_until_quorum_grants_again() {
     let _response = group.transfer(0, Some(1));
     assert_eq!(group.state(0).role(), Role::Transferring);
     assert_eq!(group.leased(), None);
-    assert!(!group.net.iter().any(is_timeout_now), "b and c have not given the lease back");
+    assert!(!group.net.iter().any(is_timeout_now), "the followers have not released the lease");
     group.settle_except(is_timeout_now);
     let late = group.take(is_timeout_now);
     assert_eq!(late.len(), 1);
     group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
-    assert_eq!((group.state(0).role(), group.leased()), (Role::Leader, None), "nobody has agreed");
+    assert_eq!(
+        (group.state(0).role(), group.leased()),
+        (Role::Leader, None),
+        "no voter has granted a new lease"
+    );
     group.settle();
     group.regain_lease();
     late.into_iter().for_each(|packet| group.deliver_packet(packet));
     group.settle();
-    assert_eq!(group.state(1).role(), Role::Follower, "it has agreed");
+    assert_eq!(group.state(1).role(), Role::Follower, "the target has granted a new lease");
 }
 
 #[test]
@@ -262,7 +275,11 @@ fn transfer_waits_for_restarted_target() {
     group.heartbeat_round();
     let _response = group.transfer(0, Some(1));
     group.settle();
-    assert_eq!(group.state(0).role(), Role::Transferring, "b is bound by what it has forgotten");
+    assert_eq!(
+        group.state(0).role(),
+        Role::Transferring,
+        "node 1 is bound by a lease from before its restart"
+    );
     group.advance_ms(499);
     group.heartbeat_round();
     assert_eq!(group.state(1).role(), Role::Follower);
@@ -282,7 +299,11 @@ fn new_leader_transfer_waits_for_restarted_target() {
     assert_eq!(group.state(2).role(), Role::Leader);
     let _response = group.transfer(2, Some(1));
     group.settle();
-    assert_eq!(group.state(2).role(), Role::Transferring, "b never granted a lease to this leader");
+    assert_eq!(
+        group.state(2).role(),
+        Role::Transferring,
+        "node 1 never granted a lease to this leader"
+    );
     group.advance_ms(500);
     group.fire(2, TimerKind::Heartbeat);
     group.settle();
@@ -322,7 +343,7 @@ fn lease_needs_both_majorities_in_joint_configuration() {
     group.advance_ms(900);
     group.fire(0, TimerKind::Heartbeat);
     group.settle_except(|packet| packet.kind() == "Append");
-    assert_eq!(group.leased(), None, "a and b are two of three, and two of five");
+    assert_eq!(group.leased(), None, "nodes 0 and 1 are a majority of three, but not of five");
 }
 
 #[test]
@@ -333,13 +354,13 @@ fn sofajraft_members_grant_no_lease() {
     group.round_with_sofajraft(&[1, 2]);
     assert_eq!(Group::read_result(&read), Some(Ok(group.state(0).committed().0)));
     let _response = group.transfer(0, Some(1));
-    assert!(group.net.iter().any(is_timeout_now), "they have nothing to give back");
+    assert!(group.net.iter().any(is_timeout_now), "there is no lease to release");
 }
 
 #[test]
 fn transfer_picks_sofajraft_member_with_longest_log() {
     let mut group = Group::led_with_sofajraft(&[1]);
-    // c has a data directory, so the leader knows that it keeps leases.
+    // Node 2 has a data directory, so the leader knows that it honors leases.
     group.members[2].directory = 1;
     group.restart(2);
     group.advance_ms(1000);
@@ -348,7 +369,7 @@ fn transfer_picks_sofajraft_member_with_longest_log() {
     group.round_with_sofajraft(&[1]);
     group.fire(0, TimerKind::Heartbeat);
     group.round_with_sofajraft(&[1]);
-    assert!(group.leased().is_some(), "c grants it");
+    assert!(group.leased().is_some(), "node 2 grants the lease");
     let _response = group.transfer(0, None);
     group.round_with_sofajraft(&[1]);
     assert_eq!(group.state(1).role(), Role::Candidate);
@@ -361,7 +382,7 @@ fn lease_longer_than_election_timeout_is_not_granted() {
     group.fire(0, TimerKind::Heartbeat);
     for packet in &mut group.net {
         if let Payload::Request(RaftRequest::AppendEntries(request)) = &mut packet.payload {
-            request.lease.as_mut().expect("it asks for a lease").ms = 1001;
+            request.lease.as_mut().expect("the heartbeat requests a lease").ms = 1001;
         }
     }
     group.settle();

@@ -1,4 +1,4 @@
-//! What becomes of a log when a snapshot of the leader is installed.
+//! The effect of an installed snapshot on the log.
 
 use jraft_spi::storage::Recovered;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
@@ -6,7 +6,8 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 use super::support::{at, log};
 use crate::raft::state::log::Log;
 
-/// Installs a snapshot over a log of the terms 1, 1 and 2. Whether the log stays, its first index, and its last entry.
+/// Installs a snapshot over a log with the terms 1, 1 and 2. Returns whether the log was retained,
+/// its first index and its last log ID.
 fn install(end: LogId) -> (bool, LogIndex, LogId) {
     let mut found = Recovered::empty();
     log(&[1, 1, 2]).iter().for_each(|entry| found.push(entry));

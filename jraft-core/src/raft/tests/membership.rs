@@ -1,4 +1,4 @@
-//! Changes of members: joint configurations, new voters that catch up, leaders that go.
+//! Membership changes: joint configurations, catch-up of new voters and removal of the leader.
 
 use jraft_spi::{Configuration, ConfigurationChange, NodeOptions, RaftError, Status};
 use tokio::sync::oneshot;
@@ -10,13 +10,13 @@ use crate::node_status::Role;
 use crate::raft::state::effect::{ChangeError, ChangeResponder, TimerKind};
 use crate::raft::state::reason::Reason;
 
-/// The answer to who asked for a change.
+/// Receives the result of a membership change.
 pub(super) type ResponseReceiver = oneshot::Receiver<Result<Configuration, ChangeError>>;
 
 type Change = ConfigurationChange;
 
 impl Group {
-    /// Nodes of which only the first ones are members.
+    /// Creates `size` nodes, of which only `members` are in the initial configuration.
     pub(super) fn with_non_members(size: usize, members: &[usize]) -> Self {
         let conf = conf(members).to_string();
         Self::from(NodeOptions::default(), vec![Image::default(); size], &conf)
@@ -29,12 +29,12 @@ impl Group {
         response
     }
 
-    /// Changes the members, and delivers all that comes of it.
+    /// Runs a membership change to completion and returns the new configuration.
     #[track_caller]
     pub(super) fn changes(&mut self, i: usize, change: &Change) -> Configuration {
         let mut response = self.change(i, change);
         self.settle();
-        response.try_recv().expect("the change has ended").expect("it is made")
+        response.try_recv().expect("the change has completed").expect("the change succeeded")
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn conf(members: &[usize]) -> Configuration {
 }
 
 pub(super) fn rejection_of(mut response: ResponseReceiver) -> Status {
-    match response.try_recv().expect("there is an answer") {
+    match response.try_recv().expect("a response") {
         Err(ChangeError::Rejected(reason)) => reason.status(),
         other => panic!("{other:?}"),
     }
@@ -61,7 +61,7 @@ fn added_peer_counts_toward_quorum() {
     group.settle();
     assert_eq!(group.changes(0, &Change::add_peers([peer(3)])), conf(&[0, 1, 2, 3]));
     assert_eq!(group.state(3).last_log(), group.state(0).last_log());
-    // Three of four are a majority, two are none.
+    // The quorum is now three of four.
     group.crash(1, 0, false);
     let task = group.propose(0, 1);
     group.settle();
@@ -82,7 +82,7 @@ fn peer_removal_takes_two_entries() {
     group.isolate(2);
     group.advance_ms(3000);
     group.fire(2, TimerKind::Election);
-    assert_eq!(group.state(2).role(), Role::Follower, "it does not stand");
+    assert_eq!(group.state(2).role(), Role::Follower, "the removed peer does not campaign");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn leader_removing_itself_transfers_immediately() {
     group.elect(0);
     let mut removed = group.change(0, &Change::remove_peers([peer(0)]));
     while removed.try_recv().is_err() {
-        // What the leader has taken until its removal is committed, is committed, too.
+        // Tasks that the leader accepts before its removal commits are committed too.
         group.propose(0, 1);
         assert!(group.deliver_if(|_| true) > 0);
     }
@@ -100,7 +100,7 @@ fn leader_removing_itself_transfers_immediately() {
     assert!((1..=group.tasks).all(|task| ["committed", "rejected"].contains(&group.outcome(task))));
     assert_eq!(group.outcome(1), "committed");
     let leads = |i: usize| group.state(i).role() == Role::Leader;
-    assert!(leads(1) || leads(2), "without any timeout");
+    assert!(leads(1) || leads(2), "a successor is elected without a timeout");
 }
 
 #[test]
@@ -109,13 +109,13 @@ fn removed_leader_sends_one_timeout_now() {
     group.elect(0);
     let _response = group.change(0, &Change::remove_peers([peer(0)]));
     let is_transfer = |packet: &Packet| packet.kind() == "TimeoutNow";
-    // The last one answers late: the successor is another one.
+    // Node 3 responds late, so another node becomes the target.
     group.settle_except(|packet| packet.from == 3 || is_transfer(packet));
     group.settle_except(is_transfer);
     assert_eq!(group.deliver_if(is_transfer), 1, "the request");
-    assert_eq!(group.deliver_if(is_transfer), 1, "the answer, after which it steps down");
+    assert_eq!(group.deliver_if(is_transfer), 1, "the response, which makes the leader step down");
     assert_eq!(group.state(0).role(), Role::Follower);
-    assert_eq!(group.deliver_if(is_transfer), 0, "another request");
+    assert_eq!(group.deliver_if(is_transfer), 0, "no second request");
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn voters_can_change_to_disjoint_set() {
     let task = group.propose(0, 3);
     assert_eq!(group.changes(0, &Change::set_peers([peer(3), peer(4)])), conf(&[3, 4]));
     let leads = |i: &usize| group.state(*i).role() == Role::Leader;
-    let leader = (3..5).find(leads).expect("one of the new ones leads");
+    let leader = (3..5).find(leads).expect("a new voter is the leader");
     assert_eq!(group.outcome(task), "committed");
     let task = group.propose(leader, 1);
     group.settle();
@@ -138,12 +138,12 @@ fn joint_commit_needs_both_majorities() {
     group.elect(0);
     let mut response = group.change(0, &Change::set_peers([peer(0), peer(3), peer(4)]));
     group.settle_except(|packet| packet.to == 0 || packet.from == 0);
-    // The new ones catch up, the old ones are gone.
+    // The new voters catch up while the old ones are unreachable.
     for _ in 0..20 {
         group.deliver_if(|packet| ![packet.from, packet.to].iter().any(|i| [1, 2].contains(i)));
     }
     assert!(!group.state(0).conf().is_stable(), "the joint entry is in the log");
-    assert!(response.try_recv().is_err(), "the new majority has it, the old one has not");
+    assert!(response.try_recv().is_err(), "only the new majority has the entry");
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!((group.outcome(task), response.try_recv().is_ok()), ("committed", true));
@@ -154,12 +154,12 @@ fn next_leader_finishes_membership_change() {
     let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
     let mut response = group.change(0, &Change::add_peers([peer(3)]));
-    // Everybody has the joint entry, and nobody has said so.
+    // Stop when the followers have the joint entry, before it commits.
     while group.state(1).conf().is_stable() || group.state(3).conf().is_stable() {
-        assert!(group.deliver_if(|_| true) > 0, "the change goes on");
+        assert!(group.deliver_if(|_| true) > 0, "the change makes progress");
     }
     group.crash(0, 0, false);
-    assert!(response.try_recv().is_err(), "the caller has died with the leader");
+    assert!(response.try_recv().is_err(), "the caller crashed with the leader");
     group.net.clear();
     group.elect(1);
     assert_eq!(group.state(1).conf().conf, conf(&[0, 1, 2, 3]));
@@ -172,14 +172,14 @@ fn next_leader_finishes_change_before_accepting_another() {
     group.elect(0);
     drop(group.change(0, &Change::add_peers([peer(3)])));
     while group.state(1).conf().is_stable() {
-        assert!(group.deliver_if(|_| true) > 0, "the change goes on");
+        assert!(group.deliver_if(|_| true) > 0, "the change makes progress");
     }
     group.crash(0, 0, false);
     group.net.clear();
     group.advance_ms(3000);
     group.fire(1, TimerKind::Election);
     while group.state(1).role() != Role::Leader || !group.state(1).conf().is_stable() {
-        assert!(group.deliver_if(|_| true) > 0, "it is elected, and goes on with the change");
+        assert!(group.deliver_if(|_| true) > 0, "node 1 is elected and continues the change");
     }
     assert!(group.state(1).committed() < group.state(1).conf().id.index);
     assert_eq!(error_of(group.change(1, &Change::remove_peers([peer(2)]))), RaftError::EBUSY);
@@ -193,18 +193,21 @@ fn removed_leader_campaigns_if_removal_is_unreplicated() {
     group.elect(1);
     drop(group.change(1, &Change::remove_peers([peer(1)])));
     while group.state(1).conf().is_stable() {
-        assert!(group.deliver_if(|_| true) > 0, "the change begins");
+        assert!(group.deliver_if(|_| true) > 0, "the change starts");
     }
     while !group.state(1).conf().is_stable() {
-        assert!(group.deliver_if(|_| true) > 0, "the change goes on");
+        assert!(group.deliver_if(|_| true) > 0, "the change makes progress");
     }
-    assert!(!group.state(0).conf().is_stable(), "it lacks the last entry, and cannot be elected");
+    assert!(
+        !group.state(0).conf().is_stable(),
+        "node 0 lacks the last entry, so it cannot be elected"
+    );
     group.net.clear();
     group.restart(1);
     group.advance_ms(3000);
     group.fire(1, TimerKind::Election);
     group.settle();
-    assert!(group.state(0).conf().is_stable(), "it gets that entry");
+    assert!(group.state(0).conf().is_stable(), "node 0 receives the last entry");
 }
 
 #[test]
@@ -213,7 +216,7 @@ fn removed_leader_campaigns_again_after_unreplicated_term() {
     group.elect(1);
     drop(group.change(1, &Change::remove_peers([peer(1)])));
     while group.state(1).conf().contains(&peer(1)) {
-        assert!(group.deliver_if(|_| true) > 0, "the change goes on");
+        assert!(group.deliver_if(|_| true) > 0, "the change makes progress");
     }
     for _ in 0..2 {
         group.net.clear();
@@ -221,11 +224,11 @@ fn removed_leader_campaigns_again_after_unreplicated_term() {
         group.advance_ms(3000);
         group.fire(1, TimerKind::Election);
         while group.state(1).role() != Role::Leader {
-            assert!(group.deliver_if(|_| true) > 0, "it is elected");
+            assert!(group.deliver_if(|_| true) > 0, "node 1 is elected");
         }
     }
     group.settle();
-    assert!(group.state(0).conf().is_stable(), "it gets the last entry");
+    assert!(group.state(0).conf().is_stable(), "node 0 receives the last entry");
 }
 
 #[test]
@@ -296,10 +299,13 @@ fn change_to_unreachable_quorum_is_rejected_unless_forced() {
     let shrink = Change::remove_peers([peer(1)]);
     let reason = rejection_of(group.change(0, &shrink));
     assert_eq!(reason.error(), RaftError::ECATCHUP);
-    assert!(reason.message().ends_with(&format!("new voters are responsive: {}", lost())), "{reason}");
+    assert!(
+        reason.message().ends_with(&format!("new voters are responsive: {}", lost())),
+        "{reason}"
+    );
     let mut forced = group.change(0, &shrink.force());
     group.settle();
-    assert!(forced.try_recv().is_err(), "it waits for the one that is down");
+    assert!(forced.try_recv().is_err(), "the change waits for the stopped voter");
     group.start(2);
     group.advance_ms(2000);
     group.fire(0, TimerKind::Heartbeat);
@@ -318,7 +324,7 @@ fn learners_are_added_promoted_and_never_counted() {
     group.crash(2, 0, false);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "pending", "a learner is no majority");
+    assert_eq!(group.outcome(task), "pending", "a learner does not count toward the quorum");
     group.start(1);
     group.advance_ms(2000);
     group.fire(0, TimerKind::Heartbeat);
@@ -362,7 +368,7 @@ fn survivor_leads_after_forced_configuration() {
         ("committed", group.state(2).last_log().index)
     );
     group.restart(2);
-    assert_eq!(group.state(2).conf().conf, conf(&[2]), "it is in the log");
+    assert_eq!(group.state(2).conf().conf, conf(&[2]), "the configuration is in the log");
 }
 
 #[test]
@@ -373,7 +379,7 @@ fn priority_only_change_is_applied() {
     for _ in 0..2 {
         let mut response = group.change(0, &Change::set_peers(voters.clone()));
         group.settle();
-        assert!(response.try_recv().expect("the change has ended").is_ok());
+        assert!(response.try_recv().expect("the change has completed").is_ok());
         for i in 0..3 {
             let conf = group.state(i).conf();
             assert_eq!(

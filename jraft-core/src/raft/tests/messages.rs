@@ -1,4 +1,4 @@
-//! Requests of peers that are not part of the group under test, and what came of them, in short form.
+//! Helpers that build requests from simulated peers and summarize the responses.
 
 use jraft_spi::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, RaftRequest, RaftResponse,
@@ -27,7 +27,7 @@ pub(super) fn vote_request(
     })
 }
 
-/// AppendEntries of `from` to `to`.
+/// Builds an AppendEntries request from `from` to `to`.
 pub(super) fn append(
     (from, to): (usize, usize),
     term: u64,
@@ -51,7 +51,7 @@ pub(super) fn append(
 }
 
 impl Group {
-    /// `from` asks `to` for its vote; last log ids are ordered as they are.
+    /// Sends a vote request from `from` to `to`.
     pub(super) fn vote(
         &mut self,
         from: usize,
@@ -95,39 +95,38 @@ impl Group {
 }
 
 impl PendingResponse {
-    /// (term, granted), if the answer has left.
+    /// Returns `(term, granted)`, or `None` if there is no response yet.
     pub(super) fn granted(&mut self) -> Option<(u64, bool)> {
         match self.get()? {
             Ok(RaftResponse::RequestVote(RequestVoteResponse { term, granted, .. })) => {
                 Some((term.0, granted))
             }
-            other => panic!("no vote: {other:?}"),
+            other => panic!("expected a RequestVote response, got {other:?}"),
         }
     }
 
-    /// (term, success, last index), if the answer has left.
+    /// Returns `(term, success, last index)`, or `None` if there is no response yet.
     pub(super) fn accepted(&mut self) -> Option<(u64, bool, Option<u64>)> {
         match self.get()? {
             Ok(RaftResponse::AppendEntries(response)) => {
                 let AppendEntriesResponse { term, success, last_log_index, .. } = response;
                 Some((term.0, success, last_log_index.map(|last| last.0)))
             }
-            other => panic!("no acceptance: {other:?}"),
+            other => panic!("expected an AppendEntries response, got {other:?}"),
         }
     }
 
-    /// (term, success) of TimeoutNow.
+    /// Returns `(term, success)` of a TimeoutNow response, or `None` if there is none yet.
     pub(super) fn campaigned(&mut self) -> Option<(u64, bool)> {
         match self.get()? {
             Ok(RaftResponse::TimeoutNow(TimeoutNowResponse { term, success })) => {
                 Some((term.0, success))
             }
-            other => panic!("no TimeoutNow: {other:?}"),
+            other => panic!("expected a TimeoutNow response, got {other:?}"),
         }
     }
 }
 
-/// An answer to a vote request.
 pub(super) fn vote_response(term: u64, granted: bool) -> RaftResponse {
     RaftResponse::RequestVote(RequestVoteResponse {
         term: Term(term),
@@ -138,7 +137,6 @@ pub(super) fn vote_response(term: u64, granted: bool) -> RaftResponse {
     })
 }
 
-/// An answer to AppendEntries.
 pub(super) fn append_response(term: u64, success: bool, last: Option<u64>) -> RaftResponse {
     let last_log_index = last.map(LogIndex);
     RaftResponse::AppendEntries(AppendEntriesResponse {

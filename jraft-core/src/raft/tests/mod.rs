@@ -1,6 +1,9 @@
-//! Scenarios of pure decisions: `NodeState`s with a network, disks and a clock that only the test moves (`kit`), and a
-//! search over random schedules (`random`, with `JRAFT_DECISION_SEEDS` for more of them). After every step `truth` asks
-//! for the invariants I-1 to I-10, I-12 and I-13 of the group.
+//! Deterministic tests of the Raft state, without tasks or I/O.
+//!
+//! `support` runs a group of `NodeState`s with a network, disks and a clock that the test controls.
+//! After every step, `invariants` checks the safety invariants that `tests/sim/INVARIANTS.md`
+//! numbers I-1, I-2 and so on. `random` runs random schedules; set `JRAFT_DECISION_SEEDS` to change
+//! their number.
 
 mod cluster_version;
 mod data_loss;

@@ -1,4 +1,4 @@
-//! The network of a group under test: packets in a queue, delivered, lost and repeated as the test says.
+//! The simulated network: a packet queue whose delivery, loss and duplication the test controls.
 
 use std::collections::VecDeque;
 
@@ -10,14 +10,14 @@ use crate::raft::handler::replication::append::check_request;
 use crate::raft::state::effect::{ReplyTo, RequestKind, SentRequest, Step};
 use crate::raft::state::node_state::NodeState;
 
-/// A request or an answer under way.
+/// A request or response in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) payload: Payload,
     pub(super) sent: SentRequest,
-    /// Of the node that asked: an answer to a dead process is nobody's.
+    /// Generation of the requesting node. A response to an earlier generation is dropped.
     pub(super) caller: u64,
 }
 
@@ -28,7 +28,7 @@ pub(super) enum Payload {
 }
 
 impl Packet {
-    /// "PreVote", "Vote", "Heartbeat", "Append": what it is, or answers.
+    /// Returns the name of the request kind. A response has the kind of its request.
     pub(super) fn kind(&self) -> &'static str {
         match self.sent.kind {
             RequestKind::PreVote { .. } => "PreVote",
@@ -41,7 +41,7 @@ impl Packet {
         }
     }
 
-    /// What a request of a leader carries.
+    /// Returns the kind of an AppendEntries request, or `None` for any other packet.
     pub(super) const fn append_kind(&self) -> Option<AppendKind> {
         match &self.payload {
             Payload::Request(RaftRequest::AppendEntries(request)) => Some(request.kind),
@@ -59,7 +59,7 @@ impl Group {
         self.cut.contains(&(from, to))
     }
 
-    /// Cuts `i` off, or joins it again.
+    /// Partitions node `i` from all others.
     pub(super) fn isolate(&mut self, i: usize) {
         for other in (0..self.members.len()).filter(|&other| other != i) {
             self.cut.extend([(i, other), (other, i)]);
@@ -70,7 +70,7 @@ impl Group {
         self.cut.clear();
     }
 
-    /// Delivers the packet at this place of the queue.
+    /// Delivers the packet at this position in the queue.
     pub(super) fn deliver(&mut self, position: usize) {
         let Some(packet) = self.net.remove(position) else { return };
         if self.is_cut(packet.from, packet.to) {
@@ -97,25 +97,25 @@ impl Group {
     fn deliver_request(&mut self, to: usize, request: RaftRequest, packet: Packet) {
         let (reply, response) = reply_to();
         if let RaftRequest::AppendEntries(append) = &request {
-            check_request(append, true).expect("our own requests are valid");
+            check_request(append, true).expect("nodes send valid requests");
         }
         self.members[to].calls.push(Call { request: request.clone(), packet, response });
         self.act(to, |state, step| dispatch_request(state, &request, reply, step));
     }
 
-    /// A packet is lost. The sender learns of it in the end.
+    /// Drops a packet. The requesting node eventually gets an RPC error.
     pub(super) fn lose(&mut self, packet: Packet) {
         let error = Err(lost());
         match packet.payload {
             Payload::Request(_) => self.respond(packet, error),
-            // The caller's own clock tells it, no network is needed.
+            // The requester detects this locally, so the error bypasses the network.
             Payload::Response(_) => {
                 self.deliver_packet(Packet { payload: Payload::Response(error), ..packet })
             }
         }
     }
 
-    /// Takes the packets that `which` names out of the network.
+    /// Removes and returns the packets that match `predicate`.
     pub(super) fn take(&mut self, predicate: impl Fn(&Packet) -> bool) -> Vec<Packet> {
         let all = std::mem::take(&mut self.net).into_iter();
         let (taken, left): (VecDeque<Packet>, VecDeque<Packet>) = all.partition(|p| predicate(p));
@@ -123,7 +123,8 @@ impl Group {
         taken.into()
     }
 
-    /// Delivers what `which` names, once, in order, and nothing that comes of it. How many there were.
+    /// Delivers the queued packets that match `predicate`, in order, but not the packets that they
+    /// cause. Returns their number.
     pub(super) fn deliver_if(&mut self, predicate: impl Fn(&Packet) -> bool) -> usize {
         let taken = self.take(predicate);
         let count = taken.len();
@@ -137,22 +138,22 @@ impl Group {
         count
     }
 
-    /// Delivers until nothing is under way.
+    /// Delivers packets until none is in flight.
     pub(super) fn settle(&mut self) {
         self.settle_except(|_| false);
     }
 
-    /// The same, except for what `held` names, which stays under way.
+    /// Delivers packets until only those that match `held` are in flight.
     pub(super) fn settle_except(&mut self, held: impl Fn(&Packet) -> bool) {
         for _ in 0..20_000 {
             let Some(position) = self.net.iter().position(|packet| !held(packet)) else { return };
             self.deliver(position);
         }
-        panic!("the network never comes to rest");
+        panic!("the network does not quiesce");
     }
 }
 
-/// What the node's handle does with a request.
+/// Passes a request to its handler, as a real node does.
 pub(super) fn dispatch_request(
     state: &mut NodeState,
     request: &RaftRequest,
@@ -173,7 +174,7 @@ pub(super) fn dispatch_request(
         | RaftRequest::GetLeader(_)
         | RaftRequest::GetFile(_)
         | RaftRequest::Cli(_) => {
-            unreachable!("not for the state")
+            unreachable!("not handled by NodeState")
         }
     }
 }

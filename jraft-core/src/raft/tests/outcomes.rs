@@ -1,4 +1,4 @@
-//! How tasks and nodes end.
+//! Task outcomes, and the behavior of a node on shutdown, errors and invariant violations.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(super) fn status() -> Status {
     Status::new(RaftError::EIO, "test")
 }
 
-/// How a task ended, with the code.
+/// Asserts the outcome and error code of a task.
 #[track_caller]
 fn check(group: &Group, task: u64, outcome: &str, code: RaftError) {
     assert_eq!(group.outcome(task), outcome);
@@ -68,7 +68,7 @@ fn step_down_makes_pending_outcomes_unknown() {
     group.act(0, |state, step| state.step_down(Term(1), Reason::VoteTimeout, step));
     check(&group, task, "unknown", RaftError::EPERM);
     check(&group, task + 1, "unknown", RaftError::EPERM);
-    // The same entries may be committed yet, and end nothing twice.
+    // The entries may still commit, but their tasks are not completed again.
     group.heal();
     group.elect(0);
     assert!(group.state(0).committed().0 >= 4);
@@ -82,7 +82,7 @@ fn commit_before_step_down_in_same_iteration_is_reported() {
     let task = group.queue(0, 1);
     let other = group.queue(0, 1);
     group.run_iteration(0);
-    // Durable and deposed, and only then a turn.
+    // The entries become durable and the leader steps down within one iteration.
     while group.write(0) {}
     let write_id = group.members[0].disk.sync().unwrap();
     group.step(0, |state, step| state.on_durable(write_id, step));
@@ -100,7 +100,7 @@ fn leader_writes_queued_entries_when_stepping_down() {
     let task = group.queue(0, 3);
     group.heartbeat(1, 0, 4).accepted();
     assert_eq!(group.outcome(task), "unknown");
-    assert_eq!(group.disk(0).durable.log.len(), 4, "the log on the disk has no hole");
+    assert_eq!(group.disk(0).durable.log.len(), 4, "the persisted log has no gap");
     let replaced = super::messages::append(
         (1, 0),
         4,
@@ -160,7 +160,7 @@ fn shutdown_cancels_candidacy() {
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.act(0, |state, step| state.on_shutdown(step));
     group.save(0);
-    assert!(group.net.is_empty(), "no RequestVote leaves");
+    assert!(group.net.is_empty(), "no RequestVote is sent");
     check_timers(&group);
 }
 
@@ -172,7 +172,7 @@ fn node_can_shut_down_after_invariant_violation() {
     let task = group.task(7);
     let state = group.members[0].state.as_mut().unwrap();
     let mut step = Step { now: group.now, effects: Vec::new() };
-    // Half of a decision was made when it broke.
+    // The violation interrupts a step halfway.
     state.on_apply(&mut vec![task], &mut step);
     state.set_term_and_vote(Term(9), None);
     state.term = Term(0);
@@ -185,7 +185,7 @@ fn node_can_shut_down_after_invariant_violation() {
     state.finish_step(&mut step);
     state.on_closed();
     state.finish_step(&mut step);
-    assert_eq!(state.role(), Role::Shutdown, "or callers that wait for the end wait for ever");
+    assert_eq!(state.role(), Role::Shutdown, "otherwise callers wait for shutdown forever");
 }
 
 #[test]
@@ -197,9 +197,9 @@ fn invariant_violation_drops_tasks_outside_lock() {
     let state = group.members[0].state.as_mut().unwrap();
     let mut step = Step { now: group.now, effects: Vec::new() };
     state.on_apply(&mut vec![task], &mut step);
-    // The door does this under the lock.
+    // A real node holds its lock during this call.
     state.on_invariant_violation("test", &mut step);
-    assert_eq!(Arc::strong_count(&context), 2, "its destructor has run");
+    assert_eq!(Arc::strong_count(&context), 2, "the task was dropped under the lock");
     drop(step);
     assert_eq!(Arc::strong_count(&context), 1);
 }
@@ -209,7 +209,7 @@ fn invariant_violation_responds_outside_lock() {
     let mut group = Group::new(3);
     group.slow(0);
     let mut vote = group.vote(1, 0, 5, LogId::NONE);
-    assert!(vote.get().is_none(), "it waits for the disk");
+    assert!(vote.get().is_none(), "the response waits for the disk");
     group.step(0, |state, step| state.on_invariant_violation("test", step));
     assert!(vote.get().is_none());
     group.run_iteration(0);
@@ -229,7 +229,7 @@ fn full_log_rejects_tasks_until_applied() {
     assert_eq!(group.outcome(first), "committed");
     let again = group.propose(0, 1);
     group.settle();
-    // The peers' logs were full, too, until they heard of the commit.
+    // The followers' logs are also full until they receive the commit index.
     group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();

@@ -1,4 +1,4 @@
-//! Priorities: who is elected, who comes last, and who gets the leadership back.
+//! Priority election: who is elected, who campaigns last, and transfers back to a preferred member.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::support::{Group, log, peer};
 use super::transfer::is_timeout_now;
 use crate::node_status::Role;
 
-/// Members with these priorities and an entry. The timers fire in the order of their times.
+/// Creates a group with these priorities and one entry in each log.
 fn with_priorities(priorities: &[i32], options: NodeOptions) -> Group {
     let conf: Vec<String> = (priorities.iter().enumerate())
         .map(|(i, priority)| format!("{}:{}:{priority}", peer(i), 0))
@@ -26,7 +26,7 @@ fn preferring() -> NodeOptions {
 }
 
 impl Group {
-    /// Lets so much time pass.
+    /// Runs the group for `secs` seconds, firing timers in order and delivering all packets.
     pub(super) fn run(&mut self, secs: u64) {
         let until = self.now + Duration::from_secs(secs);
         while self.now < until {
@@ -40,16 +40,16 @@ impl Group {
         (0..self.members.len()).find(leads)
     }
 
-    /// Kills the leader: who leads next, and after how long.
+    /// Crashes the leader. Returns its successor and the failover time.
     fn kill_leader(&mut self) -> (usize, Duration) {
-        let (leader, since) = (self.leader().expect("there is one"), self.now);
+        let (leader, since) = (self.leader().expect("a leader"), self.now);
         self.crash(leader, 0, false);
         while self.leader().is_none() {
-            assert!(self.now.since(since) < Duration::from_secs(60), "nobody leads");
+            assert!(self.now.since(since) < Duration::from_secs(60), "no leader was elected");
             self.next_timer();
             self.settle();
         }
-        (self.leader().expect("there is one"), self.now.since(since))
+        (self.leader().expect("a leader"), self.now.since(since))
     }
 }
 
@@ -59,7 +59,7 @@ fn leader_of(priorities: [i32; 3]) -> Option<usize> {
     group.leader()
 }
 
-/// In the reference, a group of zeros has no leader.
+/// Unlike in SOFAJRaft, a group whose priorities are all zero elects a leader.
 #[test]
 fn election_respects_priorities() {
     assert_eq!(leader_of([100, 40, 40]), Some(0));
@@ -88,7 +88,7 @@ fn next_highest_priority_succeeds_stopped_leader() {
     assert_eq!(group.kill_leader().0, 1);
 }
 
-/// The leaders die in one of so many seconds.
+/// Crashes the leader after 10 to 40 seconds, in steps of `one_of` seconds.
 fn kill_leaders(one_of: usize) {
     for priorities in [[100, 50, 0], [100, 10, 10], [-1, -1, -1]] {
         for secs in (10..40).step_by(one_of) {
@@ -133,7 +133,7 @@ fn zero_priority_member_replicates_missing_entries_then_transfers() {
     let last = group.state(0).last_log();
     group.heal();
     let (leader, after) = group.kill_leader();
-    assert_eq!(leader, 2, "the second lacks the entry");
+    assert_eq!(leader, 2, "node 1 lacks the entry");
     assert!((1..=3).contains(&after.as_secs()), "{after:?}");
     group.run(2);
     assert_eq!(group.leader(), Some(1));
@@ -163,10 +163,13 @@ fn removed_leader_transfers_to_zero_priority_as_last_resort() {
     group.run(10);
     let mut response = group.change(0, &ConfigurationChange::remove_peers([peer(0)]));
     group.settle();
-    assert!(response.try_recv().expect("the change has ended").is_ok());
-    assert!([Some(1), Some(2)].contains(&group.leader()), "without any timeout");
+    assert!(response.try_recv().expect("the change has completed").is_ok());
+    assert!(
+        [Some(1), Some(2)].contains(&group.leader()),
+        "a successor is elected without a timeout"
+    );
     group.run(20);
-    assert_eq!(group.checker.stats.elections, 2, "it stays");
+    assert_eq!(group.checker.stats.elections, 2, "the successor remains the leader");
 }
 
 #[test]
@@ -223,7 +226,7 @@ fn failed_priority_transfer_backs_off() {
         group.settle_except(|packet| packet.kind() == "TimeoutNow");
     }
     assert_eq!(group.state(0).role(), Role::Leader);
-    assert!((1..=3).contains(&attempts), "asked {attempts} times");
+    assert!((1..=3).contains(&attempts), "{attempts} transfer attempts");
 }
 
 #[test]
@@ -233,7 +236,7 @@ fn priority_transfer_to_partitioned_member_backs_off() {
     group.run(10);
     let before = group.checker.stats.elections;
     group.run(300);
-    // After 10, 20, 40, 80 and 160 timeouts.
+    // Attempts follow after 10, 20, 40, 80 and 160 election timeouts.
     let elections = group.checker.stats.elections - before;
     assert!((3..=8).contains(&elections), "{elections} elections");
 }

@@ -1,4 +1,4 @@
-//! Reads without an entry in the log: when they are answered, and what with.
+//! ReadIndex reads: when they complete, and with which index.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,27 +17,28 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::sync::atomic::AtomicUsize;
 
-/// A read that waits for its index.
+/// A read that waits for its read index.
 pub(super) struct PendingRead {
-    /// What was committed anywhere when it came.
+    /// The highest index committed on any node when the read started.
     min_index: LogIndex,
     response: oneshot::Receiver<ReadResult>,
     result: ReadSlot,
 }
 
-/// What a test knows of a read.
+/// Holds the result of a read once it completes.
 pub(super) type ReadSlot = Arc<crate::sync::Mutex<Option<ReadResult>>>;
 
 impl Group {
-    /// Reads on `i`.
+    /// Starts a read on node `i`.
     pub(super) fn read_index(&mut self, i: usize) -> ReadSlot {
-        // Nothing that was sent before was sent at the same time.
+        // Advance the clock, so that all earlier requests are strictly older than the read.
         self.now = self.now + Duration::from_nanos(1);
         let (sender, response) = oneshot::channel();
         let min_index = LogIndex(self.checker.committed.len() as u64);
         let option = self.options.raft.read_only_options;
         let pending_reads = Arc::new(AtomicUsize::new(0));
-        let reader = Reader::new(sender, option, &pending_reads, 1).expect("there is room");
+        let reader =
+            Reader::new(sender, option, &pending_reads, 1).expect("the read limit is not reached");
         let result = ReadSlot::default();
         self.members[i].readers.push(PendingRead {
             min_index,
@@ -48,7 +49,8 @@ impl Group {
         result
     }
 
-    /// I-22 for an index: it covers all that was committed before the read came.
+    /// Completes reads, and checks I-22: the read index covers everything that was committed before
+    /// the read started.
     pub(super) fn respond_reads(
         &mut self,
         i: usize,
@@ -106,7 +108,7 @@ fn read_sees_committed_entries_on_every_member() {
     let mut group = three_with(10);
     for (i, name) in NAMES[..3].iter().enumerate() {
         let read = group.read_index(i);
-        assert_eq!(Group::read_result(&read), None, "nobody has confirmed it yet");
+        assert_eq!(Group::read_result(&read), None, "leadership is not confirmed yet");
         group.settle();
         assert_eq!(Group::read_result(&read), Some(Ok(11)), "{name}");
     }
@@ -120,8 +122,12 @@ fn read_is_confirmed_only_by_later_requests() {
     let read = group.read_index(0);
     group.deliver_if(Packet::is_request);
     let responses = group.deliver_if(|packet| !packet.is_request());
-    assert_eq!((responses, Group::read_result(&read)), (2, None), "they are older than the read");
-    // The next heartbeats have left at once, and one answer is enough.
+    assert_eq!(
+        (responses, Group::read_result(&read)),
+        (2, None),
+        "the heartbeats predate the read"
+    );
+    // New heartbeats were sent immediately, and one response completes the quorum.
     group.deliver_if(|packet| packet.to == 1);
     group.deliver_if(|packet| !packet.is_request());
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
@@ -148,7 +154,8 @@ fn new_leader_serves_reads_after_committing_in_own_term() {
     group.settle_except(|packet| packet.append_kind().is_some());
     assert_eq!((group.state(0).role(), group.state(0).committed()), (Role::Leader, LogIndex::ZERO));
     let read = group.read_index(0);
-    // Heartbeats confirm that it leads. It does not know yet that entry 2 was committed in term 1.
+    // Heartbeats confirm the leadership, but the leader cannot yet know whether entry 2 was
+    // committed in term 1.
     group.settle_except(|packet| packet.kind() == "Append");
     assert_eq!(Group::read_result(&read), None);
     group.settle();
@@ -166,7 +173,7 @@ fn single_node_serves_reads_locally_and_after_restart() {
     assert_eq!(
         Group::read_result(&read),
         Some(Ok(5)),
-        "what was committed before, and its first entry"
+        "the earlier entries and the first entry of the new term"
     );
 }
 
@@ -174,7 +181,7 @@ fn single_node_serves_reads_locally_and_after_restart() {
 fn reads_need_both_majorities_in_joint_configuration() {
     let mut group = Group::with(5, Default::default());
     group.elect(0);
-    // From a, b, c, d, e to a, b, c: the majority of the new ones alone may be a minority of the old ones.
+    // From {a, b, c, d, e} to {a, b, c}: a majority of the new voters may be a minority of the old.
     let change = ConfigurationChange::set_peers([peer(0), peer(1), peer(2)].to_vec());
     drop(group.change(0, &change));
     group.take(|packet| packet.append_kind().is_some());
@@ -186,7 +193,11 @@ fn reads_need_both_majorities_in_joint_configuration() {
         group.fire(0, TimerKind::Heartbeat);
         group.settle_except(|packet| packet.kind() == "Append");
     }
-    assert_eq!(Group::read_result(&read), None, "a and b are two of three, and two of five");
+    assert_eq!(
+        Group::read_result(&read),
+        None,
+        "nodes 0 and 1 are a majority of three, but not of five"
+    );
     group.cut = [(0, 3), (0, 4)].to_vec();
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -210,7 +221,7 @@ fn leader_without_quorum_fails_reads() {
         let late = "read-index request timeout: no quorum responded to the leader".to_owned();
         assert_eq!(Group::read_result(&read), Some(Err(late)));
     }
-    // And when it resigns, the others are told, too.
+    // Stepping down fails the pending reads too.
     let read = group.read_index(0);
     group.fire(0, TimerKind::StepDown);
     assert_eq!(Group::read_result(&read), Some(Err("Leader stepped down".to_owned())));
@@ -223,7 +234,7 @@ fn read_survives_one_peer_failure() {
     let read = group.read_index(0);
     group.deliver_if(|packet| packet.to == 2);
     group.deliver_if(|packet| packet.from == 2);
-    assert_eq!(Group::read_result(&read), None, "one has failed, the other one has not answered");
+    assert_eq!(Group::read_result(&read), None, "one peer failed and the other has not responded");
     group.settle();
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
 }
@@ -236,12 +247,12 @@ fn follower_batches_read_index_requests() {
     assert_eq!(
         requests(&group),
         4,
-        "so many are on their way, and the other reads share the next one"
+        "four requests are in flight, and the other reads share the next one"
     );
     let Some(Packet { payload: Payload::Request(RaftRequest::ReadIndex(request)), .. }) =
         group.net.front()
     else {
-        panic!("a question comes first")
+        panic!("expected a ReadIndex request")
     };
     let names = (request.group.to_string(), request.server.clone(), request.peer.clone());
     assert_eq!(names, ("g".to_owned(), peer(1), Some(peer(0))));
@@ -260,7 +271,7 @@ fn follower_fails_reads_without_leader() {
     let none = "No leader at term 1.".to_owned();
     assert_eq!(Group::read_result(&read), Some(Err(none.clone())));
     assert_eq!(Group::read_result(&group.read_index(1)), Some(Err(none)));
-    // The late answer is nobody's.
+    // The late response is ignored.
     group.heal();
     group.settle();
 }
@@ -278,7 +289,7 @@ fn read_index_request_needs_member_and_leader() {
     };
     let mut text = |server, to| {
         let mut response = group.request(to, request(server, to));
-        let rejected = response.get().expect("it is refused at once").unwrap_err();
+        let rejected = response.get().expect("an immediate rejection").unwrap_err();
         (rejected.code(), rejected.message().to_owned())
     };
     let not_member = "Peer x:1 is not in current configuration: a:1,b:1,c:1".to_owned();
@@ -293,9 +304,11 @@ fn failed_node_fails_its_reads() {
         let read = group.read_index(i);
         let error = jraft_spi::Status::new(jraft_spi::RaftError::EIO, "the disk is gone");
         group.act(i, |state, step| state.on_error(&error, step));
-        let message = Group::read_result(&read).expect("it is answered").unwrap_err();
+        let message = Group::read_result(&read).expect("the read has completed").unwrap_err();
         assert!(message.contains("the disk is gone"), "{message}");
-        let message = Group::read_result(&group.read_index(i)).expect("at once").unwrap_err();
+        let message = Group::read_result(&group.read_index(i))
+            .expect("the read fails immediately")
+            .unwrap_err();
         assert!(message.starts_with("Invalid state for readIndex"), "{message}");
     }
 }

@@ -199,7 +199,7 @@ fn read_fails_one_acknowledgement_short_of_quorum() {
     assert_eq!(Group::read_result(&read), None, "two of four have confirmed the leader");
     group.advance_ms(2001);
     group.fire(0, TimerKind::Heartbeat);
-    let error = Group::read_result(&read).expect("the read has ended").unwrap_err();
+    let error = Group::read_result(&read).expect("the read has completed").unwrap_err();
     assert!(error.starts_with("read-index request timeout"), "{error}");
 }
 
@@ -212,7 +212,7 @@ fn follower_read_fails_with_leader_error() {
     let status = Reason::NotLeader.status();
     group.respond(request, Err(jraft_spi::rpc::RpcError::Remote(status.clone())));
     group.settle();
-    let error = Group::read_result(&read).expect("the read has ended").unwrap_err();
+    let error = Group::read_result(&read).expect("the read has completed").unwrap_err();
     assert!(error.contains(status.message()), "{error}");
     assert_eq!(group.state(1).role(), Role::Follower);
 }

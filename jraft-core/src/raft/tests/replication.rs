@@ -43,7 +43,7 @@ fn request(packet: &Packet) -> &AppendEntriesRequest {
     }
 }
 
-/// The kind, the previous index and the number of entries of each AppendEntries in flight.
+/// Returns the kind, previous index and entry count of each AppendEntries request in flight.
 fn in_flight(group: &Group) -> Vec<(AppendKind, u64, usize)> {
     let requests = group.net.iter().map(request);
     requests.map(|one| (one.kind, one.prev.index.0, one.entries.len())).collect()
@@ -175,7 +175,7 @@ fn only_leader_has_pending_entries_and_only_quorum_commits() {
     let requests = group.take(|_| true);
     assert_eq!((group.outcome(task), group.state(0).committed()), ("pending", LogIndex(1)));
 
-    // A leader takes no commit index from others: this request is a conflict between two leaders.
+    // A leader accepts no commit index from a peer: this request is a conflict between two leaders.
     group.append(append((1, 0), 1, at(2, 1), &[], 2));
     assert_eq!((group.state(0).role(), group.outcome(task)), (Role::Follower, "unknown"));
     for request in requests {
@@ -185,7 +185,7 @@ fn only_leader_has_pending_entries_and_only_quorum_commits() {
     assert_eq!(group.state(0).committed(), LogIndex(1));
 }
 
-/// A leader whose log starts behind a snapshot at index 11. [`Group`] has no snapshots.
+/// A leader whose log starts after a snapshot at index 11. [`Group`] does not support snapshots.
 struct Compacted {
     state: NodeState,
     now: MonoTime,
@@ -221,7 +221,7 @@ impl Compacted {
         (node, sent.remove(0))
     }
 
-    /// Runs a decision and finishes its writes. Returns the requests that were sent.
+    /// Runs one step and completes its writes. Returns the requests that were sent.
     fn run_iteration(
         &mut self,
         decide: impl FnOnce(&mut NodeState, &mut Step),

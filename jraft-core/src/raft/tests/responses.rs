@@ -1,4 +1,4 @@
-//! What a node makes of answers, and how long it waits for them: refusals, answers that come twice or too late, errors.
+//! Response handling: rejections, duplicate and late responses, RPC errors and RPC timeouts.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ fn is_entries(packet: &Packet) -> bool {
     packet.append_kind() == Some(AppendKind::Entries)
 }
 
-/// Delivers an answer to a pre-vote or to a request of the leader.
+/// Delivers `response` as the response to the request `to`.
 fn reply(group: &mut Group, to: &Packet, response: jraft_spi::message::RaftResponse) {
     group.respond(to.clone(), Ok(response));
     group.deliver_if(|packet| !packet.is_request());
 }
 
-/// A pre-vote of node 0, in a group of five.
+/// Starts a pre-vote on node 0 of five, and takes its requests off the network.
 fn pre_votes() -> (Group, Vec<Packet>) {
     let mut group = Group::bootstrapped(5, NodeOptions::default());
     group.advance_ms(2000);
@@ -40,7 +40,7 @@ fn pre_vote_needs_quorum_of_grants() {
     reply(&mut group, &requests[0], vote_response(0, true));
     assert_eq!(group.state(0).role(), Role::Follower, "two of five");
     reply(&mut group, &requests[0], vote_response(0, true));
-    assert_eq!(group.state(0).role(), Role::Follower, "one voter counts once");
+    assert_eq!(group.state(0).role(), Role::Follower, "a duplicate grant counts once");
     reply(&mut group, &requests[1], vote_response(0, true));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Candidate, 1));
 }
@@ -76,7 +76,10 @@ fn error_after_response_does_not_block_replicator() {
     group.settle_except(is_entries);
     group.propose(0, 1);
     let again = group.take(is_entries);
-    assert!(again.iter().any(|packet| packet.to == sent[0].to), "the next entry leaves at once");
+    assert!(
+        again.iter().any(|packet| packet.to == sent[0].to),
+        "the next entry is sent immediately"
+    );
 }
 
 #[test]
@@ -91,7 +94,7 @@ fn heartbeat_mismatch_from_before_reset_starts_no_probe() {
     }
     group.settle();
     group.advance_ms(1000);
-    // The turn finds the peer no longer blocked: a probe, then the entry.
+    // The next iteration finds the replicator unblocked, and sends a probe and then the entry.
     group.act(0, |_, _step| ());
     group.settle();
     assert_eq!(group.disk(1).durable.log, group.disk(0).durable.log);
@@ -128,11 +131,12 @@ fn peer_failure_of_new_kind_is_logged_immediately() {
     assert_eq!(
         logged_failures(&alternating, 16),
         [1, 2, 3, 4, 7, 8, 15, 16],
-        "no more if they take turns"
+        "alternating errors are rate-limited too"
     );
 }
 
-/// Which of so many failures are worth a line.
+/// Fails `failures` requests, cycling through `errors`. Returns the 1-based numbers of the failures
+/// that were logged.
 fn logged_failures(errors: &[RpcError], failures: usize) -> Vec<usize> {
     let mut group = Group::new(2);
     group.elect(0);
@@ -156,7 +160,7 @@ fn logged_failures(errors: &[RpcError], failures: usize) -> Vec<usize> {
     logged
 }
 
-/// How long the leader waits for answers to requests of this kind, of those that it is about to send.
+/// Returns the RPC timeouts of the `kind` requests in the leader's outbox.
 fn timeouts(group: &Group, kind: AppendKind) -> Vec<Duration> {
     let timeout = |effect: &Effect| match effect {
         Effect::Send { request: RaftRequest::AppendEntries(request), timeout, .. }
@@ -178,7 +182,9 @@ fn heartbeats_and_probes_have_own_timeouts() {
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.kind() == "Vote");
     let vote = group.take(|packet| packet.kind() == "Vote").remove(0);
-    let super::net::Payload::Response(Ok(response)) = vote.payload else { panic!("it votes") };
+    let super::net::Payload::Response(Ok(response)) = vote.payload else {
+        panic!("expected a vote response")
+    };
     group.step(0, |state, step| state.on_response(&vote.sent, Ok(response), step));
     let applied = group.members[0].applied;
     group.step(0, |state, step| state.on_iteration_end(applied, step));
@@ -187,7 +193,9 @@ fn heartbeats_and_probes_have_own_timeouts() {
     group.run_disks(0);
     group.deliver_if(Packet::is_request);
     let probe = group.take(|packet| packet.kind() == "Append").remove(0);
-    let super::net::Payload::Response(Ok(response)) = probe.payload else { panic!("it matches") };
+    let super::net::Payload::Response(Ok(response)) = probe.payload else {
+        panic!("expected a probe response")
+    };
     group.step(0, |state, step| state.on_response(&probe.sent, Ok(response), step));
     group.step(0, |state, step| state.on_iteration_end(applied, step));
     assert_eq!(timeouts(&group, AppendKind::Entries), [Duration::from_millis(rpc)]);

@@ -54,7 +54,7 @@ fn leader_without_followers_cannot_force_reelection() {
     assert!((1..3).all(|i| group.disk(i).durable.log == group.disk(0).durable.log));
 }
 
-/// How often a node's state machine was notified that it starts and stops following.
+/// Returns how often the state machine of node `i` started and stopped following.
 fn follow_counts(group: &Group, i: usize) -> (usize, usize) {
     let notices = group.members[i].notices.iter();
     let starts = notices.clone().filter(|one| matches!(one, FsmNotice::StartFollowing { .. }));
@@ -99,7 +99,7 @@ fn simultaneous_candidates_elect_leader_in_any_message_order() {
     }
 }
 
-/// Section 3.4 of the Raft thesis for one voter whose log ends at index 2 of term 1.
+/// A model of one voter whose log ends at index 2, term 1 (Raft thesis, section 3.4).
 struct Voter {
     role: Role,
     term: u64,
@@ -276,7 +276,7 @@ fn unpersisted_vote_is_free_after_crash() {
     assert_eq!(group.vote(2, 0, 2, at(1, 0)).granted(), Some((2, true)));
 }
 
-/// One task decides all events of a node, so the race has only these two outcomes.
+/// One task handles all events of a node, so the race has only these two outcomes.
 #[test]
 fn campaign_and_vote_request_share_one_vote_in_either_order() {
     let start = || {
@@ -300,7 +300,8 @@ fn campaign_and_vote_request_share_one_vote_in_either_order() {
     assert_eq!(group.disk(0).durable.meta, voted(1, Some(&peer(1))));
 }
 
-/// The status of the last `on_leader_stop` or `on_stop_following` of node `i` after `cause`.
+/// Runs `cause`, and returns the status of the last `on_leader_stop` or `on_stop_following` of node
+/// `i`.
 fn stop_reason(i: usize, cause: impl FnOnce(&mut Group)) -> Status {
     let mut group = led_by_0();
     cause(&mut group);

@@ -1,4 +1,4 @@
-//! Snapshots: when one counts, and how requests to install one meet each other.
+//! Snapshots: saving, publishing, compaction and concurrent install requests.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
 
-/// A node alone, and what it wants done.
+/// A single node whose effects the test inspects instead of executing them.
 struct SingleNode {
     state: NodeState,
     now: MonoTime,
@@ -38,7 +38,7 @@ fn members(index: u64, term: u64) -> ConfigurationEntry {
 }
 
 impl SingleNode {
-    /// A follower of term 3 that has entries of these terms behind a snapshot.
+    /// Creates a follower in term 3 whose log has entries of these `terms` after `snapshot`.
     fn new(snapshot: ConfigurationEntry, terms: &[u64], installed: bool) -> Self {
         let mut recovered = Recovered::empty_after(snapshot.id.index);
         for (index, &term) in (snapshot.id.index.0 + 1..).zip(terms) {
@@ -86,7 +86,7 @@ impl SingleNode {
         step.effects
     }
 
-    /// An entry comes and is handed to the disk.
+    /// Appends an entry and issues its write.
     fn append(&mut self, index: u64) {
         self.step(|state, step| {
             state.log.append(EntrySlice::new(EntryBatch::new(vec![data(index, 3)])));
@@ -114,13 +114,14 @@ impl SingleNode {
         self.step(|state, step| state.on_snapshot_event(job, event, step))
     }
 
-    /// Everything that was handed to the disk is there.
+    /// Reports that all writes up to `write_id` are durable.
     fn sync(&mut self, write_id: u64) -> Vec<Effect> {
         self.step(|state, step| state.on_durable(WriteId(write_id), step))
     }
 }
 
-/// The code of the error with which each answer was given.
+/// Removes the InstallSnapshot responses from `effects`. Returns the `success` flag or error code
+/// of each.
 fn responses(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
     let is_reply = |effect: &mut Effect| matches!(effect, Effect::Reply { .. });
     let replies = effects.extract_if(.., is_reply).map(|effect| match effect {
@@ -133,7 +134,7 @@ fn responses(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
     replies.collect()
 }
 
-/// What is to be done about snapshots.
+/// Describes the effects that concern snapshots.
 fn work(effects: &[Effect]) -> Vec<String> {
     let works = effects.iter().filter_map(|effect| match effect {
         Effect::SaveState(_) => Some("save".to_owned()),
@@ -157,7 +158,7 @@ fn job(effects: &[Effect]) -> JobId {
         Effect::SaveState(number) | Effect::Snapshot(number, _) => Some(*number),
         _ => None,
     });
-    number.expect("there is work on a snapshot")
+    number.expect("a snapshot job")
 }
 
 #[test]
@@ -174,15 +175,22 @@ fn snapshot_is_published_once_log_is_durable_to_its_index() {
     assert_eq!(work(&effects), ["save"]);
     let job = job(&effects);
     let written = SnapshotEvent::Written(LogIndex(4));
-    assert_eq!(work(&node.on_event(job, written)), [""; 0], "entry 4 is not on the disk yet");
-    assert_eq!(work(&node.sync(1)), ["publish { installed: false }"], "entry 5 does not matter");
+    assert_eq!(work(&node.on_event(job, written)), [""; 0], "entry 4 is not durable yet");
+    assert_eq!(
+        work(&node.sync(1)),
+        ["publish { installed: false }"],
+        "entry 5 need not be durable"
+    );
     assert!(response.try_recv().is_err());
     let done = node.on_event(job, SnapshotEvent::Published { last: members(4, 3), bytes: 9 });
     assert!(
         matches!(&done[..], [Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
     );
     assert_eq!(node.state.snapshot(), at(4, 3));
-    assert!(node.on_event(job, SnapshotEvent::Written(LogIndex(4))).is_empty(), "old news");
+    assert!(
+        node.on_event(job, SnapshotEvent::Written(LogIndex(4))).is_empty(),
+        "a stale event is ignored"
+    );
 }
 
 #[test]
@@ -215,7 +223,7 @@ fn install_replaces_shorter_log_and_responds_when_durable() {
     assert_eq!(work(&effects), ["reset 10", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     let mut loaded = node.on_event(job, SnapshotEvent::Loaded);
-    assert_eq!(responses(&mut loaded), [], "the log is not reset on the disk yet");
+    assert_eq!(responses(&mut loaded), [], "the log reset is not durable yet");
     let mut durable = node.sync(1);
     assert_eq!(work(&durable), ["clearmarker"]);
     assert_eq!(responses(&mut durable), [Ok(true)]);
@@ -231,7 +239,7 @@ fn install_keeps_later_log_entries() {
     let effects = node.on_event(job, SnapshotEvent::Published { last: members(3, 3), bytes: 5 });
     assert_eq!(work(&effects), ["clearmarker", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(4, 3), LogIndex(3)));
-    // A leader that asks again learns at once that this node has all of it.
+    // A retry succeeds immediately.
     assert_eq!(responses(&mut node.install(3).0), [Ok(true)]);
 }
 
@@ -258,7 +266,7 @@ fn install_is_discarded_if_commit_index_passes_it() {
     );
 }
 
-/// The rows of the reference's `registerDownloadingSnapshot`.
+/// Covers the cases of SOFAJRaft's `registerDownloadingSnapshot`.
 #[test]
 fn concurrent_install_requests_are_arbitrated() {
     let code = RaftError::number;
@@ -268,23 +276,23 @@ fn concurrent_install_requests_are_arbitrated() {
     assert_eq!(
         responses(&mut node.install(5).0),
         [Err(code(RaftError::EINTR))],
-        "the older request"
+        "the retry replaces the earlier request"
     );
     assert_eq!(
         responses(&mut node.install(4).0),
         [Err(code(RaftError::EINVAL))],
-        "a newer one is under way"
+        "a newer install is in progress"
     );
     let (mut newer, _two) = node.install(8);
     assert_eq!(responses(&mut newer), [Err(code(RaftError::EBUSY))]);
-    assert_eq!(work(&newer), ["interrupt"], "the older one makes room");
+    assert_eq!(work(&newer), ["interrupt"], "the older install is interrupted");
     let cancelled = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
     let mut ended = node.on_event(job(&first), SnapshotEvent::Failed(cancelled));
     assert_eq!(responses(&mut ended), [Err(code(RaftError::ECANCELED))]);
     let (effects, _three) = node.install(8);
     assert_eq!(work(&effects), ["fetch 8"]);
     node.on_event(job(&effects), SnapshotEvent::Written(LogIndex(8)));
-    assert_eq!(work(&node.install(9).0), [""; 0], "what is being published is not interrupted");
+    assert_eq!(work(&node.install(9).0), [""; 0], "publishing is not interrupted");
 }
 
 #[test]
@@ -319,16 +327,17 @@ fn interrupted_install_is_finished_at_startup() {
     assert_eq!(work(&node.step(NodeState::on_start)), ["reset 10"]);
     assert_eq!(work(&node.sync(1)), ["clearmarker"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
-    // It contradicts the snapshot.
+    // The log conflicts with the snapshot.
     let mut node = SingleNode::from(short.clone(), members(2, 2), true);
     assert_eq!(work(&node.step(NodeState::on_start)), ["reset 3"]);
-    // It fits already.
+    // The log already matches the snapshot.
     let mut node = SingleNode::from(short, members(2, 3), true);
     assert_eq!(work(&node.step(NodeState::on_start)), ["clearmarker"]);
     assert_eq!(node.state.last_log(), at(2, 3));
 }
 
-/// When a follower with 20 entries of 100 bytes saves a snapshot by itself, in seconds after its start.
+/// Returns the seconds until a follower with 20 entries of 100 bytes saves a snapshot
+/// automatically, or `None` if it saves none within 100 seconds.
 fn saves_after(applied: u64, change: impl FnOnce(&mut NodeOptions)) -> Option<u64> {
     let mut recovered = Recovered::empty();
     (1..=20).for_each(|index| recovered.push(&data(index, 3)));
@@ -361,7 +370,7 @@ fn snapshot_is_saved_when_log_reaches_size_limit() {
     let with = |bytes| move |options: &mut NodeOptions| options.raft.snapshot_log_bytes = bytes;
     assert_eq!(saves_after(20, with(2000)), Some(1));
     assert_eq!(saves_after(20, with(2500)), None);
-    assert_eq!(saves_after(20, with(0)), None, "switched off");
+    assert_eq!(saves_after(20, with(0)), None, "disabled");
 }
 
 #[test]
@@ -396,14 +405,16 @@ fn forced_configuration_overrides_snapshot_configuration() {
         Effect::Write { write: Write::Meta(meta), .. } => Some(meta),
         _ => None,
     });
-    // The snapshot says who the members were at its end, not where they stood in the log.
+    // A snapshot stores the configuration at its last index, but not the index of the configuration
+    // entry.
     let snapshot = OpenedSnapshot { supported: true, last: members(3, 3), ..Default::default() };
     let (recovered, options) = (Recovered::empty_after(LogIndex(3)), NodeOptions::default());
-    let again = SingleNode::open(saved.expect("it is saved"), recovered, snapshot, options);
+    let again =
+        SingleNode::open(saved.expect("the metadata is saved"), recovered, snapshot, options);
     assert_eq!(again.state.conf().conf, alone);
 }
 
-/// A node whose state machine has halted at entry 2 of 4, and has committed all of them.
+/// Returns a node that has committed four entries and whose state machine has halted at entry 2.
 fn halted() -> SingleNode {
     let mut node = SingleNode::new(ConfigurationEntry::default(), &[3; 4], false);
     node.step(NodeState::on_start);

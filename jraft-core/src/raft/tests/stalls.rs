@@ -1,4 +1,4 @@
-//! Links that are slow for their load, disks that hang, peers without room, and followers of an idle group.
+//! Stalled disks and state machines, busy peers, and commit broadcasts in an idle group.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::support::Group;
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 
-/// Lets `millis` pass, during which heartbeats are answered and the leader checks its majority.
+/// Advances time by `millis`, with a heartbeat round and a quorum check every 100 ms.
 fn run_heartbeats(group: &mut Group, leader: usize, millis: u64) {
     for _ in 0..millis / 100 {
         group.advance_ms(100);
@@ -32,11 +32,19 @@ fn leader_with_stalled_disk_transfers_leadership() {
         group.propose(0, 1);
         run_heartbeats(&mut group, 0, 100);
     }
-    assert_eq!(group.outcome(task), "committed", "followers need no disk of the leader");
+    assert_eq!(
+        group.outcome(task),
+        "committed",
+        "the followers form a quorum without the leader's disk"
+    );
     assert_eq!(group.state(0).role(), Role::Follower);
     let leaders = [1, 2].map(|i| group.state(i).role() == Role::Leader);
-    assert_eq!(leaders.iter().filter(|&&leads| leads).count(), 1, "at once, without a timeout");
-    // It does not stand as long as the disk hangs, and follows when that answers again.
+    assert_eq!(
+        leaders.iter().filter(|&&leads| leads).count(),
+        1,
+        "a successor is elected without a timeout"
+    );
+    // Node 0 does not campaign while its disk is stalled, and catches up when the disk recovers.
     group.isolate(0);
     group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
@@ -49,7 +57,7 @@ fn leader_with_stalled_disk_transfers_leadership() {
     assert!(group.state(0).can_campaign(group.now));
 }
 
-/// The third member needs entries that only disks hold, and without it nothing is committed.
+/// The commit needs node 2, which lacks entries that the leader must read from disk.
 #[test]
 fn leader_with_stalled_log_reads_transfers_leadership() {
     let mut options = NodeOptions::default();
@@ -66,7 +74,7 @@ fn leader_with_stalled_log_reads_transfers_leadership() {
     assert_eq!(
         (group.outcome(task), group.state(0).role()),
         ("pending", Role::Leader),
-        "not at once"
+        "the leader tolerates a short stall"
     );
     run_heartbeats(&mut group, 0, 1000);
     assert_eq!((group.outcome(task), group.state(1).role()), ("unknown", Role::Leader));
@@ -123,8 +131,8 @@ fn leader_with_stalled_disk_and_full_log_steps_down() {
     assert_eq!(group.state(0).role(), Role::Follower);
 }
 
-/// Answers what the leader sends to its only peer: heartbeats and probes well, entries with `refusal`. How many requests with
-/// entries there were.
+/// Responds for the leader's only peer: accepts heartbeats and probes, and fails requests with
+/// entries with `rejection`. Returns the number of failed requests.
 fn reject_entries(group: &mut Group, rejection: &Status) -> usize {
     let mut rejected = 0;
     while let Some(position) = group.net.iter().position(Packet::is_request) {
@@ -157,9 +165,9 @@ fn busy_peer_is_retried_with_backoff_and_single_request() {
     let mut group = Group::with(2, options);
     group.elect(0);
     group.propose(0, 50);
-    let busy = Status::new(RaftError::EBUSY, "no room");
+    let busy = Status::new(RaftError::EBUSY, "the log is full");
     let first = reject_entries(&mut group, &busy);
-    assert!(first > 1, "the whole window at first");
+    assert!(first > 1, "the first attempt fills the window");
     let mut requests = Vec::new();
     for _ in 0..5 {
         let mut sent = 0;
@@ -174,7 +182,11 @@ fn busy_peer_is_retried_with_backoff_and_single_request() {
     group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    assert_eq!(group.state(0).committed(), group.state(0).last_log().index, "it has room again");
+    assert_eq!(
+        group.state(0).committed(),
+        group.state(0).last_log().index,
+        "the peer accepts entries again"
+    );
 }
 
 #[test]
@@ -186,7 +198,7 @@ fn idle_followers_get_commit_index_before_next_heartbeat() {
     let last = group.state(0).last_log().index;
     assert_eq!(group.state(0).committed(), last);
     assert!(group.state(1).committed() < last && group.state(2).committed() < last);
-    // It may have been started for an earlier commit.
+    // The timer may have been started for an earlier commit.
     for _ in 0..2 {
         group.fire(0, TimerKind::CommitBroadcast);
         group.settle();
@@ -194,9 +206,9 @@ fn idle_followers_get_commit_index_before_next_heartbeat() {
     assert!((1..3).all(|i| group.members[i].applied == last));
     assert!(
         !group.members[0].timers.contains_key(&TimerKind::CommitBroadcast),
-        "there is no more to tell"
+        "the timer stops when all followers have the commit index"
     );
-    // A member with a reader is told at once.
+    // A follower with a pending read gets the commit index immediately.
     group.propose(0, 1);
     group.settle();
     group.read_index(1);
@@ -218,7 +230,8 @@ fn commit_broadcast_skips_followers_receiving_entries() {
     }
 }
 
-/// Tells `i` every second of a call that does not return. The seconds that are worth a line.
+/// Reports a stuck state machine call to node `i` once per second. Returns the seconds at which it
+/// is logged.
 fn stuck_for(group: &mut Group, i: usize, seconds: std::ops::Range<u64>) -> Vec<u64> {
     let mut lines = Vec::new();
     for second in seconds {
@@ -238,9 +251,9 @@ fn leader_with_stuck_state_machine_transfers_leadership() {
     group.elect(0);
     run_heartbeats(&mut group, 0, 100);
     assert_eq!(stuck_for(&mut group, 0, 0..10), [5]);
-    assert_eq!(group.state(0).role(), Role::Leader, "others may be stuck in the same entry");
+    assert_eq!(group.state(0).role(), Role::Leader, "the followers may be stuck on the same entry");
     run_heartbeats(&mut group, 0, 100);
-    assert_eq!(stuck_for(&mut group, 0, 10..50), [10, 20, 40], "ever more rarely");
+    assert_eq!(stuck_for(&mut group, 0, 10..50), [10, 20, 40], "logging backs off");
     assert_eq!(group.state(0).role(), Role::Follower);
 }
 
@@ -259,5 +272,5 @@ fn stuck_members_are_not_transfer_targets() {
     }
     run_heartbeats(&mut group, 0, 100);
     stuck_for(&mut group, 0, 20..21);
-    assert_eq!(group.state(0).role(), Role::Follower, "their calls have returned");
+    assert_eq!(group.state(0).role(), Role::Follower, "the followers' calls have returned");
 }

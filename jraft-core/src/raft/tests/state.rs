@@ -1,4 +1,4 @@
-//! What a node asserts of itself, and what it says of its role.
+//! The internal assertions of `NodeState`, its role events and its log budget.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{NodeOptions, Term};
@@ -11,7 +11,7 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
-/// A follower of term 3 that has voted for node 1, after `spoil`, at the end of a step.
+/// Applies `mutate` to a follower that voted for node 1 in term 3, and finishes the step.
 fn after(mutate: impl FnOnce(&mut NodeState)) {
     let image = Image { meta: voted(3, Some(&peer(1))), log: log(&[1, 3]) };
     let mut group = Group::from(NodeOptions::default(), vec![image; 3], "a:1,b:1,c:1");
@@ -85,16 +85,17 @@ fn role_event_is_logged_only_on_change() {
     state.change_role(Role::Candidate, state.term, Reason::Started, &mut step);
     assert_eq!(role_events(&step.effects), 1);
     state.change_role(Role::Candidate, state.term.next(), Reason::Started, &mut step);
-    assert_eq!(role_events(&step.effects), 2, "the term is part of it");
+    assert_eq!(role_events(&step.effects), 2, "a term change is logged too");
 }
 
-/// A leader of one with a slow disk and a second entry, that may hold so many bytes: what it holds, and whether it is full.
+/// Proposes one entry on a single leader with a slow disk and a log budget of `budget` bytes.
+/// Returns the bytes in memory and whether the log is full.
 fn holding(budget: usize) -> (usize, bool) {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = budget as i64;
     let mut group = Group::with(1, options);
     group.slow(0);
-    // The first entry is applied, and let go of at the end of a turn.
+    // The first entry is applied, and is evicted at the end of an iteration.
     group.run_iteration(0);
     group.propose(0, 1);
     let state = group.state(0);

@@ -1,7 +1,8 @@
-//! A group of pure nodes with a network, disks and a clock that only the test moves.
+//! A group of `NodeState`s with a network, disks and a clock that the test controls.
 //!
-//! `Group` does what `Turn` does with effects, one node at a time, and asks `InvariantChecker` after every step. With quick disks
-//! (the default) whatever is handed to a disk is durable at the end of the call; see [`Group::slow`].
+//! [`Group`] executes effects as the node driver does, one node at a time, and checks the
+//! invariants after every step. By default each write is durable when the call returns; see
+//! [`Group::slow`].
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -33,14 +34,14 @@ use crate::raft::state::replication::replicator::Replicator;
 use crate::raft::state::setup::Setup;
 use crate::sync::Mutex;
 
-/// A request that a node has not answered yet.
+/// A request that a node has not responded to yet.
 pub(super) struct Call {
     pub(super) request: RaftRequest,
     pub(super) packet: Packet,
     pub(super) response: oneshot::Receiver<Result<RaftResponse, Status>>,
 }
 
-/// What a peer asked to be read from the disk.
+/// A pending log read for a lagging peer.
 pub(super) struct Read {
     pub(super) peer: PeerId,
     pub(super) version: Version,
@@ -48,10 +49,10 @@ pub(super) struct Read {
     pub(super) limit: ReadLimit,
 }
 
-/// How tasks ended, by number.
+/// The outcomes of each task, by task number.
 pub(super) type Outcomes = Arc<Mutex<BTreeMap<u64, Vec<Outcome>>>>;
 
-/// One node of the group: up while it has a state.
+/// One node of the group. `state` is `None` while it is down.
 pub(super) struct Member {
     pub(super) id: PeerId,
     pub(super) state: Option<NodeState>,
@@ -61,35 +62,36 @@ pub(super) struct Member {
     pub(super) reads: VecDeque<Read>,
     pub(super) applied: LogIndex,
     pub(super) notices: Vec<FsmNotice>,
-    /// How many milliseconds its wall clock is ahead of the test's.
+    /// Offset of the node's wall clock from the test clock, in milliseconds.
     pub(super) clock_ahead: i64,
     pub(super) app_version: u32,
-    /// Whether it lost its disk, for which Raft answers for nothing.
+    /// Whether the node has lost its disk, which exempts it from the durability checks.
     pub(super) wiped: bool,
     pub(super) slow: bool,
+    /// Number of times that the node has started.
     pub(super) generation: u64,
-    /// The number of its data directory; 0 if it has none.
+    /// The ID of the node's data directory, or 0 if it has none.
     pub(super) directory: u64,
     pending: VecDeque<AcceptedTask>,
     pub(super) readers: Vec<PendingRead>,
     pub(super) calls: Vec<Call>,
 }
 
-/// Nodes that live and die in one test.
+/// The nodes of one test and their environment.
 pub(super) struct Group {
     pub(super) members: Vec<Member>,
     pub(super) net: VecDeque<Packet>,
     pub(super) now: MonoTime,
     pub(super) checker: InvariantChecker,
     pub(super) outcomes: Outcomes,
-    /// Directed links that lose everything.
+    /// Directed links that drop all packets.
     pub(super) cut: Vec<(usize, usize)>,
-    /// Who has started to stand without waiting for a timeout.
+    /// Nodes that have requested an early campaign.
     pub(super) early: Vec<usize>,
     pub(super) tasks: u64,
     pub(super) options: Arc<NodeOptions>,
     conf: Configuration,
-    /// Numbers for the random part of timeouts.
+    /// Generator state for the jitter of timeouts.
     pub(super) jitter_seed: u64,
 }
 
@@ -108,7 +110,7 @@ pub(super) fn data(index: u64, term: u64) -> LogEntry {
     LogEntry::data(at(index, term), payload.into()).with_checksum()
 }
 
-/// A log whose entries have these terms.
+/// Returns a log whose entries have these terms.
 pub(super) fn log(terms: &[u64]) -> Vec<LogEntry> {
     (1..).zip(terms).map(|(index, &term)| data(index, term)).collect()
 }
@@ -122,13 +124,14 @@ impl Group {
         Self::from(options, vec![Image::default(); size], &NAMES[..size].join(","))
     }
 
-    /// Nodes with one entry in their logs: a majority elects a leader. Without data, all would have to vote for it.
+    /// Creates nodes with one log entry each, so that a majority can elect a leader. With empty
+    /// logs, the first election must be unanimous.
     pub(super) fn bootstrapped(size: usize, options: NodeOptions) -> Self {
         let image = Image { log: log(&[0]), ..Image::default() };
         Self::from(options, vec![image; size], &NAMES[..size].join(","))
     }
 
-    /// Nodes that find `images` on their disks, with an initial configuration.
+    /// Starts one node from each disk image, with the initial configuration `conf`.
     pub(super) fn from(options: NodeOptions, images: Vec<Image>, conf: &str) -> Self {
         let mut group = Self {
             members: Vec::new(),
@@ -171,7 +174,7 @@ impl Group {
         self.act(i, NodeState::on_start);
     }
 
-    /// A node that has read its disk and takes no part yet.
+    /// Recovers node `i` from its disk without starting it.
     pub(super) fn open(&mut self, i: usize) {
         let member = &mut self.members[i];
         let id = NodeId::new("g".parse().unwrap(), member.id.clone());
@@ -190,14 +193,15 @@ impl Group {
         member.state = Some(NodeState::new(setup, opened, self.now));
     }
 
-    /// The power fails. Of the writes that were not synced `reached` are on the disk nevertheless, and perhaps the save.
+    /// Simulates a power failure. The first `reached` unsynced writes survive, and so does a
+    /// pending metadata save if `with_save` is set.
     pub(super) fn crash(&mut self, i: usize, reached: usize, with_save: bool) {
         let member = &mut self.members[i];
         let image = member.disk.crash(reached, with_save);
         let (id, generation, slow) = (member.id.clone(), member.generation, member.slow);
         let (wiped, directory) = (member.wiped, member.directory);
         let (clock_ahead, app_version) = (member.clock_ahead, member.app_version);
-        // Callers learn of a lost connection.
+        // Requests in progress fail with a lost connection.
         let calls = std::mem::take(&mut member.calls);
         *member = Member {
             generation,
@@ -218,31 +222,33 @@ impl Group {
         self.start(i);
     }
 
-    /// The disk is lost altogether.
+    /// Restarts node `i` with an empty disk.
     pub(super) fn wipe(&mut self, i: usize) {
         self.crash(i, 0, false);
         self.members[i].disk = Disk::default();
         self.members[i].wiped = true;
-        // A new number for each directory, as long as there are any.
+        // A node with a data directory gets a new directory ID.
         let directory = self.members[i].directory;
         self.members[i].directory =
             if directory < 1 << 40 { directory * 10 } else { directory + 7 };
         self.start(i);
     }
 
-    /// From here on the disks of `i` move by [`Self::save`], [`Self::write`] and [`Self::sync`] only.
+    /// Makes the disk of node `i` progress only through [`Self::save`], [`Self::write`] and
+    /// [`Self::sync`].
     pub(super) fn slow(&mut self, i: usize) {
         self.members[i].slow = true;
     }
 
+    /// Undoes [`Self::slow`] and completes all pending disk operations.
     pub(super) fn quick(&mut self, i: usize) {
         self.members[i].slow = false;
         self.run_disks(i);
     }
 
-    // Steps and turns.
+    // Steps and iterations.
 
-    /// Decides, and leaves what was decided in the outbox.
+    /// Runs one step on node `i`, and leaves its effects in the outbox.
     pub(super) fn step<R>(
         &mut self,
         i: usize,
@@ -261,7 +267,7 @@ impl Group {
         result
     }
 
-    /// Carries out what was decided.
+    /// Ends the iteration of node `i` and executes its effects.
     pub(super) fn run_iteration(&mut self, i: usize) {
         let halted = self.state(i).halted().map(|halted| halted.index.prev());
         let applied = halted.unwrap_or(self.members[i].applied);
@@ -271,7 +277,8 @@ impl Group {
         }
     }
 
-    /// A step, a turn, and whatever quick disks do then.
+    /// Runs one step, ends the iteration, and completes all disk operations unless the disk is
+    /// slow.
     pub(super) fn act<R>(
         &mut self,
         i: usize,
@@ -289,7 +296,7 @@ impl Group {
         while self.save(i) || self.write(i) || self.sync(i) || self.read(i) {}
     }
 
-    /// The save of term and vote under way is finished. False if there is none.
+    /// Completes the pending metadata save. Returns `false` if there is none.
     pub(super) fn save(&mut self, i: usize) -> bool {
         let Some(write_id) = self.members[i].disk.finish_save() else { return false };
         self.step(i, |state, step| state.on_durable(write_id, step));
@@ -297,16 +304,16 @@ impl Group {
         true
     }
 
-    /// The next change of the log is written, but not synced.
+    /// Writes the next log change without syncing it. Returns `false` if there is none.
     pub(super) fn write(&mut self, i: usize) -> bool {
         if let Some(Write::Log(LogChange::Append(slice))) = self.members[i].disk.next_write() {
             let before = self.members[i].disk.written.term_of(slice.first().prev());
-            self.checker.saw_entries(before.expect("the log has no holes"), slice.entries());
+            self.checker.saw_entries(before.expect("the log has no gaps"), slice.entries());
         }
         self.members[i].disk.write_one()
     }
 
-    /// What is written becomes durable.
+    /// Syncs the written log changes. Returns `false` if there are none.
     pub(super) fn sync(&mut self, i: usize) -> bool {
         let Some(write_id) = self.members[i].disk.sync() else { return false };
         self.step(i, |state, step| state.on_durable(write_id, step));
@@ -314,7 +321,7 @@ impl Group {
         true
     }
 
-    /// A read for a peer that is far behind is served from what is written.
+    /// Completes the next log read for a lagging peer. Returns `false` if there is none.
     pub(super) fn read(&mut self, i: usize) -> bool {
         let member = &mut self.members[i];
         let Some(Read { peer, version, from, limit }) = member.reads.pop_front() else {
@@ -378,14 +385,14 @@ impl Group {
             | Effect::StopFetch(_)
             | Effect::Snapshot(..)
             | Effect::RespondSnapshot { .. }
-            | Effect::Compact { .. } => panic!("these nodes have no snapshots"),
+            | Effect::Compact { .. } => panic!("Group does not support snapshots"),
         }
     }
 
     fn send(&mut self, i: usize, to: &PeerId, request: RaftRequest, sent: SentRequest) {
         self.checker.sends(i, &self.members, &request);
         let caller = self.members[i].generation;
-        // Peers outside of the test are never reached, and never heard of.
+        // Requests to peers outside the test are dropped without an error.
         let Some(to) = self.members.iter().position(|member| member.id == *to) else { return };
         self.net.push_back(Packet {
             from: i,
@@ -413,7 +420,7 @@ impl Group {
         self.members[i].calls = calls;
     }
 
-    /// Sends an answer to the request that `packet` was.
+    /// Queues a response to the request in `packet`.
     pub(super) fn respond(&mut self, packet: Packet, response: Result<RaftResponse, RpcError>) {
         let (from, to) = (packet.to, packet.from);
         self.net.push_back(Packet { from, to, payload: Payload::Response(response), ..packet });
@@ -439,7 +446,7 @@ impl Group {
             member.applied = entry.id.index;
             let is_due = |task: &mut AcceptedTask| task.id.index <= entry.id.index;
             let Some(task) = member.pending.pop_front_if(is_due) else { continue };
-            assert_eq!(task.id, entry.id, "a task waits for an entry that passed");
+            assert_eq!(task.id, entry.id, "a task's entry was skipped or overwritten");
             let committed = Committed { id: entry.id, reply: Reply::default() };
             end(task.done, Outcome::Committed(committed));
         }
@@ -448,7 +455,7 @@ impl Group {
 
     // Tasks.
 
-    /// Proposes `count` tasks; the number of the first.
+    /// Proposes `count` tasks. Returns the number of the first.
     pub(super) fn propose(&mut self, i: usize, count: u64) -> u64 {
         let first = self.queue(i, count);
         self.run_iteration(i);
@@ -458,7 +465,7 @@ impl Group {
         first
     }
 
-    /// The same without the turn.
+    /// Like [`Self::propose`], but does not end the iteration.
     pub(super) fn queue(&mut self, i: usize, count: u64) -> u64 {
         let first = self.tasks + 1;
         self.tasks += count;
@@ -473,29 +480,30 @@ impl Group {
             .done(move |outcome| outcomes.lock().entry(number).or_default().push(outcome))
     }
 
-    /// How a task ended: "committed", "rejected", "unknown", "pending", or a complaint.
+    /// Returns the outcome of a task as a string for assertions.
     pub(super) fn outcome(&self, number: u64) -> &'static str {
         match self.outcomes.lock().get(&number).map(Vec::as_slice) {
             None => "pending",
             Some([Outcome::Committed(_)]) => "committed",
             Some([Outcome::Rejected(_)]) => "rejected",
             Some([Outcome::Unknown(_)]) => "unknown",
-            Some(_) => "ended more than once",
+            Some(_) => "completed more than once",
         }
     }
 
-    // Short cuts.
+    // Shortcuts.
 
-    /// Elects `i`, with whomever it reaches; whatever is sent then arrives.
+    /// Fires the election timer of node `i`, delivers all packets, and asserts that it is the
+    /// leader.
     #[track_caller]
     pub(super) fn elect(&mut self, i: usize) {
         self.advance_ms(3000);
         self.fire(i, TimerKind::Election);
         self.settle();
-        assert_eq!(self.state(i).role(), Role::Leader, "{} is elected", NAMES[i]);
+        assert_eq!(self.state(i).role(), Role::Leader, "{} was not elected", NAMES[i]);
     }
 
-    /// An outsider's request, and the answer if it leaves at once.
+    /// Sends a request directly to node `to`, bypassing the network.
     pub(super) fn request(&mut self, to: usize, request: RaftRequest) -> PendingResponse {
         let (reply, response) = reply_to();
         self.act(to, |state, step| dispatch_request(state, &request, reply, step));
@@ -504,25 +512,25 @@ impl Group {
 }
 
 thread_local! {
-    /// A node of this thread decides, under its lock in a real one.
+    /// Set while this thread runs a step, during which a real node holds its lock.
     static DECIDES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Where an answer goes, and where it can be seen.
+/// Returns a responder and the receiver of its response.
 pub(super) fn reply_to() -> (ReplyTo, oneshot::Receiver<Result<RaftResponse, Status>>) {
     let (sender, response) = oneshot::channel();
     let reply = ReplyTo::new(move |result| {
-        assert!(!DECIDES.get(), "answered under the lock of the node: {result:?}");
+        assert!(!DECIDES.get(), "responded under the node lock: {result:?}");
         drop(sender.send(result));
     });
     (reply, response)
 }
 
-/// An answer that an outsider waits for.
+/// The response to a request sent with [`Group::request`].
 pub(super) struct PendingResponse(oneshot::Receiver<Result<RaftResponse, Status>>);
 
 impl PendingResponse {
-    /// The answer, if it has left.
+    /// Returns the response if it has been sent.
     pub(super) fn get(&mut self) -> Option<Result<RaftResponse, Status>> {
         self.0.try_recv().ok()
     }
@@ -551,7 +559,7 @@ impl Member {
         }
     }
 
-    /// The requests that wait for an answer of this node.
+    /// Returns the number of requests that this node has not responded to.
     pub(super) fn pending_calls(&self) -> usize {
         self.calls.len()
     }
@@ -564,12 +572,12 @@ fn end(done: Option<Done>, outcome: Outcome) {
 }
 
 impl NodeState {
-    /// The peers that it replicates to as a leader.
+    /// Returns the replicators, of which only a leader has any.
     pub(super) fn replicators(&self) -> impl Iterator<Item = &Replicator> {
         self.leadership.iter().flat_map(|leadership| leadership.replicators())
     }
 
     pub(super) fn replicator(&self, peer: &PeerId) -> &Replicator {
-        self.replicators().find(|to| to.peer == *peer).expect("it leads this peer")
+        self.replicators().find(|to| to.peer == *peer).expect("the peer has a replicator")
     }
 }

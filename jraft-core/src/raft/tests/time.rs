@@ -1,4 +1,4 @@
-//! The time of a group under test: timers fire, and clocks move, when the test says.
+//! The simulated clock and timers, which advance only when the test advances them.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use jraft_spi::env::MonoTime;
 use super::support::{Group, Member};
 use crate::raft::state::effect::TimerKind;
 
-/// When tests begin, in milliseconds since 1970.
+/// Wall-clock time at the start of each test, in milliseconds since the Unix epoch.
 pub(super) const START_MS: u64 = 1_800_000_000_000;
 
 impl Member {
-    /// What its wall clock shows.
+    /// Returns the node's wall-clock time.
     pub(super) fn wall_ms(&self, now: MonoTime) -> u64 {
         (START_MS + now.as_nanos() / 1_000_000).saturating_add_signed(self.clock_ahead)
     }
@@ -35,7 +35,7 @@ impl Group {
         self.members[i].timers.insert(kind, at);
     }
 
-    /// A timer fires, however much time has passed. It goes on unless the node stops it.
+    /// Fires a timer regardless of its deadline. A running timer restarts unless the node stops it.
     pub(super) fn fire(&mut self, i: usize, kind: TimerKind) {
         if self.members[i].timers.contains_key(&kind) {
             self.arm(i, kind, Duration::ZERO);
@@ -53,7 +53,7 @@ impl Group {
         self.now = self.now + Duration::from_millis(millis);
     }
 
-    /// Fires the next timer at its time.
+    /// Advances the clock to the earliest deadline and fires that timer.
     pub(super) fn next_timer(&mut self) {
         let all = self.members.iter().enumerate();
         let due = all.flat_map(|(i, member)| member.timers.iter().map(move |(k, at)| (*at, i, *k)));

@@ -1,4 +1,4 @@
-//! Leadership that moves on purpose: transfers, and hand-over at a shutdown.
+//! Leadership transfer, on request and when the leader shuts down or fails.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::raft::state::effect::{FsmNotice, Responder, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
-/// The answer to who asked for a transfer.
+/// Receives the result of a transfer.
 pub(super) type ResponseReceiver = oneshot::Receiver<Result<(), Status>>;
 
 const WITHIN: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ impl Group {
         response
     }
 
-    /// `i` stands, though nobody has asked it to, and wins.
+    /// Makes node `i` campaign without a pre-vote, and asserts that it wins.
     pub(super) fn force_election(&mut self, i: usize) {
         self.act(i, |state, step| state.elect_self(Reason::PreVoteWon, step));
         self.settle();
@@ -40,7 +40,7 @@ impl Group {
 }
 
 fn error_of(mut response: ResponseReceiver) -> RaftError {
-    response.try_recv().expect("there is an answer").unwrap_err().error()
+    response.try_recv().expect("a response").unwrap_err().error()
 }
 
 pub(super) fn is_timeout_now(packet: &Packet) -> bool {
@@ -65,13 +65,17 @@ fn transfer_makes_target_leader() {
     assert_eq!(response.try_recv(), Ok(Ok(())));
     assert_eq!(group.state(2).replicators().count(), 2);
     let stops = |notice: &&FsmNotice| matches!(notice, FsmNotice::LeaderStop(_));
-    assert_eq!(group.members[0].notices.iter().filter(stops).count(), 1, "told once");
+    assert_eq!(
+        group.members[0].notices.iter().filter(stops).count(),
+        1,
+        "the state machine is notified once"
+    );
     let task = group.propose(2, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
 }
 
-/// The reference refuses tasks until its successor is back, or the transfer has failed.
+/// SOFAJRaft instead rejects tasks until the target is back or the transfer has failed.
 #[test]
 fn leader_serves_while_target_catches_up() {
     let mut group = three_with_a_leader();
@@ -102,10 +106,10 @@ fn transfer_to_dead_member_reports_connection_error() {
         group.fire(0, TimerKind::Heartbeat);
         group.settle();
     }
-    let reason = response.try_recv().expect("there is an answer").unwrap_err();
+    let reason = response.try_recv().expect("a response").unwrap_err();
     assert!(reason.message().starts_with("leadership transfer to c:1 timed out after"), "{reason}");
     assert!(reason.message().ends_with(&format!(" ms: {}", lost())), "{reason}");
-    assert_eq!(reason.error(), RaftError::ECATCHUP, "it leads on for certain");
+    assert_eq!(reason.error(), RaftError::ECATCHUP, "the leadership has definitely not moved");
 }
 
 #[test]
@@ -120,7 +124,7 @@ fn leader_resumes_after_failed_transfer() {
     assert_eq!(group.state(0).role(), Role::Leader);
     assert_eq!(error_of(response), RaftError::ETIMEDOUT);
     let starts = |notice: &&FsmNotice| matches!(notice, FsmNotice::LeaderStart(_));
-    assert_eq!(group.members[0].notices.iter().filter(starts).count(), 2, "leads again");
+    assert_eq!(group.members[0].notices.iter().filter(starts).count(), 2, "the node leads again");
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
@@ -139,7 +143,7 @@ fn late_timeout_now_loses_no_entries() {
     group.heal();
     late.into_iter().for_each(|packet| group.deliver_packet(packet));
     group.settle();
-    assert_eq!(group.state(2).role(), Role::Candidate, "it lacks an entry");
+    assert_eq!(group.state(2).role(), Role::Candidate, "node 2 lacks an entry");
     group.elect(1);
     assert_eq!(
         (group.outcome(task), group.state(2).last_log()),
@@ -158,8 +162,12 @@ fn timeout_now_waits_for_commit_and_catch_up() {
     group.write(2);
     group.sync(2);
     group.settle();
-    assert_eq!(group.outcome(task), "committed", "the others have it");
-    assert_eq!(group.state(0).role(), Role::Transferring, "the successor has it not yet");
+    assert_eq!(group.outcome(task), "committed", "the other nodes form a quorum");
+    assert_eq!(
+        group.state(0).role(),
+        Role::Transferring,
+        "the target has not persisted the entry yet"
+    );
     group.quick(2);
     group.settle();
     assert_eq!(group.state(2).role(), Role::Leader);
@@ -192,15 +200,15 @@ fn transfer_completes_when_leadership_ends() {
 #[test]
 fn invalid_transfer_is_rejected() {
     let mut group = three_with_a_leader();
-    assert_eq!(error_of(group.transfer(1, Some(2))), RaftError::EPERM, "it does not lead");
-    assert_eq!(error_of(group.transfer(0, Some(4))), RaftError::EINVAL, "no member");
-    assert_eq!(group.transfer(0, Some(0)).try_recv(), Ok(Ok(())), "it leads");
+    assert_eq!(error_of(group.transfer(1, Some(2))), RaftError::EPERM, "not the leader");
+    assert_eq!(error_of(group.transfer(0, Some(4))), RaftError::EINVAL, "not a member");
+    assert_eq!(group.transfer(0, Some(0)).try_recv(), Ok(Ok(())), "already the leader");
     group.take(|_| true);
     let _first = group.transfer(0, Some(2));
-    assert_eq!(error_of(group.transfer(0, Some(1))), RaftError::EBUSY, "one at a time");
+    assert_eq!(error_of(group.transfer(0, Some(1))), RaftError::EBUSY, "a transfer is in progress");
     let mut alone = Group::new(1);
     alone.next_timer();
-    assert_eq!(error_of(alone.transfer(0, None)), RaftError::UNKNOWN, "there is nobody");
+    assert_eq!(error_of(alone.transfer(0, None)), RaftError::UNKNOWN, "no target");
 }
 
 #[test]
@@ -212,7 +220,7 @@ fn leader_shutdown_sends_timeout_now() {
     group.heal();
     group.act(0, NodeState::on_shutdown);
     group.settle();
-    assert_eq!(group.state(2).role(), Role::Leader, "the one that has more");
+    assert_eq!(group.state(2).role(), Role::Leader, "the follower with the longer log");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Answering vote requests: who gets a vote, and when the word leaves.
+//! Handling of vote, pre-vote and TimeoutNow requests: which are granted, and when the response is
+//! sent.
 
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status};
@@ -10,23 +11,23 @@ use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
 
-/// One node of three, in term `term` with this vote and this log.
+/// Returns one node of three with this term, vote and log.
 fn voter(term: u64, vote: Option<usize>, terms: &[u64]) -> Group {
     let meta = voted(term, vote.map(peer).as_ref());
     let image = Image { meta, log: log(terms) };
     Group::from(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
 }
 
-/// Asks for a vote and compares the answer; the disk must agree with it afterwards.
+/// Requests a vote, and asserts the response and the persisted term and vote.
 #[track_caller]
 fn check(group: &mut Group, from: usize, term: u64, last: LogId, granted: bool) {
     let response = group.vote(from, 0, term, last).granted();
     let current = group.state(0).term().0;
     assert_eq!(response, Some((current, granted)), "{from} in {term} with {last}");
     let meta = &group.disk(0).durable.meta;
-    assert_eq!(meta.term.0, current, "the term on the disk");
+    assert_eq!(meta.term.0, current, "the persisted term");
     if granted {
-        assert_eq!(meta.voted_for, Some(peer(from)), "the vote on the disk");
+        assert_eq!(meta.voted_for, Some(peer(from)), "the persisted vote");
     }
 }
 
@@ -97,7 +98,7 @@ fn grants_no_vote_if_persisting_fails() {
     let mut response = group.vote(1, 0, 3, LogId::NONE);
     let error = Status::new(RaftError::EIO, "no space");
     group.act(0, |state, step| state.on_error(&error, step));
-    assert!(response.get().unwrap().is_err(), "what waited is dropped");
+    assert!(response.get().unwrap().is_err(), "the deferred grant fails");
     group.save(0);
     assert_eq!(group.state(0).role(), Role::Error);
     for term in [3, 9] {
@@ -125,7 +126,7 @@ fn own_vote_survives_crash_right_after_save() {
     group.quick(0);
     check(&mut group, 1, 2, at(9, 1), false);
     assert_eq!(group.state(0).role(), Role::Follower);
-    // M47: another candidacy is of another term.
+    // The next campaign uses a new term.
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_eq!(group.state(0).term().0, 3);
 }
@@ -165,14 +166,22 @@ fn stalled_disk_defers_only_responses_that_need_durability() {
     let mut entries = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], 0));
     let mut heartbeat = group.heartbeat(2, 0, 3);
     assert!(vote.get().is_none() && entries.get().is_none() && heartbeat.get().is_none());
-    assert_eq!(group.pre_vote(1, 0, 9, at(9, 9)).granted(), Some((3, false)), "no promise");
-    assert_eq!(group.vote(1, 0, 2, at(9, 1)).granted(), Some((3, false)), "no promise");
+    assert_eq!(
+        group.pre_vote(1, 0, 9, at(9, 9)).granted(),
+        Some((3, false)),
+        "a rejection is not deferred"
+    );
+    assert_eq!(
+        group.vote(1, 0, 2, at(9, 1)).granted(),
+        Some((3, false)),
+        "a rejection is not deferred"
+    );
     assert_eq!(
         group.append(append((1, 0), 2, LogId::NONE, &[], 0)).accepted(),
         Some((3, false, None))
     );
     assert_eq!(group.timeout_now(1, 0, 2).campaigned(), Some((3, false)));
-    assert_eq!(group.state(0).term().0, 3, "both were decided at once");
+    assert_eq!(group.state(0).term().0, 3, "both terms were adopted immediately");
     group.quick(0);
     assert_eq!(vote.granted(), Some((3, false)));
     assert_eq!(entries.accepted(), Some((3, true, None)));
@@ -185,10 +194,10 @@ fn granting_vote_resets_election_timer() {
     group.advance_ms(999);
     check(&mut group, 1, 2, LogId::NONE, true);
     let deadline = group.members[0].timers[&TimerKind::Election];
-    assert!(deadline.since(group.now).as_millis() >= 1000, "the timer starts anew");
+    assert!(deadline.since(group.now).as_millis() >= 1000, "the timer restarts");
     group.advance_ms(999);
     group.fire(0, TimerKind::Election);
-    assert!(group.net.is_empty(), "a timeout that waited for the door does nothing");
+    assert!(group.net.is_empty(), "a timeout that was queued before the grant is ignored");
     check(&mut group, 2, 2, LogId::NONE, false);
 }
 
@@ -206,7 +215,8 @@ fn rejecting_vote_does_not_reset_election_timer() {
 fn pre_vote_changes_no_state() {
     let mut group = voter(5, Some(2), &[1, 2]);
     group.advance_ms(2000);
-    // That a candidate has a log is remembered, and that another one lacks entries.
+    // The node records that it has seen a candidate with a log, and one with a stale log. Trigger
+    // both before capturing the state.
     group.pre_vote(1, 0, 6, at(1, 2));
     group.pre_vote(1, 0, 6, at(2, 2));
     let (before, timers) = (format!("{:?}", group.state(0)), group.members[0].timers.clone());
@@ -222,7 +232,7 @@ fn pre_vote_changes_no_state() {
         let response = group.pre_vote(from, 0, term, last).granted();
         assert_eq!(response, Some((5, granted)), "{from} in {term} with {last}");
     }
-    // It only leaves the election to that candidate for a moment.
+    // A grant only makes the node postpone its own campaign briefly.
     group.members[0].state.as_mut().unwrap().election.pre_vote_grant.grant(&peer(1), since);
     assert_eq!(format!("{:?}", group.state(0)), before);
     assert_eq!(group.members[0].timers, timers);
@@ -240,7 +250,11 @@ fn rejects_pre_vote_while_leader_is_alive() {
     let mut group = Group::new(3);
     group.elect(0);
     group.advance_ms(5000);
-    assert_eq!(group.pre_vote(1, 0, 9, at(9, 9)).granted(), Some((1, false)), "it leads");
+    assert_eq!(
+        group.pre_vote(1, 0, 9, at(9, 9)).granted(),
+        Some((1, false)),
+        "a leader rejects pre-votes"
+    );
 }
 
 #[test]
@@ -259,7 +273,7 @@ fn only_follower_of_same_term_accepts_timeout_now() {
     assert_eq!(group.state(0).role(), Role::Follower);
     assert_eq!(group.timeout_now(1, 0, 7).campaigned(), Some((8, true)));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Candidate, 8));
-    assert_eq!(group.timeout_now(1, 0, 8).campaigned(), Some((8, false)), "it stands already");
+    assert_eq!(group.timeout_now(1, 0, 8).campaigned(), Some((8, false)), "already a candidate");
 }
 
 #[test]
@@ -288,9 +302,13 @@ fn empty_node_votes_for_bootstrap_only_if_unanimous() {
         vote.needs_all_votes = needs_all_votes;
         request
     };
-    assert_eq!(group.request(0, request(false)).granted(), Some((1, false)), "as SOFAJRaft asks");
+    assert_eq!(
+        group.request(0, request(false)).granted(),
+        Some((1, false)),
+        "SOFAJRaft does not require unanimity"
+    );
     assert_eq!(group.request(0, request(true)).granted(), Some((1, true)));
-    // Somebody has a log: there is a group already.
+    // A candidate with a log shows that the group already exists.
     let mut group = voter(0, None, &[]);
     group.advance_ms(2000);
     assert_eq!(group.pre_vote(2, 0, 5, at(7, 4)).granted(), Some((0, true)));
