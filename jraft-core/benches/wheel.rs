@@ -1,12 +1,10 @@
-//! The timing wheel beside the crate `hashed_wheel_timer`, ten thousand timers at a time.
+//! Compares the timing wheel with the `hashed_wheel_timer` crate, using 10,000 timers.
 //!
-//! The baseline cannot cancel, so that it has no line under "insert and cancel", only one for the insertion alone. It reads
-//! the wall clock and fires on a thread of its own, so that its firing is measured as the time from the common deadline to
-//! the last of them: wake-up and lateness of the thread included, where our pure wheel shows the work alone.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "a benchmark measures real time, and its baseline needs it"
-)]
+//! The baseline cannot cancel timers, so it does not appear under "insert and cancel". It reads the
+//! wall clock and fires on its own thread, so its firing time is measured from the common deadline
+//! to the last callback. That includes the thread's wake-up latency, whereas the results for
+//! `Wheel` contain CPU work only.
+#![expect(clippy::disallowed_methods, reason = "the benchmark and its baseline measure real time")]
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -20,7 +18,7 @@ use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner}
 
 const TIMERS: u64 = 10_000;
 
-/// Election timers: between one second and two, in an order that is not sorted.
+/// Returns election timeouts between one and two seconds, unsorted.
 fn delays() -> impl Iterator<Item = Duration> {
     (0..TIMERS).map(|n| Duration::from_micros(1_000_000 + n * 7_919 * 100 % 1_000_000))
 }
@@ -32,7 +30,7 @@ fn wheel() -> Wheel<u64> {
 fn insert_and_cancel(c: &mut Criterion) {
     let mut group = c.benchmark_group("insert and cancel");
     group.throughput(Throughput::Elements(TIMERS));
-    // Ten thousand wait, as in a process with that many groups, and each is renewed once.
+    // Models a process with 10,000 groups, each of which resets its timer once.
     group.bench_function("wheel", |b| {
         let mut wheel = wheel();
         let mut keys: Vec<_> = delays().map(|d| wheel.insert(MonoTime::ZERO + d, 0)).collect();
@@ -44,8 +42,9 @@ fn insert_and_cancel(c: &mut Criterion) {
         });
     });
     group.bench_function("timer, with its lock and a boxed job", |b| {
-        let timer = Timer::start(&still_env());
-        let schedule = |delay| timer.schedule(delay, Box::new(|| {})).expect("there is room");
+        let timer = Timer::start(&frozen_env());
+        let schedule =
+            |delay| timer.schedule(delay, Box::new(|| {})).expect("the timer is running");
         let mut timeouts: Vec<_> = delays().map(schedule).collect();
         b.iter(|| {
             for (timeout, delay) in timeouts.iter_mut().zip(delays()) {
@@ -73,7 +72,7 @@ fn insert(c: &mut Criterion) {
         b.iter_custom(|rounds| {
             let mut took = Duration::ZERO;
             for _ in 0..rounds {
-                let mut timer = WheelTimer::new(1, 2_048).expect("valid measures");
+                let mut timer = WheelTimer::new(1, 2_048).expect("valid tick and size");
                 let fired = Arc::default();
                 let begin = Instant::now();
                 delays().for_each(|delay| timer.new_timeout(count(&fired), delay));
@@ -127,12 +126,12 @@ fn insert_and_fire(c: &mut Criterion) {
     group.finish();
 }
 
-/// The time of ten thousand insertions, and from the deadline to the end of the last firing.
+/// Returns the longer of the insertion time and the time from the deadline to the last firing.
 fn baseline_fires() -> Duration {
     let delay = Duration::from_millis(100);
-    // One of its wheels in a hundred never fires (it may miss its own start): then try another.
+    // About 1% of the baseline's wheels miss their start signal and never fire. Retry then.
     loop {
-        let mut timer = WheelTimer::new(1, 2_048).expect("valid measures");
+        let mut timer = WheelTimer::new(1, 2_048).expect("valid tick and size");
         let fired = Arc::new(AtomicUsize::new(0));
         let begin = Instant::now();
         (0..TIMERS).for_each(|_| timer.new_timeout(count(&fired), delay));
@@ -160,15 +159,15 @@ fn count(fired: &Arc<AtomicUsize>) -> Box<dyn TimerTask + Send> {
     Box::new(Count(fired.clone()))
 }
 
-/// An environment in which nothing happens: the driver of the timer is never polled.
-fn still_env() -> Env {
+/// Returns an environment that never polls its tasks, so the timer driver does not run.
+fn frozen_env() -> Env {
     let log = slog::Logger::root(slog::Discard, slog::o!());
-    Env::new(Arc::new(Still), Arc::new(SeededRng::new(1)), Arc::new(Still), log)
+    Env::new(Arc::new(FrozenEnv), Arc::new(SeededRng::new(1)), Arc::new(FrozenEnv), log)
 }
 
-struct Still;
+struct FrozenEnv;
 
-impl Clock for Still {
+impl Clock for FrozenEnv {
     fn now(&self) -> MonoTime {
         MonoTime::ZERO
     }
@@ -182,7 +181,7 @@ impl Clock for Still {
     }
 }
 
-impl Spawner for Still {
+impl Spawner for FrozenEnv {
     fn spawn(&self, _: &'static str, _: &Place, _: BoxFuture<'static, ()>) {}
 }
 

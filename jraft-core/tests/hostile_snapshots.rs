@@ -165,7 +165,7 @@ fn files_that_are_not_what_the_table_says_are_refused() {
             }
             other => panic!("{other:?}"),
         });
-        let why = "4000 bytes of \"state\" at 0, not 1024";
+        let why = "4000 bytes of \"state\" at offset 0, requested 1024";
         victim.assert_unharmed(victim.follower.leader.ask(request).await, why);
         victim.assert_goes_on().await;
     });
@@ -183,10 +183,10 @@ fn t_snp_16_senders_that_answer_nonsense_are_given_up() {
     within(async {
         let victim = Victim::new().await;
         let cases: [(Sender, &str); 7] = [
-            (|_| part(b"", true), "the table of the snapshot: missing snapshot meta"),
-            (|_| part(b"\xff", true), "the table of the snapshot: "),
-            (|_| part(b"", false), "no bytes of \"__raft_snapshot_meta\" at 0"),
-            (|_| ready(Ok(RaftResponse::Ping)), "a strange answer"),
+            (|_| part(b"", true), "invalid snapshot table: missing snapshot meta"),
+            (|_| part(b"\xff", true), "invalid snapshot table: "),
+            (|_| part(b"", false), "empty chunk of \"__raft_snapshot_meta\" at offset 0"),
+            (|_| ready(Ok(RaftResponse::Ping)), "unexpected response type"),
             (
                 |_| {
                     let unknown = Status::new(RaftError::ENOENT, "Fail to find reader=5");

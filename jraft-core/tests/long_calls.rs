@@ -54,7 +54,7 @@ fn a_leader_that_is_stuck_in_the_application_says_so_hands_over_and_can_be_shut_
         lines.until("method=on_leader_start elapsed_secs=5").await;
         services.swap_remove(first).shutdown().await;
         let given_up =
-            "waits no longer for the state machine; the application is in on_leader_start";
+            "shutdown timed out waiting for the state machine blocked_in=on_leader_start";
         lines.until(given_up).await;
     });
 }

@@ -69,7 +69,7 @@ fn a_start_that_failed_leaves_the_log_free() {
         // A log without metadata, and a port that somebody has.
         let without = host.builder("g").meta_storage(MemoryMetaStorage::new());
         let error = without.start(Sum::default()).await.unwrap_err();
-        assert!(error.to_string().contains("are missing beside a log"), "{error}");
+        assert!(error.to_string().contains("are missing, but its log ends"), "{error}");
         let other = runtime();
         let in_the_way = RaftGroupService::builder("h", "a:1").initial_conf("a:1").runtime(&other);
         let in_the_way = in_the_way.in_memory(&host.network).start(Sum::default()).await.unwrap();

@@ -233,11 +233,11 @@ fn s0_22_every_change_of_role_is_logged_with_terms_and_reason() {
         service.shutdown().await;
         let lines = lines.0.lock().expect("no panic").clone();
         for expected in [
-            "not started of term 0 becomes follower of term 0 why=started",
-            "follower of term 0 becomes candidate of term 1 why=it is the only voter",
-            "candidate of term 1 becomes leader of term 1 why=won the election",
-            "leader of term 1 becomes follower of term 1 why=Raft node is going to quit.",
-            "follower of term 1 becomes shutting down of term 1 why=Raft node is going to quit.",
+            "not started of term 0 becomes follower of term 0 reason=started",
+            "follower of term 0 becomes candidate of term 1 reason=it is the only voter",
+            "candidate of term 1 becomes leader of term 1 reason=won the election",
+            "leader of term 1 becomes follower of term 1 reason=Raft node is going to quit.",
+            "follower of term 1 becomes shutting down of term 1 reason=Raft node is going to quit.",
         ] {
             assert!(lines.iter().any(|line| line == expected), "{expected:?} in {lines:#?}");
         }

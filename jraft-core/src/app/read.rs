@@ -126,7 +126,7 @@ impl<A: App> AppHandle<A> {
         at: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
-        if let Some(error) = self.node().inner().view.why_halted() {
+        if let Some(error) = self.node().inner().view.halt_reason() {
             return Err(self.rejection(error));
         }
         let read = match self.state.try_read(f) {
@@ -138,7 +138,7 @@ impl<A: App> AppHandle<A> {
     }
 
     pub(super) fn rejection(&self, error: Status) -> Rejection {
-        self.node().inner().refusal(error)
+        self.node().inner().rejection(error)
     }
 
     pub(super) async fn read_on_worker<T: Send + 'static>(

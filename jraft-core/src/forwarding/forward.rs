@@ -186,14 +186,14 @@ pub(super) async fn forward_with_retry(
                 sent.store(true, Ordering::Release);
                 match forwarder.send(&leader, status.term).await {
                     CommandResult::Rejected(status) => status,
-                    known => return known.into_result(|status| shared.refusal(status)),
+                    known => return known.into_result(|status| shared.rejection(status)),
                 }
             }
         };
         sent.store(false, Ordering::Release);
         // Every leader would reject an invalid command.
         if rejected.is(RaftError::EINVAL) || shared.env.clock.now() + backoff >= last_attempt {
-            return Err(ProposeError::Rejected(shared.refusal(rejected)));
+            return Err(ProposeError::Rejected(shared.rejection(rejected)));
         }
         shared.env.sleep(backoff).await;
         backoff = (backoff * 2).min(MAX_BACKOFF);

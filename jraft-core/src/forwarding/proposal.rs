@@ -116,7 +116,7 @@ impl Delivery {
             return ProposeError::Unknown { status: Status::new(RaftError::ESHUTDOWN, text) };
         }
         let status = Status::new(RaftError::ENODESHUTDOWN, text);
-        ProposeError::Rejected(self.member.node.inner().refusal(status))
+        ProposeError::Rejected(self.member.node.inner().rejection(status))
     }
 }
 
@@ -163,7 +163,7 @@ impl Delivery {
                                 State::Remote(forward(&self.member, command, self.requirements));
                         }
                         outcome => {
-                            let rejected = |status| self.member.node.inner().refusal(status);
+                            let rejected = |status| self.member.node.inner().rejection(status);
                             return Poll::Ready(CommandResult::of(outcome).into_result(rejected));
                         }
                     }

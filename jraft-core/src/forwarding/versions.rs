@@ -69,11 +69,11 @@ impl Requirements {
             }
             return Ok(());
         }
-        if self.version <= shared.common_app_version() && clock.has_full_protocol(&leader.node) {
+        if self.version <= shared.cluster_app_version() && clock.has_full_protocol(&leader.node) {
             let text = "all members run the version that the command needs, but the log does not record it yet: that waits until every member responds";
             return Err(Status::new(RaftError::EBUSY, text));
         }
-        let common = shared.common();
+        let common = shared.cluster_version();
         let Some(last) = common.last else {
             let text = "not all members have reported their versions yet";
             let unknown = || Status::new(RaftError::EBUSY, text);
@@ -103,7 +103,7 @@ fn check_protocol_is_known(leader: &Member) -> Result<(), Status> {
     if !leader.forwarding.has_replayed() {
         return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
     }
-    leader.node.inner().common().silent.map_or(Ok(()), |peer| Err(not_reported(&peer)))
+    leader.node.inner().cluster_version().silent.map_or(Ok(()), |peer| Err(not_reported(&peer)))
 }
 
 fn not_reported(peer: &PeerId) -> Status {
@@ -116,7 +116,7 @@ fn not_reported(peer: &PeerId) -> Status {
 fn version_to_record(leader: &Member) -> u32 {
     let node = &leader.node;
     let recorded = leader.forwarding.version();
-    let common = node.inner().common_app_version();
+    let common = node.inner().cluster_app_version();
     let timeout_ms = node.inner().options.election_timeout_ms;
     let all_respond = || node.report().peers.iter().all(|peer| peer.last_contact_ms <= timeout_ms);
     if common > recorded && all_respond() { common } else { recorded }

@@ -1,4 +1,4 @@
-//! `MemoryLogEngine`: logs in memory, "durable" as soon as they are written.
+//! An in-memory log engine.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,14 +10,16 @@ use jraft_spi::{GroupId, LogEntry, LogIndex};
 
 use crate::sync::Mutex;
 
-/// Logs of this process. A group that is opened again finds what it had, as long as the engine lives.
+/// A [`LogEngine`] that keeps logs in memory and reports writes as durable immediately.
+///
+/// A reopened group finds its previous entries for as long as the engine exists.
 #[derive(Debug, Default)]
 pub struct MemoryLogEngine {
     logs: BTreeMap<GroupId, Arc<MemoryLog>>,
 }
 
 impl MemoryLogEngine {
-    /// An engine without any log.
+    /// Creates an engine with no logs.
     pub fn new() -> Self {
         Self::default()
     }
@@ -55,7 +57,7 @@ impl Default for Entries {
 }
 
 impl Entries {
-    fn place(&self, index: LogIndex) -> usize {
+    fn offset(&self, index: LogIndex) -> usize {
         index.0.saturating_sub(self.first.0) as usize
     }
 }
@@ -81,7 +83,7 @@ impl LogStorage for Writer {
             if entry.id.index != next {
                 let found = entry.id.index;
                 return Err(StorageError::Other(format!(
-                    "entry {found} appended where {next} belongs"
+                    "non-contiguous entries: expected index {next}, got {found}"
                 )));
             }
             log.entries.push_back(entry.clone());
@@ -91,7 +93,7 @@ impl LogStorage for Writer {
 
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
         let mut log = self.0.0.lock();
-        let count = log.place(first_kept).min(log.entries.len());
+        let count = log.offset(first_kept).min(log.entries.len());
         log.entries.drain(..count);
         log.first = log.first.max(first_kept);
         Ok(())
@@ -99,7 +101,7 @@ impl LogStorage for Writer {
 
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
         let mut log = self.0.0.lock();
-        let count = log.place(last_kept.next());
+        let count = log.offset(last_kept.next());
         log.entries.truncate(count);
         Ok(())
     }
@@ -122,7 +124,7 @@ impl LogReader for MemoryLog {
             return Ok(());
         }
         let mut bytes = 0;
-        for entry in log.entries.iter().skip(log.place(from)).take(limit.entries.max(1)) {
+        for entry in log.entries.iter().skip(log.offset(from)).take(limit.entries.max(1)) {
             out.push(entry.clone());
             bytes += entry.data.len();
             if bytes >= limit.bytes {
@@ -144,12 +146,12 @@ mod tests {
     }
 
     #[test]
-    fn a_reopened_log_holds_what_it_was_left_with() {
+    fn reopened_log_keeps_its_entries() {
         let (mut engine, group) = (MemoryLogEngine::new(), "g".try_into().unwrap());
         let mut opened = engine.open(&group).unwrap();
         opened.storage.append(&[entry(1), entry(2), entry(3)]).unwrap();
         opened.storage.truncate_suffix(LogIndex(2)).unwrap();
-        assert!(opened.storage.append(&[entry(4)]).is_err(), "a hole");
+        assert!(opened.storage.append(&[entry(4)]).is_err(), "a gap must be rejected");
         let again = engine.open(&group).unwrap();
         assert_eq!((again.recovered.first, again.recovered.last), (LogIndex(1), LogIndex(2)));
         let mut out = Vec::new();

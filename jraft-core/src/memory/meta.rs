@@ -1,4 +1,4 @@
-//! `MemoryMetaStorage`: term and vote in memory.
+//! In-memory storage for Raft metadata.
 
 use std::sync::Arc;
 
@@ -6,12 +6,14 @@ use jraft_spi::storage::{Durable, RaftMeta, RaftMetaStorage, StorageError};
 
 use crate::sync::Mutex;
 
-/// Term and vote of one node. A clone sees the same value, so that a test can start a node again.
+/// A [`RaftMetaStorage`] that keeps one node's [`RaftMeta`] in memory.
+///
+/// Clones share the stored value, so a test can restart a node with its previous metadata.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryMetaStorage(Arc<Mutex<Option<RaftMeta>>>);
 
 impl MemoryMetaStorage {
-    /// Nothing saved yet.
+    /// Creates an empty storage.
     pub fn new() -> Self {
         Self::default()
     }

@@ -1,4 +1,7 @@
-//! Adapters without a file or a socket: a log, metadata, snapshots and a network of this process. They forget when dropped.
+//! In-memory log, metadata and snapshot storage, and an in-process network.
+//!
+//! These implementations use no files or sockets and are intended for tests. Their contents are
+//! lost when they are dropped.
 
 mod log;
 mod meta;

@@ -1,4 +1,4 @@
-//! `Network`: calls between the nodes of one process, without bytes.
+//! An in-process transport.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,9 @@ use jraft_spi::{Endpoint, RaftError, Status};
 
 use crate::sync::RwLock;
 
-/// A network of this process. Clones are the same network; it forgets when the last one is dropped.
+/// An in-process network that passes RPCs between nodes without serializing them.
+///
+/// Clones refer to the same network.
 #[derive(Clone, Default)]
 pub struct Network(Arc<RwLock<BTreeMap<Endpoint, Server>>>);
 
@@ -31,25 +33,25 @@ impl std::fmt::Debug for Network {
 }
 
 impl Network {
-    /// A network without any endpoint.
+    /// Creates a network with no endpoints.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Whether two are one.
-    pub(crate) fn is(&self, other: &Self) -> bool {
+    /// Returns whether both handles refer to the same network.
+    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// The network as a transport.
+    /// Returns a transport that uses this network.
     pub(crate) fn factory(&self, env: &Env) -> Arc<dyn RaftRpcFactory> {
         Arc::new(Factory { network: self.clone(), env: env.clone() })
     }
 
     fn find(&self, to: &Endpoint) -> Result<Server, RpcError> {
-        let nobody =
-            || RpcError::NotConnected { to: to.clone(), reason: "no server listens there".into() };
-        self.0.read().get(to).cloned().ok_or_else(nobody)
+        let not_connected =
+            || RpcError::NotConnected { to: to.clone(), reason: "no server is listening".into() };
+        self.0.read().get(to).cloned().ok_or_else(not_connected)
     }
 }
 
@@ -76,22 +78,22 @@ impl RaftRpcFactory for Factory {
             if servers.contains_key(&at) {
                 return Err(RpcError::Listen {
                     endpoint: at,
-                    reason: "a server listens there already".into(),
+                    reason: "address already in use".into(),
                 });
             }
             servers.insert(at.clone(), Server { raft, user });
             drop(servers);
-            Ok(Box::new(Port { network, at }) as Box<dyn RpcListener>)
+            Ok(Box::new(Listener { network, at }) as Box<dyn RpcListener>)
         })
     }
 }
 
-struct Port {
+struct Listener {
     network: Network,
     at: Endpoint,
 }
 
-impl RpcListener for Port {
+impl RpcListener for Listener {
     fn endpoint(&self) -> &Endpoint {
         &self.at
     }
@@ -102,7 +104,7 @@ impl RpcListener for Port {
     }
 }
 
-impl Drop for Port {
+impl Drop for Listener {
     fn drop(&mut self) {
         self.network.0.write().remove(&self.at);
     }
@@ -114,19 +116,19 @@ struct Client {
 }
 
 impl Client {
-    /// The first of an answer and the end of `timeout`.
-    fn within<T: Send + 'static>(
+    /// Waits for `response`, or fails after `timeout`.
+    fn with_timeout<T: Send + 'static>(
         &self,
         to: Endpoint,
         timeout: Duration,
-        answer: BoxFuture<'static, Result<T, Status>>,
+        response: BoxFuture<'static, Result<T, Status>>,
     ) -> BoxFuture<'static, Result<T, RpcError>> {
-        let late = self.env.sleep(timeout);
+        let expired = self.env.sleep(timeout);
         Box::pin(async move {
             tokio::select! {
                 biased;
-                answer = answer => answer.map_err(RpcError::Remote),
-                () = late => Err(RpcError::TimedOut { to, after: timeout }),
+                response = response => response.map_err(RpcError::Remote),
+                () = expired => Err(RpcError::TimedOut { to, after: timeout }),
             }
         })
     }
@@ -140,7 +142,7 @@ impl RaftClientService for Client {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
         match self.network.find(to) {
-            Ok(server) => self.within(to.clone(), timeout, server.raft.handle_async(request)),
+            Ok(server) => self.with_timeout(to.clone(), timeout, server.raft.handle_async(request)),
             Err(error) => ready(Err(error)),
         }
     }
@@ -160,8 +162,8 @@ impl RaftClientService for Client {
             let error = RpcError::Remote(Status::new(RaftError::ENOENT, text));
             return ready(Err(error));
         };
-        let (reply, answer) = Replier::channel();
+        let (reply, response) = Replier::channel();
         processor.handle(UserRequest::new(request.body), reply);
-        self.within(to.clone(), timeout, answer)
+        self.with_timeout(to.clone(), timeout, response)
     }
 }

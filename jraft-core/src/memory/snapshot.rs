@@ -1,4 +1,4 @@
-//! `MemorySnapshotStorage`: the newest snapshot of a node in memory.
+//! In-memory snapshot storage.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +12,9 @@ use jraft_spi::storage::StorageError;
 
 use crate::sync::Mutex;
 
-/// The newest snapshot of one node. A clone sees the same one, so that a test can start a node again.
+/// A [`SnapshotStorage`] that keeps one node's latest snapshot in memory.
+///
+/// Clones share the published snapshot, so a test can restart a node from it.
 #[derive(Clone, Debug, Default)]
 pub struct MemorySnapshotStorage {
     published: Arc<Mutex<Published>>,
@@ -32,7 +34,7 @@ struct Content {
 }
 
 impl MemorySnapshotStorage {
-    /// No snapshot yet.
+    /// Creates a storage with no snapshot.
     pub fn new() -> Self {
         Self::default()
     }
@@ -64,7 +66,7 @@ impl SnapshotStorage for MemorySnapshotStorage {
         {
             let newest = newest.table.last.id.index;
             return Err(StorageError::Other(format!(
-                "the new snapshot ends at entry {index}, but there is one that ends at entry {newest}"
+                "the new snapshot ends at entry {index}, but the current one ends at entry {newest}"
             )));
         }
         let snapshot = Arc::new(Snapshot { files, table });
@@ -91,7 +93,7 @@ impl SnapshotDraft for Draft {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         check_names(content.files.keys().map(String::as_str).chain([name]))
-            .map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
+            .map_err(|reason| io::Error::new(io::ErrorKind::InvalidInput, reason))?;
         content.files.insert(name.to_owned(), Vec::new());
         Ok(Box::new(File { content: Arc::clone(&self.0), name: name.to_owned() }))
     }
@@ -116,7 +118,7 @@ impl SnapshotDraft for Draft {
     }
 }
 
-/// A file of the draft that is being written.
+/// A writer for one file of a draft.
 struct File {
     content: Arc<Mutex<Content>>,
     name: String,
@@ -124,7 +126,7 @@ struct File {
 
 impl io::Write for File {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // What is written after the draft was published has no effect.
+        // Writes after the draft was published do not affect the snapshot.
         let mut content = self.content.lock();
         content.files.entry(self.name.clone()).or_default().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -168,7 +170,7 @@ mod tests {
     use super::{MemorySnapshotStorage, contract};
 
     #[test]
-    fn a_clone_is_the_same_storage_and_keeps_the_contract() {
+    fn clones_share_state_and_satisfy_the_contract() {
         for case in contract::CASES {
             let storage = MemorySnapshotStorage::new();
             case(&|| Box::new(storage.clone()));

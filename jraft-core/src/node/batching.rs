@@ -1,4 +1,4 @@
-//! `Batching`: adaptive batching. While the queue of proposals grows, the loop polls it again, so that one turn takes them all.
+//! Adaptive batching of proposals.
 
 use std::time::Duration;
 
@@ -6,49 +6,52 @@ use jraft_spi::env::{Clock, MonoTime};
 
 use crate::sync::thread;
 
-/// The most polls in a row. One poll yields the thread, which takes about 1 us.
-const LOOKS: usize = 64;
-/// After so many polls without a new task the queue has settled.
-const QUIET_LOOKS: usize = 4;
-/// With so many tasks the batch is large enough.
-const ENOUGH: usize = 1024;
-/// The most time that the polls of one turn may take.
-const PATIENCE: Duration = Duration::from_micros(200);
-/// After a slow poll, polling pauses for so many times its duration. This caps the overhead at 2 %.
-const SHARE: u32 = 50;
+/// Maximum number of polls per iteration. Each poll yields the thread, which takes about 1 us.
+const MAX_POLLS: usize = 64;
+/// Number of consecutive polls without a new task after which polling stops.
+const IDLE_POLLS: usize = 4;
+/// Queue length at which polling stops.
+const TARGET_BATCH_LEN: usize = 1024;
+/// Time limit for the polls of one iteration.
+const POLL_TIMEOUT: Duration = Duration::from_micros(200);
+/// After a slow poll, polling is suspended for this multiple of its duration. This caps the
+/// overhead at 2%.
+const BACKOFF_FACTOR: u32 = 50;
 
-/// Polls the queue again while it grows. After a batch of completions, the tasks of other threads arrive one by one, and one turn
-/// for all of them is cheaper than a turn for each. It never waits for a single task.
+/// Polls the proposal queue for as long as it grows.
+///
+/// After a batch completes, other threads submit their next tasks one by one. Handling them in one
+/// iteration is cheaper than one iteration each. A lone task is never delayed.
 #[derive(Default)]
 pub(crate) struct Batching {
-    /// No second poll before this. On a busy machine, a yield gives the CPU away for some milliseconds; doing that in every turn
-    /// would delay heartbeats.
+    /// Polling is suspended until this time. On a busy machine a yield can take milliseconds, and
+    /// yielding in every iteration would delay heartbeats.
     not_before: MonoTime,
 }
 
 impl Batching {
-    /// The length of the queue once it has settled.
+    /// Polls until the queue stops growing or a limit is reached, and returns its length.
     pub(crate) fn wait(&mut self, clock: &dyn Clock, len: impl Fn() -> usize) -> usize {
         let mut seen = len();
-        let mut quiet = 0;
+        let mut idle_polls = 0;
         if seen == 0 {
             return 0;
         }
-        let began = clock.now();
-        if began < self.not_before {
+        let start = clock.now();
+        if start < self.not_before {
             return seen;
         }
-        for _ in 0..LOOKS {
+        for _ in 0..MAX_POLLS {
             thread::yield_now();
             let now = len();
-            quiet = if now > seen { 0 } else { quiet + 1 };
+            idle_polls = if now > seen { 0 } else { idle_polls + 1 };
             seen = now;
             let time = clock.now();
-            if time.since(began) > PATIENCE {
-                self.not_before = time + time.since(began) * SHARE;
+            if time.since(start) > POLL_TIMEOUT {
+                self.not_before = time + time.since(start) * BACKOFF_FACTOR;
                 break;
             }
-            if quiet >= QUIET_LOOKS || now >= ENOUGH {
+            if idle_polls >= IDLE_POLLS || now >= TARGET_BATCH_LEN {
                 break;
             }
         }
@@ -66,13 +69,13 @@ mod tests {
 
     use super::*;
 
-    /// A clock of a machine where everything between two readings takes as long as this.
-    struct Paced(AtomicU64, Duration);
+    /// A clock that advances by a fixed step on every reading.
+    struct SteppingClock(AtomicU64, Duration);
 
-    impl Clock for Paced {
+    impl Clock for SteppingClock {
         fn now(&self) -> MonoTime {
-            let pace = self.1.as_nanos() as u64;
-            MonoTime::from_nanos(self.0.fetch_add(pace, Ordering::Relaxed))
+            let step = self.1.as_nanos() as u64;
+            MonoTime::from_nanos(self.0.fetch_add(step, Ordering::Relaxed))
         }
 
         fn wall(&self) -> SystemTime {
@@ -84,37 +87,38 @@ mod tests {
         }
     }
 
-    /// Settles `times` times over a queue that grows by one between two looks. What was seen last, and the looks.
-    fn looks(pace: Duration, first: usize, growth: usize, times: usize) -> (usize, usize) {
-        let clock = Paced(AtomicU64::new(0), pace);
+    /// Calls `wait` `times` times on a queue that grows by `growth` per poll. Returns the last
+    /// length and the number of polls.
+    fn polls(step: Duration, first: usize, growth: usize, times: usize) -> (usize, usize) {
+        let clock = SteppingClock(AtomicU64::new(0), step);
         let mut batching = Batching::default();
         let len = Cell::new(first);
-        let looks = Cell::new(0);
-        let look = || {
-            looks.set(looks.get() + 1);
+        let polls = Cell::new(0);
+        let poll = || {
+            polls.set(polls.get() + 1);
             len.replace(len.get() + growth)
         };
-        let seen = (0..times).fold(0, |_, _| batching.wait(&clock, look));
-        (seen, looks.get())
+        let seen = (0..times).fold(0, |_, _| batching.wait(&clock, poll));
+        (seen, polls.get())
     }
 
-    const QUICK: Duration = Duration::from_micros(1);
+    const FAST: Duration = Duration::from_micros(1);
 
     #[test]
-    fn a_queue_is_looked_at_while_it_grows() {
-        assert_eq!(looks(QUICK, 0, 1, 1), (0, 1));
-        assert_eq!(looks(QUICK, 7, 0, 1), (7, 1 + QUIET_LOOKS));
-        assert_eq!(looks(QUICK, 7, 1, 1), (7 + LOOKS, 1 + LOOKS));
-        assert_eq!(looks(QUICK, 24, 500, 1), (1024, 3));
+    fn polls_while_the_queue_grows() {
+        assert_eq!(polls(FAST, 0, 1, 1), (0, 1));
+        assert_eq!(polls(FAST, 7, 0, 1), (7, 1 + IDLE_POLLS));
+        assert_eq!(polls(FAST, 7, 1, 1), (7 + MAX_POLLS, 1 + MAX_POLLS));
+        assert_eq!(polls(FAST, 24, 500, 1), (1024, 3));
     }
 
     #[test]
-    fn a_busy_machine_is_not_asked_in_every_turn() {
-        // A look that takes a slice of 4 ms pays for 50 of them.
+    fn backs_off_after_a_slow_poll() {
+        // A poll that takes 4 ms suspends polling for 50 times as long.
         let slice = Duration::from_millis(4);
-        assert_eq!(looks(slice, 7, 0, 1), (7, 2));
-        assert_eq!(looks(slice, 7, 0, 50), (7, 51));
-        assert_eq!(looks(slice, 7, 0, 100), (7, 102));
-        assert_eq!(looks(QUICK, 7, 0, 50), (7, 50 * (1 + QUIET_LOOKS)), "others are, always");
+        assert_eq!(polls(slice, 7, 0, 1), (7, 2));
+        assert_eq!(polls(slice, 7, 0, 50), (7, 51));
+        assert_eq!(polls(slice, 7, 0, 100), (7, 102));
+        assert_eq!(polls(FAST, 7, 0, 50), (7, 50 * (1 + IDLE_POLLS)), "no backoff");
     }
 }

@@ -1,4 +1,4 @@
-//! Calls of the application that do not return in time: the node says in which method it is.
+//! Detects application callbacks that run too long, and reports which method is blocked.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,15 +10,16 @@ use crate::node_status::Role;
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL;
 
-/// How often the node looks.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// So long a shutdown waits for each thing. Nothing acknowledged is lost after that: it is in the log.
-const LONGEST_END: Duration = Duration::from_secs(30);
+/// Timeout for each step of a shutdown. Acknowledged writes are in the log, so a timeout loses none
+/// of them.
+const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl NodeImpl {
-    /// Looks until the node is gone.
-    pub(super) fn watch_calls(self: &Arc<Self>) {
+    /// Spawns the task that checks the current callback and samples metrics until shutdown.
+    pub(super) fn spawn_callback_watchdog(self: &Arc<Self>) {
         let env = self.env.clone();
         let node = Arc::downgrade(self);
         let watch = async move {
@@ -26,12 +27,11 @@ impl NodeImpl {
             let mut leader_change = LeaderChangeLogger::default();
             let mut load_sampler = LoadSampler::default();
             loop {
-                env.sleep(LOOK).await;
+                env.sleep(POLL_INTERVAL).await;
                 match Weak::upgrade(&node) {
                     Some(node) if node.view.role() != Role::Shutdown => {
-                        was_long = node.look_at_call(was_long);
-                        leader_change.poll(&node);
-                        load_sampler.poll(&node);
+                        was_long = node.check_current_call(was_long);
+                        leader_change.poll(&node);                        load_sampler.poll(&node);
                     }
                     _ => return,
                 }
@@ -40,31 +40,36 @@ impl NodeImpl {
         self.env.spawn_on_loop("long calls", watch);
     }
 
-    /// The method of the application in which the lane of the state machine is, and how long it has lasted.
+    /// Returns the application method that the FSM worker is running, and its elapsed time.
     pub(super) fn current_call(&self) -> Option<(&'static str, Duration)> {
         let now = self.env.clock.now();
-        self.life.call.lock().map(|(method, since)| (method, now.since(since)))
+        self.lifecycle.call.lock().map(|(method, since)| (method, now.since(since)))
     }
 
-    fn look_at_call(&self, was_long: bool) -> bool {
-        let long = self.current_call().filter(|(_, lasting)| *lasting >= LONG_CALL);
+    fn check_current_call(&self, was_long: bool) -> bool {
+        let long = self.current_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL);
         if long.is_none() && !was_long {
             return false;
         }
-        let (method, lasting) = long.unwrap_or_default();
-        self.inbox.offer(Event::LongCall(method, lasting));
+        let (method, elapsed) = long.unwrap_or_default();
+        self.inbox.offer(Event::LongCall(method, elapsed));
         long.is_some()
     }
 
-    /// Waits for something that the application or the disk may never end, and says so if it gives up.
-    pub(crate) async fn wait_to_end(&self, what: &str, end: impl Future<Output = ()>) {
+    /// Waits for a shutdown step that the application or the disk may block indefinitely. Logs a
+    /// warning and returns on timeout.
+    pub(crate) async fn wait_during_shutdown(
+        &self,
+        component: &str,
+        end: impl Future<Output = ()>,
+    ) {
         tokio::select! {
             biased;
             () = end => {}
-            () = self.env.sleep(LONGEST_END) => {
-                let stuck = self.current_call().map(|(method, _)| format!("; the application is in {method}"));
-                let stuck = stuck.unwrap_or_default();
-                slog::warn!(self.env.log, "shuts down, and waits no longer for {}{}", what, stuck);
+            () = self.env.sleep(SHUTDOWN_STEP_TIMEOUT) => {
+                let stuck = self.current_call().map_or("none", |(method, _)| method);
+                slog::warn!(self.env.log, "shutdown timed out waiting for {}", component;
+                    "blocked_in" => stuck);
             }
         }
     }

@@ -1,7 +1,18 @@
-//! The turn: the one task of a node's loop, and the only one that changes the node. It takes all events that wait, decides, and carries out
-//! what was decided, in order.
+//! The node driver: the event loop task that is the only writer of a node's state.
 //!
-//! Each stage drains what is there and never waits to fill a batch.
+//! Each iteration has three steps:
+//!
+//! 1. Drain the inbox and the proposal queue.
+//! 2. Take the state lock once, run the handlers, which return effects, and publish the view.
+//! 3. Release the lock and execute the effects in order. Nothing blocks under the lock.
+//!
+//! Handlers are given the current time and cannot read a clock. Invariants are checked after each
+//! handler, in every build. A violation drops the iteration's effects and moves the node to the
+//! `Error` role; the process keeps running.
+//!
+//! Events and effects have no queue limit of their own. Backpressure applies where work enters: the
+//! proposal queue, the in-memory log, each peer's replication window and each connection's
+//! in-flight requests.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -27,28 +38,29 @@ use crate::worker::log::Writes;
 use crate::worker::log::reader::{Job, ReadJob};
 use crate::worker::snapshot::{SnapshotCommand, SnapshotThread};
 
-/// The loop's side of a node.
+/// The part of a node that its event loop task owns.
 pub(crate) struct NodeDriver {
     pub(super) node: Arc<NodeImpl>,
     events: Vec<Event>,
     effects: Vec<Effect>,
-    /// Empty between two turns, and kept for its memory.
+    /// Empty between iterations; kept to reuse the allocation.
     tasks: Vec<Task>,
-    /// What goes to the disk at the end of the turn.
+    /// Writes to submit to the log worker at the end of the iteration.
     writes: Writes,
-    /// Whom to tell of entries in the log that are not known to be committed, in their order.
+    /// Tasks whose entries are appended but not yet committed, in log order.
     pending: VecDeque<AcceptedTask>,
-    /// Whether several tasks are open at a time: then it pays to look twice at the queue of proposals.
-    many: bool,
+    /// Whether several tasks are in flight, in which case adaptive batching pays off.
+    concurrent: bool,
     batching: Batching,
-    /// For the meters: when the last decision was taken, and when the first of its commands was proposed.
+    /// For latency metrics: when the handlers last ran, and when the first task of that batch was
+    /// queued.
     decided: MonoTime,
     queued: MonoTime,
     proposed: ProposalTracker,
 }
 
-/// How long a full disk is left alone before it is asked again.
-const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
+/// Delay before a write to a full disk is retried.
+const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl NodeDriver {
     pub(crate) fn new(node: Arc<NodeImpl>) -> Self {
@@ -59,7 +71,7 @@ impl NodeDriver {
             tasks: Vec::new(),
             writes: Vec::new(),
             pending: VecDeque::new(),
-            many: false,
+            concurrent: false,
             batching: Batching::default(),
             decided: MonoTime::ZERO,
             queued: MonoTime::ZERO,
@@ -71,20 +83,21 @@ impl NodeDriver {
     pub(crate) async fn run(mut self) {
         let node = Arc::clone(&self.node);
         while node.inbox.take(&mut self.events).await {
-            self.turn(false);
+            self.iterate(false);
             if !node.inbox.is_empty() {
-                // Callers without a pause have news in every turn. The loop has sockets, timers and other nodes, too.
+                // Under sustained load the inbox is never empty. Let sockets, timers and other
+                // nodes on this event loop run.
                 tokio::task::yield_now().await;
             }
         }
         self.events.push(Event::Shutdown);
-        self.turn(true);
+        self.iterate(true);
         node.close().await;
         self.decide(|state, _| state.on_closed());
         sim_point!("node closed");
     }
 
-    fn turn(&mut self, is_last: bool) {
+    fn iterate(&mut self, is_last: bool) {
         self.take_tasks(is_last);
         let mut events = mem::take(&mut self.events);
         let mut tasks = mem::take(&mut self.tasks);
@@ -98,11 +111,12 @@ impl NodeDriver {
             }
             decide(state, step, |state, step| state.on_iteration_end(applied, step));
         });
-        // Only a broken decision leaves tasks behind. Dropped here, they tell their callers.
+        // Tasks remain only if a handler panicked. Dropping them completes their closures.
         tasks.clear();
         (self.events, self.tasks) = (events, tasks);
-        while let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.carry_out_all())) {
-            // What was decided and not carried out is lost, whatever it was: the node must not go on as if it had happened.
+        while let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.execute_effects())) {
+            // The remaining effects are lost, so the state no longer matches what was executed. The
+            // node must stop.
             self.decide(|state, step| {
                 if state.role().is_active() {
                     state.on_invariant_violation(&panic_text(&*panic), step);
@@ -111,44 +125,44 @@ impl NodeDriver {
         }
     }
 
-    /// Changes the state, and shows everybody the new one.
+    /// Runs `change` under the state lock and publishes the resulting view.
     fn decide(&mut self, change: impl FnOnce(&mut NodeState, &mut Step)) {
         let mut state = self.node.state.write();
-        // Read with the lock, so that time never runs backwards between two decisions.
+        // Read the clock under the lock, so that time is monotonic across steps.
         let mut step =
             Step { now: self.node.env.clock.now(), effects: mem::take(&mut self.effects) };
         self.decided = step.now;
         change(&mut state, &mut step);
         self.effects = step.effects;
         #[cfg(feature = "sim")]
-        self.node.turns.fetch_add(1, crate::sync::atomic::Ordering::Relaxed);
+        self.node.iterations.fetch_add(1, crate::sync::atomic::Ordering::Relaxed);
         let woken = self.node.view.publish(&state, self.decided);
         drop(state);
         woken.wake();
     }
 
-    fn carry_out_all(&mut self) {
+    fn execute_effects(&mut self) {
         let mut effects = mem::take(&mut self.effects);
         for effect in effects.drain(..) {
             #[cfg(feature = "sim")]
             let (before, after) = effect.points();
             #[cfg(feature = "sim")]
             sim_point!(before);
-            self.carry_out(effect);
+            self.execute(effect);
             #[cfg(feature = "sim")]
             sim_point!(after);
         }
         self.effects = effects;
         if !self.writes.is_empty() {
             let disks = &self.node.disks;
-            disks.lane.write(disks.slot, mem::take(&mut self.writes));
+            disks.log.write(disks.slot, mem::take(&mut self.writes));
         }
     }
 
-    /// One batch of all tasks that wait.
+    /// Takes all queued tasks as one batch, unless the FSM worker applies backpressure.
     fn take_tasks(&mut self, is_last: bool) {
         let proposals = &self.node.proposals;
-        let waiting = if self.many {
+        let waiting = if self.concurrent {
             self.batching.wait(&*self.node.env.clock, || proposals.len())
         } else {
             proposals.len()
@@ -156,96 +170,96 @@ impl NodeDriver {
         if waiting == 0 {
             return;
         }
-        self.many = waiting > 1 || !self.pending.is_empty();
-        // The last turn takes all tasks, however many refusals wait: there is no later turn.
-        if is_last || !self.node.fsm.has_enough() {
+        self.concurrent = waiting > 1 || !self.pending.is_empty();
+        // The last iteration ignores backpressure, since no later one could take the tasks.
+        if is_last || !self.node.fsm.is_saturated() {
             self.queued = proposals.take(&mut self.tasks);
         }
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn execute(&mut self, effect: Effect) {
         match effect {
-            Effect::Write { write, write_id: ticket } => self.writes.push((write, ticket)),
+            Effect::Write { write, write_id } => self.writes.push((write, write_id)),
             Effect::ReadLog { peer, version, from, limit } => {
                 let disks = &self.node.disks;
                 let node = Arc::clone(&self.node.inbox);
                 let reader = Arc::clone(&disks.reader);
                 let job = ReadJob { reader, node, peer, version, from, limit };
-                disks.read_lane.push(Job::Entries(job));
+                disks.read_thread.push(Job::Entries(job));
             }
             Effect::Send { to, request, timeout, sent } => {
-                let answer = self.node.client.call(to.endpoint(), request, timeout);
+                let response = self.node.client.call(to.endpoint(), request, timeout);
                 let node = Arc::clone(&self.node.inbox);
-                let task = async move { node.offer(Event::Response(sent, answer.await)) };
+                let task = async move { node.offer(Event::Response(sent, response.await)) };
                 self.node.env.spawn_on_loop("rpc answer", task);
             }
             Effect::SendSnapshot { to, timeout, sent, cluster_id } => {
                 self.send_snapshot(&to, timeout, sent, cluster_id);
             }
-            Effect::SaveState(number) => self.tell(FsmCommand::SaveSnapshot(number)),
-            Effect::LoadState(number) => self.tell(FsmCommand::LoadSnapshot(number)),
-            Effect::Snapshot(number, work) => {
-                self.snapshots().lane.push(SnapshotCommand::Work(number, work));
+            Effect::SaveState(job_id) => self.send_to_fsm(FsmCommand::SaveSnapshot(job_id)),
+            Effect::LoadState(job_id) => self.send_to_fsm(FsmCommand::LoadSnapshot(job_id)),
+            Effect::Snapshot(job_id, work) => {
+                self.snapshots().thread.push(SnapshotCommand::Work(job_id, work));
             }
-            Effect::StopFetch(number) => self.snapshots().interrupt(number),
-            // The caller may have given up.
-            Effect::RespondSnapshot { to, result: answer } => {
-                drop(to.0.send(answer.map_err(|why| why.status())));
+            Effect::StopFetch(job_id) => self.snapshots().interrupt(job_id),
+            // The caller may have been cancelled.
+            Effect::RespondSnapshot { to, result } => {
+                drop(to.0.send(result.map_err(|reason| reason.status())));
             }
-            Effect::Respond { to, result: answer } => {
-                drop(to.0.send(answer.map_err(|why| why.status())));
+            Effect::Respond { to, result } => {
+                drop(to.0.send(result.map_err(|reason| reason.status())));
             }
-            Effect::RespondChange { to, result: answer } => drop(to.0.send(answer)),
-            Effect::RespondReads { to, result: answer } => self.node.answer_reads(to, answer),
+            Effect::RespondChange { to, result } => drop(to.0.send(result)),
+            Effect::RespondReads { to, result } => self.node.answer_reads(to, result),
             Effect::Compact { first_kept } => {
-                self.node.disks.lane.compact(self.node.disks.slot, first_kept);
+                self.node.disks.log.compact(self.node.disks.slot, first_kept);
             }
-            Effect::Reply { to, result: mut answer } => {
-                if let Ok(RaftResponse::RequestVote(vote)) = &mut answer {
+            Effect::Reply { to, mut result } => {
+                if let Ok(RaftResponse::RequestVote(vote)) = &mut result {
                     vote.report.wall_ms = self.node.env.wall_ms();
                 }
-                to.send(answer.map_err(|why| why.status()));
+                to.send(result.map_err(|reason| reason.status()));
             }
-            Effect::ReplyHeartbeat { to, response: mut answer } => {
-                answer.report.wall_ms = self.node.env.wall_ms();
-                to.send(Ok(RaftResponse::AppendEntries(answer)));
+            Effect::ReplyHeartbeat { to, mut response } => {
+                response.report.wall_ms = self.node.env.wall_ms();
+                to.send(Ok(RaftResponse::AppendEntries(response)));
             }
             Effect::Commit { from_disk, slices, upto } => {
                 let tasks = self.take_pending(upto);
-                self.proposed.commit(upto, self.decided, &self.node.meters);
-                self.tell(FsmCommand::Apply(ApplyRange { from_disk, slices, upto, tasks }));
+                self.proposed.commit(upto, self.decided, &self.node.metrics);
+                self.send_to_fsm(FsmCommand::Apply(ApplyRange { from_disk, slices, upto, tasks }));
             }
-            Effect::Fsm(notice) => self.tell(FsmCommand::Notice(notice)),
+            Effect::Fsm(notice) => self.send_to_fsm(FsmCommand::Notice(notice)),
             Effect::Accepted(tasks) => self.accept(tasks),
-            Effect::Rejected { task, reason: why } => {
-                self.node.meters.iteration.record_rejection(&why);
-                let refusal = self.node.refusal(why.status());
-                self.end(task.done, task.context, Outcome::Rejected(refusal));
+            Effect::Rejected { task, reason } => {
+                self.node.metrics.iteration.record_rejection(&reason);
+                let rejection = self.node.rejection(reason.status());
+                self.complete(task.done, task.context, Outcome::Rejected(rejection));
             }
-            Effect::OrphanPending { reason: why } => self.orphan_pending(why.status()),
+            Effect::OrphanPending { reason } => self.orphan_pending(reason.status()),
             Effect::Abandoned(effects) => drop(effects),
-            Effect::CampaignEarly { rank: turns } => self.node.stand_early(turns),
-            Effect::RetryDisk => self.try_disk_again(),
+            Effect::CampaignEarly { rank } => self.node.campaign_early(rank),
+            Effect::RetryDisk => self.schedule_disk_retry(),
             Effect::Timer(kind, action) => self.node.timers.apply(kind, action),
-            Effect::LogEvent(at, note) => {
-                self.write_note(&note);
-                self.node.record_event(at, note);
+            Effect::LogEvent(at, event) => {
+                self.log_event(&event);
+                self.node.record_event(at, event);
             }
         }
     }
 
     fn snapshots(&self) -> &SnapshotThread {
-        let lane = self.node.disks.snapshots.as_ref();
-        lane.expect("a node without a place for snapshots decides nothing about them")
+        let snapshots = self.node.disks.snapshots.as_ref();
+        snapshots.expect("snapshot effects require snapshot storage")
     }
 
-    /// What the disk had no room for is tried again after a while.
-    fn try_disk_again(&self) {
-        let lane = Arc::clone(&self.node.disks.lane);
-        let pause = self.node.env.sleep(FULL_DISK_PAUSE);
+    /// Schedules a retry of the writes that failed on a full disk.
+    fn schedule_disk_retry(&self) {
+        let log = Arc::clone(&self.node.disks.log);
+        let delay = self.node.env.sleep(FULL_DISK_RETRY_INTERVAL);
         let task = async move {
-            pause.await;
-            lane.try_again();
+            delay.await;
+            log.retry();
         };
         self.node.env.spawn_on_loop("full disk", task);
     }
@@ -253,69 +267,72 @@ impl NodeDriver {
     fn accept(&mut self, tasks: Vec<AcceptedTask>) {
         if let Some(last) = tasks.last() {
             let times = (self.queued, self.decided);
-            let meters = &self.node.meters.iteration;
-            self.proposed.accept(last.id.index, tasks.len() as u64, times, meters);
+            let metrics = &self.node.metrics.iteration;
+            self.proposed.accept(last.id.index, tasks.len() as u64, times, metrics);
         }
         self.pending.extend(tasks);
     }
 
-    /// Those who wait for entries up to `upto`.
+    /// Removes and returns the pending tasks up to and including index `upto`.
     fn take_pending(&mut self, upto: LogIndex) -> Vec<AcceptedTask> {
         let count = self.pending.partition_point(|task| task.id.index <= upto);
         self.pending.drain(..count).collect()
     }
 
-    /// This node leads no longer. What it applies next tells how its tasks end. Without a majority that may never come, and callers do not wait
-    /// for ever.
-    fn orphan_pending(&mut self, why: Status) {
+    /// Passes the pending tasks to the FSM worker after a step-down.
+    ///
+    /// The entries applied next determine their outcomes. Without a quorum nothing more may be
+    /// applied, so the outcomes become unknown after `rpc_default_timeout`.
+    fn orphan_pending(&mut self, reason: Status) {
         self.proposed.clear();
         let tasks = Vec::from(mem::take(&mut self.pending));
         let Some(newest) = tasks.last().map(|task| task.id.term) else { return };
-        self.tell(FsmCommand::Orphans(tasks));
-        let patience = Duration::from_millis(self.node.options.rpc.rpc_default_timeout);
+        self.send_to_fsm(FsmCommand::Orphans(tasks));
+        let timeout = Duration::from_millis(self.node.options.rpc.rpc_default_timeout);
         let node = Arc::downgrade(&self.node);
-        let late = self.node.env.sleep(patience);
+        let expired = self.node.env.sleep(timeout);
         self.node.env.spawn_on_loop("patience", async move {
-            late.await;
+            expired.await;
             if let Some(node) = node.upgrade() {
-                node.fsm.push(FsmCommand::GiveUp(newest, why));
+                node.fsm.push(FsmCommand::AbandonOrphans(newest, reason));
             }
         });
     }
 
-    fn give_up_pending(&mut self, status: &Status) {
+    fn abandon_pending(&mut self, status: &Status) {
         for task in mem::take(&mut self.pending) {
-            self.end(task.done, task.context, Outcome::Unknown(status.clone()));
+            self.complete(task.done, task.context, Outcome::Unknown(status.clone()));
         }
     }
 
-    /// The closure runs on the lane of the state machine, and the context is dropped there: both may be slow, or panic.
-    fn end(&self, done: Option<Done>, context: Option<Context>, outcome: Outcome) {
+    /// Completes a task on the FSM worker, since its closure and the destructor of its context may
+    /// block or panic.
+    fn complete(&self, done: Option<Done>, context: Option<Context>, outcome: Outcome) {
         if done.is_some() || context.is_some() {
-            self.tell(FsmCommand::End { done, context, outcome });
+            self.send_to_fsm(FsmCommand::End { done, context, outcome });
         }
     }
 
-    fn tell(&self, command: FsmCommand) {
+    fn send_to_fsm(&self, command: FsmCommand) {
         self.node.fsm.push(command);
     }
 
-    fn write_note(&self, note: &LogEvent) {
-        self.node.meters.iteration.record_event(note);
+    fn log_event(&self, event: &LogEvent) {
+        self.node.metrics.iteration.record_event(event);
         let log = &self.node.env.log;
-        match (note.level(), note) {
+        match (event.level(), event) {
             (Level::Recorder, _) => {}
-            (Level::Info, LogEvent::Role { reason: why, .. }) => {
-                slog::info!(log, "{}", note; "why" => %why)
+            (Level::Info, LogEvent::Role { reason, .. }) => {
+                slog::info!(log, "{}", event; "reason" => %reason)
             }
-            (Level::Info, _) => slog::info!(log, "{}", note),
-            (Level::Warning, _) => slog::warn!(log, "{}", note),
-            (Level::Error, _) => slog::error!(log, "{}", note),
+            (Level::Info, _) => slog::info!(log, "{}", event),
+            (Level::Warning, _) => slog::warn!(log, "{}", event),
+            (Level::Error, _) => slog::error!(log, "{}", event),
         }
     }
 }
 
-/// One decision. If it breaks an invariant, the node ends.
+/// Runs one handler and checks the invariants. A panic stops the node.
 fn decide(
     state: &mut NodeState,
     step: &mut Step,
@@ -331,10 +348,10 @@ fn decide(
 }
 
 impl Drop for NodeDriver {
-    /// The loop was dropped with this task in it. The outcome of pending tasks stays unknown.
+    /// Completes the pending tasks with an unknown outcome if the event loop is dropped first.
     fn drop(&mut self) {
         drop(self.node.inbox.abandon());
-        let status = Status::new(RaftError::ESHUTDOWN, "the node's loop has ended");
-        self.give_up_pending(&status);
+        let status = Status::new(RaftError::ESHUTDOWN, "the node's event loop has stopped");
+        self.abandon_pending(&status);
     }
 }

@@ -1,4 +1,7 @@
-//! `FileService`: the snapshots that other nodes may read, by a number that only they know (`FileService`).
+//! Serves snapshot files to peers. Corresponds to SOFAJRaft's `FileService`.
+//!
+//! A peer addresses a snapshot by a random reader ID that only it receives. The snapshot stays on
+//! disk while a reader is open.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,61 +15,61 @@ use crate::raft::state::effect::ReplyTo;
 use crate::sync::Mutex;
 use crate::worker::log::reader::{FileJob, Job, ReadThread};
 
-/// The open snapshots of the nodes of a runtime.
+/// A registry of the snapshots that peers may currently read.
 #[derive(Default)]
 pub(crate) struct FileService(Mutex<Readers>);
 
 #[derive(Default)]
 struct Readers {
     open: BTreeMap<i64, Reader>,
-    /// Draws the numbers of the readers. They are random, so that a peer cannot guess the number of another one.
-    draw: Option<Box<dyn FnMut() -> u64 + Send>>,
+    /// Generates reader IDs. They are random so that a peer cannot guess another peer's ID.
+    next_id: Option<Box<dyn FnMut() -> u64 + Send>>,
 }
 
 #[derive(Clone)]
 struct Reader {
     files: Arc<dyn SnapshotFiles>,
-    lane: Arc<ReadThread>,
+    read_thread: Arc<ReadThread>,
     clock: Arc<dyn Clock>,
     last_read: MonoTime,
 }
 
-/// A snapshot is open to a peer as long as this lives.
+/// Keeps a snapshot readable by a peer until dropped.
 pub(crate) struct OpenReader {
     service: Arc<FileService>,
     pub(crate) id: i64,
 }
 
 impl FileService {
-    /// Opens a snapshot to a peer. `lane` reads its files.
+    /// Makes a snapshot readable by a peer. Its files are read on `read_thread`.
     pub(crate) fn open(
         self: &Arc<Self>,
         files: Arc<dyn SnapshotFiles>,
-        lane: Arc<ReadThread>,
+        read_thread: Arc<ReadThread>,
         env: &Env,
     ) -> OpenReader {
         let mut readers = self.0.lock();
         let id = loop {
-            let draw = readers.draw.get_or_insert_with(|| env.rng.stream("snapshot readers"));
-            let id = (draw() >> 1).cast_signed();
+            let next_id = readers.next_id.get_or_insert_with(|| env.rng.stream("snapshot readers"));
+            let id = (next_id() >> 1).cast_signed();
             if !readers.open.contains_key(&id) {
                 break id;
             }
         };
         let clock = Arc::clone(&env.clock);
         let last_read = clock.now();
-        readers.open.insert(id, Reader { files, lane, clock, last_read });
+        readers.open.insert(id, Reader { files, read_thread, clock, last_read });
         drop(readers);
         OpenReader { service: Arc::clone(self), id }
     }
 
-    /// Reads a part of a file.
+    /// Handles a request for a chunk of a snapshot file.
     pub(crate) fn get_file(&self, request: GetFileRequest, reply: ReplyTo) {
         let reader = self.0.lock().open.get_mut(&request.reader_id).map(|reader| {
             reader.last_read = reader.clock.now();
             reader.clone()
         });
-        let Some(Reader { files, lane, .. }) = reader else {
+        let Some(Reader { files, read_thread, .. }) = reader else {
             let text = format!("Fail to find reader={}", request.reader_id);
             return reply.send(Err(Status::new(RaftError::ENOENT, text)));
         };
@@ -75,22 +78,22 @@ impl FileService {
             let table = GetFileResponse { data, eof: true };
             return reply.send(Ok(RaftResponse::GetFile(table)));
         }
-        lane.push(Job::File(FileJob { files, request, reply }));
+        read_thread.push(Job::File(FileJob { files, request, reply }));
     }
 }
 
 impl OpenReader {
-    /// When the peer last asked for a part of a file, or the snapshot was opened.
+    /// Returns when the peer last requested a chunk, or else when the reader was opened.
     pub(crate) fn last_read(&self) -> MonoTime {
         let readers = self.service.0.lock();
-        readers.open.get(&self.id).expect("it is open as long as this lives").last_read
+        readers.open.get(&self.id).expect("the reader is registered until dropped").last_read
     }
 }
 
 impl Drop for OpenReader {
     fn drop(&mut self) {
         let reader = self.service.0.lock().open.remove(&self.id);
-        // Without the lock: this may be the last one that has the snapshot.
+        // Drop outside the lock: this may be the last reference to the snapshot.
         drop(reader);
     }
 }

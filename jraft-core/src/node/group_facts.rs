@@ -1,31 +1,32 @@
-//! What a node knows of its whole group, for other threads: what all members can read, and what time it is.
+//! Thread-safe access to the cluster version and the group time.
 
 use super::node_impl::NodeImpl;
 use crate::raft::state::membership::cluster_version::ClusterVersion;
 
 impl NodeImpl {
-    /// What every member can read. It may fall: when an older member joins, or when a member goes back to an older version.
-    pub(crate) fn common(&self) -> ClusterVersion {
-        self.view.facts().common.clone()
+    /// Returns the versions that all members support. They can decrease when an older member joins
+    /// or a member is downgraded.
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.view.group_info().common.clone()
     }
 
-    /// The level alone, without a lock.
-    pub(crate) fn common_level(&self) -> u32 {
-        self.view.common_level()
+    /// Returns the protocol version that all members support, without locking.
+    pub(crate) fn cluster_protocol_version(&self) -> u32 {
+        self.view.cluster_protocol_version()
     }
 
-    /// The version of the application alone, without a lock.
-    pub(crate) fn common_app_version(&self) -> u32 {
-        self.view.common_app_version()
+    /// Returns the application version that all members support, without locking.
+    pub(crate) fn cluster_app_version(&self) -> u32 {
+        self.view.cluster_app_version()
     }
 
-    /// Milliseconds since 1970 by the median of the voters' clocks; with an even number of them the lower one of the middle two. One clock that is
-    /// years off moves nothing.
+    /// Returns the group time in milliseconds since the Unix epoch, or 0 if it is unknown.
     ///
-    /// Only a leader knows it, and only when it has heard the clocks of a majority: those who voted for it have told theirs. Until then it is 0. It may go
-    /// back a little when clocks are set, or when another member leads.
+    /// The group time is the lower median of the voters' clocks, so one wrong clock does not affect
+    /// it. Only a leader with clock readings from a majority knows it; vote responses include them.
+    /// It can move backwards slightly after a clock adjustment or a leader change.
     pub(crate) fn group_clock(&self) -> u64 {
-        let clock = self.view.facts().clock;
+        let clock = self.view.group_info().clock;
         clock.map_or(0, |clock| clock.at(self.env.clock.now(), self.env.wall_ms()))
     }
 }
@@ -42,9 +43,9 @@ mod tests {
     use crate::memory::Network;
     use crate::service::RaftGroupService;
 
-    struct Nothing;
+    struct NoopMachine;
 
-    impl StateMachine for Nothing {
+    impl StateMachine for NoopMachine {
         fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
             entries.for_each(drop);
             Ok(())
@@ -52,25 +53,26 @@ mod tests {
     }
 
     #[test]
-    fn every_member_learns_what_all_can_read_and_the_leader_what_time_it_is() {
+    fn publishes_cluster_version_and_group_time() {
         within(async {
             let (runtime, network) = (runtime(), Network::new());
             let mut services = Vec::new();
             for (name, version) in [("a:1", 4), ("b:1", 3), ("c:1", 4)] {
                 let builder = RaftGroupService::builder("g", name).initial_conf("a:1,b:1,c:1");
                 let builder = builder.runtime(&runtime).in_memory(&network).app_version(version);
-                services.push(builder.start(Nothing).await.unwrap());
+                services.push(builder.start(NoopMachine).await.unwrap());
             }
             let nodes: Vec<_> = services.iter().map(|service| service.node().inner()).collect();
             for node in &nodes {
-                until(|| (node.common_level(), node.common_app_version()) == (2, 3)).await;
+                until(|| (node.cluster_protocol_version(), node.cluster_app_version()) == (2, 3))
+                    .await;
             }
             let oldest: PeerId = "b:1".parse().unwrap();
-            let knows_all = |node: &&Arc<NodeImpl>| {
+            let has_group_info = |node: &&Arc<NodeImpl>| {
                 let error_ms = node.group_clock().abs_diff(node.env.wall_ms());
-                node.common().last.as_ref() == Some(&oldest) && error_ms < 1000
+                node.cluster_version().last.as_ref() == Some(&oldest) && error_ms < 1000
             };
-            until(|| nodes.iter().any(knows_all)).await;
+            until(|| nodes.iter().any(has_group_info)).await;
             for service in services {
                 service.shutdown().await;
             }

@@ -1,4 +1,12 @@
-//! A leader whose process has ended is replaced at once (ARCHITECTURE.md, "Who is alive").
+//! Fast failover after the leader's process exits.
+//!
+//! When a process exits, its host closes its connections and refuses new ones. So when a connection
+//! from the leader closes, a follower tries to connect to the leader. If that is refused and no
+//! request from the leader has arrived since, the follower campaigns within milliseconds.
+//!
+//! A false positive cannot depose the leader or break its lease, because the other members still
+//! receive heartbeats and reject the vote. Failures that refuse no connections, such as a power
+//! loss, are detected by the election timeout.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -13,34 +21,35 @@ use crate::raft::state::event::Event;
 use crate::sync::Mutex;
 use crate::timer::random_in;
 
-/// The random part of the pause before a node stands. It doubles with each attempt.
-const PAUSE: Duration = Duration::from_millis(10);
-/// How much longer a node waits for each turn of members with a higher priority.
-const TURN: Duration = Duration::from_millis(50);
-/// After so many attempts, the election timeout takes over.
-const ATTEMPTS: u32 = 7;
+/// Random part of the delay before a campaign. Doubles with each attempt.
+const JITTER: Duration = Duration::from_millis(10);
+/// Additional delay for each rank of members with a higher priority.
+const RANK_DELAY: Duration = Duration::from_millis(50);
+/// Number of early campaigns before the node falls back to the election timeout.
+const MAX_ATTEMPTS: u32 = 7;
 
-/// Asks machines whether the processes of leaders have ended: once for all nodes that follow the same one. The value says whether a connection
-/// of the leader has ended since the last question.
+/// Running probes by leader endpoint, shared by all nodes that follow that leader. The value is
+/// `true` if a connection has closed since the last probe started.
 #[derive(Debug, Default)]
-pub(super) struct Inquiries(Mutex<BTreeMap<Endpoint, bool>>);
+pub(super) struct LeaderProbes(Mutex<BTreeMap<Endpoint, bool>>);
 
-impl Inquiries {
-    /// A connection of this leader has ended.
+impl LeaderProbes {
+    /// Probes `leader` after one of its connections closed, and notifies `followers` if it has
+    /// exited.
     pub(super) fn begin(self: &Arc<Self>, leader: &Endpoint, followers: Vec<Node>) {
         let Some(first) = followers.first().map(Node::inner) else { return };
         if self.0.lock().insert(leader.clone(), true).is_some() {
             return;
         }
-        let inquiries = Arc::clone(self);
+        let probes = Arc::clone(self);
         let leader = leader.clone();
         let env = first.env.clone();
         let client = Arc::clone(&first.client);
         env.spawn_on_loop("inquiry about a leader", async move {
-            while inquiries.is_due(&leader) {
-                if let Some(tried) = client.probe_port_closed(&leader).await {
+            while probes.is_due(&leader) {
+                if let Some(probed_at) = client.probe_port_closed(&leader).await {
                     for node in &followers {
-                        node.inner().inbox.offer(Event::LeaderExited(leader.clone(), tried));
+                        node.inner().inbox.offer(Event::LeaderExited(leader.clone(), probed_at));
                     }
                 }
             }
@@ -58,23 +67,23 @@ impl Inquiries {
 }
 
 impl NodeImpl {
-    /// There is no leader: stands for election after so many turns of others, unless one of them is quicker.
-    pub(super) fn stand_early(&self, turns: u32) {
+    /// Campaigns after a delay that grows with `rank`, and retries until a leader is known.
+    pub(super) fn campaign_early(&self, rank: u32) {
         let env = self.env.clone();
         let view = Arc::clone(&self.view);
         let inbox = Arc::clone(&self.inbox);
         let since = env.clock.now();
         let purpose = format!("early election of {} at {}", self.id, since.as_nanos());
-        let mut chance = env.rng.stream(&purpose);
+        let mut rng = env.rng.stream(&purpose);
         self.env.spawn_on_loop("early election", async move {
-            let mut pause = random_in(TURN * turns, PAUSE, &mut chance);
-            for attempt in 1..=ATTEMPTS {
-                env.sleep(pause).await;
+            let mut delay = random_in(RANK_DELAY * rank, JITTER, &mut rng);
+            for attempt in 1..=MAX_ATTEMPTS {
+                env.sleep(delay).await;
                 if view.leader().is_some() || !view.role().is_active() {
                     return;
                 }
                 inbox.offer(Event::EarlyCampaign(since));
-                pause = random_in(PAUSE, PAUSE * (1 << attempt), &mut chance);
+                delay = random_in(JITTER, JITTER * (1 << attempt), &mut rng);
             }
         });
     }

@@ -1,7 +1,8 @@
-//! One Raft participant of one group (`com.alipay.sofa.jraft.core.NodeImpl`).
+//! A node: one member of one Raft group. Corresponds to SOFAJRaft's `NodeImpl`.
 //!
-//! [`Node`] is a handle of `NodeImpl`, which holds the state behind one lock. `turn` carries out what was decided, `lifecycle`
-//! opens, starts and shuts down. What a node decides is in `crate::raft`.
+//! [`Node`] is the public handle. The consensus logic is in `crate::raft` and performs no I/O. In
+//! this module, `driver` passes events to it and executes its effects, `lifecycle` opens, starts
+//! and stops the node, and `view` publishes its status to other threads.
 
 pub(crate) mod api;
 mod batching;

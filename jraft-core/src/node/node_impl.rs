@@ -1,6 +1,6 @@
-//! `NodeImpl`: the state of a node, and what stands beside it for other threads.
+//! The state and resources that a node's driver, workers and API callers share.
 //!
-//! Only the turn changes the state (`turn.rs`), everybody may read it. Nothing that can wait happens under its lock.
+//! Only the node driver writes `NodeState`; any thread may read it. Nothing blocks under its lock.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot};
 use super::file_service::FileService;
 use super::metrics::node_metrics::NodeMetrics;
 use super::metrics::recorder::Recorder;
-use super::phase::Life;
+use super::phase::Lifecycle;
 use super::proposal_queue::{ProposalQueue, WhenFull};
 use super::readers::Readers;
 use super::timers::NodeTimers;
@@ -37,22 +37,22 @@ use crate::worker::snapshot::SnapshotThread;
 /// internal entry, and an error message for a payload that cannot be decoded.
 pub(crate) type CommandOf = fn(Bytes) -> Result<Option<Bytes>, String>;
 
-/// How many reads of the application may be queued for the disk. Replication shares that queue.
+/// Maximum number of application log reads queued at the read worker, which replication shares.
 const MAX_ENTRY_READS: usize = 4;
 
-/// Where the log of a node lives, and who writes and reads it.
-pub(crate) struct Disks {
-    pub(crate) lane: Arc<LogThread>,
+/// Handles to a node's storage and the workers that access it.
+pub(crate) struct NodeStorage {
+    pub(crate) log: Arc<LogThread>,
     pub(crate) slot: u64,
     pub(crate) reader: Arc<dyn LogReader>,
-    pub(crate) read_lane: Arc<ReadThread>,
-    /// Nothing if there is no place for snapshots.
+    pub(crate) read_thread: Arc<ReadThread>,
+    /// `None` if snapshots are disabled.
     pub(crate) snapshots: Option<Arc<SnapshotThread>>,
-    /// Where peers read them.
+    /// Serves snapshots to peers.
     pub(crate) files: Arc<FileService>,
 }
 
-/// One node, as its loop, its lanes and its callers share it.
+/// The shared part of a node.
 pub(crate) struct NodeImpl {
     pub(crate) id: NodeId,
     pub(crate) options: Arc<NodeOptions>,
@@ -60,24 +60,24 @@ pub(crate) struct NodeImpl {
     pub(crate) envelope: Option<CommandOf>,
     pub(crate) env: Env,
     pub(crate) client: Arc<dyn RaftClientService>,
-    pub(crate) disks: Disks,
+    pub(crate) disks: NodeStorage,
     pub(crate) fsm: Arc<FsmThread>,
     pub(crate) proposals: ProposalQueue,
     pub(crate) view: Arc<ViewCell>,
-    /// The one way in.
+    /// Events for the node driver.
     pub(crate) inbox: Arc<Inbox>,
-    pub(super) meters: NodeMetrics,
+    pub(super) metrics: NodeMetrics,
     pub(super) readers: Readers,
-    /// One permit for each disk read of the application. Further callers wait.
+    /// One permit per application log read from disk. Further callers wait.
     pub(super) entry_reads: Arc<Semaphore>,
     pub(super) recorder: Recorder,
     pub(super) timers: NodeTimers,
-    pub(super) life: Life,
-    /// Written by the turn, and by nobody else. Everybody may read it.
+    pub(super) lifecycle: Lifecycle,
+    /// Written only by the node driver.
     pub(super) state: RwLock<NodeState>,
-    /// How many turns there were.
+    /// Number of times the driver has updated the state.
     #[cfg(feature = "sim")]
-    pub(super) turns: crate::sync::atomic::AtomicU64,
+    pub(super) iterations: crate::sync::atomic::AtomicU64,
 }
 
 impl NodeImpl {
@@ -87,20 +87,20 @@ impl NodeImpl {
         env: Env,
         timer: &Timer,
         client: Arc<dyn RaftClientService>,
-        disks: Disks,
+        disks: NodeStorage,
         envelope: Option<CommandOf>,
     ) -> Arc<Self> {
         let id = state.id().clone();
         let queue = options.raft.disruptor_buffer_size as usize;
         let fsm = Arc::new(FsmThread::new(queue));
-        let home = Arc::clone(&fsm) as Arc<dyn DoneQueue>;
+        let done_queue = Arc::clone(&fsm) as Arc<dyn DoneQueue>;
         let status = NodeStatus::new(id.group.clone(), id.peer.clone());
-        let written = disks.snapshots.as_ref().map(|lane| Arc::clone(&lane.written));
+        let written = disks.snapshots.as_ref().map(|snapshots| Arc::clone(&snapshots.written));
         let inbox = Arc::new(Inbox::default());
         Arc::new(Self {
             timers: NodeTimers::new(&inbox, &id, &options, &env, timer),
-            proposals: ProposalQueue::new(queue, home, Arc::clone(&env.clock)),
-            meters: NodeMetrics::new(env.clock.now()),
+            proposals: ProposalQueue::new(queue, done_queue, Arc::clone(&env.clock)),
+            metrics: NodeMetrics::new(env.clock.now()),
             id,
             options,
             envelope,
@@ -113,21 +113,21 @@ impl NodeImpl {
             recorder: Recorder::default(),
             view: Arc::new(ViewCell::new(status, written.unwrap_or_default())),
             inbox,
-            life: Life::default(),
+            lifecycle: Lifecycle::default(),
             state: RwLock::new(state),
             #[cfg(feature = "sim")]
-            turns: crate::sync::atomic::AtomicU64::new(0),
+            iterations: crate::sync::atomic::AtomicU64::new(0),
         })
     }
 
-    /// Puts a task into the queue of proposals.
+    /// Checks a task's size, adds its checksum if enabled, and queues it.
     pub(super) fn push(
         &self,
         mut task: Task,
         when_full: &WhenFull<'_>,
     ) -> Result<(), RejectedTask> {
-        if let Err(why) = self.check_size(&task.data) {
-            return Err(RejectedTask { task: Box::new(task), reason: why });
+        if let Err(reason) = self.check_size(&task.data) {
+            return Err(RejectedTask { task: Box::new(task), reason });
         }
         if self.options.raft.enable_log_entry_checksum && task.data_checksum.is_none() {
             task.data_checksum = Some(LogEntry::data_checksum(&task.data));
@@ -136,7 +136,7 @@ impl NodeImpl {
             Ok(true) => self.inbox.offer(Event::Tasks),
             Ok(false) => {}
             Err(rejected) => {
-                self.meters.callers.busy.add(1);
+                self.metrics.callers.busy.add(1);
                 return Err(rejected);
             }
         }
@@ -154,43 +154,43 @@ impl NodeImpl {
         Err(Rejection::Invalid(Status::new(RaftError::EINVAL, text)))
     }
 
-    /// No payload may be too long for the frames that take it to the peers.
+    /// Rejects a payload that may not fit into a replication frame.
     pub(crate) fn check_size(&self, payload: &[u8]) -> Result<(), Rejection> {
         let limit = self.options.rpc.max_frame_bytes as usize / 2;
         if payload.len() <= limit {
             return Ok(());
         }
         let text = format!(
-            "a command of {} bytes is too large: {limit} are allowed, half of the option `max_frame_bytes`",
+            "command is too large: {} bytes, limit {limit} (half of `max_frame_bytes`)",
             payload.len()
         );
         Err(Rejection::TooLarge(Status::new(RaftError::EINVAL, text)))
     }
 
-    /// Why this node does not do what it was asked for, with what helps the caller: who leads, or who the members are.
-    pub(crate) fn refusal(&self, status: Status) -> Rejection {
+    /// Builds a rejection from `status`, adding the current leader or members as a hint.
+    pub(crate) fn rejection(&self, status: Status) -> Rejection {
         Rejection::new(status, &self.view.status())
     }
 
-    /// Asks the node for something, and resolves when that is done or refused.
-    pub(super) async fn ask(
+    /// Sends a request to the node driver and waits for its result.
+    pub(super) async fn request(
         &self,
         event: impl FnOnce(Responder) -> Event,
     ) -> Result<(), Rejection> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, result) = oneshot::channel();
         self.inbox.offer(event(Responder(sender)));
-        let gone = |_| Err(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN));
-        answer.await.unwrap_or_else(gone).map_err(|status| self.refusal(status))
+        let shut_down = |_| Err(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN));
+        result.await.unwrap_or_else(shut_down).map_err(|status| self.rejection(status))
     }
 
-    /// Looks, and changes nothing. Does not wait for a turn that decides.
-    pub(super) fn glance<R>(&self, look: impl FnOnce(&NodeState) -> R) -> Option<R> {
-        self.state.try_read().map(|state| look(&state))
+    /// Reads the state, or returns `None` if the driver holds the lock.
+    pub(super) fn try_with_state<R>(&self, read: impl FnOnce(&NodeState) -> R) -> Option<R> {
+        self.state.try_read().map(|state| read(&state))
     }
 
-    /// Looks, and changes nothing.
-    pub(crate) fn peek<R>(&self, look: impl FnOnce(&NodeState) -> R) -> R {
-        look(&self.state.read())
+    /// Reads the state under the lock.
+    pub(crate) fn with_state<R>(&self, read: impl FnOnce(&NodeState) -> R) -> R {
+        read(&self.state.read())
     }
 }
 

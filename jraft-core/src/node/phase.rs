@@ -1,4 +1,4 @@
-//! `Life`: how far a node is on its way from open to closed.
+//! Start and shutdown state of a node.
 
 use std::sync::Arc;
 
@@ -8,17 +8,17 @@ use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
 use crate::sync::thread::ThreadId;
 
-/// See the [module](self).
+/// Lifecycle flags shared between threads.
 #[derive(Default)]
-pub(super) struct Life {
-    /// Whether the turn runs, or has run.
-    pub(super) has_turn: AtomicBool,
-    /// Whether this node has handed over what it can, before it shuts down. Held meanwhile.
-    pub(super) handed_over: tokio::sync::Mutex<bool>,
+pub(super) struct Lifecycle {
+    /// Whether the node driver is running or has run.
+    pub(super) driver_started: AtomicBool,
+    /// Whether the leadership transfer before shutdown is done. Locked during the transfer.
+    pub(super) transfer_done: tokio::sync::Mutex<bool>,
     pub(super) stopping: AtomicBool,
-    /// A node that shuts down applies nothing after this time, in nanoseconds of its clock; 0 before that.
-    pub(super) applies_until: AtomicU64,
+    /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.
+    pub(super) apply_deadline: AtomicU64,
     pub(super) own_threads: Arc<Mutex<Vec<ThreadId>>>,
-    /// The method of the application in which the lane of the state machine is, and since when.
+    /// The application method that the FSM worker is running, and its start time.
     pub(super) call: Mutex<Option<(&'static str, MonoTime)>>,
 }

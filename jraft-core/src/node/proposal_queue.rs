@@ -1,6 +1,6 @@
-//! `ProposalQueue`: the bounded queue of tasks that threads of the application push into.
+//! The bounded queue between application threads and the node driver.
 //!
-//! The reference's apply queue (a Disruptor).
+//! Corresponds to the Disruptor behind SOFAJRaft's `NodeImpl#apply`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,71 +13,78 @@ use crate::closure::{Callback, DoneQueue, Outcome, RejectedTask, Rejection, Task
 use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::sync::{Condvar, Mutex};
 
-/// Tasks on their way to the node.
+/// Tasks that the node driver has not taken yet.
 pub(crate) struct ProposalQueue {
     state: Mutex<Queue>,
-    /// How many tasks wait, to be asked without the lock: it is wanted by all who propose.
+    /// Queue length, readable without the contended lock.
     len: AtomicUsize,
-    room: Condvar,
-    /// Numbers the futures that wait.
-    futures: AtomicU64,
+    not_full: Condvar,
+    next_waiter_id: AtomicU64,
     capacity: usize,
-    home: Arc<dyn DoneQueue>,
+    done_queue: Arc<dyn DoneQueue>,
     clock: Arc<dyn Clock>,
 }
 
 #[derive(Default)]
 struct Queue {
     tasks: Vec<Task>,
-    /// When the first of them came.
+    /// When the oldest task was queued.
     since: MonoTime,
-    /// The futures that wait for room, by number: each has one waker, however often it is polled.
+    /// Wakers of the futures that wait for capacity, by waiter ID. Repeated polls replace the
+    /// waker.
     waiting: BTreeMap<u64, Waker>,
-    sleepers: usize,
+    blocked_threads: usize,
     closed: bool,
 }
 
-/// What a full queue means to the caller.
+/// The behavior of [`ProposalQueue::push`] when the queue is full.
 pub(crate) enum WhenFull<'a> {
-    /// The task comes back.
-    GiveBack,
-    /// The task comes back, and the waker of this future ([`ProposalQueue::number_future`]) is told when there is room.
+    /// Reject the task.
+    Reject,
+    /// Reject the task, and wake the future with this ID ([`ProposalQueue::new_waiter_id`]) when
+    /// there is capacity.
     Wake(u64, &'a Waker),
-    /// The caller's thread waits.
+    /// Block the calling thread.
     Wait,
 }
 
 impl ProposalQueue {
-    pub(crate) fn new(capacity: usize, home: Arc<dyn DoneQueue>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(
+        capacity: usize,
+        done_queue: Arc<dyn DoneQueue>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         Self {
             state: Mutex::default(),
             len: AtomicUsize::new(0),
-            room: Condvar::new(),
-            futures: AtomicU64::new(0),
+            not_full: Condvar::new(),
+            next_waiter_id: AtomicU64::new(0),
             capacity,
-            home,
+            done_queue,
             clock,
         }
     }
 
-    /// Takes a task in. From here on its closure runs, exactly once. True if it is the first one that waits: then the turn must hear of it.
+    /// Queues a task. Once queued, its closure runs exactly once.
+    ///
+    /// Returns `true` if the queue was empty, in which case the caller must wake the node driver.
     pub(crate) fn push(&self, task: Task, when_full: &WhenFull<'_>) -> Result<bool, RejectedTask> {
         let mut queue = self.state.lock();
         while !queue.closed && queue.tasks.len() >= self.capacity {
             match when_full {
                 WhenFull::Wait => {
-                    queue.sleepers += 1;
-                    self.room.wait(&mut queue);
-                    queue.sleepers -= 1;
+                    queue.blocked_threads += 1;
+                    self.not_full.wait(&mut queue);
+                    queue.blocked_threads -= 1;
                 }
-                WhenFull::Wake(number, waker) => {
-                    let before = queue.waiting.insert(*number, (*waker).clone());
+                WhenFull::Wake(waiter_id, waker) => {
+                    let before = queue.waiting.insert(*waiter_id, (*waker).clone());
                     drop(queue);
-                    // Without the lock: dropping a waker may run any code.
+                    // Drop outside the lock: dropping a waker can run arbitrary code.
                     drop(before);
                     return Err(full(task));
                 }
-                WhenFull::GiveBack => return Err(full(task)),
+                WhenFull::Reject => return Err(full(task)),
             }
         }
         if queue.closed {
@@ -92,18 +99,18 @@ impl ProposalQueue {
         Ok(is_first)
     }
 
-    /// The number of a future that will wait for room.
-    pub(crate) fn number_future(&self) -> u64 {
-        self.futures.fetch_add(1, Ordering::Relaxed)
+    /// Allocates an ID for a future that waits for capacity.
+    pub(crate) fn new_waiter_id(&self) -> u64 {
+        self.next_waiter_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// A future waits no longer.
-    pub(crate) fn forget_future(&self, number: u64) {
-        let waker = self.state.lock().waiting.remove(&number);
+    /// Removes the waker of a future that no longer waits.
+    pub(crate) fn remove_waiter(&self, waiter_id: u64) {
+        let waker = self.state.lock().waiting.remove(&waiter_id);
         drop(waker);
     }
 
-    /// Swaps all tasks into `out`, which must be empty. When the first of them came.
+    /// Swaps all tasks into `out`, which must be empty. Returns when the oldest one was queued.
     pub(crate) fn take(&self, out: &mut Vec<Task>) -> MonoTime {
         let mut queue = self.state.lock();
         let since = queue.since;
@@ -112,23 +119,23 @@ impl ProposalQueue {
         }
         std::mem::swap(&mut queue.tasks, out);
         self.len.store(0, Ordering::Release);
-        let waiting = self.call(&mut queue);
+        let waiting = self.notify_waiters(&mut queue);
         drop(queue);
         waiting.into_values().for_each(Waker::wake);
-        // A reference counter for each batch. With one for all, every task would cost the threads that propose, decide and apply a
-        // cache miss each.
-        let home: Arc<dyn DoneQueue> = Arc::new(BatchHome(Arc::clone(&self.home)));
+        // Use one reference count per batch. A single shared one would cause a cache miss per task
+        // on the proposing threads, the event loop and the FSM worker.
+        let done_queue: Arc<dyn DoneQueue> = Arc::new(BatchDoneQueue(Arc::clone(&self.done_queue)));
         out.iter_mut()
             .filter_map(|task| task.done.as_mut())
-            .for_each(|done| done.mark_accepted(&home));
+            .for_each(|done| done.mark_accepted(&done_queue));
         since
     }
 
-    /// Takes nothing more in; what waits is told so.
+    /// Rejects further tasks and wakes all waiters.
     pub(crate) fn close(&self) {
         let mut queue = self.state.lock();
         queue.closed = true;
-        let waiting = self.call(&mut queue);
+        let waiting = self.notify_waiters(&mut queue);
         drop(queue);
         waiting.into_values().for_each(Waker::wake);
     }
@@ -137,26 +144,27 @@ impl ProposalQueue {
         self.len.load(Ordering::Acquire)
     }
 
-    /// There is room, or the queue is closed. Returns the wakers, which must be woken without the lock: they may run any code.
+    /// Unblocks waiting threads and returns the wakers of waiting futures. Wake them outside the
+    /// lock, since they can run arbitrary code.
     #[must_use]
-    fn call(&self, queue: &mut Queue) -> BTreeMap<u64, Waker> {
-        if queue.sleepers > 0 {
-            self.room.notify_all();
+    fn notify_waiters(&self, queue: &mut Queue) -> BTreeMap<u64, Waker> {
+        if queue.blocked_threads > 0 {
+            self.not_full.notify_all();
         }
         std::mem::take(&mut queue.waiting)
     }
 }
 
 impl Drop for ProposalQueue {
-    /// The closures of tasks that no turn has taken must run, too: they do when the tasks are dropped.
+    /// Marks the remaining tasks as accepted and drops them, which runs their closures.
     fn drop(&mut self) {
         self.take(&mut Vec::new());
     }
 }
 
-struct BatchHome(Arc<dyn DoneQueue>);
+struct BatchDoneQueue(Arc<dyn DoneQueue>);
 
-impl DoneQueue for BatchHome {
+impl DoneQueue for BatchDoneQueue {
     fn enqueue(&self, callback: Callback, outcome: Outcome) {
         self.0.enqueue(callback, outcome);
     }

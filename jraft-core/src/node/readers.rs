@@ -1,4 +1,4 @@
-//! `Readers`: the reads that wait at a node.
+//! Bookkeeping for pending read requests.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -10,20 +10,20 @@ use crate::closure::Reader;
 use crate::sync::Mutex;
 use crate::sync::atomic::AtomicUsize;
 
-/// See the [module](self).
+/// The reads that are pending at a node.
 pub(super) struct Readers {
-    pub(super) most: usize,
+    pub(super) max_waiting: usize,
     pub(super) waiting: Arc<AtomicUsize>,
-    /// Those that know their index, and wait until it is applied, each with its deadline and in their order. The state machine lane owns them:
-    /// if it ends, so do they.
+    /// Reads that wait for their read index to be applied, ordered by deadline. The FSM worker owns
+    /// the batches, so they fail if it stops.
     pub(super) parked: Mutex<VecDeque<(MonoTime, LogIndex, Weak<Batch>)>>,
 }
 
-/// Readers of one index. The state machine lane takes them out, or their deadline.
+/// Reads with the same read index. Emptied by the FSM worker or on timeout.
 pub(super) type Batch = Mutex<Vec<Reader>>;
 
 impl Readers {
-    pub(super) fn new(most: usize) -> Self {
-        Self { most, waiting: Arc::default(), parked: Mutex::default() }
+    pub(super) fn new(max_waiting: usize) -> Self {
+        Self { max_waiting, waiting: Arc::default(), parked: Mutex::default() }
     }
 }

@@ -1,11 +1,16 @@
-//! What a node finds on its disk at its start, and whether the parts belong together. If not, one of them was lost.
+//! Startup checks that the metadata, log and snapshot are consistent with each other.
+//!
+//! The log worker never lets the log get ahead of the persisted term, and a snapshot is published
+//! only when the log is durable up to its end (or with an install marker). An inconsistency
+//! therefore means data loss. The node could vote twice or lack committed entries, so it fails to
+//! start.
 
 use jraft_spi::storage::{DATA_LOSS_REMEDY, RaftMeta, Recovered, StorageError};
 use jraft_spi::{LogIndex, NodeId};
 
 use crate::raft::state::snapshot::OpenedSnapshot;
 
-/// Term and vote, if they can belong to the log and the snapshot beside them.
+/// Returns the metadata to start with, after checking it against the log and the snapshot.
 pub(super) fn checked_meta(
     id: &NodeId,
     meta: Option<&RaftMeta>,
@@ -18,23 +23,26 @@ pub(super) fn checked_meta(
         Some(meta) => meta.clone(),
         None if last == LogIndex::ZERO => return Ok(RaftMeta::default()),
         None => {
-            return Err(lost(format!(
-                "term and vote of {id} are missing beside a log of {last} entries: this node could vote twice in a term"
+            return Err(data_loss(format!(
+                "term and vote of {id} are missing, but its log ends at index {last}: this \
+                 node could vote twice in a term"
             )));
         }
     };
     let last_term = log.terms.last().map(|&(_, term)| term).unwrap_or_default();
     let last_term = last_term.max(snapshot.last.id.term);
     if last_term > meta.term {
-        return Err(lost(format!(
-            "the log of {id} ends in term {last_term}, its metadata in term {}: metadata was lost",
+        return Err(data_loss(format!(
+            "the log of {id} ends in term {last_term}, but its metadata has term {}: \
+             metadata was lost",
             meta.term
         )));
     }
     Ok(meta)
 }
 
-/// The log must go on behind the snapshot. After an interrupted install it need not: then the snapshot replaces it.
+/// Checks that the log continues the snapshot. An interrupted install is exempt, because the
+/// snapshot then replaces the log.
 fn check_log(id: &NodeId, log: &Recovered, snapshot: &OpenedSnapshot) -> Result<(), StorageError> {
     let first = log.first;
     let last = log.last;
@@ -42,19 +50,21 @@ fn check_log(id: &NodeId, log: &Recovered, snapshot: &OpenedSnapshot) -> Result<
     if snapshot.installed || log.continues(end) {
         return Ok(());
     }
-    Err(lost(if first > end.index.next() && end.index == LogIndex::ZERO {
-        format!("the log of {id} begins at {first}, and there is no snapshot of what came before")
+    Err(data_loss(if first > end.index.next() && end.index == LogIndex::ZERO {
+        format!("the log of {id} starts at index {first}, but there is no snapshot")
     } else if first > end.index.next() {
         format!(
-            "the log of {id} begins at {first}, and the newest snapshot that can be read ends at {end}: a newer one was lost"
+            "the log of {id} starts at index {first}, but the latest readable snapshot ends \
+             at {end}: a newer snapshot was lost"
         )
     } else {
         format!(
-            "the newest snapshot of {id} ends at {end}, and the log beside it ends at {last}: the log was lost"
+            "the latest snapshot of {id} ends at {end}, but its log ends at index {last}: \
+             the log was lost"
         )
     }))
 }
 
-fn lost(what: String) -> StorageError {
-    StorageError::Other(format!("{what}; {DATA_LOSS_REMEDY}"))
+fn data_loss(message: String) -> StorageError {
+    StorageError::Other(format!("{message}; {DATA_LOSS_REMEDY}"))
 }

@@ -1,4 +1,5 @@
-//! What a node does about snapshots outside its lock.
+//! Snapshot operations that run outside the state lock: requesting a save, and sending
+//! InstallSnapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,29 +21,31 @@ use crate::raft::state::health::fsm_watchdog::LONG_CALL;
 use crate::worker::snapshot::SnapshotCommand;
 
 impl NodeImpl {
-    /// Saves a snapshot of what is applied now. See `Node::snapshot`.
+    /// Saves a snapshot of the applied state. See `Node::snapshot`.
     pub(super) async fn snapshot(&self) -> Result<LogId, Status> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, result) = oneshot::channel();
         let applied = self.view.applied();
         self.inbox.offer(Event::SaveSnapshot(SnapshotResponder(sender), applied));
-        let gone = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
-        answer.await.unwrap_or_else(gone)
+        let shut_down = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
+        result.await.unwrap_or_else(shut_down)
     }
 
-    /// The last snapshot before a shutdown, if the option asks for one. The next start is quicker then.
+    /// Saves a snapshot before shutdown if `snapshot_at_shutdown` is set, to speed up the next
+    /// start.
     pub(super) async fn save_last_snapshot(&self) {
-        let is_stuck = self.current_call().is_some_and(|(_, lasting)| lasting >= LONG_CALL);
+        let is_stuck = self.current_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL);
         if !self.options.raft.snapshot_at_shutdown || !self.view.role().is_active() || is_stuck {
             return;
         }
-        if let Err(why) = self.snapshot().await {
-            slog::warn!(self.env.log, "no snapshot before the shutdown"; "why" => %why);
+        if let Err(reason) = self.snapshot().await {
+            slog::warn!(self.env.log, "failed to save a snapshot before shutdown"; "reason" => %reason);
         }
     }
 }
 
 impl NodeDriver {
-    /// Asks a peer to install the newest snapshot. The peer may read it until it has answered, or stops reading.
+    /// Sends InstallSnapshot for the latest snapshot. The peer can read its files until it responds
+    /// or goes idle.
     pub(super) fn send_snapshot(
         &self,
         to: &PeerId,
@@ -51,8 +54,8 @@ impl NodeDriver {
         cluster_id: ClusterId,
     ) {
         let node = Arc::clone(&self.node);
-        let Some(lane) = node.disks.snapshots.clone() else { return };
-        let Some(files) = lane.newest() else {
+        let Some(snapshots) = node.disks.snapshots.clone() else { return };
+        let Some(files) = snapshots.newest() else {
             let status = Status::new(RaftError::ENOENT, "there is no snapshot");
             return node.inbox.offer(Event::Response(sent, Err(RpcError::Remote(status))));
         };
@@ -60,7 +63,7 @@ impl NodeDriver {
         if let RequestKind::Snapshot { last: end, .. } = &mut sent.kind {
             *end = last.id.index;
         }
-        let reader = node.disks.files.open(files, Arc::clone(&node.disks.read_lane), &node.env);
+        let reader = node.disks.files.open(files, Arc::clone(&node.disks.read_thread), &node.env);
         let uri = SnapshotUri { endpoint: node.id.peer.endpoint().clone(), reader_id: reader.id };
         let request = InstallSnapshotRequest {
             group: node.id.group.clone(),
@@ -74,65 +77,69 @@ impl NodeDriver {
         let env = node.env.clone();
         let to = to.endpoint().clone();
         let task = async move {
-            let answer = ask_to_install(&node, &to, (request, &sent), &reader, timeout).await;
+            let result = install_with_retries(&node, &to, (request, &sent), &reader, timeout).await;
             drop(reader);
-            lane.lane.push(SnapshotCommand::Tidy);
-            node.inbox.offer(Event::Response(sent, answer));
+            snapshots.thread.push(SnapshotCommand::Prune);
+            node.inbox.offer(Event::Response(sent, result));
         };
         env.spawn_on_loop("install answer", task);
     }
 }
 
-/// Repeats the request until the peer answers, or has read nothing of the snapshot for `timeout`. A newer snapshot would have to wait: on
-/// a slow link, a peer that had to begin anew with each of them would never have a whole one.
-async fn ask_to_install(
+/// Retries InstallSnapshot until the peer responds or has read nothing for `timeout`.
+///
+/// Retries use the same snapshot even if a newer one exists. On a slow link, a peer that restarted
+/// with every new snapshot would never complete one.
+async fn install_with_retries(
     node: &NodeImpl,
     to: &Endpoint,
     (request, sent): (InstallSnapshotRequest, &SentRequest),
     reader: &OpenReader,
     timeout: Duration,
 ) -> Result<RaftResponse, RpcError> {
-    let patience = Duration::from_millis(node.options.rpc.rpc_default_timeout);
+    let idle_timeout = Duration::from_millis(node.options.rpc.rpc_default_timeout);
     loop {
         let request = RaftRequest::InstallSnapshot(request.clone());
-        let answer = tokio::select! {
+        let result = tokio::select! {
             biased;
-            answer = node.client.call(to, request, timeout) => answer,
-            () = silence(&node.env, reader, patience) => {
-                Err(RpcError::TimedOut { to: to.clone(), after: patience })
+            result = node.client.call(to, request, timeout) => result,
+            () = wait_until_idle(&node.env, reader, idle_timeout) => {
+                Err(RpcError::TimedOut { to: to.clone(), after: idle_timeout })
             }
         };
         let idle = node.env.clock.now().since(reader.last_read());
-        match answer {
+        match result {
             Err(RpcError::TimedOut { .. }) if idle < timeout => {}
-            // The peer fetches the rest when it has a connection again.
+            // The peer resumes the download after it reconnects.
             Err(
                 RpcError::ConnectionLost { .. }
                 | RpcError::NotConnected { .. }
                 | RpcError::Certificate { .. },
-            ) if idle < patience => {
-                node.env.sleep(PAUSE).await;
+            ) if idle < idle_timeout => {
+                node.env.sleep(RECONNECT_INTERVAL).await;
             }
-            _ => return answer,
+            _ => return result,
         }
-        if !node.peek(|state| state.is_install_in_flight(sent)) {
-            return answer;
+        if !node.with_state(|state| state.is_install_in_flight(sent)) {
+            return result;
         }
     }
 }
 
-/// Resolves when a peer that was just asked has read nothing for `patience`. It may have been started again, and know nothing of the
-/// request. A peer that reads is not asked again: a Java peer keeps a thread busy for each request until it has all files.
-async fn silence(env: &Env, reader: &OpenReader, patience: Duration) {
-    let asked = env.clock.now();
+/// Resolves once the peer has read nothing for `idle_timeout`.
+///
+/// The peer may have restarted and lost the request. A peer that is still reading gets no retry,
+/// because SOFAJRaft blocks one thread per request until the download completes.
+async fn wait_until_idle(env: &Env, reader: &OpenReader, idle_timeout: Duration) {
+    let sent_at = env.clock.now();
     loop {
-        let ends = reader.last_read().max(asked) + patience;
-        if env.clock.now() >= ends {
+        let deadline = reader.last_read().max(sent_at) + idle_timeout;
+        if env.clock.now() >= deadline {
             return;
         }
-        env.clock.sleep_until(ends).await;
+        env.clock.sleep_until(deadline).await;
     }
 }
 
-/// The time before a peer is asked again to which the connection was lost.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Delay before InstallSnapshot is retried after a connection failure.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);

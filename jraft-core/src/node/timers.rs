@@ -1,4 +1,4 @@
-//! The timers of a node: one for each role, and one for news.
+//! A node's election, vote, step-down, heartbeat and commit broadcast timers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl NodeTimers {
                 TimerKind::Vote => ("vote", timing.election_timeout),
                 TimerKind::StepDown => ("step-down", timing.election_timeout / 2),
                 TimerKind::Heartbeat => ("heartbeat", timing.heartbeat),
-                TimerKind::CommitBroadcast => ("news", timing.commit_broadcast),
+                TimerKind::CommitBroadcast => ("commit broadcast", timing.commit_broadcast),
             };
             let node = Arc::clone(node);
             let name = format!("{name} {id}");
@@ -54,7 +54,7 @@ impl NodeTimers {
         }
     }
 
-    /// When the timers of the loop ran late.
+    /// Returns the recent occasions on which the event loop ran timers late.
     pub(super) fn late_runs(&self) -> Vec<LateRun> {
         self.timer.late_runs()
     }
@@ -64,7 +64,8 @@ impl NodeTimers {
     }
 }
 
-/// Election and vote timers are random at every firing, or two nodes would stand together for ever.
+/// Returns the delay function for `kind`. Election and vote timeouts are randomized on every firing
+/// to avoid repeated split votes.
 fn adjust(kind: TimerKind, id: &NodeId, options: &NodeOptions, env: &Env) -> Adjust {
     let purpose = match kind {
         TimerKind::Election => "election timeout",

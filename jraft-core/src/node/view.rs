@@ -1,6 +1,7 @@
-//! The published view: what other threads read of a node, without its lock.
+//! The view: a copy of a node's status that other threads read without the state lock.
 //!
-//! A cell of ours with FIFO wakers: `tokio::sync::watch` wakes in an order that depends on a random seed.
+//! It wakes watchers in FIFO order. `tokio::sync::watch` wakes them in random order, which would
+//! make simulations nondeterministic.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -16,46 +17,46 @@ use crate::raft::state::node_state::NodeState;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-/// The newest view.
+/// The latest published view.
 #[derive(Debug)]
 pub(crate) struct ViewCell {
     cell: Mutex<Cell>,
     applied: AtomicU64,
-    /// What all members can read, for each command that is proposed.
-    common_level: AtomicU32,
-    common_app_version: AtomicU32,
-    /// Bytes of the snapshot that is under way.
+    /// Cluster versions. Atomic because every proposal reads them.
+    cluster_protocol_version: AtomicU32,
+    cluster_app_version: AtomicU32,
+    /// Bytes written for the snapshot in progress.
     written: Arc<AtomicU64>,
-    /// Whether somebody waits for a change.
+    /// Whether a watch for all changes was ever created.
     watched: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Cell {
     status: NodeStatus,
-    /// The configuration that `status` was told last.
+    /// The configuration last copied into `status`.
     conf: Arc<ConfigurationEntry>,
-    facts: Arc<GroupInfo>,
-    /// The last leader that this node knew, how often that was another one than before, and since when it knows the present one, or none.
+    group_info: Arc<GroupInfo>,
+    /// The most recent known leader, kept while there is none. `leader_changes` counts its changes;
+    /// `leader_since` is when `status.leader` last changed.
     last_leader: Option<PeerId>,
     leader_changes: u64,
     leader_since: MonoTime,
     all: Changes,
-    /// Of the role and the leader. Who waits for these is not woken for anything else, which changes with every batch.
-    of_leader: Changes,
-    /// Numbers watches.
-    watches: u64,
+    /// Role and leader changes only, so that their watchers are not woken by every batch.
+    leadership: Changes,
+    next_watch_id: u64,
 }
 
-/// Changes of one kind, and who waits for the next one.
+/// A change counter and the watches that wait for it to advance.
 #[derive(Debug, Default)]
 struct Changes {
     version: u64,
-    /// The watches that wait, each once, in the order in which they came.
+    /// At most one waker per watch, in arrival order.
     waiting: Vec<(u64, Waker)>,
 }
 
-/// Tasks that waited for a change that has come. Wake them without holding a lock: a waker may run any code.
+/// Wakers to notify of a change. Wake them outside any lock, since they can run arbitrary code.
 #[must_use]
 #[derive(Debug)]
 pub(crate) struct Woken(Vec<(u64, Waker)>);
@@ -67,22 +68,22 @@ impl Woken {
 }
 
 impl ViewCell {
-    /// `written` counts the bytes of the snapshot that is under way.
+    /// Creates a view. `written` counts the bytes of the snapshot in progress.
     pub(crate) fn new(status: NodeStatus, written: Arc<AtomicU64>) -> Self {
         let cell = Cell {
             status,
             conf: Arc::default(),
-            facts: Arc::default(),
+            group_info: Arc::default(),
             last_leader: None,
             leader_changes: 0,
             leader_since: MonoTime::ZERO,
             all: Changes::default(),
-            of_leader: Changes::default(),
-            watches: 0,
+            leadership: Changes::default(),
+            next_watch_id: 0,
         };
         Self {
-            common_level: AtomicU32::new(cell.facts.common.level),
-            common_app_version: AtomicU32::new(cell.facts.common.app_version),
+            cluster_protocol_version: AtomicU32::new(cell.group_info.common.level),
+            cluster_app_version: AtomicU32::new(cell.group_info.common.app_version),
             cell: Mutex::new(cell),
             applied: AtomicU64::new(0),
             written,
@@ -90,12 +91,12 @@ impl ViewCell {
         }
     }
 
-    /// Copies what changed. Called at the end of every step.
+    /// Copies the changed fields from `state`. Called after every state update.
     pub(crate) fn publish(&self, state: &NodeState, now: MonoTime) -> Woken {
         let mut cell = self.cell.lock();
         let view = &mut cell.status;
-        let other_leader = copy(&mut view.leader, state.leader());
-        let new_leader = set(&mut view.role, state.role()) | other_leader;
+        let leader_changed = copy(&mut view.leader, state.leader());
+        let new_leader = set(&mut view.role, state.role()) | leader_changed;
         let mut changed = new_leader
             | set(&mut view.term, state.term())
             | set(&mut view.last_log, state.last_log())
@@ -111,7 +112,7 @@ impl ViewCell {
             view.awaiting_readmission = state.restoring().to_vec();
             changed = true;
         }
-        if other_leader {
+        if leader_changed {
             cell.leader_since = now;
             if state.leader().is_some() && copy(&mut cell.last_leader, state.leader()) {
                 cell.leader_changes += 1;
@@ -123,29 +124,29 @@ impl ViewCell {
             cell.status.cluster_id = cell.conf.cluster_id;
             changed = true;
         }
-        if !Arc::ptr_eq(&cell.facts, state.group_info()) {
-            cell.facts = Arc::clone(state.group_info());
-            let common = &cell.facts.common;
-            self.common_level.store(common.level, Ordering::Relaxed);
-            self.common_app_version.store(common.app_version, Ordering::Relaxed);
+        if !Arc::ptr_eq(&cell.group_info, state.group_info()) {
+            cell.group_info = Arc::clone(state.group_info());
+            let common = &cell.group_info.common;
+            self.cluster_protocol_version.store(common.level, Ordering::Relaxed);
+            self.cluster_app_version.store(common.app_version, Ordering::Relaxed);
         }
         if !changed {
             return Woken(Vec::new());
         }
-        let mut woken = cell.all.happened();
+        let mut woken = cell.all.notify();
         if new_leader {
-            woken.0.extend(cell.of_leader.happened().0);
+            woken.0.extend(cell.leadership.notify().0);
         }
         woken
     }
 
-    /// The state machine has applied everything up to `index`.
+    /// Publishes the applied index.
     pub(crate) fn set_applied(&self, index: LogIndex) {
         // Stores `applied`, then loads `watched`; a new watch does the reverse. With SeqCst at least one of them sees the other,
         // so no wake-up is lost.
         self.applied.store(index.0, Ordering::SeqCst);
         if self.watched.load(Ordering::SeqCst) {
-            let woken = self.cell.lock().all.happened();
+            let woken = self.cell.lock().all.notify();
             woken.wake();
         }
     }
@@ -154,16 +155,16 @@ impl ViewCell {
         LogIndex(self.applied.load(Ordering::SeqCst))
     }
 
-    pub(crate) fn facts(&self) -> Arc<GroupInfo> {
-        Arc::clone(&self.cell.lock().facts)
+    pub(crate) fn group_info(&self) -> Arc<GroupInfo> {
+        Arc::clone(&self.cell.lock().group_info)
     }
 
-    pub(crate) fn common_level(&self) -> u32 {
-        self.common_level.load(Ordering::Relaxed)
+    pub(crate) fn cluster_protocol_version(&self) -> u32 {
+        self.cluster_protocol_version.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn common_app_version(&self) -> u32 {
-        self.common_app_version.load(Ordering::Relaxed)
+    pub(crate) fn cluster_app_version(&self) -> u32 {
+        self.cluster_app_version.load(Ordering::Relaxed)
     }
 
     pub(crate) fn status(&self) -> NodeStatus {
@@ -179,7 +180,7 @@ impl ViewCell {
         status
     }
 
-    /// Since when this node has known its leader, or none, and how often it has learnt of another one.
+    /// Returns when the known leader last changed, and how many leader changes this node has seen.
     pub(crate) fn leader_changes(&self) -> (MonoTime, u64) {
         let cell = self.cell.lock();
         (cell.leader_since, cell.leader_changes)
@@ -193,8 +194,8 @@ impl ViewCell {
         self.cell.lock().status.term
     }
 
-    /// Why the state machine has halted.
-    pub(crate) fn why_halted(&self) -> Option<Status> {
+    /// Returns why the state machine halted, if it did.
+    pub(crate) fn halt_reason(&self) -> Option<Status> {
         self.cell.lock().status.halted.as_ref().map(|halted| halted.reason.clone())
     }
 
@@ -204,71 +205,97 @@ impl ViewCell {
 }
 
 impl Changes {
-    fn happened(&mut self) -> Woken {
+    fn notify(&mut self) -> Woken {
         self.version += 1;
         Woken(std::mem::take(&mut self.waiting))
     }
 
-    /// One waker for each number, however often it is polled.
-    fn wait(&mut self, number: u64, context: &Context<'_>) {
-        match self.waiting.iter_mut().find(|(known, _)| *known == number) {
+    /// Registers or replaces the waker of a watch.
+    fn wait(&mut self, watch_id: u64, context: &Context<'_>) {
+        match self.waiting.iter_mut().find(|(known, _)| *known == watch_id) {
             Some((_, waker)) => waker.clone_from(context.waker()),
-            None => self.waiting.push((number, context.waker().clone())),
+            None => self.waiting.push((watch_id, context.waker().clone())),
         }
     }
 
-    /// Removes a waker. Drop it without holding the lock: that may run any code.
-    fn give_up(&mut self, number: u64) -> Option<(u64, Waker)> {
-        let place = self.waiting.iter().position(|(known, _)| *known == number)?;
+    /// Removes the waker of a watch. Drop it outside the lock, since that can run arbitrary code.
+    fn deregister(&mut self, watch_id: u64) -> Option<(u64, Waker)> {
+        let place = self.waiting.iter().position(|(known, _)| *known == watch_id)?;
         Some(self.waiting.remove(place))
     }
 }
 
-/// Follows the view of a node. Skips what happened between two looks, never the last change.
+/// A subscription to changes of a node's [`NodeStatus`].
+///
+/// Changes between two calls are coalesced: intermediate values may be skipped, but the latest one
+/// is never missed. Created by [`Node::watch`](super::Node::watch).
 #[derive(Debug)]
 pub struct StatusWatch {
     cell: Arc<ViewCell>,
-    number: u64,
+    watch_id: u64,
     seen: u64,
-    /// Which changes it follows.
-    which: fn(&mut Cell) -> &mut Changes,
+    /// Selects the kind of change to watch.
+    select: fn(&mut Cell) -> &mut Changes,
 }
 
 impl StatusWatch {
-    /// Follows all changes.
+    /// Creates a watch for all changes.
     pub(crate) fn new(cell: Arc<ViewCell>) -> Self {
         cell.watched.store(true, Ordering::SeqCst);
-        Self::following(cell, |cell| &mut cell.all)
+        Self::subscribe(cell, |cell| &mut cell.all)
     }
 
-    /// Follows changes of the role and the leader.
-    pub(crate) fn of_leader(cell: Arc<ViewCell>) -> Self {
-        Self::following(cell, |cell| &mut cell.of_leader)
+    /// Creates a watch for role and leader changes.
+    pub(crate) fn leadership(cell: Arc<ViewCell>) -> Self {
+        Self::subscribe(cell, |cell| &mut cell.leadership)
     }
 
-    fn following(cell: Arc<ViewCell>, which: fn(&mut Cell) -> &mut Changes) -> Self {
+    fn subscribe(cell: Arc<ViewCell>, select: fn(&mut Cell) -> &mut Changes) -> Self {
         let mut inner = cell.cell.lock();
-        inner.watches += 1;
-        let number = inner.watches;
-        let seen = which(&mut inner).version;
+        inner.next_watch_id += 1;
+        let watch_id = inner.next_watch_id;
+        let seen = select(&mut inner).version;
         drop(inner);
-        Self { cell, number, seen, which }
+        Self { cell, watch_id, seen, select }
     }
 
-    /// The view now.
+    /// Returns the current status without marking it as seen.
     pub fn status(&self) -> NodeStatus {
         self.cell.status()
     }
 
-    /// Resolves with the view when it has changed since this was asked last, or since the watch was made.
+    /// Waits for a change that this watch has not seen yet, and returns the current status.
+    ///
+    /// Returns immediately if the status has changed since the previous call or, on the first call,
+    /// since the watch was created.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. No change is marked as seen unless it is returned.
     pub async fn changed(&mut self) -> NodeStatus {
         Changed(self).await
     }
 
-    /// Resolves with the first view that satisfies `wanted`; at once if the present one does.
-    pub async fn until(&mut self, mut wanted: impl FnMut(&NodeStatus) -> bool) -> NodeStatus {
+    /// Waits until the status satisfies `predicate`, and returns that status.
+    ///
+    /// The current status is checked first. The call never returns if the node shuts down without
+    /// satisfying `predicate`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. A new call checks the current status again.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(node: jraft_core::Node) {
+    /// let status = node.watch().until(|status| status.leader.is_some()).await;
+    /// println!("leader: {:?}", status.leader);
+    /// # }
+    /// ```
+    pub async fn until(&mut self, mut predicate: impl FnMut(&NodeStatus) -> bool) -> NodeStatus {
         let mut status = self.status();
-        while !wanted(&status) {
+        while !predicate(&status) {
             status = self.changed().await;
         }
         status
@@ -283,21 +310,21 @@ impl Future for Changed<'_> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NodeStatus> {
         let watch = &mut self.0;
         let mut cell = watch.cell.cell.lock();
-        let changes = (watch.which)(&mut cell);
+        let changes = (watch.select)(&mut cell);
         if changes.version != watch.seen {
             watch.seen = changes.version;
             return Poll::Ready(watch.cell.fill(&cell));
         }
-        changes.wait(watch.number, context);
+        changes.wait(watch.watch_id, context);
         Poll::Pending
     }
 }
 
 impl Drop for Changed<'_> {
-    /// Who asks for a change and gives up, again and again, must not leave a waker each time.
+    /// Removes the waker, so that cancelled waits do not accumulate.
     fn drop(&mut self) {
         let watch = &self.0;
-        let waker = (watch.which)(&mut watch.cell.cell.lock()).give_up(watch.number);
+        let waker = (watch.select)(&mut watch.cell.cell.lock()).deregister(watch.watch_id);
         drop(waker);
     }
 }
@@ -321,7 +348,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_gives_up_waits_no_longer() {
+    fn cancelled_wait_removes_its_waker() {
         let id = "g".parse().unwrap();
         let cell =
             Arc::new(ViewCell::new(NodeStatus::new(id, "a:1".parse().unwrap()), Arc::default()));
@@ -337,7 +364,7 @@ mod tests {
             assert!(other.as_mut().poll(&mut context).is_pending());
             assert_eq!(waiting(), 2);
             drop(change);
-            assert_eq!(waiting(), 1, "the other one still waits");
+            assert_eq!(waiting(), 1, "the other watch must stay registered");
         }
         assert_eq!(waiting(), 0);
         let mut change = Box::pin(first.changed());

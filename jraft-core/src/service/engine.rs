@@ -66,7 +66,7 @@ impl SharedLogEngine {
         // Closes the workers' queues.
         drop(last);
         if let Some(workers) = workers.filter(|_| was_last) {
-            workers.log.lane.ended().await;
+            workers.log.thread.ended().await;
         }
     }
 
@@ -127,7 +127,7 @@ impl WeakEngine {
 impl Drop for Inner {
     fn drop(&mut self) {
         if let Some(workers) = self.workers.get() {
-            workers.log.lane.close();
+            workers.log.thread.close();
             workers.read.close();
         }
     }

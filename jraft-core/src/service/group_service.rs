@@ -152,7 +152,7 @@ impl Member {
     pub(super) async fn release_engine(&self) {
         let engine = self.engine.lock().take();
         if let Some(engine) = engine {
-            self.node.inner().wait_to_end("the disk", engine.release()).await;
+            self.node.inner().wait_during_shutdown("the disk", engine.release()).await;
         }
     }
 

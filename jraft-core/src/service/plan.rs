@@ -85,7 +85,7 @@ impl StartPlan {
             env: self.env,
             timer: self.timer,
             client: self.rpc.client(),
-            lane: workers.log,
+            log: workers.log,
             reader: workers.read,
             meta: self.meta,
             snapshots: self.snapshots,

@@ -1,8 +1,8 @@
-//! What threads meet by, where a test decides which of them goes on: `shuttle`'s, in the form of what they stand for.
+//! Synchronization primitives for `shuttle` tests, with the same API as the production ones.
 //!
-//! Each call is a point at which another thread may go on. All threads of a test are one thread of the operating system,
-//! so what threads have of their own comes from here, too. Atomics are sequentially consistent, whatever is asked for: an
-//! ordering that is too weak does not show.
+//! Every call is a point at which the scheduler may switch threads. All test threads run on one OS
+//! thread, so the thread API also comes from here. Shuttle treats all atomics as sequentially
+//! consistent, so it cannot detect an ordering that is too weak.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -13,11 +13,11 @@ pub(crate) use shuttle::sync::atomic;
 use shuttle::sync::{RwLockReadGuard, RwLockWriteGuard};
 pub(crate) use shuttle::thread;
 
-/// In the form of `parking_lot::Mutex`.
+/// Replaces `parking_lot::Mutex`.
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(shuttle::sync::Mutex<T>);
 
-/// Empty only while it waits for a [`Condvar`].
+/// Holds `None` only during [`Condvar::wait`].
 pub(crate) struct MutexGuard<'a, T>(Option<shuttle::sync::MutexGuard<'a, T>>);
 
 impl<T> Mutex<T> {
@@ -29,7 +29,7 @@ impl<T> Mutex<T> {
         MutexGuard(Some(self.0.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 
-    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only an `App` asks"))]
+    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` uses it"))]
     pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         self.0.try_lock().ok().map(|guard| MutexGuard(Some(guard)))
     }
@@ -43,17 +43,17 @@ impl<T> Deref for MutexGuard<'_, T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.0.as_ref().expect("it does not wait")
+        self.0.as_ref().expect("the guard is not in a wait")
     }
 }
 
 impl<T> DerefMut for MutexGuard<'_, T> {
     fn deref_mut(&mut self) -> &mut T {
-        self.0.as_mut().expect("it does not wait")
+        self.0.as_mut().expect("the guard is not in a wait")
     }
 }
 
-/// In the form of `parking_lot::RwLock`.
+/// Replaces `parking_lot::RwLock`.
 #[derive(Debug, Default)]
 pub(crate) struct RwLock<T>(shuttle::sync::RwLock<T>);
 
@@ -75,7 +75,7 @@ impl<T> RwLock<T> {
     }
 }
 
-/// In the form of `parking_lot::Condvar`.
+/// Replaces `parking_lot::Condvar`.
 #[derive(Debug, Default)]
 pub(crate) struct Condvar(shuttle::sync::Condvar);
 
@@ -85,7 +85,7 @@ impl Condvar {
     }
 
     pub(crate) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
-        let held = guard.0.take().expect("it does not wait");
+        let held = guard.0.take().expect("the guard is not in a wait");
         guard.0 = Some(self.0.wait(held).unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -94,7 +94,7 @@ impl Condvar {
     }
 }
 
-/// Tokio's, with a point before each call: within a call nothing can come between, as each is atomic.
+/// Tokio's `Notify` with a scheduling point before each call. The calls themselves are atomic.
 #[derive(Default)]
 pub(crate) struct Notify(tokio::sync::Notify);
 
@@ -104,12 +104,12 @@ impl Notify {
     }
 
     pub(crate) fn notify_one(&self) {
-        others_may_go_on();
+        schedule_point();
         self.0.notify_one();
     }
 
     pub(crate) async fn notified(&self) {
-        others_may_go_on();
+        schedule_point();
         self.0.notified().await;
     }
 }
@@ -120,7 +120,8 @@ impl fmt::Debug for Notify {
     }
 }
 
-/// A sleep takes no time here, and unlike a yield tells the scheduler nothing.
-fn others_may_go_on() {
+/// Allows a thread switch. A shuttle sleep takes no time and, unlike a yield, does not change the
+/// thread's priority.
+fn schedule_point() {
     thread::sleep(Duration::ZERO);
 }

@@ -1,8 +1,9 @@
-//! What threads outside a loop may touch: the locks, and the queue of a lane.
+//! Synchronization primitives and the work queue.
 //!
-//! The locks of this package come from here and from nowhere else (`tests/tidy/layering.rs`). They are
-//! `parking_lot`'s. With the feature `sim` they refuse to wait in a simulation (`strict.rs`). With the feature `shuttle`
-//! they, and all else by which threads meet, leave it to a test which thread goes on (`explored.rs`).
+//! All locks in this crate are imported from here, which `tests/tidy/layering.rs` enforces. By
+//! default they are `parking_lot`'s. With the `sim` feature they panic instead of blocking in a
+//! simulation (`strict`). With the `shuttle` feature, tests control the thread schedule
+//! (`explored`).
 
 #[cfg(feature = "shuttle")]
 mod explored;
@@ -30,9 +31,9 @@ pub(crate) use tokio::sync::Notify;
 
 pub(crate) use work_queue::WorkQueue;
 
-/// What a panic said.
+/// Returns the message of a panic payload.
 pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without a text".to_owned())
+        .unwrap_or_else(|| "panic with a non-string payload".to_owned())
 }

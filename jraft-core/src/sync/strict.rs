@@ -1,8 +1,8 @@
-//! Locks of a simulation: `parking_lot`'s, which panic where a thread in a simulation would have to wait.
+//! Wrappers of `parking_lot` locks that panic instead of blocking in a simulation.
 //!
-//! A simulation runs on one thread. A lock that is held there belongs to a guard that was kept across a suspension
-//! point, or a lock taken twice; either would wait for ever, here or one day in production. Threads that are in no
-//! simulation wait as always: with the features of a whole workspace on, other tests of the same build are among them.
+//! A simulation is single-threaded, so contention means that a guard was held across an await or
+//! that a lock was taken twice. Either can deadlock in production. Threads outside a simulation
+//! block as usual, because feature unification enables these wrappers for other tests too.
 
 use std::any::type_name;
 use std::panic::Location;
@@ -10,7 +10,7 @@ use std::panic::Location;
 use jraft_spi::sim::is_strict;
 use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 
-/// `parking_lot::Mutex`, never waited for in a simulation.
+/// A `parking_lot::Mutex` that panics on contention in a simulation.
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(parking_lot::Mutex<T>);
 
@@ -21,12 +21,11 @@ impl<T> Mutex<T> {
 
     #[track_caller]
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
-        expect_free::<T>(self.0.is_locked());
+        assert_unlocked::<T>(self.0.is_locked());
         self.0.lock()
     }
 
-    /// Asking is not waiting.
-    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only an `App` asks"))]
+    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` uses it"))]
     pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         self.0.try_lock()
     }
@@ -36,7 +35,7 @@ impl<T> Mutex<T> {
     }
 }
 
-/// `parking_lot::RwLock`, never waited for in a simulation.
+/// A `parking_lot::RwLock` that panics on contention in a simulation.
 #[derive(Debug, Default)]
 pub(crate) struct RwLock<T>(parking_lot::RwLock<T>);
 
@@ -45,26 +44,25 @@ impl<T> RwLock<T> {
         Self(parking_lot::RwLock::new(value))
     }
 
-    /// Asking is not waiting.
     pub(crate) fn try_read(&self) -> Option<RwLockReadGuard<'_, T>> {
         self.0.try_read()
     }
 
-    /// Not beside another reader of the same thread either: between the two, a writer would come to wait for ever.
+    /// Also panics on a recursive read, which deadlocks if a writer arrives between the two.
     #[track_caller]
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
-        expect_free::<T>(self.0.is_locked());
+        assert_unlocked::<T>(self.0.is_locked());
         self.0.read()
     }
 
     #[track_caller]
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, T> {
-        expect_free::<T>(self.0.is_locked());
+        assert_unlocked::<T>(self.0.is_locked());
         self.0.write()
     }
 }
 
-/// `parking_lot::Condvar`. A simulation has one thread and must never wait for it.
+/// A `parking_lot::Condvar` that panics on a wait in a simulation.
 #[derive(Debug, Default)]
 pub(crate) struct Condvar(parking_lot::Condvar);
 
@@ -77,7 +75,7 @@ impl Condvar {
     pub(crate) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
         assert!(
             !is_strict(),
-            "a simulation sleeps at {}: nobody would wake it",
+            "condvar wait at {} would deadlock the simulation",
             Location::caller()
         );
         self.0.wait(guard);
@@ -89,17 +87,17 @@ impl Condvar {
 }
 
 #[track_caller]
-fn expect_free<T>(locked: bool) {
-    // The place stands in the text, too: a caller that catches the panic has nothing else.
+fn assert_unlocked<T>(locked: bool) {
+    // Include the location in the message, since `catch_unwind` only yields the payload.
     assert!(
         !(locked && is_strict()),
-        "the lock of {} is wanted at {} and held already: a guard was kept across a suspension point",
+        "lock of {} requested at {} is already held: was a guard kept across an await?",
         type_name::<T>(),
         Location::caller()
     );
 }
 
-/// Threads, of which a simulation has one. A yield there asks the operating system for nothing.
+/// The thread API, with a `yield_now` that does nothing in a simulation.
 pub(crate) mod thread {
     pub(crate) use std::thread::{ThreadId, current};
 
@@ -119,8 +117,8 @@ mod tests {
     use super::*;
     use crate::sync::panic_text;
 
-    /// What `code` says when it panics in a simulation.
-    fn refusal(code: impl FnOnce()) -> Option<String> {
+    /// Runs `code` in simulation mode and returns its panic message, if any.
+    fn panic_in_sim(code: impl FnOnce()) -> Option<String> {
         set_strict(true);
         let result = catch_unwind(AssertUnwindSafe(code));
         set_strict(false);
@@ -128,35 +126,35 @@ mod tests {
     }
 
     #[test]
-    fn a_held_lock_is_refused_in_a_simulation_and_named() {
+    fn contended_lock_panics_in_simulation() {
         let mutex = Mutex::new(1_u8);
         let held = mutex.lock();
-        let text = refusal(|| drop(mutex.lock())).unwrap();
+        let text = panic_in_sim(|| drop(mutex.lock())).unwrap();
         assert!(text.contains("u8") && text.contains("strict.rs"), "{text}");
         drop(held);
-        assert_eq!(refusal(|| drop(mutex.lock())), None);
+        assert_eq!(panic_in_sim(|| drop(mutex.lock())), None);
         let lock = RwLock::new(1_u8);
         let held = lock.read();
-        assert!(refusal(|| drop(lock.read())).is_some());
-        assert!(refusal(|| drop(lock.write())).is_some());
+        assert!(panic_in_sim(|| drop(lock.read())).is_some());
+        assert!(panic_in_sim(|| drop(lock.write())).is_some());
         drop(held);
         let held = lock.write();
-        assert!(refusal(|| drop(lock.read())).is_some());
+        assert!(panic_in_sim(|| drop(lock.read())).is_some());
         drop(held);
-        assert_eq!(refusal(|| drop(lock.write())), None);
+        assert_eq!(panic_in_sim(|| drop(lock.write())), None);
     }
 
     #[test]
-    fn a_simulation_never_sleeps() {
+    fn condvar_wait_panics_in_simulation() {
         let (mutex, condvar) = (Mutex::new(()), Condvar::new());
-        assert!(refusal(|| condvar.wait(&mut mutex.lock())).is_some());
+        assert!(panic_in_sim(|| condvar.wait(&mut mutex.lock())).is_some());
     }
 
     #[test]
-    fn threads_in_no_simulation_wait() {
+    fn locks_block_outside_simulation() {
         let (mutex, lock) = (Mutex::new(0), RwLock::new(0));
         let (held, read) = (mutex.lock(), lock.read());
-        // Two readers are no contention.
+        // Readers do not block each other.
         assert_eq!(*lock.read(), 0);
         std::thread::scope(|scope| {
             scope.spawn(|| *mutex.lock() += 1);

@@ -1,13 +1,14 @@
-//! `WorkQueue`: work for a lane, from anywhere, in order.
+//! The queue in front of each worker and of the node driver.
 
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
 use super::Mutex;
 
-/// Work for a lane: pushed from anywhere, taken all at once, in order.
+/// A multi-producer, single-consumer FIFO queue that is drained in batches.
 ///
-/// Bounded by admission at the entrances of the node, not here: what is refused here could not be undone any more.
+/// It has no capacity limit, because queued work is already decided and cannot be rejected.
+/// Admission control at the node's entry points bounds its length.
 #[derive(Debug)]
 pub(crate) struct WorkQueue<T> {
     state: Mutex<QueueState<T>>,
@@ -27,17 +28,17 @@ impl<T> Default for WorkQueue<T> {
 }
 
 impl<T> WorkQueue<T> {
-    /// Adds one piece of work; gives it back when the lane has ended.
+    /// Queues `work`, or returns it if the queue is closed.
     pub(crate) fn push(&self, work: T) -> Result<(), T> {
         self.push_or_join(work, |_, work| Some(work))
     }
 
-    /// Adds one piece of work, or drops it when the lane has ended. Callers that wait for an answer see their channel close then.
+    /// Queues `work`, or drops it if the queue is closed, which closes its reply channel, if any.
     pub(crate) fn offer(&self, work: T) {
         drop(self.push(work));
     }
 
-    /// The same as [`Self::push`], but `join` may take it into the last piece of work that waits.
+    /// Queues `work` like [`Self::push`], but first lets `join` merge it into the last queued item.
     pub(crate) fn push_or_join(
         &self,
         work: T,
@@ -60,7 +61,8 @@ impl<T> WorkQueue<T> {
         Ok(())
     }
 
-    /// Swaps the waiting work into `out`, which must be empty. Resolves when there is some; false when closed and empty.
+    /// Waits for work and swaps all of it into `out`, which must be empty. Returns `false` if the
+    /// queue is closed and empty.
     pub(crate) async fn take(&self, out: &mut Vec<T>) -> bool {
         poll_fn(|context| {
             let mut state = self.state.lock();
@@ -77,30 +79,28 @@ impl<T> WorkQueue<T> {
         .await
     }
 
-    /// The lane is gone. Returns the work that it leaves undone.
+    /// Closes the queue after its consumer has stopped, and returns the remaining work.
     pub(crate) fn abandon(&self) -> Vec<T> {
         let mut state = self.state.lock();
         state.closed = true;
         std::mem::take(&mut state.work)
     }
 
-    /// Looks at what waits.
+    /// Calls `inspect` with the queued work.
     #[cfg(test)]
-    pub(crate) fn look<R>(&self, look: impl FnOnce(&[T]) -> R) -> R {
-        look(&self.state.lock().work)
+    pub(crate) fn inspect<R>(&self, inspect: impl FnOnce(&[T]) -> R) -> R {
+        inspect(&self.state.lock().work)
     }
 
-    /// Whether nothing waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.state.lock().work.is_empty()
     }
 
-    /// Whether no more work is taken in.
     pub(crate) fn is_closed(&self) -> bool {
         self.state.lock().closed
     }
 
-    /// No more work is taken in; the lane ends when it has done what is queued.
+    /// Rejects further work. The consumer stops after draining the queue.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lane_takes_everything_in_order_and_ends_when_closed() {
+    fn drains_in_order_until_closed() {
         let queue = WorkQueue::default();
         let mut context = Context::from_waker(Waker::noop());
         let mut out = Vec::new();
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_abandoned_lane_gives_everything_back() {
+    fn abandon_returns_queued_work() {
         let queue = WorkQueue::default();
         queue.push(1).unwrap();
         assert_eq!(queue.abandon(), [1]);

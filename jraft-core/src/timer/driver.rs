@@ -1,4 +1,6 @@
-//! The timer of a loop: one task that sleeps until the next deadline of a [`Wheel`] (`HashedWheelTimer` and its worker).
+//! An event loop's timer: one task that sleeps until the next deadline of a [`Wheel`].
+//!
+//! Corresponds to SOFAJRaft's `HashedWheelTimer` and its worker thread.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,19 +14,19 @@ use super::late::{LateRun, LateRuns};
 use super::wheel::{Key, Wheel};
 use crate::sync::{Mutex, Notify, panic_text};
 
-/// What a timer runs once, on its loop. It must only post an event: the loop waits for it.
+/// A callback that runs once on the event loop. It must not block, and should only post an event.
 pub type Job = Box<dyn FnOnce() + Send>;
 
-/// Runs jobs after a delay, never early and at most one tick late on an idle loop.
+/// Runs jobs after a delay: never early and, on an idle event loop, at most one tick late.
 ///
-/// A handle; clones mean the same timer. When the last one is gone the timer stops.
+/// Clones refer to the same timer. It stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Timer {
     owner: Arc<Owner>,
 }
 
 impl Timer {
-    /// Starts the driver on the loop of `env`.
+    /// Creates a timer and spawns its driver on the event loop of `env`.
     pub fn start(env: &Env) -> Self {
         let shared = Arc::new(Shared {
             clock: env.clock.clone(),
@@ -37,7 +39,7 @@ impl Timer {
                     Wheel::<Job>::DEFAULT_SLOTS,
                 ),
                 due: Vec::new(),
-                asleep: None,
+                sleeping_until: None,
                 late: LateRuns::new(&*env.clock),
                 stopped: false,
             }),
@@ -46,7 +48,9 @@ impl Timer {
         Self { owner: Arc::new(Owner(shared)) }
     }
 
-    /// Runs `job` on the loop once `after` has passed. From any thread. `None` if the timer was stopped.
+    /// Schedules `job` to run on the event loop once `after` has elapsed.
+    ///
+    /// Can be called from any thread. Returns `None` if the timer was stopped.
     pub fn schedule(&self, after: Duration, job: Job) -> Option<Timeout> {
         let shared = &self.owner.0;
         let deadline = shared.clock.now() + after;
@@ -56,8 +60,8 @@ impl Timer {
                 return None;
             }
             let fires_at = state.wheel.fires_at(deadline);
-            // One wake-up is enough, until the driver has planned its sleep anew.
-            let earlier = state.asleep.take_if(|until| fires_at < *until).is_some();
+            // One wake-up suffices until the driver has computed its next deadline.
+            let earlier = state.sleeping_until.take_if(|until| fires_at < *until).is_some();
             (state.wheel.insert(deadline, job), earlier)
         };
         if earlier {
@@ -66,25 +70,26 @@ impl Timer {
         Some(Timeout { shared: shared.clone(), key })
     }
 
-    /// How late the loop was when it should have woken: busy, without CPU, or stopped.
-    pub fn late(&self) -> HistogramSnapshot {
+    /// Returns the event loop lag: how late the driver woke up, for example because the loop was
+    /// busy or the process was paused.
+    pub fn lag(&self) -> HistogramSnapshot {
         self.owner.0.state.lock().late.all()
     }
 
-    /// When jobs ran much too late; the last ones.
+    /// Returns the most recent wake-ups whose lag reached the threshold.
     pub(crate) fn late_runs(&self) -> Vec<LateRun> {
         self.owner.0.state.lock().late.runs()
     }
 
-    /// How many jobs wait.
+    /// Returns the number of pending jobs.
     pub fn pending(&self) -> usize {
         self.owner.0.state.lock().pending()
     }
 
-    /// Ends the timer and drops what still waits. Returns how many jobs never ran; none starts after this, but one that the
-    /// loop has in hand already when another thread calls.
+    /// Stops the timer, drops the pending jobs and returns their number.
     ///
-    /// Unlike Java's it may be called by a job, since no thread has to be waited for.
+    /// No job starts afterwards, except one that the driver has already dequeued when another
+    /// thread calls this. Unlike in SOFAJRaft, a job may call it, since there is no thread to join.
     pub fn stop(&self) -> usize {
         self.owner.0.stop()
     }
@@ -100,7 +105,7 @@ impl fmt::Debug for Timer {
     }
 }
 
-/// A scheduled job. Dropping this lets the job go on.
+/// A handle to a scheduled job. Dropping it does not cancel the job.
 #[derive(Clone)]
 pub struct Timeout {
     shared: Arc<Shared>,
@@ -108,9 +113,9 @@ pub struct Timeout {
 }
 
 impl Timeout {
-    /// Takes the job back: true if it will therefore never run, false if it has expired or was taken back before.
+    /// Cancels the job. Returns `false` if it has already expired or been cancelled.
     pub fn cancel(&self) -> bool {
-        // The lock is gone when the job is dropped, with whatever that drops.
+        // Release the lock before dropping the job, whose destructor can run arbitrary code.
         let job = self.shared.state.lock().wheel.cancel(self.key);
         job.is_some()
     }
@@ -122,16 +127,16 @@ impl fmt::Debug for Timeout {
     }
 }
 
-/// Runs code of others: a panic is logged, and goes no further.
-pub(super) fn guarded<R>(log: &slog::Logger, what: &str, code: impl FnOnce() -> R) -> Option<R> {
+/// Runs a callback. Logs a panic and returns `None` for it.
+pub(super) fn guarded<R>(log: &slog::Logger, name: &str, code: impl FnOnce() -> R) -> Option<R> {
     catch_unwind(AssertUnwindSafe(code))
         .inspect_err(|panic| {
-            slog::error!(log, "panic in a timer"; "what" => what, "panic" => panic_text(&**panic));
+            slog::error!(log, "timer callback panicked"; "name" => name, "panic" => panic_text(&**panic));
         })
         .ok()
 }
 
-/// What all handles of a timer share, and its driver does not.
+/// Shared by the handles but not by the driver, so that dropping the last handle stops the timer.
 struct Owner(Arc<Shared>);
 
 impl Drop for Owner {
@@ -150,10 +155,10 @@ struct Shared {
 
 struct State {
     wheel: Wheel<Job>,
-    /// Expired, but not yet run; the next one is the last.
+    /// Expired jobs that have not run yet, in reverse order.
     due: Vec<Job>,
-    /// Until when the driver sleeps, unless somebody has woken it.
-    asleep: Option<MonoTime>,
+    /// The driver's wake-up time. `None` once a new job has woken it.
+    sleeping_until: Option<MonoTime>,
     late: LateRuns,
     stopped: bool,
 }
@@ -183,7 +188,7 @@ impl Shared {
         }
         if state.due.is_empty() {
             let now = self.clock.now();
-            state.late.look(now, &*self.clock);
+            state.late.record(now, &*self.clock);
             state.wheel.advance(now, &mut state.due);
             state.due.reverse();
         }
@@ -192,7 +197,7 @@ impl Shared {
         }
         let until = state.wheel.next_deadline();
         state.late.expect(until);
-        state.asleep = Some(until.unwrap_or(MonoTime::from_nanos(u64::MAX)));
+        state.sleeping_until = Some(until.unwrap_or(MonoTime::from_nanos(u64::MAX)));
         Step::Sleep(until)
     }
 }
@@ -204,20 +209,20 @@ enum Step {
 }
 
 async fn drive(shared: Arc<Shared>) {
-    let mut in_a_row = 0;
+    let mut consecutive = 0;
     loop {
         match shared.next() {
             Step::End => return,
             Step::Run(job) => {
                 guarded(&shared.log, "job", job);
-                in_a_row += 1;
-                if in_a_row == JOBS_PER_TURN {
-                    in_a_row = 0;
+                consecutive += 1;
+                if consecutive == JOBS_PER_YIELD {
+                    consecutive = 0;
                     tokio::task::yield_now().await;
                 }
             }
             Step::Sleep(until) => {
-                in_a_row = 0;
+                consecutive = 0;
                 sleep(&shared, until).await;
             }
         }
@@ -233,5 +238,5 @@ async fn sleep(shared: &Shared, until: Option<MonoTime>) {
     }
 }
 
-/// How many jobs run before the other tasks of the loop get their turn.
-const JOBS_PER_TURN: usize = 1024;
+/// Number of consecutive jobs after which the driver yields to other tasks.
+const JOBS_PER_YIELD: usize = 1024;

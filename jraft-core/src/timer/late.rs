@@ -1,4 +1,7 @@
-//! `LateRuns`: when the jobs of a timer ran much too late. Then the process was stopped, its machine suspended, its loop busy, or its clock jumped.
+//! Measures event loop lag as the delay of the timer driver's wake-ups.
+//!
+//! A large lag means that the process was paused, the machine was suspended, the event loop was
+//! busy, or the clock jumped.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,29 +9,29 @@ use std::time::Duration;
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::metrics::{Histogram, HistogramSnapshot};
 
-/// What is late by less is not worth a record.
-const LATE: Duration = Duration::from_millis(50);
-/// So many are kept.
-const MOST: usize = 32;
+/// Minimum lag that is recorded as a [`LateRun`].
+const LAG_THRESHOLD: Duration = Duration::from_millis(50);
+/// Number of late runs retained.
+const MAX_RUNS: usize = 32;
 
-/// Jobs ran so late.
+/// A wake-up that was `by` later than its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LateRun {
-    /// When they ran.
+    /// Time of the wake-up.
     pub(crate) at: MonoTime,
     pub(crate) by: Duration,
-    /// Most of that time the machine was suspended.
+    /// Whether the machine was suspended for more than half of the lag.
     pub(crate) suspended: bool,
 }
 
-/// See the [module](self).
+/// A lag histogram and the most recent late runs.
 pub(super) struct LateRuns {
-    /// The driver should run again by then.
+    /// The driver's next deadline.
     expected: Option<MonoTime>,
-    /// How long the machine had been suspended at the last look.
+    /// Total suspend time of the machine as of the last late run.
     suspended: Duration,
     runs: VecDeque<LateRun>,
-    /// All runs, late or not.
+    /// Lag of all wake-ups.
     all: Histogram,
 }
 
@@ -38,31 +41,31 @@ impl LateRuns {
         Self { expected: None, suspended, runs: VecDeque::new(), all: Histogram::default() }
     }
 
-    /// The next job is due at this time.
+    /// Sets the driver's next deadline.
     pub(super) const fn expect(&mut self, next: Option<MonoTime>) {
         self.expected = next;
     }
 
-    /// The driver runs.
-    pub(super) fn look(&mut self, now: MonoTime, clock: &dyn Clock) {
-        // It may run earlier, for a job that was added meanwhile.
+    /// Records a wake-up of the driver.
+    pub(super) fn record(&mut self, now: MonoTime, clock: &dyn Clock) {
+        // A newly scheduled job can wake the driver before its deadline.
         let Some(expected) = self.expected.take().filter(|expected| *expected <= now) else {
             return;
         };
         let by = now.since(expected);
         self.all.record(by, 1);
-        if by < LATE {
+        if by < LAG_THRESHOLD {
             return;
         }
         let before = std::mem::replace(&mut self.suspended, clock.suspended());
         let suspended = self.suspended.saturating_sub(before) > by / 2;
-        if self.runs.len() == MOST {
+        if self.runs.len() == MAX_RUNS {
             self.runs.pop_front();
         }
         self.runs.push_back(LateRun { at: now, by, suspended });
     }
 
-    /// How late the loop was when it should have woken.
+    /// Returns the lag histogram.
     pub(super) fn all(&self) -> HistogramSnapshot {
         self.all.snapshot()
     }
@@ -80,7 +83,7 @@ mod tests {
 
     use super::*;
 
-    /// A machine that was suspended for so long.
+    /// A clock that reports a fixed suspend time.
     struct Suspended(Duration);
 
     impl Clock for Suspended {
@@ -102,21 +105,21 @@ mod tests {
     }
 
     #[test]
-    fn what_ran_much_too_late_is_kept() {
+    fn records_runs_above_the_lag_threshold() {
         let at = |millis: u64| MonoTime::from_nanos(millis * 1_000_000);
         let mut late = LateRuns::new(&Suspended(Duration::from_secs(7)));
         let mut run = |due: u64, now: u64, suspended: u64| {
             late.expect(Some(at(due)));
-            late.look(at(now), &Suspended(Duration::from_secs(suspended)));
+            late.record(at(now), &Suspended(Duration::from_secs(suspended)));
             late.runs()
         };
-        assert_eq!(run(100, 149, 7), [], "that is normal");
+        assert_eq!(run(100, 149, 7), [], "below the threshold");
         let by = Duration::from_millis(5000);
         let paused = LateRun { at: at(5200), by, suspended: false };
         assert_eq!(run(200, 5200, 7), [paused]);
         let suspended = LateRun { at: at(11_000), by, suspended: true };
         assert_eq!(run(6000, 11_000, 12), [paused, suspended]);
-        let many = (0..100).map(|turn| run(turn * 1000, turn * 1000 + 60, 12).len()).max();
-        assert_eq!(many, Some(MOST));
+        let many = (0..100).map(|round| run(round * 1000, round * 1000 + 60, 12).len()).max();
+        assert_eq!(many, Some(MAX_RUNS));
     }
 }

@@ -1,7 +1,8 @@
-//! Timers: a pure timing wheel, one task that drives it, and the repeated timers of a node (`com.alipay.sofa.jraft.util.timer`).
+//! Timers based on a hashed timing wheel. Corresponds to `com.alipay.sofa.jraft.util.timer`.
 //!
-//! [`Wheel`] is data, [`Timer`] sleeps for it on the clock of an `Env`, [`RepeatedTimer`] keeps Java's contract on top.
-//! Nothing here reads a clock of its own, starts a thread, or waits: a simulator owns the time.
+//! [`Wheel`] is the data structure, [`Timer`] drives it on an event loop, and [`RepeatedTimer`]
+//! adds periodic firing. All time comes from the `Env` clock and no thread is started, so timers
+//! are deterministic in a simulation.
 
 mod driver;
 mod late;

@@ -1,4 +1,4 @@
-//! The repeated timers of a node: election, vote, step-down, snapshot (`RepeatedTimer`).
+//! A periodic timer. Corresponds to SOFAJRaft's `RepeatedTimer`.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -7,19 +7,19 @@ use std::time::Duration;
 use super::driver::{Timeout, Timer, guarded};
 use crate::sync::Mutex;
 
-/// Makes the next delay from the period, before each scheduling (Java's `adjustTimeout`).
+/// Computes each delay from the period, like SOFAJRaft's `adjustTimeout`.
 ///
-/// It runs under the lock of its timer, and so must not call that timer.
+/// It runs under the timer's lock, so it must not call that timer.
 pub type Adjust = Box<dyn FnMut(Duration) -> Duration + Send>;
 
-/// Calls `on_trigger` again and again while it is started.
+/// A timer that calls `on_trigger` periodically while it is running.
 ///
-/// A handle; clones mean the same timer, and any thread may use them, `on_trigger` itself included. When the last one is
-/// gone the timer is stopped, and never destroyed. The period runs from the end of a call to the beginning of the next.
+/// Clones refer to the same timer and can be used from any thread, including from `on_trigger`.
+/// Dropping the last clone stops the timer. Each delay starts when the previous call returns.
 ///
-/// Each start, stop and restart begins a new *generation*. A firing of an older one does not call, and does not schedule
-/// the next round: so there is one chain of firings, also when a restart comes in the middle of a call. In Java there
-/// are then two, and the timer has double its rate.
+/// Every stop or restart begins a new *generation*. A firing from an older generation neither calls
+/// `on_trigger` nor reschedules, so a restart during a call leaves exactly one pending firing. In
+/// SOFAJRaft it leaves two, which doubles the rate.
 #[derive(Clone)]
 #[must_use = "a timer without a handle never fires"]
 pub struct RepeatedTimer {
@@ -27,7 +27,7 @@ pub struct RepeatedTimer {
 }
 
 impl RepeatedTimer {
-    /// A stopped timer. `name` appears in log lines.
+    /// Creates a stopped timer. `name` identifies it in log messages.
     pub fn new(
         name: impl Into<String>,
         timer: Timer,
@@ -40,17 +40,17 @@ impl RepeatedTimer {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Ends the firings. A call that has begun is not waited for, and is the last.
+    /// Stops the timer. Does not wait for a call in progress.
     pub fn stop(&self) {
         self.inner.state.lock().disarm();
     }
 
-    /// Lets it run, and from a whole delay on also if it runs already. Does nothing if it is destroyed.
+    /// Starts the timer, or resets its delay if it is running. Does nothing after `destroy`.
     pub fn restart(&self) {
         self.restart_since(Duration::ZERO);
     }
 
-    /// The same, but so much of the first delay is over.
+    /// Restarts the timer with its first delay shortened by `elapsed`.
     pub fn restart_since(&self, elapsed: Duration) {
         let mut state = self.inner.state.lock();
         if !state.destroyed {
@@ -58,7 +58,7 @@ impl RepeatedTimer {
         }
     }
 
-    /// Stops it for ever. The [`Timer`] below goes on: others share it.
+    /// Stops the timer permanently. The shared [`Timer`] keeps running.
     pub fn destroy(&self) {
         let mut state = self.inner.state.lock();
         state.destroyed = true;
@@ -77,11 +77,12 @@ impl fmt::Debug for RepeatedTimer {
     }
 }
 
-/// A delay uniform in `[base, base + extra)`; just `base` if `extra` is zero. For an [`Adjust`]: the election timer and
-/// the vote timer draw every delay anew, or two candidates could collide for ever.
+/// Returns a uniformly distributed delay in `[base, base + extra)`, or `base` if `extra` is zero.
+///
+/// `stream` supplies random numbers. Used in an [`Adjust`] to randomize election timeouts.
 pub fn random_in(base: Duration, extra: Duration, mut stream: impl FnMut() -> u64) -> Duration {
     let extra = u64::try_from(extra.as_nanos()).unwrap_or(u64::MAX);
-    // The number as a fraction of 2^64, times the extra: less than one nanosecond away from uniform.
+    // Scale `extra` by a random fraction of 2^64. The error is below one nanosecond.
     let part = (u128::from(stream()) * u128::from(extra)) >> u64::BITS;
     base.saturating_add(Duration::from_nanos(part as u64))
 }
@@ -90,7 +91,7 @@ struct Inner {
     name: String,
     timer: Timer,
     on_trigger: Arc<dyn Fn() + Send + Sync>,
-    /// Never held during a call. Taken before the lock of the [`Timer`].
+    /// Never held during `on_trigger`. Lock order: before the [`Timer`]'s lock.
     state: Mutex<State>,
 }
 
@@ -112,7 +113,7 @@ impl State {
 }
 
 impl Inner {
-    /// Begins a new generation with a delay of which so much is over.
+    /// Begins a new generation and schedules its first firing.
     fn arm(self: &Arc<Self>, state: &mut State, elapsed: Duration) {
         state.disarm();
         self.schedule(state, elapsed);
@@ -122,7 +123,7 @@ impl Inner {
         let State { period, adjust, generation, .. } = state;
         let period = *period;
         let generation = *generation;
-        // A timer that cannot draw its delay must still fire, or the node would never stand for election again.
+        // Fall back to the period if `adjust` panics, or the node would never campaign again.
         let delay = guarded(self.timer.log(), &self.name, || adjust(period)).unwrap_or(period);
         let timer: Weak<Self> = Arc::downgrade(self);
         let fire = move || {

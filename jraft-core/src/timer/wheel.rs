@@ -1,19 +1,21 @@
-//! The hashed timing wheel as data, without a clock and without a thread (the buckets of `HashedWheelTimer`).
+//! A hashed timing wheel without a clock or a thread. Corresponds to the buckets of SOFAJRaft's
+//! `HashedWheelTimer`.
 //!
-//! Time is cut into ticks; tick `n` ends at `start + n * tick`. An entry belongs to the first tick that ends at or after
-//! its deadline and hangs in the slot `n % slots`, in a list that runs through a slab. Entries carry their absolute
-//! tick, not Java's count of remaining rounds, so a wheel that was not advanced for hours needs no catching up.
+//! Tick `n` ends at `start + n * tick`. An entry is due in the first tick that ends at or after its
+//! deadline, and is stored in slot `n % slots`, a linked list in a slab. Entries store their
+//! absolute tick instead of SOFAJRaft's remaining rounds, so advancing after a long pause does not
+//! visit every tick.
 
 use std::iter;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 
-/// Values waiting for their deadlines. Inserting and cancelling take constant time.
+/// A collection of values with deadlines. Insertion and cancellation take constant time.
 pub struct Wheel<T> {
     start: MonoTime,
     tick_nanos: u64,
-    /// The last tick that is over. Every entry is due after it, and no tick fires twice.
+    /// The last completed tick. Every entry is due after it, and no tick fires twice.
     tick: u64,
     slots: Vec<Slot>,
     /// One bit for each slot, set if it has entries.
@@ -25,7 +27,7 @@ pub struct Wheel<T> {
     len: usize,
 }
 
-/// Names one entry of the wheel that gave it out. It never names another one, even after its own is gone.
+/// Identifies an entry of a [`Wheel`]. A stale key never matches a later entry of that wheel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key {
     index: usize,
@@ -33,19 +35,21 @@ pub struct Key {
 }
 
 impl<T> Wheel<T> {
-    /// The length of a tick unless another is asked for.
+    /// The default tick duration.
     pub const DEFAULT_TICK: Duration = Duration::from_millis(1);
-    /// The number of slots unless another is asked for.
+    /// The default number of slots.
     pub const DEFAULT_SLOTS: usize = 2048;
 
-    /// An empty wheel whose first tick begins at `start`. `slots` is rounded up to a power of two.
+    /// Creates an empty wheel whose first tick begins at `start`.
+    ///
+    /// `slots` is rounded up to a power of two.
     ///
     /// # Panics
     ///
-    /// If `tick` or `slots` is zero.
+    /// Panics if `tick` or `slots` is zero.
     pub fn new(start: MonoTime, tick: Duration, slots: usize) -> Self {
-        assert!(!tick.is_zero(), "a tick takes time");
-        assert!(slots > 0, "a wheel has slots");
+        assert!(!tick.is_zero(), "tick must be non-zero");
+        assert!(slots > 0, "slots must be non-zero");
         let slots = slots.next_power_of_two();
         Self {
             start,
@@ -60,22 +64,23 @@ impl<T> Wheel<T> {
         }
     }
 
-    /// How many entries wait.
+    /// Returns the number of pending entries.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether none waits.
+    /// Returns whether there are no pending entries.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// When an entry with this deadline would fire: the end of the first tick that is not over and ends at or after it.
+    /// Returns when an entry with this deadline would fire: at the end of the first uncompleted
+    /// tick that ends at or after `deadline`.
     pub fn fires_at(&self, deadline: MonoTime) -> MonoTime {
         self.end_of(self.due_tick(deadline))
     }
 
-    /// Lets `value` wait for `deadline`. One that has passed means the next tick, as a tick never fires twice.
+    /// Inserts `value` with a deadline. A past deadline fires in the next tick.
     pub fn insert(&mut self, deadline: MonoTime, value: T) -> Key {
         let due = self.due_tick(deadline);
         let slot = self.slot_of(due);
@@ -94,17 +99,18 @@ impl<T> Wheel<T> {
         Key { index, id }
     }
 
-    /// Takes an entry out before it fires; `None` if it has fired or was cancelled.
+    /// Removes an entry and returns its value, or `None` if it has fired or was cancelled.
     pub fn cancel(&mut self, key: Key) -> Option<T> {
-        // The identity of an unused entry stays, but then there is no value to remove.
+        // A free entry keeps its ID, but has no value to remove.
         if self.entries.get(key.index)?.id != key.id {
             return None;
         }
         self.remove(key.index)
     }
 
-    /// Ends the ticks up to `now` and moves exactly the values due by then to the end of `fired`: in the order of their
-    /// ticks, within a tick as they were inserted. A `now` that lies in the past fires nothing.
+    /// Completes all ticks up to `now` and appends the due values to `fired`.
+    ///
+    /// Values are ordered by tick, then by insertion. A `now` in the past fires nothing.
     pub fn advance(&mut self, now: MonoTime, fired: &mut Vec<T>) {
         let over = now.as_nanos().saturating_sub(self.start.as_nanos()) / self.tick_nanos;
         while let Some(due) = self.next_due()
@@ -116,15 +122,15 @@ impl<T> Wheel<T> {
         self.tick = self.tick.max(over);
     }
 
-    /// When [`advance`](Self::advance) should be called next; `None` if nothing waits.
+    /// Returns when to call [`advance`](Self::advance) next, or `None` if the wheel is empty.
     ///
-    /// Never later than the first entry fires. It may be earlier if a cancelled entry shared that one's slot, once for
-    /// each such slot.
+    /// The result is never later than the first entry's firing time. It can be earlier, once for
+    /// each slot whose earliest entry was cancelled.
     pub fn next_deadline(&self) -> Option<MonoTime> {
         self.next_due().map(|due| self.end_of(due))
     }
 
-    /// Takes everything out, in no particular order.
+    /// Removes and returns all values, in no particular order.
     pub fn drain(&mut self) -> Vec<T> {
         (0..self.entries.len()).filter_map(|index| self.remove(index)).collect()
     }
@@ -143,14 +149,15 @@ impl<T> Wheel<T> {
         (tick & (self.slots.len() as u64 - 1)) as usize
     }
 
-    /// The first tick that may have entries. Far entries are not visited: their slot knows the earliest of them.
+    /// Returns the first tick that may have entries, visiting only slots and not their entries.
     fn next_due(&self) -> Option<u64> {
         let from = self.tick.saturating_add(1);
         let mut soonest = None;
         for slot in self.occupied_from(self.slot_of(from)) {
             let earliest = self.slots[slot].earliest;
             if earliest - from < self.slots.len() as u64 {
-                // Slots come in the order of this round's ticks, and what is due in later rounds comes after all of them.
+                // Slots are visited in tick order for this round, and later rounds come after all
+                // of them.
                 return Some(earliest);
             }
             soonest = Some(soonest.map_or(earliest, |soonest| earliest.min(soonest)));
@@ -158,16 +165,16 @@ impl<T> Wheel<T> {
         soonest
     }
 
-    /// The slots with entries, once around the wheel from `start`.
+    /// Iterates over the occupied slots, once around the wheel from `start`.
     fn occupied_from(&self, start: usize) -> impl Iterator<Item = usize> {
         let words = self.occupied.len();
         let before = (1_u64 << (start % WORD)) - 1;
-        (0..=words).flat_map(move |turn| {
-            let word = (start / WORD + turn) % words;
-            // The first word is seen twice: its end at the beginning, its beginning at the end.
-            let mask = match turn {
+        (0..=words).flat_map(move |round| {
+            let word = (start / WORD + round) % words;
+            // The first word is visited twice: its high bits first and its low bits last.
+            let mask = match round {
                 0 => !before,
-                turn if turn == words => before,
+                round if round == words => before,
                 _ => u64::MAX,
             };
             let mut bits = self.occupied[word] & mask;
@@ -237,7 +244,8 @@ impl<T> Wheel<T> {
 struct Slot {
     first: usize,
     last: usize,
-    /// No entry of the slot is due before. Exact until an entry is cancelled, and again after the slot fired.
+    /// Lower bound of the entries' ticks. Exact until an entry is cancelled, and again after the
+    /// slot fires.
     earliest: u64,
 }
 
@@ -250,11 +258,11 @@ struct Entry<T> {
     due: u64,
     prev: usize,
     next: usize,
-    /// `None` while unused; `next` then leads to the next unused entry.
+    /// `None` for a free entry, whose `next` then links the free list.
     value: Option<T>,
 }
 
-/// The index of no entry.
+/// The null index.
 const NIL: usize = usize::MAX;
 
 /// Bits in a word of the occupancy map.

@@ -1,6 +1,12 @@
-//! Threads that may block: the owner of the disk (`log`), the reader of old entries (`reader`), the owner of a state machine
-//! (`fsm`), the owner of snapshots (`snapshot`, and `fetch` for those of other nodes). Each is a
-//! [`lane::WorkerThread`]: it takes its work from a queue, and tells its node what came of it.
+//! Workers: threads for the blocking work that must stay off the event loop.
+//!
+//! - `log` writes the log and metadata, and `log::reader` reads old entries and snapshot files.
+//! - `fsm` calls the state machine.
+//! - `snapshot` writes and downloads snapshots.
+//!
+//! Each is a [`thread::WorkerThread`] that takes work from a queue and reports results to a node's
+//! [`Inbox`]. If the log, FSM or snapshot worker stops unexpectedly, its nodes fail and their
+//! callers get an error.
 
 pub(crate) mod fsm;
 pub(crate) mod log;
@@ -13,11 +19,11 @@ use jraft_spi::{RaftError, Status};
 use crate::raft::state::event::Event;
 use crate::sync::WorkQueue;
 
-/// The one way into a node: what others have to tell it, for its next turn. Bounded by what the node has asked for, and by the open
-/// requests of each connection.
+/// The events that wait for a node's next iteration. Bounded by the node's outstanding work and by
+/// each connection's limit on in-flight requests.
 pub(crate) type Inbox = WorkQueue<Event>;
 
-/// What a failed disk looks like to a node.
+/// Converts a storage error to an `EIO` status.
 pub(crate) fn disk_status(error: &StorageError) -> Status {
     Status::new(RaftError::EIO, error.to_string())
 }

@@ -1,4 +1,4 @@
-//! `WorkerThread`: a thread that may block, with a queue in front of it.
+//! A worker thread with a queue, common to all workers.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -8,32 +8,34 @@ use tokio::sync::watch;
 
 use crate::sync::WorkQueue;
 
-/// One thing for a lane to do.
+/// An item in a worker's queue.
 pub(crate) trait Work: Sized + Send + 'static {
-    /// The lane has ended, and will not do it. Dropped, it closes the channels of those who wait for an answer.
-    fn give_up(self) {}
+    /// Called instead of executing the item if the worker has stopped. The default drops the item,
+    /// which closes its reply channel, if any.
+    fn abandon(self) {}
 }
 
-/// What a lane does: the part in which lanes differ.
+/// The behavior of a worker.
 pub(crate) trait Worker: Send + 'static {
     type Work: Work;
 
-    fn carry_out(&mut self, work: Self::Work) -> impl Future<Output = ()> + Send;
+    fn execute(&mut self, work: Self::Work) -> impl Future<Output = ()> + Send;
 
-    /// Everything is done that waited when the last batch was taken from the queue.
+    /// Called after all items of a batch have been executed.
     fn end_batch(&mut self) {}
 
-    /// The queue is closed, and everything in it is done.
+    /// Called once the queue is closed and drained.
     fn close(&mut self) {}
 
-    /// The thread panicked in code of the application, or never began. What is left to do is given up after this.
+    /// Called if the worker panicked or never started. The remaining items are abandoned
+    /// afterwards.
     fn fail(&mut self);
 }
 
-/// The queue of a lane. Any thread may push work. The lane takes all work that waits, and does it in order.
+/// A handle to a worker. Any thread can push work, which the worker executes in order, in batches.
 pub(crate) struct WorkerThread<W> {
     pub(super) queue: Arc<WorkQueue<W>>,
-    /// Closed while no worker is there.
+    /// Has a receiver for as long as the worker exists.
     workers: watch::Sender<()>,
 }
 
@@ -44,7 +46,7 @@ impl<W> Default for WorkerThread<W> {
 }
 
 impl<W: Work> WorkerThread<W> {
-    /// Starts the thread. At [`Place::Loop`] it is a task, for work that does not block.
+    /// Spawns the worker. With [`Place::Loop`] it runs as an event loop task and must not block.
     pub(crate) fn start(
         &self,
         env: &Env,
@@ -55,7 +57,8 @@ impl<W: Work> WorkerThread<W> {
         env.spawn.spawn(name, place, Box::pin(self.run(worker)));
     }
 
-    /// What the thread does, until the lane is closed. Dropped earlier, it fails.
+    /// Returns the future that runs `worker` until the queue is closed. Dropping it earlier calls
+    /// [`Worker::fail`].
     pub(crate) fn run<T: Worker<Work = W>>(
         &self,
         worker: T,
@@ -69,19 +72,19 @@ impl<W: Work> WorkerThread<W> {
         self.push_or_join(work, |_, work| Some(work));
     }
 
-    /// The same, but `join` may take it into the last piece of work that waits.
+    /// Queues `work`, but first lets `join` merge it into the last queued item.
     pub(crate) fn push_or_join(&self, work: W, join: impl FnOnce(&mut W, W) -> Option<W>) {
-        if let Err(refused) = self.queue.push_or_join(work, join) {
-            refused.give_up();
+        if let Err(rejected) = self.queue.push_or_join(work, join) {
+            rejected.abandon();
         }
     }
 
-    /// Ends the lane when its queue is empty.
+    /// Stops the worker once it has drained its queue.
     pub(crate) fn close(&self) {
         self.queue.close();
     }
 
-    /// Resolves when the worker is gone, with all that it had.
+    /// Waits until the worker and its resources have been dropped.
     pub(crate) async fn ended(&self) {
         self.workers.closed().await;
     }
@@ -89,11 +92,11 @@ impl<W: Work> WorkerThread<W> {
 
 struct Running<T: Worker> {
     queue: Arc<WorkQueue<T::Work>>,
-    /// Taken from the queue, the next one last.
+    /// The rest of the current batch, in reverse order.
     batch: Vec<T::Work>,
     worker: T,
     is_done: bool,
-    /// The last field: dropped when everything else is closed.
+    /// Declared last, so that it is dropped after the worker.
     _present: watch::Receiver<()>,
 }
 
@@ -102,7 +105,7 @@ impl<T: Worker> Running<T> {
         while self.queue.take(&mut self.batch).await {
             self.batch.reverse();
             while let Some(work) = self.batch.pop() {
-                self.worker.carry_out(work).await;
+                self.worker.execute(work).await;
             }
             self.worker.end_batch();
         }
@@ -116,7 +119,7 @@ impl<T: Worker> Drop for Running<T> {
         if !self.is_done {
             let left = self.queue.abandon();
             self.worker.fail();
-            self.batch.drain(..).rev().chain(left).for_each(Work::give_up);
+            self.batch.drain(..).rev().chain(left).for_each(Work::abandon);
         }
     }
 }
@@ -130,11 +133,11 @@ mod tests {
     use super::*;
     use crate::sync::Mutex;
 
-    /// Writes down that it was given up.
+    /// Records its number when it is abandoned.
     struct Item(u32, Arc<Mutex<Vec<u32>>>);
 
     impl Work for Item {
-        fn give_up(self) {
+        fn abandon(self) {
             self.1.lock().push(self.0);
         }
     }
@@ -144,25 +147,25 @@ mod tests {
     impl Worker for Fragile {
         type Work = Item;
 
-        async fn carry_out(&mut self, item: Item) {
-            assert!(item.0 != 2, "on purpose");
+        async fn execute(&mut self, item: Item) {
+            assert!(item.0 != 2, "injected panic");
         }
 
         fn fail(&mut self) {}
     }
 
     #[test]
-    fn what_a_lane_leaves_undone_is_given_up_in_order() {
-        let lane = WorkerThread::default();
+    fn abandons_remaining_work_in_order_after_panic() {
+        let handle = WorkerThread::default();
         let left = Arc::<Mutex<Vec<u32>>>::default();
-        let push = |number| lane.push(Item(number, Arc::clone(&left)));
+        let push = |number| handle.push(Item(number, Arc::clone(&left)));
         (1..=4).for_each(push);
         let mut context = Context::from_waker(Waker::noop());
-        let mut run = Box::pin(lane.run(Fragile));
+        let mut run = Box::pin(handle.run(Fragile));
         let panic = catch_unwind(AssertUnwindSafe(|| run.as_mut().poll(&mut context)));
         assert!(panic.is_err());
         push(5);
         assert_eq!(*left.lock(), [3, 4, 5]);
-        assert!(pin!(lane.ended()).poll(&mut context).is_ready());
+        assert!(pin!(handle.ended()).poll(&mut context).is_ready());
     }
 }

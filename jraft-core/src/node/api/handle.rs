@@ -90,7 +90,7 @@ impl Node {
         if blocking && !self.inner.is_own_thread() {
             return self.inner.push(task, &WhenFull::Wait);
         }
-        self.inner.push(task, &WhenFull::GiveBack)
+        self.inner.push(task, &WhenFull::Reject)
     }
 
     /// Proposes a command, and returns a future for the state machine's reply.
@@ -134,7 +134,7 @@ impl Node {
     pub(crate) fn submit(&self, data: Bytes) -> Submitted {
         let (sender, receiver) = oneshot::channel();
         let task = Task::new(data).with_done(Done::wake(sender));
-        match self.inner.push(task, &WhenFull::GiveBack) {
+        match self.inner.push(task, &WhenFull::Reject) {
             Ok(()) => Submitted::queued(Arc::clone(&self.inner), receiver),
             Err(RejectedTask { task, reason }) => {
                 let waits = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
@@ -242,7 +242,7 @@ impl Node {
     pub async fn snapshot(&self) -> Result<LogId, AdminError> {
         self.check_running()?;
         let saved = self.inner.snapshot().await;
-        saved.map_err(|status| AdminError::after_submit(self.inner.refusal(status)))
+        saved.map_err(|status| AdminError::after_submit(self.inner.rejection(status)))
     }
 
     /// Waits until this node knows a leader that accepts proposals, and returns its ID.
@@ -368,20 +368,20 @@ impl Node {
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn inspect<R>(&self, f: impl FnOnce(&Inspector<'_>) -> R) -> R {
-        self.inner.peek(|state| f(&Inspector(state)))
+        self.inner.with_state(|state| f(&Inspector(state)))
     }
 
     /// Returns the number of event loop iterations. The state changes only when it increases.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn iterations(&self) -> u64 {
-        self.inner.turns.load(std::sync::atomic::Ordering::Relaxed)
+        self.inner.iterations.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Returns the number of fsyncs of the log and the Raft metadata. Groups that share a log
     /// engine share this count.
     pub fn fsyncs(&self) -> u64 {
-        self.inner.disks.lane.syncs()
+        self.inner.disks.log.syncs()
     }
 
     /// Returns the applied index.

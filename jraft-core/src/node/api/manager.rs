@@ -9,7 +9,7 @@ use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
 use super::handle::Node;
 use crate::node::file_service::FileService;
-use crate::node::leader_probe::Inquiries;
+use crate::node::leader_probe::LeaderProbes;
 use crate::raft::state::effect::ReplyTo;
 use crate::sync::RwLock;
 
@@ -21,7 +21,7 @@ pub struct NodeManager {
     nodes: RwLock<BTreeMap<GroupId, BTreeMap<PeerId, Node>>>,
     /// Serves snapshot files to other nodes.
     pub(crate) files: Arc<FileService>,
-    inquiries: Arc<Inquiries>,
+    probes: Arc<LeaderProbes>,
 }
 
 impl NodeManager {
@@ -139,6 +139,6 @@ impl RaftServerService for NodeManager {
         // Include nodes without a leader: a request from this leader may still be queued, and would
         // make them follow it.
         let may_follow = |node: &Node| node.leader().is_none_or(|peer| peer.endpoint() == leader);
-        self.inquiries.begin(leader, self.all().into_iter().filter(may_follow).collect());
+        self.probes.begin(leader, self.all().into_iter().filter(may_follow).collect());
     }
 }

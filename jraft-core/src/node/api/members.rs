@@ -25,8 +25,8 @@ impl Node {
     /// Returns [`Rejection::NotLeader`] or [`Rejection::NotMember`] if this node is not the leader.
     pub fn list_members(&self, only_alive: bool) -> Result<Configuration, Rejection> {
         let now = self.inner().env.clock.now();
-        let members = self.inner().peek(|state| state.list_members(only_alive, now));
-        members.map_err(|reason| self.refusal(&reason))
+        let members = self.inner().with_state(|state| state.list_members(only_alive, now));
+        members.map_err(|reason| self.rejection(&reason))
     }
 
     /// Changes the membership, and returns the new configuration once it is committed.
@@ -64,7 +64,7 @@ impl Node {
         match receiver.await {
             Ok(Ok(conf)) => Ok(conf),
             Ok(Err(ChangeError::Rejected(reason))) => {
-                Err(AdminError::Rejected(self.refusal(&reason)))
+                Err(AdminError::Rejected(self.rejection(&reason)))
             }
             Ok(Err(ChangeError::Unknown(reason))) => {
                 Err(AdminError::Unknown { status: reason.status() })
@@ -79,14 +79,14 @@ impl Node {
     /// Waits up to one election timeout for a new leader to commit its first entry. Before that, it
     /// would reject a membership change, for example right after a leadership transfer.
     async fn wait_until_settled(&self) {
-        if !self.inner().peek(NodeState::is_conf_settling) {
+        if !self.inner().with_state(NodeState::is_conf_settling) {
             return;
         }
         let node = Arc::clone(self.inner());
         let timeout = Duration::from_millis(node.options.election_timeout_ms);
         let settled = self.inner().wait_on_loop(async move {
             let deadline = node.env.clock.now() + timeout;
-            while node.env.clock.now() < deadline && node.peek(NodeState::is_conf_settling) {
+            while node.env.clock.now() < deadline && node.with_state(NodeState::is_conf_settling) {
                 node.env.sleep(SETTLE_POLL_INTERVAL).await;
             }
             Ok(())
@@ -160,7 +160,7 @@ impl Node {
     /// The request is submitted on the first poll. Dropping the future does not withdraw it.
     pub async fn cancel_change(&self) -> Result<(), AdminError> {
         self.check_running()?;
-        self.inner().ask(Event::CancelChange).await.map_err(AdminError::after_submit)
+        self.inner().request(Event::CancelChange).await.map_err(AdminError::after_submit)
     }
 
     /// Forces a new configuration on this node, without consensus.
@@ -189,14 +189,14 @@ impl Node {
         self.check_running()?;
         let conf = conf
             .validate_ports()
-            .map_err(|reason| self.refusal(&Reason::InvalidChange(reason.to_string())))?;
+            .map_err(|reason| self.rejection(&Reason::InvalidChange(reason.to_string())))?;
         self.inner()
-            .ask(|caller| Event::ResetPeers(conf, caller))
+            .request(|caller| Event::ResetPeers(conf, caller))
             .await
             .map_err(AdminError::after_submit)
     }
 
-    fn refusal(&self, reason: &Reason) -> Rejection {
-        self.inner().refusal(reason.status())
+    fn rejection(&self, reason: &Reason) -> Rejection {
+        self.inner().rejection(reason.status())
     }
 }

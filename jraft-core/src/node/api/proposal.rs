@@ -198,7 +198,7 @@ impl Submitted {
         task: Task,
         receiver: oneshot::Receiver<Outcome>,
     ) -> Self {
-        let waiter_id = node.proposals.number_future();
+        let waiter_id = node.proposals.new_waiter_id();
         let state = SubmitState::Waiting { task: Some(task), receiver, waiter_id };
         Self { state, node }
     }
@@ -245,7 +245,7 @@ impl Drop for Submitted {
     /// Removes the waker of a proposal that is still waiting for queue capacity.
     fn drop(&mut self) {
         if let SubmitState::Waiting { waiter_id, .. } = self.state {
-            self.node.proposals.forget_future(waiter_id);
+            self.node.proposals.remove_waiter(waiter_id);
         }
     }
 }

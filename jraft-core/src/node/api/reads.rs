@@ -44,11 +44,11 @@ impl ReadIndex {
     pub(in crate::node) fn new(node: &Arc<NodeImpl>, option: ReadOnlyOption) -> Self {
         let leased = if option == ReadOnlyOption::LeaseBased { node.leased_index() } else { None };
         if let Some(index) = leased {
-            node.meters.callers.leased_reads.add(1);
+            node.metrics.callers.leased_reads.add(1);
             return Self { state: ReadState::Ready(index), node: Arc::clone(node) };
         }
         let (sender, receiver) = oneshot::channel();
-        match Reader::new(sender, option, &node.readers.waiting, node.readers.most) {
+        match Reader::new(sender, option, &node.readers.waiting, node.readers.max_waiting) {
             Ok(reader) => {
                 let reads = Event::Reads(vec![ReadResponder::Local(reader)]);
                 // Concurrent reads are batched into one event, so they share one quorum check.
@@ -66,7 +66,7 @@ impl ReadIndex {
     }
 
     fn rejection(&self, status: Status) -> Rejection {
-        self.node.refusal(status)
+        self.node.rejection(status)
     }
 }
 
@@ -98,7 +98,7 @@ impl NodeImpl {
         let leased = |state: &NodeState| {
             state.leased_index(self.env.clock.now()).filter(|_| state.halted().is_none())
         };
-        let index = self.glance(leased)??;
+        let index = self.try_with_state(leased)??;
         (index <= self.view.applied()).then_some(index)
     }
 
@@ -121,12 +121,12 @@ impl NodeImpl {
                 }
             }
         }
-        let meters = &self.meters.callers;
-        let counted = if result.is_ok() { &meters.reads } else { &meters.failed_reads };
+        let metrics = &self.metrics.callers;
+        let counted = if result.is_ok() { &metrics.reads } else { &metrics.failed_reads };
         counted.add(local.len() as u64);
         let applied = self.view.applied();
         // A halted state machine may contain a partially applied entry, which must not be visible.
-        let result = self.view.why_halted().map_or(result, Err);
+        let result = self.view.halt_reason().map_or(result, Err);
         match result {
             Ok(index) if index > applied && !local.is_empty() => {
                 if NodeState::exceeds_read_lag(self.options.raft.max_read_index_lag, index, applied)

@@ -13,7 +13,7 @@ impl NodeImpl {
         if let Some((at, _)) = difference {
             self.inbox.offer(Event::StateDiverged(at));
         }
-        self.meters.set_state_divergence(difference.map(|(_, text)| text));
+        self.metrics.set_state_divergence(difference.map(|(_, text)| text));
     }
 }
 
@@ -26,15 +26,15 @@ impl Node {
         let now = node.env.clock.now();
         let mut report = NodeReport::new(self.status());
         report.wall_ms = node.env.wall_ms();
-        report.uptime_ms = in_millis(now.since(node.meters.started_at));
+        report.uptime_ms = in_millis(now.since(node.metrics.started_at));
         let applied = node.view.applied();
-        node.peek(|state| state.add_to_report(now, applied, &mut report));
+        node.with_state(|state| state.add_to_report(now, applied, &mut report));
         let (leader_known, changes) = node.view.leader_changes();
         report.leader_age_ms = in_millis(now.since(leader_known));
         report.leader_changes = changes;
         report.proposals.queued = node.proposals.len() as u64;
-        node.meters.add_to_report(&mut report);
-        node.disks.lane.meters.add_to_report(now, &mut report.log);
+        node.metrics.add_to_report(&mut report);
+        node.disks.log.metrics.add_to_report(now, &mut report.log);
         let changed = node.options.rows().into_iter().filter(|row| row.value != row.default);
         report.options = changed.map(|row| (row.name.to_owned(), row.value)).collect();
         report

@@ -46,7 +46,7 @@ impl NodeImpl {
         cause: Cause,
     ) -> Result<PeerId, AdminError> {
         let target = to.clone();
-        self.ask(|caller| Event::Transfer {
+        self.request(|caller| Event::Transfer {
             to: target,
             within: timeout,
             cause,
@@ -103,7 +103,7 @@ impl NodeImpl {
     /// The node stays active meanwhile, so it can vote for its successor and redirect clients.
     /// Concurrent callers all wait for the first one.
     pub(crate) async fn prepare_shutdown(&self) {
-        let mut is_done = self.life.handed_over.lock().await;
+        let mut is_done = self.lifecycle.transfer_done.lock().await;
         if std::mem::replace(&mut *is_done, true) {
             return;
         }

@@ -121,7 +121,7 @@ impl NodeImpl {
     /// Checks memory first: a leader can apply an entry before it has persisted the entry itself.
     async fn applied_entry(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
         self.check_readable(index)?;
-        if let Some(entry) = self.peek(|state| state.entry_in_memory(index)) {
+        if let Some(entry) = self.with_state(|state| state.entry_in_memory(index)) {
             return Ok(entry);
         }
         let read = self.read_from_disk(index).await;
@@ -136,7 +136,7 @@ impl NodeImpl {
         if self.view.role() >= Role::Shutting {
             return Err(shut_down());
         }
-        if index < self.peek(|state| state.first_log_index()) {
+        if index < self.with_state(|state| state.first_log_index()) {
             return Err(UserLogError::Compacted { index });
         }
         Ok(())
@@ -147,7 +147,7 @@ impl NodeImpl {
         let permit = Box::new(permit.map_err(|_| shut_down())?);
         let (reply, response) = oneshot::channel();
         let reader = Arc::clone(&self.disks.reader);
-        self.disks.read_lane.push(Job::Entry(EntryJob { reader, index, reply, _permit: permit }));
+        self.disks.read_thread.push(Job::Entry(EntryJob { reader, index, reply, _permit: permit }));
         let entries = response.await.map_err(|_| shut_down())?;
         let entries = entries.map_err(|error| unreadable(index, disk_status(&error).message()))?;
         let entry = entries.into_iter().find(|entry| entry.id.index == index);

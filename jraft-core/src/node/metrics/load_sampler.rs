@@ -27,8 +27,8 @@ impl LoadSampler {
         let is_first = self.next == MonoTime::ZERO;
         self.next = now + SAMPLE_INTERVAL;
         let mut log = LogReport::default();
-        node.disks.lane.meters.add_to_report(now, &mut log);
-        let apply = node.meters.fsm.apply();
+        node.disks.log.metrics.add_to_report(now, &mut log);
+        let apply = node.metrics.fsm.apply();
         let max_since = |now: &HistogramSnapshot, before: &HistogramSnapshot| {
             now.since(before).quantile(1.0).map_or(0, in_millis)
         };

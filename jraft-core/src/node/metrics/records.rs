@@ -67,7 +67,7 @@ impl NodeImpl {
         }
         let node = Arc::clone(self);
         let file = Box::new(move || node.render_dump(cause));
-        snapshots.lane.push(SnapshotCommand::Remember(file));
+        snapshots.thread.push(SnapshotCommand::SaveRecords(file));
     }
 
     /// Returns the name and content of a dump file: a header record that identifies the node, then

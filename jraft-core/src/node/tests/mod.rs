@@ -1,3 +1,3 @@
-//! A node that several threads use.
+//! Concurrency tests of a node.
 
 mod threads;

@@ -43,7 +43,7 @@ impl Transport {
     fn is(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::BuiltIn, Self::BuiltIn) => true,
-            (Self::Memory(one), Self::Memory(other)) => one.is(other),
+            (Self::Memory(one), Self::Memory(other)) => one.ptr_eq(other),
             (Self::Custom(one), Self::Custom(other)) => Arc::ptr_eq(one, other),
             _ => false,
         }

@@ -206,7 +206,7 @@ impl Runtime {
 
     /// Returns a histogram of timer lateness for each event loop.
     pub(crate) fn event_loop_lag(&self) -> Vec<HistogramSnapshot> {
-        self.inner.loops.iter().map(|event_loop| event_loop.timer.late()).collect()
+        self.inner.loops.iter().map(|event_loop| event_loop.timer.lag()).collect()
     }
 
     /// Returns a client that sends application requests to any address.

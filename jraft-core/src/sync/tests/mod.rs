@@ -1,4 +1,4 @@
-//! Schedules of threads, chosen by a test: the kit of all such tests, and those of the queue of a lane.
+//! Support for all shuttle tests, and the shuttle tests of `WorkQueue`.
 
 pub(crate) mod support;
 mod threads;

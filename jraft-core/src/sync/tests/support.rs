@@ -1,4 +1,4 @@
-//! Runs a test under many schedules of its threads, and an environment whose tasks are such threads.
+//! Runs a test under many thread schedules, with an `Env` whose tasks are shuttle threads.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -12,21 +12,22 @@ use shuttle::{Config, Runner, future};
 use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::sync::{Mutex, thread};
 
-/// Runs this many times as many schedules.
-const MORE: &str = "JRAFT_SCHEDULES";
-/// The same schedules in every run; `SHUTTLE_RANDOM_SEED` chooses others.
+/// Environment variable that multiplies the number of schedules.
+const MULTIPLIER_VAR: &str = "JRAFT_SCHEDULES";
+/// Fixed for reproducibility. `SHUTTLE_RANDOM_SEED` overrides it.
 const SEED: u64 = 7;
-/// How often priorities change in a schedule by priorities: most races need two or three changes.
+/// Bug depth of the PCT scheduler. Most races need two or three priority changes.
 const DEPTH: usize = 3;
-/// Decisions of a whole node need more than the default.
+/// Stack size in bytes. A node's handlers overflow the default.
 const STACK: usize = 1 << 18;
 
-/// Runs `test` under `schedules` random schedules, and under as many by changing priorities.
+/// Runs `test` under `schedules` random schedules and as many PCT schedules.
 ///
-/// A thread that waits when nobody is left to wake it is a failure. So is one that is left when the test ends, unless it
-/// is a task of a loop.
+/// A deadlock fails the test. So does a thread that outlives the test, unless it is an event loop
+/// task.
 pub(crate) fn explore(schedules: usize, test: impl Fn() + Send + Sync + 'static) {
-    let more = std::env::vars().find(|(name, _)| name == MORE).and_then(|(_, n)| n.parse().ok());
+    let more =
+        std::env::vars().find(|(name, _)| name == MULTIPLIER_VAR).and_then(|(_, n)| n.parse().ok());
     let schedules = schedules * more.unwrap_or(1);
     let test = Arc::new(test);
     run(RandomScheduler::new_from_seed(SEED, schedules), &test);
@@ -40,15 +41,15 @@ fn run(scheduler: impl Scheduler + 'static, test: &Arc<impl Fn() + Send + Sync +
     Runner::new(scheduler, config).run(move || test());
 }
 
-/// What a thread does.
+/// The body of a thread.
 pub(crate) type Call<R = ()> = Box<dyn FnOnce() -> R + Send>;
 
-/// Does all of `calls` at once, each on a thread of its own, to their end.
+/// Runs each call on its own thread and returns the results.
 pub(crate) fn at_once<R: Send + 'static, const N: usize>(calls: [Call<R>; N]) -> [R; N] {
     calls.map(thread::spawn).map(|thread| thread.join().unwrap())
 }
 
-/// A number that all threads of a test see.
+/// A counter shared between threads.
 #[derive(Clone, Default)]
 pub(crate) struct Count(Arc<AtomicUsize>);
 
@@ -62,18 +63,18 @@ impl Count {
     }
 }
 
-/// An environment whose tasks are threads, also those of its loop: they meet more often than on a real one. Its time is
-/// moved by hand.
-pub(crate) fn env() -> (Env, Arc<HandClock>) {
-    let clock = Arc::new(HandClock::default());
+/// Returns an environment with a manual clock. Even event loop tasks run as separate threads, which
+/// allows more interleavings than in production.
+pub(crate) fn env() -> (Env, Arc<ManualClock>) {
+    let clock = Arc::new(ManualClock::default());
     let log = slog::Logger::root(slog::Discard, slog::o!());
     let env = Env::new(clock.clone(), Arc::new(SeededRng::new(1)), Arc::new(Threads), log);
     (env, clock)
 }
 
-/// A clock moved by hand.
+/// A clock that only advances when the test calls `pass`.
 #[derive(Default)]
-pub(crate) struct HandClock(Arc<Mutex<Time>>);
+pub(crate) struct ManualClock(Arc<Mutex<Time>>);
 
 #[derive(Default)]
 struct Time {
@@ -81,7 +82,7 @@ struct Time {
     sleepers: Vec<Waker>,
 }
 
-impl HandClock {
+impl ManualClock {
     pub(crate) fn pass(&self, time: Duration) {
         let mut all = self.0.lock();
         all.now = all.now + time;
@@ -91,7 +92,7 @@ impl HandClock {
     }
 }
 
-impl Clock for HandClock {
+impl Clock for ManualClock {
     fn now(&self) -> MonoTime {
         self.0.lock().now
     }

@@ -1,4 +1,4 @@
-//! The queue of a lane, under many schedules.
+//! Shuttle tests of `WorkQueue`.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use shuttle::future::block_on;
 use super::support::{Call, at_once, explore};
 use crate::sync::{WorkQueue, thread};
 
-/// What is pushed comes out once and in order, or comes back; and the lane ends.
+/// Each item is either taken once, in order, or rejected.
 #[test]
-fn a_lane_takes_all_that_it_accepted_and_ends() {
+fn worker_drains_accepted_work_and_stops() {
     explore(3_000, || {
         let queue = Arc::new(WorkQueue::default());
-        let lane = Arc::clone(&queue);
-        let lane = thread::spawn(move || {
+        let worker = Arc::clone(&queue);
+        let worker = thread::spawn(move || {
             let (mut all, mut some) = (Vec::new(), Vec::new());
-            while block_on(lane.take(&mut some)) {
+            while block_on(worker.take(&mut some)) {
                 all.append(&mut some);
             }
             all
@@ -32,7 +32,7 @@ fn a_lane_takes_all_that_it_accepted_and_ends() {
             })
         };
         let accepted = at_once([push(0), push(10), close]);
-        let taken = lane.join().unwrap();
+        let taken = worker.join().unwrap();
         for accepted in &accepted[..2] {
             let mine: Vec<u32> =
                 taken.iter().copied().filter(|work| accepted.contains(work)).collect();
@@ -42,15 +42,15 @@ fn a_lane_takes_all_that_it_accepted_and_ends() {
     });
 }
 
-/// Without a push after it, too, an end is noticed: by a lane that waits, and by one that comes late.
+/// `close` alone stops the worker, whether or not it is already waiting.
 #[test]
-fn an_idle_lane_ends() {
+fn idle_worker_stops_on_close() {
     explore(1_000, || {
         let queue = Arc::new(WorkQueue::<()>::default());
-        let lane = Arc::clone(&queue);
-        let lane = thread::spawn(move || block_on(lane.take(&mut Vec::new())));
+        let worker = Arc::clone(&queue);
+        let worker = thread::spawn(move || block_on(worker.take(&mut Vec::new())));
         queue.close();
-        assert!(!lane.join().unwrap());
+        assert!(!worker.join().unwrap());
         assert_eq!(queue.push(()), Err(()));
     });
 }

@@ -1,8 +1,8 @@
-//! The conformance list of the timers (T-TIM), on a clock that stands still unless a test moves it.
+//! Timer tests on a manual clock.
 //!
-//! 1 to 9 are in `repeated`, 10 to 19 in `driver`. Not here: 3 and 15 are about a call at once and about a
-//! limit of waiting jobs, which no node needs; 20 to 27 are about other utilities. Of 14, "stop from a
-//! callback fails" does not hold by intention: Java would wait for its own thread, ours has none.
+//! SOFAJRaft's tests of `runOnceNow` and of the pending-timeout limit have no counterpart, since
+//! nodes need neither. Stopping a timer from a job fails in SOFAJRaft, which would join its own
+//! thread, and is allowed here.
 
 mod driver;
 mod repeated;

@@ -1,4 +1,4 @@
-//! T-TIM 1 to 9: the repeated timer.
+//! Tests of `RepeatedTimer`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,133 +7,133 @@ use std::time::Duration;
 
 use jraft_spi::env::{Rng, SeededRng};
 
-use super::support::World;
+use super::support::TestEnv;
 use crate::sync::Mutex;
 use crate::timer::{Adjust, RepeatedTimer, Timer, random_in};
 
-/// A repeated timer of 50 ms that counts its calls.
-struct Bench {
-    world: World,
+/// A timer with a 50 ms period that counts its calls.
+struct Fixture {
+    test_env: TestEnv,
     timer: RepeatedTimer,
     calls: Arc<AtomicUsize>,
 }
 
 type Hook = Box<dyn Fn(&RepeatedTimer) + Send + Sync>;
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         Self::with(Box::new(|period| period), Box::new(|_| {}))
     }
 
-    /// `during` is done in each call, after it was counted.
+    /// Creates a fixture that runs `during` in each call, after counting it.
     fn during(during: impl Fn(&RepeatedTimer) + Send + Sync + 'static) -> Self {
         Self::with(Box::new(|period| period), Box::new(during))
     }
 
     fn with(adjust: Adjust, during: Hook) -> Self {
-        let world = World::new();
-        let timer = world.timer();
-        Self::on(world, timer, adjust, during)
+        let test_env = TestEnv::new();
+        let timer = test_env.timer();
+        Self::on(test_env, timer, adjust, during)
     }
 
-    fn on(world: World, timer: Timer, adjust: Adjust, during: Hook) -> Self {
+    fn on(test_env: TestEnv, timer: Timer, adjust: Adjust, during: Hook) -> Self {
         let calls = Arc::new(AtomicUsize::new(0));
         let itself: Arc<Mutex<Option<RepeatedTimer>>> = Arc::default();
         let (count, me) = (calls.clone(), itself.clone());
         let on_trigger = move || {
             count.fetch_add(1, Ordering::SeqCst);
-            let timer = me.lock().clone().expect("the timer is made before it fires");
+            let timer = me.lock().clone().expect("set before the timer starts");
             during(&timer);
         };
         let period = Duration::from_millis(50);
         let timer = RepeatedTimer::new("test", timer, period, adjust, Arc::new(on_trigger));
         *itself.lock() = Some(timer.clone());
-        Self { world, timer, calls }
+        Self { test_env, timer, calls }
     }
 
-    /// How often it calls within `ms` milliseconds.
+    /// Advances the clock by `ms` milliseconds and returns the number of calls in that time.
     fn calls_in(&self, ms: u64) -> usize {
         let before = self.calls.load(Ordering::SeqCst);
-        self.world.pass_ms(ms);
+        self.test_env.pass_ms(ms);
         self.calls.load(Ordering::SeqCst) - before
     }
 }
 
 #[test]
-fn t_tim_1_start_trigger() {
-    let bench = Bench::new();
-    assert_eq!(bench.calls_in(1_000), 0, "made is not started");
-    bench.timer.restart();
-    assert_eq!(bench.calls_in(49), 0);
-    assert_eq!(bench.calls_in(951), 20);
+fn fires_periodically_once_started() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.calls_in(1_000), 0, "a new timer is stopped");
+    fixture.timer.restart();
+    assert_eq!(fixture.calls_in(49), 0);
+    assert_eq!(fixture.calls_in(951), 20);
 }
 
 #[test]
-fn t_tim_2_stop_start() {
-    let bench = Bench::new();
-    bench.timer.restart();
-    assert_eq!(bench.calls_in(1_000), 20);
-    bench.timer.stop();
-    bench.timer.stop();
-    assert_eq!(bench.calls_in(1_000), 0);
-    bench.timer.restart();
-    assert_eq!(bench.calls_in(1_000), 20);
+fn resumes_after_stop_and_restart() {
+    let fixture = Fixture::new();
+    fixture.timer.restart();
+    assert_eq!(fixture.calls_in(1_000), 20);
+    fixture.timer.stop();
+    fixture.timer.stop();
+    assert_eq!(fixture.calls_in(1_000), 0);
+    fixture.timer.restart();
+    assert_eq!(fixture.calls_in(1_000), 20);
 }
 
 #[test]
-fn a_delay_that_began_before_ends_earlier() {
-    let bench = Bench::new();
-    bench.timer.restart_since(Duration::from_millis(30));
-    assert_eq!(bench.calls_in(25), 1);
-    assert_eq!(bench.calls_in(40), 0, "only the first one");
-    bench.timer.restart_since(Duration::from_secs(9));
-    assert_eq!(bench.calls_in(5), 1);
+fn restart_since_shortens_the_first_delay() {
+    let fixture = Fixture::new();
+    fixture.timer.restart_since(Duration::from_millis(30));
+    assert_eq!(fixture.calls_in(25), 1);
+    assert_eq!(fixture.calls_in(40), 0, "only the first delay is shortened");
+    fixture.timer.restart_since(Duration::from_secs(9));
+    assert_eq!(fixture.calls_in(5), 1);
 }
 
 #[test]
-fn t_tim_4_destroy() {
-    let bench = Bench::new();
-    bench.timer.restart();
-    bench.timer.destroy();
-    bench.timer.restart();
-    assert_eq!(bench.calls_in(1_000), 0);
+fn destroyed_timer_ignores_restart() {
+    let fixture = Fixture::new();
+    fixture.timer.restart();
+    fixture.timer.destroy();
+    fixture.timer.restart();
+    assert_eq!(fixture.calls_in(1_000), 0);
 }
 
 #[test]
-fn t_tim_4_destroy_during_a_call() {
-    let bench = Bench::during(|timer| {
+fn destroy_in_callback_is_final() {
+    let fixture = Fixture::during(|timer| {
         timer.destroy();
         timer.restart();
     });
-    bench.timer.restart();
-    assert_eq!(bench.calls_in(1_000), 1);
+    fixture.timer.restart();
+    assert_eq!(fixture.calls_in(1_000), 1);
 }
 
 #[test]
-fn t_tim_5_adjust_timeout() {
-    let asked = Arc::new(Mutex::new(Vec::new()));
-    let note = asked.clone();
+fn adjust_sets_each_delay() {
+    let periods = Arc::new(Mutex::new(Vec::new()));
+    let recorded = periods.clone();
     let adjust = move |period| {
-        note.lock().push(period);
+        recorded.lock().push(period);
         Duration::from_millis(100)
     };
-    let bench = Bench::with(Box::new(adjust), Box::new(|_| {}));
-    bench.timer.restart();
-    assert_eq!(bench.calls_in(1_000), 10);
-    assert_eq!(*asked.lock(), [Duration::from_millis(50); 11], "before each round, the first too");
+    let fixture = Fixture::with(Box::new(adjust), Box::new(|_| {}));
+    fixture.timer.restart();
+    assert_eq!(fixture.calls_in(1_000), 10);
+    assert_eq!(*periods.lock(), [Duration::from_millis(50); 11], "adjust runs before every delay");
 }
 
 #[test]
-fn t_tim_6_reset() {
-    let bench = Bench::new();
+fn restart_resets_the_delay() {
+    let fixture = Fixture::new();
     let step = |_| {
-        bench.timer.restart();
-        bench.calls_in(80)
+        fixture.timer.restart();
+        fixture.calls_in(80)
     };
-    assert_eq!((0..10).map(step).sum::<usize>(), 10, "each begins a whole delay");
+    assert_eq!((0..10).map(step).sum::<usize>(), 10, "each restart begins a full delay");
 }
 
-/// What makes a second chain of firings in Java (L-01).
+/// Operations that leave two pending firings in SOFAJRaft when they run during a call.
 const RENEWALS: [fn(&RepeatedTimer); 3] = [
     |timer| timer.restart(),
     |timer| {
@@ -147,8 +147,8 @@ const RENEWALS: [fn(&RepeatedTimer); 3] = [
     },
 ];
 
-/// Every way to renew, in every call or in every seventh: a second chain that appears is ended by the next renewal, and
-/// shows only if there is none.
+/// Runs `check` for each renewal, applied in every call and in every seventh. The next renewal
+/// would cancel a duplicate firing, so it only shows in the calls without one.
 fn check_renewals(check: impl Fn(fn(&RepeatedTimer), usize)) {
     for renew in RENEWALS {
         check(renew, 1);
@@ -157,31 +157,31 @@ fn check_renewals(check: impl Fn(fn(&RepeatedTimer), usize)) {
 }
 
 #[test]
-fn t_tim_7_renewed_in_its_own_call() {
+fn restart_in_callback_keeps_the_rate() {
     check_renewals(|renew, every| {
         let calls = AtomicUsize::new(0);
-        let bench = Bench::during(move |timer| {
+        let fixture = Fixture::during(move |timer| {
             if (calls.fetch_add(1, Ordering::SeqCst) + 1).is_multiple_of(every) {
                 renew(timer);
             }
         });
-        bench.timer.restart();
-        assert_eq!(bench.calls_in(1_000), 20);
+        fixture.timer.restart();
+        assert_eq!(fixture.calls_in(1_000), 20);
     });
 }
 
 #[test]
-fn t_tim_8_renewed_by_another_thread_during_a_call() {
+fn concurrent_restart_during_callback_keeps_the_rate() {
     check_renewals(|renew, every| {
         let (called, call) = mpsc::channel();
         let (release, released) = mpsc::channel();
         let (end, released) = (called.clone(), Mutex::new(released));
-        let bench = Bench::during(move |_| {
+        let fixture = Fixture::during(move |_| {
             called.send(true).unwrap();
             released.lock().recv().unwrap();
         });
-        bench.timer.restart();
-        let timer = bench.timer.clone();
+        fixture.timer.restart();
+        let timer = fixture.timer.clone();
         let calls = std::thread::scope(|scope| {
             scope.spawn(move || {
                 let mut calls = 0_usize;
@@ -193,7 +193,7 @@ fn t_tim_8_renewed_by_another_thread_during_a_call() {
                     release.send(()).unwrap();
                 }
             });
-            let calls = bench.calls_in(1_000);
+            let calls = fixture.calls_in(1_000);
             end.send(false).unwrap();
             calls
         });
@@ -202,29 +202,29 @@ fn t_tim_8_renewed_by_another_thread_during_a_call() {
 }
 
 #[test]
-fn t_tim_9_a_panic_keeps_the_timer_alive() {
-    let bench = Bench::during(|_| panic!("in a call"));
-    bench.timer.restart();
-    assert_eq!((bench.calls_in(500), bench.world.log_lines()), (10, 10));
+fn callback_panic_does_not_stop_the_timer() {
+    let fixture = Fixture::during(|_| panic!("in a call"));
+    fixture.timer.restart();
+    assert_eq!((fixture.calls_in(500), fixture.test_env.log_lines()), (10, 10));
 }
 
 #[test]
-fn t_tim_9_a_panic_in_adjust_means_the_period() {
-    let bench = Bench::with(Box::new(|_| panic!("in adjust")), Box::new(|_| {}));
-    bench.timer.restart();
-    assert_eq!(bench.calls_in(500), 10);
+fn adjust_panic_falls_back_to_the_period() {
+    let fixture = Fixture::with(Box::new(|_| panic!("in adjust")), Box::new(|_| {}));
+    fixture.timer.restart();
+    assert_eq!(fixture.calls_in(500), 10);
 }
 
 #[test]
 fn a_stopped_timer_does_not_fire_late() {
-    // Both expire in the same tick, and the call of the first stops the second.
-    let world = World::new();
-    let below = world.timer();
+    // Both timers expire in the same tick, and the first one's callback stops the second.
+    let test_env = TestEnv::new();
+    let driver = test_env.timer();
     let later: Arc<Mutex<Option<RepeatedTimer>>> = Arc::default();
     let stop = later.clone();
     let stop = move |_: &RepeatedTimer| stop.lock().as_ref().unwrap().stop();
-    let first = Bench::on(world, below.clone(), Box::new(|period| period), Box::new(stop));
-    let second = Bench::on(World::new(), below, Box::new(|period| period), Box::new(|_| {}));
+    let first = Fixture::on(test_env, driver.clone(), Box::new(|period| period), Box::new(stop));
+    let second = Fixture::on(TestEnv::new(), driver, Box::new(|period| period), Box::new(|_| {}));
     *later.lock() = Some(second.timer.clone());
     first.timer.restart();
     second.timer.restart();
@@ -233,18 +233,18 @@ fn a_stopped_timer_does_not_fire_late() {
 }
 
 #[test]
-fn a_stop_in_the_call_is_the_end() {
-    let bench = Bench::during(RepeatedTimer::stop);
-    bench.timer.restart();
-    assert_eq!(bench.calls_in(1_000), 1);
-    bench.timer.restart();
-    assert_eq!(bench.calls_in(1_000), 1);
+fn stop_in_callback_prevents_the_next_firing() {
+    let fixture = Fixture::during(RepeatedTimer::stop);
+    fixture.timer.restart();
+    assert_eq!(fixture.calls_in(1_000), 1);
+    fixture.timer.restart();
+    assert_eq!(fixture.calls_in(1_000), 1);
 }
 
 #[test]
-fn without_a_handle_it_is_stopped() {
-    let world = World::new();
-    let below = world.timer();
+fn dropping_last_handle_cancels_the_firing() {
+    let test_env = TestEnv::new();
+    let driver = test_env.timer();
     let trigger = Arc::new(AtomicUsize::new(0));
     let count = trigger.clone();
     let on_trigger = move || {
@@ -252,33 +252,33 @@ fn without_a_handle_it_is_stopped() {
     };
     let period = Duration::from_millis(50);
     let timer =
-        RepeatedTimer::new("t", below.clone(), period, Box::new(|p| p), Arc::new(on_trigger));
+        RepeatedTimer::new("t", driver.clone(), period, Box::new(|p| p), Arc::new(on_trigger));
     timer.restart();
-    assert_eq!(below.pending(), 1);
+    assert_eq!(driver.pending(), 1);
     drop(timer);
-    assert_eq!(below.pending(), 0);
-    world.pass_ms(1_000);
+    assert_eq!(driver.pending(), 0);
+    test_env.pass_ms(1_000);
     assert_eq!(trigger.load(Ordering::SeqCst), 0);
 }
 
 #[test]
-fn s0_20_random_delays_are_uniform() {
-    // S0-20, through the whole timer: ten thousand rounds of the election timer's defaults.
+fn random_delays_are_uniform() {
+    // Runs 10,000 rounds with the default election timeout settings.
     const ROUNDS: usize = 10_000;
-    let world = World::new();
-    let (timer, clock) = (world.timer(), world.env.clock.clone());
+    let test_env = TestEnv::new();
+    let (timer, clock) = (test_env.timer(), test_env.env.clock.clone());
     let mut stream = SeededRng::new(20).stream("election");
     let rounds = Arc::new(Mutex::new(Vec::new()));
-    let note = rounds.clone();
+    let recorded = rounds.clone();
     let second = Duration::from_secs(1);
     let adjust = move |_| {
         let delay = random_in(second, second, &mut stream);
-        note.lock().push((clock.now(), delay));
+        recorded.lock().push((clock.now(), delay));
         delay
     };
-    let bench = Bench::on(world, timer, Box::new(adjust), Box::new(|_| {}));
-    bench.timer.restart();
-    while bench.calls_in(1_000_000) > 0 && bench.calls.load(Ordering::SeqCst) < ROUNDS {}
+    let fixture = Fixture::on(test_env, timer, Box::new(adjust), Box::new(|_| {}));
+    fixture.timer.restart();
+    while fixture.calls_in(1_000_000) > 0 && fixture.calls.load(Ordering::SeqCst) < ROUNDS {}
     let rounds = rounds.lock();
     for round in rounds.windows(2) {
         let (delay, took) = (round[0].1, round[1].0.since(round[0].0));
@@ -290,7 +290,7 @@ fn s0_20_random_delays_are_uniform() {
         assert!((1_000..2_000).contains(&delay.as_millis()), "{delay:?}");
         buckets[(delay.as_millis() - 1_000) as usize / 50] += 1;
     }
-    // Chi-square with 19 degrees of freedom: above 43.8 once in a thousand seeds, and this seed is fixed.
+    // Chi-square test with 19 degrees of freedom; 43.8 is p = 0.001. The seed is fixed.
     let expected = (ROUNDS / buckets.len()) as f64;
     let chi: f64 = buckets.iter().map(|&n| (f64::from(n) - expected).powi(2) / expected).sum();
     assert!(chi < 43.8, "{chi}: {buckets:?}");

@@ -1,4 +1,4 @@
-//! A clock moved by hand, an executor with one thread, and a logger that counts.
+//! A manual clock, a single-threaded executor and a logger that counts lines.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -13,17 +13,17 @@ use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner}
 use crate::sync::Mutex;
 use crate::timer::Timer;
 
-/// One loop and its time.
-pub(super) struct World {
+/// An event loop on virtual time.
+pub(super) struct TestEnv {
     pub(super) env: Env,
     clock: Arc<VirtualClock>,
     tasks: Arc<Tasks>,
     log_lines: Arc<AtomicUsize>,
 }
 
-impl World {
+impl TestEnv {
     pub(super) fn new() -> Self {
-        // Not zero, so that a deadline that forgets the start of the clock shows.
+        // Start at a non-zero time to expose deadlines that ignore the clock's origin.
         let time = Time { now: MonoTime::from_nanos(12_345_678), ..Time::default() };
         let clock = Arc::new(VirtualClock { time: Arc::new(Mutex::new(time)) });
         let tasks = Arc::new(Tasks::default());
@@ -41,7 +41,7 @@ impl World {
         self.clock.now()
     }
 
-    /// Lets time pass, and everything happen that happens meanwhile.
+    /// Advances the clock by `time`, running all tasks that become ready.
     pub(super) fn pass(&self, time: Duration) {
         let end = self.now() + time;
         self.tasks.run();
@@ -54,7 +54,7 @@ impl World {
         self.pass(Duration::from_millis(ms));
     }
 
-    /// How often a task began to sleep.
+    /// Returns the number of sleeps started so far.
     pub(super) fn sleeps(&self) -> u64 {
         self.clock.time.lock().sleeps
     }
@@ -69,7 +69,7 @@ impl World {
     }
 }
 
-/// Sleeps reach back to the time.
+/// A clock whose state is shared with its `Sleep` futures.
 struct VirtualClock {
     time: Arc<Mutex<Time>>,
 }
@@ -82,7 +82,8 @@ struct Time {
 }
 
 impl VirtualClock {
-    /// Goes on to the next sleepers and wakes them; without any up to `end` goes there, and returns false.
+    /// Advances to the next deadline and wakes its sleepers. If there is none up to `end`, advances
+    /// to `end` and returns `false`.
     fn step(&self, end: MonoTime) -> bool {
         let mut time = self.time.lock();
         let next = time.sleepers.keys().next().map(|key| key.0).filter(|at| *at <= end);
@@ -162,15 +163,15 @@ impl Spawner for Tasks {
 }
 
 impl Tasks {
-    /// Polls what is ready, in turns, until nothing is.
+    /// Polls tasks until none is ready.
     fn run(&self) {
         loop {
             let ready = |task: &mut Task| task.ready.0.swap(false, Ordering::SeqCst);
-            let turn: Vec<Task> = self.0.lock().extract_if(.., ready).collect();
-            if turn.is_empty() {
+            let round: Vec<Task> = self.0.lock().extract_if(.., ready).collect();
+            if round.is_empty() {
                 return;
             }
-            for mut task in turn {
+            for mut task in round {
                 let waker = Waker::from(task.ready.clone());
                 if task.future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
                     self.0.lock().push(task);

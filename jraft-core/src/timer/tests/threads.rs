@@ -1,4 +1,4 @@
-//! Timers that are started, stopped and fired by several threads.
+//! Shuttle tests of timers that several threads start, stop and fire.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,23 +6,23 @@ use std::time::Duration;
 use shuttle::future::block_on;
 use tokio::sync::oneshot;
 
-use crate::sync::tests::support::{Call, Count, HandClock, at_once, env, explore};
+use crate::sync::tests::support::{Call, Count, ManualClock, at_once, env, explore};
 use crate::sync::thread;
 use crate::timer::{RepeatedTimer, Timer};
 
 const PERIOD: Duration = Duration::from_millis(50);
-/// Enough for what is due at the end of a tick.
+/// Margin for deadlines that are rounded up to a tick.
 const TICKS: Duration = Duration::from_millis(2);
 
-/// A repeated timer that counts.
-struct Bench {
-    clock: Arc<HandClock>,
+/// A repeated timer that counts its calls.
+struct Fixture {
+    clock: Arc<ManualClock>,
     driver: Timer,
     timer: RepeatedTimer,
     calls: Count,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let (env, clock) = env();
         let driver = Timer::start(&env);
@@ -48,7 +48,7 @@ impl Bench {
         self.calls.get()
     }
 
-    /// Lets time pass, and waits until all that is due by then has run.
+    /// Advances the clock and waits until all due jobs have run.
     fn settle(&self, time: Duration) {
         let (sender, ran) = oneshot::channel();
         let job = Box::new(move || sender.send(()).unwrap());
@@ -59,45 +59,45 @@ impl Bench {
 }
 
 #[test]
-fn after_a_stop_at_most_the_call_that_had_begun_is_made() {
+fn at_most_one_callback_runs_after_stop() {
     explore(1_000, || {
-        let bench = Bench::new();
-        bench.timer.restart();
-        let (calls, stopped) = (bench.calls.clone(), Count::default());
-        let note = stopped.clone();
-        let stop = bench.of(move |timer| {
+        let fixture = Fixture::new();
+        fixture.timer.restart();
+        let (calls, stopped) = (fixture.calls.clone(), Count::default());
+        let recorded = stopped.clone();
+        let stop = fixture.of(move |timer| {
             timer.stop();
-            note.add(calls.get());
+            recorded.add(calls.get());
         });
-        at_once([bench.pass(2), stop]);
-        bench.settle(Duration::ZERO);
-        let calls = bench.calls();
+        at_once([fixture.pass(2), stop]);
+        fixture.settle(Duration::ZERO);
+        let calls = fixture.calls();
         assert!(calls <= stopped.get() + 1);
-        assert_eq!(bench.driver.pending(), 0);
-        bench.settle(10 * PERIOD);
-        assert_eq!(bench.calls(), calls);
+        assert_eq!(fixture.driver.pending(), 0);
+        fixture.settle(10 * PERIOD);
+        assert_eq!(fixture.calls(), calls);
     });
 }
 
 #[test]
-fn there_is_one_chain_of_firings_however_it_was_begun() {
+fn concurrent_restarts_leave_one_pending_firing() {
     explore(1_000, || {
-        let bench = Bench::new();
-        bench.timer.restart();
+        let fixture = Fixture::new();
+        fixture.timer.restart();
         at_once([
-            bench.pass(2),
-            bench.of(RepeatedTimer::restart),
-            bench.of(|timer| {
+            fixture.pass(2),
+            fixture.of(RepeatedTimer::restart),
+            fixture.of(|timer| {
                 timer.stop();
                 timer.restart();
             }),
         ]);
-        bench.settle(Duration::ZERO);
+        fixture.settle(Duration::ZERO);
         for _ in 0..2 {
-            assert_eq!(bench.driver.pending(), 1);
-            let before = bench.calls();
-            bench.settle(PERIOD + TICKS);
-            assert_eq!(bench.calls(), before + 1);
+            assert_eq!(fixture.driver.pending(), 1);
+            let before = fixture.calls();
+            fixture.settle(PERIOD + TICKS);
+            assert_eq!(fixture.calls(), before + 1);
         }
     });
 }
@@ -105,24 +105,24 @@ fn there_is_one_chain_of_firings_however_it_was_begun() {
 #[test]
 fn a_destroyed_timer_never_fires_again() {
     explore(1_000, || {
-        let bench = Bench::new();
-        bench.timer.restart();
+        let fixture = Fixture::new();
+        fixture.timer.restart();
         at_once([
-            bench.pass(2),
-            bench.of(RepeatedTimer::destroy),
-            bench.of(RepeatedTimer::restart),
-            bench.of(RepeatedTimer::destroy),
+            fixture.pass(2),
+            fixture.of(RepeatedTimer::destroy),
+            fixture.of(RepeatedTimer::restart),
+            fixture.of(RepeatedTimer::destroy),
         ]);
-        bench.settle(PERIOD + TICKS);
-        assert_eq!(bench.driver.pending(), 0);
-        let calls = bench.calls();
-        bench.settle(10 * PERIOD);
-        assert_eq!(bench.calls(), calls);
+        fixture.settle(PERIOD + TICKS);
+        assert_eq!(fixture.driver.pending(), 0);
+        let calls = fixture.calls();
+        fixture.settle(10 * PERIOD);
+        assert_eq!(fixture.calls(), calls);
     });
 }
 
 #[test]
-fn a_job_that_is_earlier_wakes_the_driver() {
+fn earlier_job_wakes_the_driver() {
     explore(1_000, || {
         let (env, clock) = env();
         let driver = Timer::start(&env);
@@ -142,7 +142,7 @@ fn a_job_that_is_earlier_wakes_the_driver() {
 }
 
 #[test]
-fn a_timer_that_stops_counts_what_never_ran() {
+fn concurrent_stop_counts_pending_jobs() {
     explore(1_000, || {
         let (env, clock) = env();
         let driver = Timer::start(&env);
@@ -166,7 +166,7 @@ fn a_timer_that_stops_counts_what_never_ran() {
             })
         };
         at_once([job(PERIOD), job(Duration::ZERO), stop]);
-        // A job that the loop had in hand may still be under way.
+        // A job that the driver had already dequeued may still be running.
         while runs.get() + never.get() < accepted.get() {
             thread::yield_now();
         }

@@ -1,4 +1,4 @@
-//! The wheel against a sorted map.
+//! Tests of `Wheel`, including a comparison with a sorted map.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,19 +8,19 @@ use proptest::prelude::*;
 
 use crate::timer::{Key, Wheel};
 
-/// There is time before the start, and the end of time lies less than a tick beyond the last deadline.
+/// Non-zero, so that deadlines can precede the start and the last tick can be incomplete.
 const START: u64 = 5;
 
 #[derive(Clone, Copy, Debug)]
 enum Op {
-    /// The deadline in nanoseconds from now; negative lies in the past.
+    /// Inserts with a deadline in nanoseconds from now, negative for the past.
     Insert(i64),
     InsertAt(u64),
-    /// Any key ever given out, also one whose entry is gone.
+    /// Cancels any key issued so far, including stale ones.
     Cancel(prop::sample::Index),
     Advance(u64),
     AdvanceTo(u64),
-    /// Does what the driver does until something fires.
+    /// Follows `next_deadline` until an entry fires, as the driver does.
     AdvanceToNext,
 }
 
@@ -39,14 +39,14 @@ fn any_op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The same by another road: a map sorted by tick, then by insertion.
+/// The reference model: a map sorted by tick, then by insertion order.
 struct Model {
     tick_nanos: u64,
     slots: usize,
     now: u64,
     tick: u64,
     waiting: BTreeMap<(u64, usize), usize>,
-    /// The key, and where in the map its entry was.
+    /// Each issued key and its key in `waiting`.
     keys: Vec<(Key, (u64, usize))>,
     cancelled: bool,
 }
@@ -69,9 +69,9 @@ impl Model {
         self.waiting.insert((due, value), value);
     }
 
-    fn cancel(&mut self, wheel: &mut Wheel<usize>, which: prop::sample::Index) {
+    fn cancel(&mut self, wheel: &mut Wheel<usize>, id: prop::sample::Index) {
         if !self.keys.is_empty() {
-            let (key, place) = self.keys[which.index(self.keys.len())];
+            let (key, place) = self.keys[id.index(self.keys.len())];
             assert_eq!(wheel.cancel(key), self.waiting.remove(&place));
             self.cancelled = true;
         }
@@ -93,15 +93,15 @@ impl Model {
         if self.end_of(due) == u64::MAX {
             return;
         }
-        // Once for each slot whose earliest entry was cancelled, and then it must fire.
+        // Allow one spurious wake-up per slot whose earliest entry was cancelled.
         for _ in 0..=self.slots {
-            let next = wheel.next_deadline().expect("something waits").as_nanos();
+            let next = wheel.next_deadline().expect("the wheel is not empty").as_nanos();
             if self.advance(wheel, next) > 0 {
                 assert_eq!(next, self.end_of(due));
                 return;
             }
         }
-        panic!("the driver would wake and wake");
+        panic!("too many spurious wake-ups");
     }
 
     fn check(&self, wheel: &Wheel<usize>) {
@@ -110,7 +110,7 @@ impl Model {
         let first = self.waiting.first_key_value().map(|(&(due, _), _)| self.end_of(due));
         let next = wheel.next_deadline().map(MonoTime::as_nanos);
         assert_eq!(next.is_some(), first.is_some());
-        assert!(next <= first, "the driver would come late: {next:?} instead of {first:?}");
+        assert!(next <= first, "next deadline is late: got {next:?}, expected {first:?}");
         assert!(self.cancelled || next == first, "{next:?} instead of {first:?}");
     }
 }
@@ -134,12 +134,12 @@ fn check(tick_nanos: u64, slots: usize, ops: Vec<Op>) {
                 model.insert(&mut wheel, deadline);
             }
             Op::InsertAt(deadline) => model.insert(&mut wheel, deadline),
-            Op::Cancel(which) => model.cancel(&mut wheel, which),
+            Op::Cancel(id) => model.cancel(&mut wheel, id),
             Op::Advance(nanos) => {
                 let now = model.now.saturating_add(nanos);
                 model.advance(&mut wheel, now);
             }
-            // Time does not stand at its end for the operations that follow.
+            // With 1 ns ticks, no later tick would be left for the remaining operations.
             Op::AdvanceTo(u64::MAX) if tick_nanos == 1 => {}
             Op::AdvanceTo(now) => {
                 model.advance(&mut wheel, now);
@@ -160,8 +160,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    #[ignore = "takes some seconds"]
-    fn the_wheel_is_a_sorted_map(
+    #[ignore = "takes several seconds"]
+    fn wheel_matches_sorted_map_model(
         tick_nanos in 1_u64..12,
         slots in prop_oneof![1_usize..10, 60_usize..70, Just(200)],
         ops in prop::collection::vec(any_op(), 1..120),
@@ -171,7 +171,7 @@ proptest! {
 }
 
 #[test]
-fn a_key_outlives_its_entry_and_names_no_other() {
+fn stale_key_does_not_cancel_another_entry() {
     let mut wheel = Wheel::new(MonoTime::ZERO, Duration::from_millis(1), 8);
     let at = MonoTime::from_nanos(5_000_000);
     let first = wheel.insert(at, "first");
@@ -182,7 +182,7 @@ fn a_key_outlives_its_entry_and_names_no_other() {
 }
 
 #[test]
-fn entries_reuse_the_places_of_those_that_are_gone() {
+fn reuses_free_slab_entries() {
     let mut wheel = Wheel::new(MonoTime::ZERO, Duration::from_millis(1), 8);
     let place = |key: Key| format!("{key:?}").split("id").next().unwrap().to_owned();
     let first = wheel.insert(MonoTime::ZERO, ());

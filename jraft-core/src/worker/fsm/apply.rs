@@ -1,4 +1,5 @@
-//! How the lane of a state machine applies entries: in runs of user data, with the configurations between them.
+//! Applies committed entries: runs of data entries as batches, and configuration entries between
+//! them.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -7,39 +8,39 @@ use jraft_spi::storage::ReadLimit;
 use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, Status, sim_point};
 
 use super::queue::ApplyRange;
-use super::{FsmWorker, halted, overtaken, shut_down};
+use super::{FsmWorker, halted, shut_down, superseded};
 use crate::closure::{AcceptedTask, Committed, Outcome, Reply};
 use crate::fsm::{ApplyError, Entries, Slot};
 use crate::raft::state::event::Event;
 use crate::raft::state::log::EntrySlice;
 
-/// How much of the log is read from the disk at once.
-const READ: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
+/// Limit for one read of committed entries from disk.
+const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
 
-/// Those who wait for entries, in the order of the entries.
+/// The tasks that wait for the entries, in log order.
 type Waiters = Peekable<std::vec::IntoIter<AcceptedTask>>;
 
 impl FsmWorker {
     pub(super) async fn apply(&mut self, range: ApplyRange) {
         let mut waiters = range.tasks.into_iter().peekable();
-        if self.end_of_work().is_none()
-            && !self.overtaken
+        if self.stop_reason().is_none()
+            && !self.superseded
             && let Err(status) = self.apply_all(range.from_disk, &range.slices, &mut waiters).await
             && self.halted.is_none()
         {
-            if self.host.ends() {
+            if self.host.is_shutting_down() {
                 self.error = Some(status);
             } else {
                 self.fail(status);
             }
         }
-        let overtaken = self.overtaken.then(overtaken);
-        if let Some(status) = self.end_of_work().or(overtaken) {
+        let superseded = self.superseded.then(superseded);
+        if let Some(status) = self.stop_reason().or(superseded) {
             waiters.for_each(|task| {
-                self.end(task.done, task.context, Outcome::Unknown(status.clone()));
+                self.complete(task.done, task.context, Outcome::Unknown(status.clone()));
             });
         } else {
-            assert_eq!(self.applied, range.upto, "everything committed is applied");
+            assert_eq!(self.applied, range.upto, "all committed entries must be applied");
         }
         self.release_waiting();
     }
@@ -53,18 +54,18 @@ impl FsmWorker {
         if let Some((mut next, last)) = from_disk {
             let mut entries = Vec::new();
             while next <= last {
-                if self.host.ends() {
+                if self.host.is_shutting_down() {
                     return Err(shut_down());
                 }
                 entries.clear();
                 if let Err(status) = self.read(next, &mut entries) {
-                    self.overtaken = self.is_overtaken();
-                    return if self.overtaken { Ok(()) } else { Err(status) };
+                    self.superseded = self.is_superseded();
+                    return if self.superseded { Ok(()) } else { Err(status) };
                 }
                 entries.retain(|entry| entry.id.index <= last);
                 self.apply_entries(&entries, waiters)?;
                 next = self.applied.next();
-                // Inline, the loop has more to do than to replay a whole log.
+                // In inline mode, a long replay must not starve the event loop.
                 tokio::task::yield_now().await;
             }
         }
@@ -73,20 +74,20 @@ impl FsmWorker {
 
     fn read(&self, from: LogIndex, entries: &mut Vec<LogEntry>) -> Result<(), Status> {
         let io = |text: String| Status::new(RaftError::EIO, text);
-        self.reader.read(from, READ, entries).map_err(|error| io(error.to_string()))?;
+        self.reader.read(from, READ_LIMIT, entries).map_err(|error| io(error.to_string()))?;
         match entries.first() {
             Some(first) if first.id.index == from => Ok(()),
             _ => Err(io(format!("Corrupted entry at index={from}, not found"))),
         }
     }
 
-    /// Applies runs of user data as batches, and takes note of everything else.
+    /// Applies each run of data entries as one batch, and other entries one by one.
     fn apply_entries(&mut self, entries: &[LogEntry], waiters: &mut Waiters) -> Result<(), Status> {
         let mut rest = entries;
         while let Some(first) = rest.first() {
             assert_eq!(first.id.index, self.applied.next(), "entries are applied in order");
             if first.kind != EntryType::Data {
-                self.take_note(first);
+                self.apply_configuration_entry(first);
                 self.term = first.id.term;
                 self.publish(first.id.index);
                 rest = &rest[1..];
@@ -98,22 +99,22 @@ impl FsmWorker {
             self.term = run.last().map_or(self.term, |last| last.id.term);
             rest = after;
         }
-        self.adder.add(entries, |sum| self.node.offer(Event::Applied(sum)));
+        self.hasher.add(entries, |sum| self.node.offer(Event::Applied(sum)));
         Ok(())
     }
 
-    fn take_note(&mut self, entry: &LogEntry) {
+    fn apply_configuration_entry(&mut self, entry: &LogEntry) {
         let Some(mut conf) = ConfigurationEntry::from_entry(entry) else { return };
         conf.inherit_missing(&self.members);
-        self.take_members(conf);
+        self.set_configuration(conf);
     }
 
-    pub(super) fn take_members(&mut self, conf: ConfigurationEntry) {
+    pub(super) fn set_configuration(&mut self, conf: ConfigurationEntry) {
         if conf.is_stable() {
             let method = "on_configuration_committed";
-            let told = self
+            let result = self
                 .call(method, |machine| machine.on_configuration_committed(&conf.conf, conf.id));
-            self.survived(told, method);
+            self.log_if_panicked(result, method);
         }
         self.members = conf;
     }
@@ -135,38 +136,39 @@ impl FsmWorker {
             published = published.max(index);
             host.applied(index);
         };
-        let is_late = || host.is_late();
+        let is_late = || host.is_past_deadline();
         let mut entries = Entries::new(run, &mut slots, &mut publish, &is_late);
         sim_point!("before batch");
         let result = self.call("on_apply", |machine| machine.on_apply(&mut entries));
         sim_point!("after batch");
-        let handed_out = entries.last_yielded();
-        let left = entries.len();
-        let handed_out = handed_out.map_or(before, |id| id.index);
+        let yielded = entries.last_yielded();
+        let remaining = entries.len();
+        let yielded = yielded.map_or(before, |id| id.index);
         let result =
             result.unwrap_or_else(|panic| Err(ApplyError::from_panic("on_apply", &*panic)));
         let failure = match result {
-            Ok(()) if left == 0 || host.is_late() => None,
-            Ok(()) => Some((0, format!("on_apply returned with {left} entries left"))),
+            Ok(()) if remaining == 0 || host.is_past_deadline() => None,
+            Ok(()) => Some((0, format!("on_apply returned with {remaining} entries left"))),
             Err(error) => Some((error.rolled_back(), error.to_string())),
         };
-        let applied = failure.as_ref().map_or(handed_out, |(rolled_back, _)| {
-            LogIndex(handed_out.0.saturating_sub(*rolled_back as u64)).max(published)
+        let applied = failure.as_ref().map_or(yielded, |(rolled_back, _)| {
+            LogIndex(yielded.0.saturating_sub(*rolled_back as u64)).max(published)
         });
         self.publish(applied);
-        let is_cut = left > 0 && failure.is_none();
+        let is_interrupted = remaining > 0 && failure.is_none();
         let failure = failure.map(|(_, cause)| halted(applied.next(), &cause));
         let status = failure.as_ref().map(|halted| halted.reason.clone());
-        let status = status.or_else(|| is_cut.then(shut_down));
-        self.closures(|lane| lane.end_run(run, slots, applied, status.as_ref()));
+        let status = status.or_else(|| is_interrupted.then(shut_down));
+        self.run_closures(|worker| worker.complete_run(run, slots, applied, status.as_ref()));
         if let Some(halted) = failure {
             self.halt(halted);
         }
         status.map_or(Ok(()), Err)
     }
 
-    /// Runs the closures of the tasks of a batch.
-    fn end_run(
+    /// Completes the tasks of a batch. Those after `applied` get an unknown outcome if `error` is
+    /// set.
+    fn complete_run(
         &self,
         run: &[LogEntry],
         slots: Vec<Slot>,
@@ -181,7 +183,7 @@ impl FsmWorker {
                     Outcome::Committed(Committed { id: entry.id, reply: Reply::new(slot.reply) })
                 }
             };
-            self.end(done, context, outcome);
+            self.complete(done, context, outcome);
         }
     }
 

@@ -1,6 +1,11 @@
-//! `FsmWorker`: what the lane of a state machine does. The reference's `FSMCallerImpl`.
+//! The FSM worker, which owns the state machine. Corresponds to SOFAJRaft's `FSMCallerImpl`.
 //!
-//! Everything that the application hears comes from here, in one order: batches, leader changes, outcomes.
+//! Batches, leadership callbacks and task closures all run here, in one order and under no lock. A
+//! panic in a closure is logged.
+//!
+//! If applying an entry fails or panics, the state machine halts until the node restarts, and the
+//! worker drops all later entries. The node keeps replicating and voting, since the quorum may need
+//! it, but rejects reads and saves no snapshots. A halted leader transfers leadership.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,32 +28,33 @@ use crate::raft::state::health::applied_hashes::AppliedHasher;
 use crate::raft::state::reason::Reason;
 use crate::sync::panic_text;
 
-/// What the lane tells its node. Called on the lane.
+/// The node as seen by the FSM worker. All methods are called on the worker.
 pub(crate) trait FsmHost: Send + Sync {
-    /// Everything up to `index` is applied.
+    /// Reports that all entries up to `index` are applied.
     fn applied(&self, index: LogIndex);
-    /// Whether the node is on its way down: what is left to be read and applied is left to its next life.
-    fn ends(&self) -> bool;
-    /// What callers are told whose task was not written.
-    fn refusal(&self, status: Status) -> Rejection;
-    /// Whether it has no time to apply the rest of a batch either.
-    fn is_late(&self) -> bool {
+    /// Returns whether the node is shutting down. Entries that must be read from disk are then left
+    /// for the next start.
+    fn is_shutting_down(&self) -> bool;
+    /// Builds the rejection for a task that was not committed.
+    fn rejection(&self, status: Status) -> Rejection;
+    /// Returns whether the shutdown timeout has expired, which interrupts the current batch too.
+    fn is_past_deadline(&self) -> bool {
         false
     }
-    /// Something is worth a line in the log.
+    /// Logs a warning.
     fn warn(&self, text: &str);
-    /// Nobody will learn what became of a command.
+    /// Counts a task that completed with an unknown outcome.
     fn outcome_unknown(&self) {}
-    /// The lane is in this method of the application now, or in none.
+    /// Reports the application method that the worker enters, or `None` when it returns.
     fn in_call(&self, _method: Option<&'static str>) {}
 }
 
-/// The owner of a state machine.
+/// The worker that calls the state machine and completes tasks.
 pub(crate) struct FsmWorker {
     pub(super) machine: Box<dyn StateMachine>,
     pub(super) host: Arc<dyn FsmHost>,
     pub(super) node: Arc<Inbox>,
-    lane: Arc<FsmThread>,
+    handle: Arc<FsmThread>,
     pub(super) reader: Arc<dyn LogReader>,
     pub(super) snapshots: Option<Arc<SnapshotThread>>,
     pub(super) applied: LogIndex,
@@ -56,56 +62,56 @@ pub(crate) struct FsmWorker {
     pub(super) term: Term,
     /// The newest configuration among the applied entries.
     pub(super) members: ConfigurationEntry,
-    /// Entries that were to be applied are gone: a snapshot that the node has installed replaces them, and will be loaded next.
-    pub(super) overtaken: bool,
+    /// Whether the next entries were removed by an installed snapshot that is yet to be loaded.
+    pub(super) superseded: bool,
     pub(super) error: Option<Status>,
-    /// It cannot apply an entry, and may have applied a part of it.
+    /// Set after a failed apply. The failed entry may be partially applied.
     pub(super) halted: Option<Halted>,
-    /// Whether the state machine was told that it leads, and not yet that it leads no longer.
-    leads: bool,
+    /// Whether `on_leader_start` was called without a matching `on_leader_stop`.
+    is_leader: bool,
     waiting: BTreeMap<LogIndex, Vec<WhenApplied>>,
     pub(super) orphans: Orphans,
-    pub(super) adder: AppliedHasher,
+    pub(super) hasher: AppliedHasher,
 }
 
 impl Worker for FsmWorker {
     type Work = FsmCommand;
 
-    async fn carry_out(&mut self, command: FsmCommand) {
+    async fn execute(&mut self, command: FsmCommand) {
         match command {
             FsmCommand::Apply(range) => self.apply(range).await,
             FsmCommand::Notice(notice) => self.notice(&notice),
             FsmCommand::End { done, context, outcome } => {
-                self.closures(|lane| lane.end(done, context, outcome));
-                if self.lane.one_ended() {
+                self.run_closures(|worker| worker.complete(done, context, outcome));
+                if self.handle.on_completion() {
                     self.node.offer(Event::Tasks);
                 }
             }
-            FsmCommand::Dropped(ending, outcome) => {
-                self.closures(|lane| lane.guard(|| ending.run(outcome)));
+            FsmCommand::Dropped(callback, outcome) => {
+                self.run_closures(|worker| worker.guard(|| callback.run(outcome)));
             }
             FsmCommand::Orphans(tasks) => {
                 self.orphans.add(tasks);
-                self.closures(Self::settle_orphans);
+                self.run_closures(Self::resolve_orphans);
             }
-            FsmCommand::GiveUp(upto, why) => {
-                self.closures(|lane| lane.give_up_orphans(&why, |id| id.term <= upto));
+            FsmCommand::AbandonOrphans(upto, reason) => {
+                self.run_closures(|worker| worker.abandon_orphans(&reason, |id| id.term <= upto));
             }
             FsmCommand::WhenApplied(index, call) => self.when_applied(index, call),
-            FsmCommand::SaveSnapshot(number) => self.save_snapshot(number),
-            FsmCommand::LoadSnapshot(number) => self.load_snapshot(number),
+            FsmCommand::SaveSnapshot(job_id) => self.save_snapshot(job_id),
+            FsmCommand::LoadSnapshot(job_id) => self.load_snapshot(job_id),
             FsmCommand::Shutdown(done) => {
                 self.shut_down();
-                // The receiver may be gone.
+                // The shutdown may have timed out.
                 let _ = done.send(());
             }
         }
     }
 
-    /// The thread has ended early, for example because a destructor of the application panicked. The node cannot go on without its state
-    /// machine, so it fails, and its callers get an answer.
+    /// Fails the node after the worker stopped early, for example on a panic in a destructor of the
+    /// application.
     fn fail(&mut self) {
-        let text = "the thread of the state machine has ended, or never began";
+        let text = "the FSM worker has stopped or failed to start";
         self.node.offer(Event::Failed(Status::new(RaftError::ESTATEMACHINE, text)));
     }
 }
@@ -115,7 +121,7 @@ impl FsmWorker {
         machine: Box<dyn StateMachine>,
         host: Arc<dyn FsmHost>,
         node: Arc<Inbox>,
-        lane: Arc<FsmThread>,
+        handle: Arc<FsmThread>,
         reader: Arc<dyn LogReader>,
         snapshots: Option<Arc<SnapshotThread>>,
     ) -> Self {
@@ -123,23 +129,23 @@ impl FsmWorker {
             machine,
             host,
             node,
-            lane,
+            handle,
             reader,
             snapshots,
             applied: LogIndex::ZERO,
             term: Term::ZERO,
             members: ConfigurationEntry::default(),
-            overtaken: false,
+            superseded: false,
             error: None,
             halted: None,
-            leads: false,
+            is_leader: false,
             waiting: BTreeMap::new(),
             orphans: Orphans::default(),
-            adder: AppliedHasher::default(),
+            hasher: AppliedHasher::default(),
         }
     }
 
-    pub(super) fn end(&self, done: Option<Done>, context: Option<Context>, outcome: Outcome) {
+    pub(super) fn complete(&self, done: Option<Done>, context: Option<Context>, outcome: Outcome) {
         sim_point!("before closure");
         if matches!(outcome, Outcome::Unknown(_)) {
             self.host.outcome_unknown();
@@ -150,7 +156,7 @@ impl FsmWorker {
         self.guard(|| drop(context));
     }
 
-    /// Calls the state machine, which may panic. The node hears of it, since some calls never return.
+    /// Calls the state machine and catches panics. Reports the call to the callback watchdog.
     pub(super) fn call<R>(
         &mut self,
         method: &'static str,
@@ -162,20 +168,21 @@ impl FsmWorker {
         result
     }
 
-    /// The same for closures of tasks. One call for those of a batch: they are many, and short.
-    pub(super) fn closures(&mut self, call: impl FnOnce(&mut Self)) {
-        self.host.in_call(Some("the closures of its tasks"));
+    /// Runs task closures and reports them to the watchdog as one call, since they are many and
+    /// short.
+    pub(super) fn run_closures(&mut self, call: impl FnOnce(&mut Self)) {
+        self.host.in_call(Some("task closures"));
         call(self);
         self.host.in_call(None);
     }
 
-    /// If a closure of the user panics, the panic is logged, and the lane goes on.
+    /// Runs application code and logs a panic instead of propagating it.
     fn guard(&self, call: impl FnOnce()) {
         let result = catch_unwind(AssertUnwindSafe(call));
-        self.survived(result, "a closure");
+        self.log_if_panicked(result, "a task closure");
     }
 
-    pub(super) fn survived(&self, result: std::thread::Result<()>, what: &str) {
+    pub(super) fn log_if_panicked(&self, result: std::thread::Result<()>, what: &str) {
         if let Err(panic) = result {
             self.host.warn(&format!("{what} panicked: {}", panic_text(&*panic)));
         }
@@ -187,35 +194,44 @@ impl FsmWorker {
             self.release_waiting();
         }
         if self.halted.is_none() {
-            self.tell(notice);
+            self.notify(notice);
         }
     }
 
-    fn tell(&mut self, notice: &FsmNotice) {
+    fn notify(&mut self, notice: &FsmNotice) {
         if let FsmNotice::Error(status) = notice {
-            // A state machine that hears of an error is told nothing else.
-            self.tell(&FsmNotice::LeaderStop(Reason::Failed(status.clone())));
+            // End the leadership first: no leadership callback follows `on_error`.
+            self.notify(&FsmNotice::LeaderStop(Reason::Failed(status.clone())));
         }
         match notice {
-            // It is promised that everything committed before is applied, and that is not so.
+            // `on_leader_start` guarantees that all earlier entries are applied, which no longer
+            // holds.
             FsmNotice::LeaderStart(_) if self.error.is_some() => return,
-            FsmNotice::LeaderStart(_) => self.leads = true,
-            // The leader fell before its first entry was committed: the state machine never heard of it.
-            FsmNotice::LeaderStop(_) if !std::mem::take(&mut self.leads) => return,
+            FsmNotice::LeaderStart(_) => self.is_leader = true,
+            // The leader stepped down before its first commit, so `on_leader_start` was not called.
+            FsmNotice::LeaderStop(_) if !std::mem::take(&mut self.is_leader) => return,
             _ => {}
         }
-        let told = self.call(notice.method(), |machine| match notice {
+        let result = self.call(notice.method(), |machine| match notice {
             FsmNotice::LeaderStart(term) => machine.on_leader_start(*term),
-            FsmNotice::LeaderStop(why) => machine.on_leader_stop(&why.status()),
-            FsmNotice::StartFollowing { leader, term, reason: why } => {
-                machine.on_start_following(&LeaderChange::new(leader.clone(), *term, why.status()));
+            FsmNotice::LeaderStop(reason) => machine.on_leader_stop(&reason.status()),
+            FsmNotice::StartFollowing { leader, term, reason } => {
+                machine.on_start_following(&LeaderChange::new(
+                    leader.clone(),
+                    *term,
+                    reason.status(),
+                ));
             }
-            FsmNotice::StopFollowing { leader, term, reason: why } => {
-                machine.on_stop_following(&LeaderChange::new(leader.clone(), *term, why.status()));
+            FsmNotice::StopFollowing { leader, term, reason } => {
+                machine.on_stop_following(&LeaderChange::new(
+                    leader.clone(),
+                    *term,
+                    reason.status(),
+                ));
             }
-            FsmNotice::Error(why) => machine.on_error(why),
+            FsmNotice::Error(reason) => machine.on_error(reason),
         });
-        self.survived(told, notice.method());
+        self.log_if_panicked(result, notice.method());
     }
 
     pub(super) fn fail(&mut self, status: Status) {
@@ -227,12 +243,12 @@ impl FsmWorker {
     /// called. The node keeps replicating and voting.
     pub(super) fn halt(&mut self, halted: Halted) {
         self.halted = Some(halted.clone());
-        self.tell(&FsmNotice::Error(halted.reason.clone()));
+        self.notify(&FsmNotice::Error(halted.reason.clone()));
         self.node.offer(Event::Halted(halted));
     }
 
-    /// Why nothing more is applied.
-    pub(super) fn end_of_work(&self) -> Option<Status> {
+    /// Returns the error or halt that prevents further applies, if any.
+    pub(super) fn stop_reason(&self) -> Option<Status> {
         self.error.clone().or_else(|| self.halted.as_ref().map(|halted| halted.reason.clone()))
     }
 
@@ -241,10 +257,10 @@ impl FsmWorker {
         self.release_waiting();
     }
 
-    /// Tells those who wait for entries, or for news of their tasks.
+    /// Resolves orphans, and runs the callbacks whose index is applied or never will be.
     pub(super) fn release_waiting(&mut self) {
-        self.settle_orphans();
-        let result = self.end_of_work().map_or(Ok(()), Err);
+        self.resolve_orphans();
+        let result = self.stop_reason().map_or(Ok(()), Err);
         while let Some(first) = self.waiting.first_entry() {
             if *first.key() > self.applied && result.is_ok() {
                 return;
@@ -257,31 +273,33 @@ impl FsmWorker {
         }
     }
 
-    /// Ends the orphans of which is known now that nobody will ever commit them, or that this node will not learn it.
-    fn settle_orphans(&mut self) {
-        if let Some(error) = self.end_of_work() {
-            return self.give_up_orphans(&error, |_| true);
+    /// Rejects the orphans that can no longer commit. If applying has stopped, completes all of
+    /// them with an unknown outcome.
+    fn resolve_orphans(&mut self) {
+        if let Some(error) = self.stop_reason() {
+            return self.abandon_orphans(&error, |_| true);
         }
         let term = self.term;
         for task in self.orphans.take_if(|id| id.term < term) {
-            let text = "this node led no longer before a majority had the command, and the next leader did not have it";
-            let why = self.host.refusal(Status::new(RaftError::EPERM, text));
-            self.end(task.done, task.context, Outcome::Rejected(why));
+            let text = "this node lost leadership before the command was committed, and the next \
+             leader discarded it";
+            let reason = self.host.rejection(Status::new(RaftError::EPERM, text));
+            self.complete(task.done, task.context, Outcome::Rejected(reason));
         }
     }
 
-    /// Ends orphans of which this node does not know what became of them.
-    pub(super) fn give_up_orphans(&mut self, why: &Status, which: impl Fn(LogId) -> bool) {
+    /// Completes the selected orphans with an unknown outcome.
+    pub(super) fn abandon_orphans(&mut self, reason: &Status, which: impl Fn(LogId) -> bool) {
         for task in self.orphans.take_if(which) {
-            self.end(task.done, task.context, Outcome::Unknown(why.clone()));
+            self.complete(task.done, task.context, Outcome::Unknown(reason.clone()));
         }
     }
 
     fn shut_down(&mut self) {
         self.error.get_or_insert_with(shut_down);
         self.release_waiting();
-        let told = self.call("on_shutdown", |machine| machine.on_shutdown());
-        self.survived(told, "on_shutdown");
+        let result = self.call("on_shutdown", |machine| machine.on_shutdown());
+        self.log_if_panicked(result, "on_shutdown");
     }
 }
 
@@ -298,9 +316,8 @@ pub(super) fn shut_down() -> Status {
     Status::new(RaftError::ESHUTDOWN, "the node has shut down")
 }
 
-pub(super) fn overtaken() -> Status {
-    let text =
-        "this node has installed a snapshot that holds the entry: it does not know the reply";
+pub(super) fn superseded() -> Status {
+    let text = "the entry was replaced by an installed snapshot, so its reply is unavailable";
     Status::new(RaftError::ESTALE, text)
 }
 

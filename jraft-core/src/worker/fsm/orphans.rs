@@ -1,8 +1,9 @@
-//! `Orphans`: tasks in the log of a leader that has fallen. What this node applies next tells how they end.
+//! Orphans: tasks that were still uncommitted when their leader stepped down.
 //!
-//! If the node applies the entry of a task, it is committed. If it applies an entry of a higher term first, the task never will be: the terms of
-//! committed entries never fall along the log (Raft paper 5.4). That the entry was cut off from the log of this node proves nothing, for another
-//! node may still have it.
+//! The entries that this node applies next determine their outcomes. If it applies a task's entry,
+//! the task is committed. If it first applies an entry of a higher term, the task never will be,
+//! because terms never decrease along the committed log (Raft paper, 5.4). Truncation of the entry
+//! from the local log proves nothing, since another node may still have it.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use jraft_spi::{LogId, LogIndex, Term};
 
 use crate::closure::AcceptedTask;
 
-/// See the [module](self).
+/// The unresolved tasks of this node's earlier terms as leader.
 #[derive(Default)]
 pub(in crate::worker) struct Orphans(BTreeMap<(LogIndex, Term), AcceptedTask>);
 
@@ -19,7 +20,7 @@ impl Orphans {
         self.0.extend(tasks.into_iter().map(|task| ((task.id.index, task.id.term), task)));
     }
 
-    /// The task whose entry is applied now.
+    /// Removes and returns the task for the entry `id`, if there is one.
     pub(in crate::worker) fn take(&mut self, id: LogId) -> Option<AcceptedTask> {
         if self.0.is_empty() { None } else { self.0.remove(&(id.index, id.term)) }
     }

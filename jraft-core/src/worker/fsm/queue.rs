@@ -1,4 +1,4 @@
-//! What the lane of a state machine is told, in order.
+//! The FSM worker's commands and queue.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -12,48 +12,49 @@ use crate::raft::state::log::EntrySlice;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::worker::thread::{Work, WorkerThread};
 
-/// Entries that are committed.
+/// A range of committed entries to apply.
 pub(crate) struct ApplyRange {
-    /// The part that is only on the disk, first.
+    /// First and last index of the entries that are only on disk. They precede `slices`.
     pub(crate) from_disk: Option<(LogIndex, LogIndex)>,
     pub(crate) slices: Vec<EntrySlice>,
     pub(crate) upto: LogIndex,
-    /// Whom to tell, in the order of the entries.
+    /// The tasks that wait for these entries, in log order.
     pub(crate) tasks: Vec<AcceptedTask>,
 }
 
-/// Runs when an index is applied, or when that will never happen.
+/// A callback that runs when an index is applied, or with an error if it never will be.
 pub(crate) type WhenApplied = Box<dyn FnOnce(Result<(), Status>) + Send>;
 
-/// One thing to do.
+/// A command for the FSM worker.
 pub(crate) enum FsmCommand {
     Apply(ApplyRange),
     Notice(FsmNotice),
-    /// A task has ended otherwise than by being applied.
+    /// Complete a task that was not applied.
     End {
         done: Option<Done>,
         context: Option<Context>,
         outcome: Outcome,
     },
-    /// Tasks in the log of this node, which leads no longer.
+    /// Track the tasks that were pending when this node stepped down.
     Orphans(Vec<AcceptedTask>),
-    /// Those up to this term have waited long enough.
-    GiveUp(Term, Status),
-    /// A task was dropped somewhere.
+    /// Complete the orphans up to this term with an unknown outcome, after a timeout.
+    AbandonOrphans(Term, Status),
+    /// Run the callback of a task that was dropped.
     Dropped(Callback, Outcome),
-    /// Run `call` once everything up to the index is applied.
+    /// Run the callback once all entries up to the index are applied.
     WhenApplied(LogIndex, WhenApplied),
     /// Capture the state for a snapshot.
     SaveSnapshot(JobId),
-    /// Load the newest snapshot.
+    /// Load the latest snapshot.
     LoadSnapshot(JobId),
     Shutdown(oneshot::Sender<()>),
 }
 
 impl Work for FsmCommand {
-    /// Closures run here then. If one panics, the others must still run; the panic hook has reported it.
-    fn give_up(self) {
-        let tell = || match self {
+    /// Runs the command's closure on the current thread. A panic is swallowed so that the remaining
+    /// closures still run; the panic hook has already reported it.
+    fn abandon(self) {
+        let run = || match self {
             Self::End { done, context, outcome } => {
                 // Dropped last, since it may panic.
                 let _context = context;
@@ -62,50 +63,53 @@ impl Work for FsmCommand {
                 }
             }
             Self::Dropped(callback, outcome) => callback.run(outcome),
-            // Their closures come back as `Dropped`.
+            // Dropping these queues any closures in them as `Dropped`.
             Self::Apply(_)
             | Self::Orphans(_)
-            | Self::GiveUp(..)
+            | Self::AbandonOrphans(..)
             | Self::Notice(_)
             | Self::WhenApplied(..)
             | Self::SaveSnapshot(_)
             | Self::LoadSnapshot(_)
             | Self::Shutdown(_) => {}
         };
-        drop(catch_unwind(AssertUnwindSafe(tell)));
+        drop(catch_unwind(AssertUnwindSafe(run)));
     }
 }
 
-/// The lane, and what it counts.
+/// A handle to the FSM worker.
 pub(crate) struct FsmThread {
-    pub(crate) lane: WorkerThread<FsmCommand>,
-    /// How many endings are queued or under way.
-    endings: AtomicUsize,
-    /// So many are enough.
-    enough: usize,
+    pub(crate) thread: WorkerThread<FsmCommand>,
+    /// Number of `End` commands that are queued or running.
+    completions: AtomicUsize,
+    /// Number of completions at which backpressure applies.
+    max_completions: usize,
 }
 
 impl FsmThread {
-    /// One that has enough with so many endings.
-    pub(crate) fn new(enough: usize) -> Self {
-        Self { lane: WorkerThread::default(), endings: AtomicUsize::new(0), enough }
+    /// Creates a handle that is saturated at `max_completions` queued completions.
+    pub(crate) fn new(max_completions: usize) -> Self {
+        Self { thread: WorkerThread::default(), completions: AtomicUsize::new(0), max_completions }
     }
 
     pub(crate) fn push(&self, command: FsmCommand) {
         let callback = usize::from(matches!(command, FsmCommand::End { .. }));
-        self.endings.fetch_add(callback, Ordering::SeqCst);
-        self.lane.push(command);
+        self.completions.fetch_add(callback, Ordering::SeqCst);
+        self.thread.push(command);
     }
 
-    /// Whether so many endings wait for a busy state machine that no tasks should be taken that might only be refused: what
-    /// is committed is bounded by the log in memory, but refusals are not. Without a lane they are told at once.
-    pub(crate) fn has_enough(&self) -> bool {
-        self.endings.load(Ordering::SeqCst) >= self.enough && !self.lane.queue.is_closed()
+    /// Returns whether the node driver should stop taking tasks until completions drain.
+    ///
+    /// The in-memory log bounds accepted tasks, but nothing else bounds rejected ones. A closed
+    /// queue is never saturated, because it runs closures immediately.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.completions.load(Ordering::SeqCst) >= self.max_completions
+            && !self.thread.queue.is_closed()
     }
 
-    /// The lane has run the closure of a refused task. True if the queue was at its limit until then.
-    pub(crate) fn one_ended(&self) -> bool {
-        self.endings.fetch_sub(1, Ordering::SeqCst) == self.enough
+    /// Records a finished completion. Returns `true` if that ends the saturation.
+    pub(crate) fn on_completion(&self) -> bool {
+        self.completions.fetch_sub(1, Ordering::SeqCst) == self.max_completions
     }
 }
 
@@ -123,58 +127,58 @@ mod tests {
     use crate::closure::{Rejection, Task};
     use crate::worker::thread::Worker;
 
-    /// Its thread never begins.
-    struct Nobody;
+    /// A worker that is never polled.
+    struct NoopWorker;
 
-    impl Worker for Nobody {
+    impl Worker for NoopWorker {
         type Work = FsmCommand;
 
-        async fn carry_out(&mut self, _: FsmCommand) {}
+        async fn execute(&mut self, _: FsmCommand) {}
 
         fn fail(&mut self) {}
     }
 
     fn end(call: impl FnOnce(Outcome) + Send + 'static) -> FsmCommand {
-        let done = Task::new(Vec::new()).done(call).done.expect("it was given");
+        let done = Task::new(Vec::new()).done(call).done.expect("set above");
         let outcome = Outcome::Rejected(Rejection::Busy(Status::new(RaftError::EBUSY, "no")));
         FsmCommand::End { done: Some(done), context: None, outcome }
     }
 
     #[test]
-    fn closures_that_panic_without_a_lane_hurt_nobody() {
+    fn all_closures_run_after_worker_stops_despite_panics() {
         let queue = FsmThread::new(8);
-        let told = std::sync::Arc::new(AtomicUsize::new(0));
-        let tell = || {
-            let told = std::sync::Arc::clone(&told);
+        let calls = std::sync::Arc::new(AtomicUsize::new(0));
+        let failing = || {
+            let calls = std::sync::Arc::clone(&calls);
             end(move |_| {
-                told.fetch_add(1, Ordering::SeqCst);
-                panic!("of the user");
+                calls.fetch_add(1, Ordering::SeqCst);
+                panic!("closure panic");
             })
         };
-        (0..3).for_each(|_| queue.push(tell()));
-        drop(queue.lane.run(Nobody));
-        (0..2).for_each(|_| queue.push(tell()));
-        assert_eq!(told.load(Ordering::SeqCst), 5);
+        (0..3).for_each(|_| queue.push(failing()));
+        drop(queue.thread.run(NoopWorker));
+        (0..2).for_each(|_| queue.push(failing()));
+        assert_eq!(calls.load(Ordering::SeqCst), 5);
     }
 
     #[test]
-    fn a_queue_with_enough_endings_says_so_until_one_is_told() {
+    fn saturated_until_completions_drop_below_limit() {
         let queue = FsmThread::new(2);
         queue.push(end(drop));
-        assert!(!queue.has_enough());
+        assert!(!queue.is_saturated());
         queue.push(end(drop));
         queue.push(end(drop));
-        assert!(queue.has_enough() && !queue.one_ended());
-        assert!(queue.has_enough() && queue.one_ended(), "the loop is told once, at the limit");
-        assert!(!queue.has_enough() && !queue.one_ended());
+        assert!(queue.is_saturated() && !queue.on_completion());
+        assert!(queue.is_saturated() && queue.on_completion(), "signals once, at the limit");
+        assert!(!queue.is_saturated() && !queue.on_completion());
     }
 
     #[test]
-    fn a_queue_without_a_lane_never_has_enough() {
+    fn closed_queue_is_never_saturated() {
         let queue = FsmThread::new(2);
         (0..3).for_each(|_| queue.push(end(drop)));
-        assert!(queue.has_enough());
-        queue.lane.close();
-        assert!(!queue.has_enough(), "or tasks would wait for ever to be refused");
+        assert!(queue.is_saturated());
+        queue.thread.close();
+        assert!(!queue.is_saturated(), "tasks would never be rejected");
     }
 }

@@ -1,4 +1,4 @@
-//! `LogMetrics`: what the lane of a log counts and times. Syncs are timed, not writes: there is one for all that waits.
+//! Metrics of the log worker. It times fsyncs, not writes, since one fsync covers a whole batch.
 
 use std::time::Duration;
 
@@ -7,54 +7,55 @@ use jraft_spi::metrics::{Counter, Gauge, Histogram};
 
 use crate::report::{LogReport, in_millis};
 
-/// See the [module](self).
+/// Write counters, fsync latencies and disk stall time.
 #[derive(Default)]
 pub(crate) struct LogMetrics {
     pub(in crate::worker) sync: Histogram,
-    pub(in crate::worker) vote_save: Histogram,
+    pub(in crate::worker) meta_fsync: Histogram,
     pub(in crate::worker) entries: Counter,
     pub(in crate::worker) bytes: Counter,
-    /// When the oldest write began that no sync covers yet, and that of the sync under way; 0 if there is none. In nanoseconds. A disk that
-    /// hangs ends no sync, so only these show it.
+    /// Start, in nanoseconds, of the oldest write that no fsync covers yet (`writing`) and of the
+    /// oldest that the fsync in flight covers (`syncing`); 0 if none. A stalled disk completes no
+    /// fsync, so only these reveal it.
     writing: Gauge,
     syncing: Gauge,
 }
 
-/// A time at which something began.
+/// The start time of an fsync.
 #[derive(Clone, Copy)]
-pub(in crate::worker) struct Began(MonoTime);
+pub(in crate::worker) struct SyncStart(MonoTime);
 
 impl LogMetrics {
-    /// The lane begins to write.
+    /// Records the start of a write.
     pub(super) fn write(&self, clock: &dyn Clock) {
         if self.writing.get() == 0 {
             self.writing.set(clock.now().as_nanos().max(1));
         }
     }
 
-    /// Everything that was written is synced now.
-    pub(super) fn start_sync(&self, clock: &dyn Clock) -> Began {
+    /// Records the start of an fsync that covers all writes so far.
+    pub(super) fn start_sync(&self, clock: &dyn Clock) -> SyncStart {
         let now = clock.now();
         let since = self.writing.get();
         self.writing.set(0);
         self.syncing.set(if since == 0 { now.as_nanos().max(1) } else { since });
-        Began(now)
+        SyncStart(now)
     }
 
-    /// Nothing is left to be synced.
-    pub(super) fn rest(&self) {
+    /// Records that no write is waiting for an fsync.
+    pub(super) fn set_idle(&self) {
         self.writing.set(0);
     }
 
-    pub(super) fn end_sync(&self, began: Began, clock: &dyn Clock) {
+    pub(super) fn end_sync(&self, start: SyncStart, clock: &dyn Clock) {
         self.syncing.set(0);
-        self.sync.record(clock.now().since(began.0), 1);
+        self.sync.record(clock.now().since(start.0), 1);
     }
 
-    /// Term and vote are on the disk, and everything before them.
-    pub(super) fn end_vote_save(&self, began: MonoTime, clock: &dyn Clock) {
-        self.rest();
-        self.vote_save.record(clock.now().since(began), 1);
+    /// Records that the metadata and all earlier writes are durable.
+    pub(super) fn end_meta_fsync(&self, start: MonoTime, clock: &dyn Clock) {
+        self.set_idle();
+        self.meta_fsync.record(clock.now().since(start), 1);
     }
 
     pub(crate) fn add_to_report(&self, now: MonoTime, report: &mut LogReport) {
@@ -63,7 +64,7 @@ impl LogMetrics {
         let waits = oldest.map_or(Duration::ZERO, |oldest| now.since(oldest));
         report.disk_stall_ms = in_millis(waits);
         report.fsync = self.sync.snapshot();
-        report.meta_fsync = self.vote_save.snapshot();
+        report.meta_fsync = self.meta_fsync.snapshot();
         report.written_entries = self.entries.get();
         report.written_bytes = self.bytes.get();
     }

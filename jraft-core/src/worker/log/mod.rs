@@ -1,7 +1,13 @@
-//! `LogThread`: the owner of a log engine and of its disk. One sync covers all groups of the engine; a data directory has one.
+//! The log worker, which owns a log engine and writes the logs and metadata of its groups.
 //!
-//! The disk thread of the reference's `LogManagerImpl`. It takes what is queued, writes it in order, syncs once, says so. Term
-//! and vote stand in the same order.
+//! Corresponds to the disk thread of SOFAJRaft's `LogManagerImpl`. It drains its queue, writes in
+//! order, fsyncs once for all groups of the engine, and reports the durable write IDs to the nodes.
+//! A data directory has one engine and one group.
+//!
+//! Appends, truncations and metadata saves (term and vote) share one order: the order in which the
+//! node decided them. A metadata save starts after all earlier writes are durable, and finishes
+//! before any later write starts. A crash therefore leaves a prefix of the node's writes, and the
+//! log never has a higher term than the metadata.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -19,15 +25,15 @@ use crate::raft::state::effect::Write;
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::WriteId;
 
-/// A group to be opened.
+/// The parameters for opening a group's log.
 pub(crate) struct OpenGroup {
     pub(crate) group: GroupId,
     pub(crate) meta: Box<dyn RaftMetaStorage>,
-    /// False: in the hands of the operating system is enough (the option `sync`).
+    /// The `sync` option. If `false`, writes are flushed to the operating system but not fsynced.
     pub(crate) sync: bool,
 }
 
-/// What was found on the disk.
+/// An opened group and its recovered state.
 pub(crate) struct OpenedGroup {
     pub(crate) slot: u64,
     pub(crate) reader: Arc<dyn LogReader>,
@@ -40,7 +46,7 @@ pub(crate) type Writes = Vec<(Write, WriteId)>;
 
 pub(crate) enum Command {
     Open(OpenGroup, oneshot::Sender<Result<OpenedGroup, StorageError>>),
-    /// From here on this node hears what became durable.
+    /// Report the group's durable writes and errors to this node.
     Attach {
         slot: u64,
         node: Arc<Inbox>,
@@ -49,13 +55,13 @@ pub(crate) enum Command {
         slot: u64,
         writes: Writes,
     },
-    /// Forget the entries before this one.
+    /// Remove the entries before `first_kept`.
     Compact {
         slot: u64,
         first_kept: LogIndex,
     },
-    TryAgain,
-    /// Look whether the files are still there, and say when that is done.
+    Retry,
+    /// Check that the engine's files still exist, then respond.
     CheckFiles(oneshot::Sender<()>),
     CloseGroup {
         slot: u64,
@@ -63,91 +69,94 @@ pub(crate) enum Command {
     },
 }
 
-/// So often a lane looks whether its files are still there.
-const CHECK_FILES: Duration = Duration::from_secs(5);
+/// Interval between checks that the engine's files still exist.
+const CHECK_FILES_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The lane, and what it counts.
+/// A handle to the log worker.
 #[derive(Default)]
 pub(crate) struct LogThread {
-    pub(crate) lane: WorkerThread<Command>,
+    pub(crate) thread: WorkerThread<Command>,
     pub(super) syncs: AtomicU64,
     pub(super) meta_saves: AtomicU64,
-    pub(crate) meters: Arc<LogMetrics>,
+    pub(crate) metrics: Arc<LogMetrics>,
 }
 
 impl LogThread {
     /// Opens a group's log and metadata.
     pub(crate) async fn open(&self, group: OpenGroup) -> Result<OpenedGroup, StorageError> {
         let (sender, opened) = oneshot::channel();
-        self.lane.push(Command::Open(group, sender));
-        opened.await.map_err(|_| gone())?
+        self.thread.push(Command::Open(group, sender));
+        opened.await.map_err(|_| closed_error())?
     }
 
-    /// From here on `node` hears what became durable.
+    /// Registers `node` to receive the group's durable writes and errors.
     ///
-    /// After [`Event::DiskFull`] nothing is lost yet. The write is kept, with all behind it, until [`Self::try_again`] finds room.
+    /// [`Event::DiskFull`] is not fatal. The write and all later ones stay queued until
+    /// [`Self::retry`] succeeds.
     pub(crate) fn attach(&self, slot: u64, node: Arc<Inbox>) {
-        self.lane.push(Command::Attach { slot, node });
+        self.thread.push(Command::Attach { slot, node });
     }
 
-    /// Carries out `writes`, syncs, and reports their tickets. Everything that is decided later must be handed over later.
+    /// Queues `writes`. Their IDs are reported once they are durable. Callers must submit writes in
+    /// the order in which they were decided.
     pub(crate) fn write(&self, slot: u64, writes: Writes) {
-        self.lane.push_or_join(Command::Write { slot, writes }, Command::join);
+        self.thread.push_or_join(Command::Write { slot, writes }, Command::join);
     }
 
-    /// Forgets the entries before `first_kept`, which are on the disk and in a snapshot. Nothing is reported.
+    /// Removes the entries before `first_kept`, which must be durable and covered by a snapshot.
+    /// Completion is not reported.
     pub(crate) fn compact(&self, slot: u64, first_kept: LogIndex) {
-        self.lane.push(Command::Compact { slot, first_kept });
+        self.thread.push(Command::Compact { slot, first_kept });
     }
 
-    /// There may be room on the disk now for the writes that wait for it.
-    pub(crate) fn try_again(&self) {
-        self.lane.push(Command::TryAgain);
+    /// Retries the writes that are waiting for disk space.
+    pub(crate) fn retry(&self) {
+        self.thread.push(Command::Retry);
     }
 
-    /// Looks every few seconds whether somebody has removed the files of the engine. Costs no write anything.
-    pub(super) async fn keep_checking(lane: Weak<Self>, env: Env) {
+    /// Detects deletion of the engine's files, without adding work to the write path.
+    pub(super) async fn check_files_periodically(handle: Weak<Self>, env: Env) {
         loop {
-            env.sleep(CHECK_FILES).await;
+            env.sleep(CHECK_FILES_INTERVAL).await;
             let (sender, checked) = oneshot::channel();
-            let Some(lane) = lane.upgrade() else { return };
-            lane.lane.push(Command::CheckFiles(sender));
-            drop(lane);
-            // The lane has ended.
+            let Some(handle) = handle.upgrade() else { return };
+            handle.thread.push(Command::CheckFiles(sender));
+            drop(handle);
+            // An error means that the worker has stopped.
             let Ok(()) = checked.await else { return };
         }
     }
 
-    /// Resolves when the group's last write is done. Nothing is reported afterwards.
+    /// Closes a group after its queued writes are issued, and waits for that.
     pub(crate) async fn close_group(&self, slot: u64) {
         let (closed, done) = oneshot::channel();
-        self.lane.push(Command::CloseGroup { slot, closed });
-        // The lane is gone: so is the group.
+        self.thread.push(Command::CloseGroup { slot, closed });
+        // An error means that the worker has stopped, which also closes the group.
         drop(done.await);
     }
 
-    /// Syncs of the log and of term and vote that reached the disk so far.
+    /// Returns the number of log fsyncs plus metadata saves so far.
     pub(crate) fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed) + self.meta_saves.load(Ordering::Relaxed)
     }
 }
 
-pub(super) fn gone() -> StorageError {
-    StorageError::Other("the log is closed: its thread has ended, or never began".into())
+pub(super) fn closed_error() -> StorageError {
+    StorageError::Other("the log is closed: its worker has stopped or failed to start".into())
 }
 
 impl Command {
-    /// Adds what `next` has to write to what this one has, if both are of one group.
+    /// Merges `next` into this command if both are writes of the same group, or else returns it.
     pub(super) fn join(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
             (Self::Write { slot, writes }, Self::Write { slot: of, writes: more })
                 if *slot == of =>
             {
-                for (write, ticket) in more {
+                for (write, write_id) in more {
                     if writes.last().is_some_and(|(last, _)| write.replaces(last)) {
                         writes.pop();
                     }
-                    writes.push((write, ticket));
+                    writes.push((write, write_id));
                 }
                 None
             }
@@ -157,10 +166,10 @@ impl Command {
 }
 
 impl Work for Command {
-    /// A group that is open is closed, or knows.
-    fn give_up(self) {
+    /// Fails a node that attaches too late. The worker itself fails those already attached.
+    fn abandon(self) {
         if let Self::Attach { node, .. } = self {
-            node.offer(Event::Failed(disk_status(&gone())));
+            node.offer(Event::Failed(disk_status(&closed_error())));
         }
     }
 }

@@ -1,6 +1,7 @@
-//! `ReadThread`: reads for peers that are far behind: entries that are no longer in memory, and files of snapshots.
+//! The read worker, which reads from disk for lagging peers and for the application.
 //!
-//! It also reads single entries for the application.
+//! Peers need snapshot files and entries that are no longer in memory. The application reads single
+//! entries.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -21,12 +22,12 @@ use crate::worker::snapshot::throttle::Throttle;
 use crate::worker::thread::{Work, Worker, WorkerThread};
 use crate::worker::{Inbox, disk_status};
 
-/// Entries to be read.
+/// A read of entries for replication.
 pub(crate) struct ReadJob {
     pub(crate) reader: Arc<dyn LogReader>,
     pub(crate) node: Arc<Inbox>,
     pub(crate) peer: PeerId,
-    /// Of the peer's replicator, handed back with the entries.
+    /// The version of the peer's replicator, returned with the entries.
     pub(crate) version: Version,
     pub(crate) from: LogIndex,
     pub(crate) limit: ReadLimit,
@@ -42,30 +43,31 @@ pub(crate) struct EntryJob {
     pub(crate) _permit: Box<dyn Send>,
 }
 
-/// A part of a file of a snapshot to be read.
+/// A read of one chunk of a snapshot file.
 pub(crate) struct FileJob {
     pub(crate) files: Arc<dyn SnapshotFiles>,
     pub(crate) request: GetFileRequest,
     pub(crate) reply: ReplyTo,
 }
 
-/// Something to be read.
+/// A job for the read worker.
 pub(crate) enum Job {
     Entries(ReadJob),
     Entry(EntryJob),
     File(FileJob),
 }
 
-/// One per engine.
+/// A handle to the read worker. There is one per log engine.
 pub(crate) type ReadThread = WorkerThread<Job>;
 
-/// Starts the lane: a thread that leaves time to the log, or a task of the loop where reading never blocks.
+/// Starts the read worker. With `log`, it runs on a thread and is throttled in favor of that log.
+/// Without, reads must not block, and it runs on the event loop.
 pub(crate) fn start(env: &Env, name: &str, log: Option<Arc<LogThread>>) -> Arc<ReadThread> {
     let place = if log.is_some() { Place::Thread(format!("read {name}")) } else { Place::Loop };
-    let throttle = log.map(|log| Throttle::of_reads(Arc::clone(&env.clock), log));
-    let lane = Arc::<ReadThread>::default();
-    lane.start(env, "log reader", &place, Reader(throttle));
-    lane
+    let throttle = log.map(|log| Throttle::for_reads(Arc::clone(&env.clock), log));
+    let handle = Arc::<ReadThread>::default();
+    handle.start(env, "log reader", &place, Reader(throttle));
+    handle
 }
 
 struct Reader(Option<Throttle>);
@@ -73,14 +75,14 @@ struct Reader(Option<Throttle>);
 impl Worker for Reader {
     type Work = Job;
 
-    async fn carry_out(&mut self, job: Job) {
+    async fn execute(&mut self, job: Job) {
         let bytes = match job {
             Job::Entries(job) => job.run(),
             Job::Entry(job) => job.run(),
             Job::File(job) => job.run(),
         };
         if let Some(throttle) = &mut self.0 {
-            throttle.moved(bytes);
+            throttle.record_io(bytes);
         }
     }
 
@@ -88,17 +90,17 @@ impl Worker for Reader {
 }
 
 impl Work for Job {
-    fn give_up(self) {
+    fn abandon(self) {
         match self {
             Self::Entries(job) => {
-                let text = "the thread that reads the log has ended, or never began";
-                job.tell(Err(StorageError::Other(text.into())));
+                let text = "the read worker has stopped or failed to start";
+                job.notify(Err(StorageError::Other(text.into())));
             }
             // The closed channel reports the shutdown.
             Self::Entry(_) => {}
             Self::File(job) => {
-                let gone = Status::new(RaftError::EHOSTDOWN, "the node shuts down");
-                job.reply.send(Err(gone));
+                let status = Status::new(RaftError::EHOSTDOWN, "the node is shutting down");
+                job.reply.send(Err(status));
             }
         }
     }
@@ -107,17 +109,16 @@ impl Work for Job {
 impl FileJob {
     /// Returns how many bytes were read.
     fn run(self) -> usize {
-        // The snapshot may be code of the application.
+        // A custom snapshot storage may panic.
         let read = catch_unwind(AssertUnwindSafe(|| self.read()));
-        let read =
-            read.unwrap_or_else(|panic| Err(format!("it panicked: {}", panic_text(&*panic))));
-        let answer = read.map_err(|why| {
+        let read = read.unwrap_or_else(|panic| Err(format!("panicked: {}", panic_text(&*panic))));
+        let response = read.map_err(|reason| {
             let name: String = self.request.name.chars().take(80).collect();
-            let text = format!("Fail to read from snapshot filename={name:?}: {why}");
+            let text = format!("Fail to read from snapshot filename={name:?}: {reason}");
             Status::new(RaftError::EIO, text)
         });
-        let bytes = answer.as_ref().map_or(0, |part| part.data.len());
-        self.reply.send(answer.map(RaftResponse::GetFile));
+        let bytes = response.as_ref().map_or(0, |part| part.data.len());
+        self.reply.send(response.map(RaftResponse::GetFile));
         bytes
     }
 
@@ -126,30 +127,31 @@ impl FileJob {
         if self.files.table().find(name).is_none() {
             return Err("the snapshot has no such file".to_owned());
         }
-        // One byte more than is wanted tells whether the file ends here.
-        let wanted = usize::try_from(*count).map_or(LARGEST_PART, |count| count.min(LARGEST_PART));
-        let mut bytes = vec![0; wanted + 1];
+        // Read one extra byte to detect the end of the file.
+        let max_len =
+            usize::try_from(*count).map_or(MAX_CHUNK_BYTES, |count| count.min(MAX_CHUNK_BYTES));
+        let mut bytes = vec![0; max_len + 1];
         let read = self.files.read_at(name, *offset, &mut bytes);
         let read = read.map_err(|error| error.to_string())?;
-        bytes.truncate(read.min(wanted));
-        Ok(GetFileResponse { data: bytes.into(), eof: read <= wanted })
+        bytes.truncate(read.min(max_len));
+        Ok(GetFileResponse { data: bytes.into(), eof: read <= max_len })
     }
 }
 
-/// What an entry costs besides its data, in bytes.
-const ENTRY: usize = 64;
-/// The most bytes of a file in one answer.
-const LARGEST_PART: usize = 1 << 20;
+/// Estimated size of an entry without its payload.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
+/// Maximum size of a file chunk in one response.
+const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 impl ReadJob {
     /// Returns how many bytes were read.
     fn run(self) -> usize {
         let (read, bytes) = read_log(&*self.reader, self.from, self.limit);
-        self.tell(read);
+        self.notify(read);
         bytes
     }
 
-    fn tell(self, entries: Result<Vec<LogEntry>, StorageError>) {
+    fn notify(self, entries: Result<Vec<LogEntry>, StorageError>) {
         let entries = entries.map_err(|error| disk_status(&error));
         self.node.offer(Event::LogRead { peer: self.peer, version: self.version, entries });
     }
@@ -171,7 +173,7 @@ fn read_log(
     from: LogIndex,
     limit: ReadLimit,
 ) -> (Result<Vec<LogEntry>, StorageError>, usize) {
-    // The reader may be code of the application.
+    // A custom log reader may panic.
     let read = catch_unwind(AssertUnwindSafe(|| {
         let mut entries = Vec::new();
         reader.read(from, limit, &mut entries).map(|()| entries)
@@ -180,7 +182,7 @@ fn read_log(
         let text = panic_text(&*panic);
         Err(StorageError::Other(format!("reading the log panicked: {text}")))
     });
-    let size = |entry: &LogEntry| ENTRY + entry.data.len();
+    let size = |entry: &LogEntry| ENTRY_OVERHEAD_BYTES + entry.data.len();
     let bytes = read.iter().flatten().map(size).sum();
     (read, bytes)
 }

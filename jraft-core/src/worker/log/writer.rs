@@ -1,4 +1,4 @@
-//! The worker of a `LogThread`: writes what is queued, syncs once, and tells the nodes.
+//! The implementation of the log worker: ordered writes, batched fsyncs and error handling.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use jraft_spi::storage::{
 use jraft_spi::{LogIndex, sim_point};
 use tokio::sync::oneshot;
 
-use super::{Command, LogThread, OpenGroup, OpenedGroup, gone};
+use super::{Command, LogThread, OpenGroup, OpenedGroup, closed_error};
 use crate::raft::state::effect::{LogChange, Write};
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::WriteId;
@@ -19,31 +19,32 @@ use crate::sync::Mutex;
 use crate::worker::thread::Worker;
 use crate::worker::{Inbox, disk_status};
 
-/// One sync covers at most about this many payload bytes, so that no entry waits for a huge batch.
+/// Payload bytes after which an fsync is started early, to bound the latency of a large batch.
 const SYNC_BYTES: usize = 4 << 20;
 
-/// Only writes may be made again. After a sync that found no room the lane does not know what the disk holds.
-fn for_good(error: StorageError) -> StorageError {
+/// Makes a disk-full error from an fsync fatal. Only writes can be retried: after a failed fsync,
+/// the contents of the disk are unknown.
+fn into_fatal(error: StorageError) -> StorageError {
     if error.is_full() { StorageError::Other(error.to_string()) } else { error }
 }
 
 impl LogThread {
-    /// Starts the lane of an engine: a thread, or a task of the loop if nothing there ever blocks.
+    /// Starts the log worker for `engine`: on a thread, or on the event loop if it never blocks.
     pub(crate) fn start(env: &Env, name: &str, engine: Box<dyn LogEngine>) -> Arc<Self> {
         let place =
             if engine.may_block() { Place::Thread(format!("log {name}")) } else { Place::Loop };
-        let lane = Arc::<Self>::default();
-        lane.lane.start(
+        let handle = Arc::<Self>::default();
+        handle.thread.start(
             env,
             "log",
             &place,
-            LogWorker::new(Arc::clone(&lane), engine, Arc::clone(&env.clock)),
+            LogWorker::new(Arc::clone(&handle), engine, Arc::clone(&env.clock)),
         );
         if place != Place::Loop {
-            let check = Self::keep_checking(Arc::downgrade(&lane), env.clone());
+            let check = Self::check_files_periodically(Arc::downgrade(&handle), env.clone());
             env.spawn_on_loop("files", check);
         }
-        lane
+        handle
     }
 }
 
@@ -52,53 +53,55 @@ struct Group {
     meta: Box<dyn RaftMetaStorage>,
     node: Option<Arc<Inbox>>,
     sync: bool,
-    /// Written, and not yet known to be durable, or flushed.
+    /// The last write that no fsync or flush has been started for.
     written: Option<WriteId>,
 }
 
 struct LogWorker {
-    lane: Arc<LogThread>,
+    handle: Arc<LogThread>,
     engine: Box<dyn LogEngine>,
     clock: Arc<dyn Clock>,
     groups: BTreeMap<u64, Group>,
     next_slot: u64,
-    /// The first one found no room on the disk; the others came after it. Nodes hand over no more than they hold in memory.
+    /// A write that hit a full disk, and all later ones. Bounded by the nodes' in-memory logs.
     waiting: Vec<(u64, Write, WriteId)>,
-    /// Payload bytes that the next sync will have to move.
+    /// Payload bytes written since the last fsync.
     unsynced: usize,
-    /// Resolves when the last sync has ended.
+    /// Resolves when the latest fsync completes.
     syncing: Option<oneshot::Receiver<()>>,
-    /// After any error the engine is only closed. A sync may end, and fail, long after it was asked for.
+    /// The first fatal error, after which the engine is only closed. Shared with the completion
+    /// callbacks of asynchronous fsyncs.
     failed: Arc<Mutex<Option<StorageError>>>,
-    /// Whether the groups know.
-    told: bool,
+    /// Whether the nodes were notified of `failed`.
+    failure_reported: bool,
 }
 
 impl Worker for LogWorker {
     type Work = Command;
 
-    async fn carry_out(&mut self, command: Command) {
+    async fn execute(&mut self, command: Command) {
         match command {
-            Command::Open(group, answer) => drop(answer.send(self.open(group))),
+            Command::Open(group, reply) => drop(reply.send(self.open(group))),
             Command::Attach { slot, node } => self.attach(slot, node),
             Command::Write { slot, writes } => {
-                for (write, ticket) in writes {
-                    self.write(slot, write, ticket).await;
+                for (write, write_id) in writes {
+                    self.write(slot, write, write_id).await;
                 }
             }
             Command::Compact { slot, first_kept } => self.compact(slot, first_kept),
-            Command::TryAgain => self.try_again().await,
+            Command::Retry => self.retry().await,
             Command::CheckFiles(done) => {
                 self.check_files();
-                // The loop may have ended.
+                // The event loop may have stopped.
                 let _ = done.send(());
             }
             Command::CloseGroup { slot, closed } => {
                 self.sync();
                 self.groups.remove(&slot);
                 self.waiting.retain(|(of, ..)| *of != slot);
-                // The writes of other groups may have waited behind those of this one, whose node would have asked for another try.
-                self.try_again().await;
+                // Other groups' writes may be queued after this group's, and its node no longer
+                // triggers retries.
+                self.retry().await;
                 sim_point!("group closed");
                 let _ = closed.send(());
             }
@@ -113,17 +116,17 @@ impl Worker for LogWorker {
         drop(self.engine.close());
     }
 
-    /// All groups fail.
+    /// Fails all groups.
     fn fail(&mut self) {
-        self.failed.lock().get_or_insert_with(gone);
+        self.failed.lock().get_or_insert_with(closed_error);
         self.has_failed();
     }
 }
 
 impl LogWorker {
-    fn new(lane: Arc<LogThread>, engine: Box<dyn LogEngine>, clock: Arc<dyn Clock>) -> Self {
+    fn new(handle: Arc<LogThread>, engine: Box<dyn LogEngine>, clock: Arc<dyn Clock>) -> Self {
         Self {
-            lane,
+            handle,
             engine,
             clock,
             groups: BTreeMap::new(),
@@ -132,7 +135,7 @@ impl LogWorker {
             unsynced: 0,
             syncing: None,
             failed: Arc::default(),
-            told: false,
+            failure_reported: false,
         }
     }
 
@@ -145,14 +148,16 @@ impl LogWorker {
         }
     }
 
-    async fn try_again(&mut self) {
-        for (slot, write, ticket) in std::mem::take(&mut self.waiting) {
-            self.write(slot, write, ticket).await;
+    async fn retry(&mut self) {
+        for (slot, write, write_id) in std::mem::take(&mut self.waiting) {
+            self.write(slot, write, write_id).await;
         }
     }
 
-    /// Overtakes what waits for room: it is what makes room, and changes only entries that are committed. What finds no room itself is
-    /// made up for by the next one.
+    /// Removes a log prefix, ahead of any writes that wait for disk space.
+    ///
+    /// That is safe because it affects only committed entries, and it frees space. A disk-full
+    /// error is ignored, since the next compaction covers the same entries.
     fn compact(&mut self, slot: u64, first_kept: LogIndex) {
         if self.has_failed() {
             return;
@@ -194,30 +199,30 @@ impl LogWorker {
         Ok(OpenedGroup { slot, reader, recovered, meta })
     }
 
-    async fn write(&mut self, slot: u64, mut write: Write, ticket: WriteId) {
+    async fn write(&mut self, slot: u64, mut write: Write, write_id: WriteId) {
         if self.has_failed() {
             return;
         }
         if matches!(write, Write::Log(LogChange::Reset(_))) {
-            // What waits to be written to this log would be forgotten at once.
+            // The reset would discard this log's waiting writes anyway.
             self.waiting.retain(|(of, write, _)| *of != slot || matches!(write, Write::Meta(_)));
         }
         if !self.waiting.is_empty() {
-            return self.wait_for_room(slot, write, ticket);
+            return self.defer_until_space(slot, write, write_id);
         }
-        self.lane.meters.write(&*self.clock);
+        self.handle.metrics.write(&*self.clock);
         let result = match &write {
-            Write::Meta(meta) => self.save_meta(slot, meta, ticket).await,
-            Write::Log(change) => self.write_log(slot, change, ticket),
+            Write::Meta(meta) => self.save_meta(slot, meta, write_id).await,
+            Write::Log(change) => self.write_log(slot, change, write_id),
         };
         match result {
             Ok(()) => {}
             Err(error) if error.is_full() => {
-                if let StorageError::Full { appended: taken, .. } = error {
-                    write.skip(taken);
+                if let StorageError::Full { appended, .. } = error {
+                    write.skip(appended);
                 }
-                self.wait_for_room(slot, write, ticket);
-                self.tell(slot, Event::DiskFull(ticket, error.to_string()));
+                self.defer_until_space(slot, write, write_id);
+                self.notify(slot, Event::DiskFull(write_id, error.to_string()));
             }
             Err(error) => {
                 self.failed.lock().get_or_insert(error);
@@ -226,18 +231,18 @@ impl LogWorker {
         }
     }
 
-    fn wait_for_room(&mut self, slot: u64, write: Write, ticket: WriteId) {
+    fn defer_until_space(&mut self, slot: u64, write: Write, write_id: WriteId) {
         if self.waiting.last().is_some_and(|(of, last, _)| *of == slot && write.replaces(last)) {
             self.waiting.pop();
         }
-        self.waiting.push((slot, write, ticket));
+        self.waiting.push((slot, write, write_id));
     }
 
     fn write_log(
         &mut self,
         slot: u64,
         change: &LogChange,
-        ticket: WriteId,
+        write_id: WriteId,
     ) -> Result<(), StorageError> {
         let Some(group) = self.groups.get_mut(&slot) else { return Ok(()) };
         sim_point!("before log write");
@@ -246,31 +251,31 @@ impl LogWorker {
                 group.storage.append(slice.entries())?;
                 let bytes = slice.entries().iter().map(|entry| entry.data.len()).sum::<usize>();
                 self.unsynced += bytes;
-                self.lane.meters.entries.add(slice.entries().len() as u64);
-                self.lane.meters.bytes.add(bytes as u64);
+                self.handle.metrics.entries.add(slice.entries().len() as u64);
+                self.handle.metrics.bytes.add(bytes as u64);
             }
             LogChange::TruncateSuffix(last_kept) => group.storage.truncate_suffix(*last_kept)?,
             LogChange::Reset(next) => group.storage.reset(*next)?,
         }
         sim_point!("after log write");
-        group.written = Some(ticket);
+        group.written = Some(write_id);
         if self.unsynced >= SYNC_BYTES {
             self.sync();
         }
         Ok(())
     }
 
-    /// Term and vote are on the disk before anything that was decided later, and after everything before. So a crash leaves what
-    /// the first decisions left, up to one of them.
+    /// Persists the metadata after all earlier writes and before all later ones, so that a crash
+    /// leaves a prefix of the node's writes.
     async fn save_meta(
         &mut self,
         slot: u64,
         meta: &RaftMeta,
-        ticket: WriteId,
+        write_id: WriteId,
     ) -> Result<(), StorageError> {
         self.sync();
         if let Some(syncing) = self.syncing.take() {
-            // An error means that the sync was given up, which its end has told already.
+            // An error means that the fsync was abandoned, which its callback has already reported.
             drop(syncing.await);
         }
         if self.has_failed() {
@@ -278,78 +283,80 @@ impl LogWorker {
         }
         let Some(group) = self.groups.get_mut(&slot) else { return Ok(()) };
         sim_point!("before meta save");
-        let began = self.clock.now();
+        let start = self.clock.now();
         let (sender, saved) = oneshot::channel();
         group.meta.save(meta, Durable::new(|result| drop(sender.send(result))));
-        let result = saved.await.unwrap_or_else(|_| Err(gone()));
+        let result = saved.await.unwrap_or_else(|_| Err(closed_error()));
         sim_point!("after meta save");
-        self.lane.meters.end_vote_save(began, &*self.clock);
-        self.lane.meta_saves.fetch_add(1, Ordering::Relaxed);
+        self.handle.metrics.end_meta_fsync(start, &*self.clock);
+        self.handle.meta_saves.fetch_add(1, Ordering::Relaxed);
         match result {
             Err(error) if error.is_full() => return Err(error),
             Err(error) => {
-                self.tell(slot, Event::Failed(disk_status(&error)));
-                // Nothing more is written for this group: its log would become newer than its term.
+                self.notify(slot, Event::Failed(disk_status(&error)));
+                // Stop writing this group, or its log could get ahead of its persisted term.
                 self.groups.remove(&slot);
             }
-            Ok(()) => self.tell(slot, Event::Durable(ticket)),
+            Ok(()) => self.notify(slot, Event::Durable(write_id)),
         }
         Ok(())
     }
 
-    fn tell(&self, slot: u64, event: Event) {
+    fn notify(&self, slot: u64, event: Event) {
         if let Some(node) = self.groups.get(&slot).and_then(|group| group.node.as_ref()) {
             node.offer(event);
         }
     }
 
-    /// One sync for whatever all groups have written; or a flush, if that is enough for all of them.
+    /// Starts one fsync for the writes of all groups, or flushes if none of them has `sync`
+    /// enabled.
     fn sync(&mut self) {
         self.unsynced = 0;
         let mut written = self.groups.values().filter(|group| group.written.is_some());
-        let must_last = written.any(|group| group.sync);
-        let told: Vec<(WriteId, Arc<Inbox>)> = (self.groups.values_mut())
+        let needs_fsync = written.any(|group| group.sync);
+        let to_notify: Vec<(WriteId, Arc<Inbox>)> = (self.groups.values_mut())
             .filter_map(|group| group.written.take().zip(group.node.clone()))
             .collect();
-        if told.is_empty() || self.has_failed() {
-            return self.lane.meters.rest();
+        if to_notify.is_empty() || self.has_failed() {
+            return self.handle.metrics.set_idle();
         }
         sim_point!("before log sync");
-        let meters = Arc::clone(&self.lane.meters);
+        let metrics = Arc::clone(&self.handle.metrics);
         let clock = Arc::clone(&self.clock);
-        let began = meters.start_sync(&*clock);
+        let start = metrics.start_sync(&*clock);
         let failed = Arc::clone(&self.failed);
         let (ended, syncing) = oneshot::channel();
         let done = Durable::new(move |result| {
-            meters.end_sync(began, &*clock);
-            let result = result.map_err(for_good);
-            for (ticket, node) in told {
+            metrics.end_sync(start, &*clock);
+            let result = result.map_err(into_fatal);
+            for (write_id, node) in to_notify {
                 node.offer(match &result {
-                    Ok(()) => Event::Durable(ticket),
+                    Ok(()) => Event::Durable(write_id),
                     Err(error) => Event::Failed(disk_status(error)),
                 });
             }
             if let Err(error) = result {
                 failed.lock().get_or_insert(error);
             }
-            // The lane may be gone.
+            // The worker may have stopped.
             let _ = ended.send(());
         });
-        if must_last {
+        if needs_fsync {
             self.engine.sync(done);
             self.syncing = Some(syncing);
         } else {
             done.finish(self.engine.flush());
         }
         sim_point!("after log sync");
-        self.lane.syncs.store(self.engine.sync_count(), Ordering::Relaxed);
+        self.handle.syncs.store(self.engine.sync_count(), Ordering::Relaxed);
         self.has_failed();
     }
 
-    /// After an error it is unknown what is on the disk. So all groups of the engine fail together; each is told once.
+    /// Returns whether the engine has failed, and notifies all nodes the first time. All groups
+    /// fail together, because the contents of the disk are unknown after an error.
     fn has_failed(&mut self) -> bool {
         let Some(error) = self.failed.lock().clone() else { return false };
-        if !std::mem::replace(&mut self.told, true) {
+        if !std::mem::replace(&mut self.failure_reported, true) {
             for node in self.groups.values().filter_map(|group| group.node.as_ref()) {
                 node.offer(Event::Failed(disk_status(&error)));
             }

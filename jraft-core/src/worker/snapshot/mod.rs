@@ -1,6 +1,11 @@
-//! `SnapshotThread`: the owner of the snapshots of a node. It writes what the state machine gives, and fetches what a leader has.
+//! The snapshot worker, which owns a node's snapshot storage.
 //!
-//! One thing at a time, in order: the node asks for the next one when it has heard of the last (`raft/handler/snapshot/job.rs`).
+//! It writes the state that the state machine captured, or downloads the leader's snapshot, into a
+//! draft. The node then has it publish or discard the draft. The node runs one job at a time, and
+//! requests each step after the previous one is reported (`raft/handler/snapshot/job.rs`).
+//!
+//! Snapshot writes are throttled while the log is busy, so that a large snapshot does not delay log
+//! fsyncs.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,118 +32,118 @@ use crate::raft::state::ids::JobId;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, Notify, panic_text};
 
-/// What the lane can do.
+/// A command for the snapshot worker.
 pub(crate) enum SnapshotCommand {
     Open(oneshot::Sender<Result<OpenedSnapshot, StorageError>>),
-    /// From here on this node hears what comes of the work. `fetcher` fetches files of other nodes.
+    /// Report results to this node, and download snapshots with this fetcher.
     Attach(Arc<Inbox>, Fetcher),
     Save(JobId, ConfigurationEntry, SaveSnapshot),
     Work(JobId, SnapshotWork),
-    /// A peer has read a snapshot to its end, which may be an old one.
-    Tidy,
-    /// Keep what the node remembers.
-    Remember(MakeFile),
+    /// Remove obsolete snapshots, after a peer has finished reading one.
+    Prune,
+    /// Persist the node's flight recorder.
+    SaveRecords(RenderRecords),
 }
 
-/// Makes a file: its name, and its lines.
-pub(crate) type MakeFile = Box<dyn FnOnce() -> (String, String) + Send>;
+/// Returns the name and the contents of a flight recorder file.
+pub(crate) type RenderRecords = Box<dyn FnOnce() -> (String, String) + Send>;
 
-/// What a lane that has ended leaves undone is left to the next life of the node.
+/// Abandoned commands need no cleanup. Recovery handles unfinished work on the next start.
 impl Work for SnapshotCommand {}
 
-/// The lane, and what others may see of its work.
+/// A handle to the snapshot worker and its progress.
 #[derive(Default)]
 pub(crate) struct SnapshotThread {
-    pub(crate) lane: WorkerThread<SnapshotCommand>,
+    pub(crate) thread: WorkerThread<SnapshotCommand>,
     newest: Mutex<Option<Arc<dyn SnapshotFiles>>>,
-    /// The fetch that must stop.
+    /// The download that was cancelled.
     interrupted: Mutex<Option<JobId>>,
-    /// Notified when a fetch must stop.
+    /// Notified when a download is cancelled or the worker is closed.
     pub(super) stop: Notify,
-    /// Bytes written for the snapshot that is under way, or for the last one.
+    /// Bytes written for the current or most recent snapshot.
     pub(crate) written: Arc<AtomicU64>,
-    /// Slows the lane down while entries come in.
+    /// Slows snapshot I/O while the log is busy.
     throttle: Mutex<Option<Throttle>>,
 }
 
 impl SnapshotThread {
-    /// Starts the thread.
+    /// Starts the snapshot worker on its own thread.
     pub(crate) fn start(env: &Env, name: &str, storage: Box<dyn SnapshotStorage>) -> Arc<Self> {
-        let lane = Arc::<Self>::default();
+        let handle = Arc::<Self>::default();
         let worker =
-            SnapshotWorker { lane: Arc::clone(&lane), storage, draft: None, attached: None };
-        lane.lane.start(env, "snapshots", &Place::Thread(format!("snap {name}")), worker);
-        lane
+            SnapshotWorker { handle: Arc::clone(&handle), storage, draft: None, attached: None };
+        handle.thread.start(env, "snapshots", &Place::Thread(format!("snap {name}")), worker);
+        handle
     }
 
     /// Opens the storage.
     pub(crate) async fn open(&self) -> Result<OpenedSnapshot, StorageError> {
         let (sender, opened) = oneshot::channel();
-        self.lane.push(SnapshotCommand::Open(sender));
-        let gone = || StorageError::Other("the thread of the snapshots has ended".into());
-        opened.await.unwrap_or_else(|_| Err(gone()))
+        self.thread.push(SnapshotCommand::Open(sender));
+        let stopped = || StorageError::Other("the snapshot worker has stopped".into());
+        opened.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Stops a fetch.
-    pub(crate) fn interrupt(&self, number: JobId) {
-        *self.interrupted.lock() = Some(number);
+    /// Cancels a download.
+    pub(crate) fn interrupt(&self, job_id: JobId) {
+        *self.interrupted.lock() = Some(job_id);
         self.stop.notify_one();
     }
 
-    /// The newest snapshot. It stays on the disk as long as the caller has it.
+    /// Returns the latest snapshot. It stays on disk while the caller holds it.
     pub(crate) fn newest(&self) -> Option<Arc<dyn SnapshotFiles>> {
         self.newest.lock().clone()
     }
 
-    /// Whether this fetch must stop.
-    pub(super) fn is_interrupted(&self, number: JobId) -> bool {
-        self.is_closed() || *self.interrupted.lock() == Some(number)
+    /// Returns whether this download was cancelled or the worker is closed.
+    pub(super) fn is_interrupted(&self, job_id: JobId) -> bool {
+        self.is_closed() || *self.interrupted.lock() == Some(job_id)
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.lane.queue.is_closed()
+        self.thread.queue.is_closed()
     }
 
-    /// Takes note of bytes that are written. Fails when the node ends, which ends the writer.
+    /// Counts written bytes and throttles. Fails during shutdown, which aborts the writer.
     pub(super) fn account(&self, bytes: usize) -> io::Result<()> {
         self.written.fetch_add(bytes as u64, Ordering::Relaxed);
         self.pause_after(bytes)
     }
 
-    /// The disk has dealt with so many bytes: leaves it to the log for a while. Fails when the node ends.
+    /// Throttles after `bytes` of disk I/O. Fails during shutdown.
     pub(super) fn pause_after(&self, bytes: usize) -> io::Result<()> {
         if let Some(throttle) = &mut *self.throttle.lock() {
-            throttle.moved(bytes);
+            throttle.record_io(bytes);
         }
-        if self.is_closed() { Err(io::Error::other("the node shuts down")) } else { Ok(()) }
+        if self.is_closed() { Err(io::Error::other("the node is shutting down")) } else { Ok(()) }
     }
 
-    /// Ends the work that is under way, and the lane.
+    /// Aborts the current job and stops the worker.
     pub(crate) fn close(&self) {
-        self.lane.close();
+        self.thread.close();
         self.stop.notify_one();
     }
 }
 
-/// Fetches snapshots for one node.
+/// Downloads snapshots for one node.
 pub(crate) struct Fetcher {
     pub(crate) env: Env,
-    /// The log, which goes first.
+    /// The log worker, whose I/O has priority.
     pub(crate) log: Arc<LogThread>,
     pub(crate) client: Arc<dyn RaftClientService>,
-    /// The bytes that one request asks for.
-    pub(crate) part: u64,
-    /// The most bytes in a second; 0 is without limit.
+    /// Bytes per GetFile request.
+    pub(crate) chunk: u64,
+    /// Rate limit in bytes per second; 0 is unlimited.
     pub(crate) rate: u64,
-    /// Whether files that the newest snapshot of this node has, too, are copied from there.
-    pub(crate) reuses: bool,
+    /// Whether to copy unchanged files from the latest local snapshot instead of downloading them.
+    pub(crate) reuse_files: bool,
 }
 
-/// A complete draft.
+/// A sealed draft and its table.
 pub(super) type Draft = (SnapshotTable, Box<dyn SnapshotDraft>);
 
 struct SnapshotWorker {
-    lane: Arc<SnapshotThread>,
+    handle: Arc<SnapshotThread>,
     storage: Box<dyn SnapshotStorage>,
     draft: Option<(JobId, Draft)>,
     attached: Option<(Arc<Inbox>, Fetcher)>,
@@ -147,119 +152,120 @@ struct SnapshotWorker {
 impl Worker for SnapshotWorker {
     type Work = SnapshotCommand;
 
-    async fn carry_out(&mut self, command: SnapshotCommand) {
+    async fn execute(&mut self, command: SnapshotCommand) {
         match command {
-            SnapshotCommand::Open(answer) => drop(answer.send(self.open())),
+            SnapshotCommand::Open(reply) => drop(reply.send(self.open())),
             SnapshotCommand::Attach(node, fetcher) => {
                 self.attached = Some((node, fetcher));
             }
-            SnapshotCommand::Remember(make) => self.remember(make),
-            // What is left to do when the node goes down is left to its next life.
-            _ if self.lane.is_closed() => {}
-            SnapshotCommand::Save(number, last, save) => {
+            SnapshotCommand::SaveRecords(make) => self.save_records(make),
+            // Skip the remaining work during shutdown.
+            _ if self.handle.is_closed() => {}
+            SnapshotCommand::Save(job_id, last, save) => {
                 let draft = self.save(last, save);
-                self.keep(number, draft);
+                self.store_draft(job_id, draft);
             }
-            SnapshotCommand::Work(number, work) => self.work(number, work).await,
-            SnapshotCommand::Tidy => self.tidy(),
+            SnapshotCommand::Work(job_id, work) => self.work(job_id, work).await,
+            SnapshotCommand::Prune => self.prune(),
         }
     }
 
     fn fail(&mut self) {
         if let Some((node, _)) = &self.attached {
-            let text = "the thread of the snapshots has ended";
+            let text = "the snapshot worker has stopped";
             node.offer(Event::Failed(Status::new(RaftError::EINTERNAL, text)));
         }
     }
 }
 
 impl SnapshotWorker {
-    fn remember(&mut self, make: MakeFile) {
+    fn save_records(&mut self, make: RenderRecords) {
         let (name, lines) = make();
         if let Err(error) = self.storage.save_records(&name, &lines)
             && let Some((_, fetcher)) = &self.attached
         {
-            slog::warn!(fetcher.env.log, "the records of this node are not kept"; "error" => %error);
+            slog::warn!(fetcher.env.log, "failed to save the flight recorder"; "error" => %error);
         }
     }
 
-    async fn work(&mut self, number: JobId, work: SnapshotWork) {
+    async fn work(&mut self, job_id: JobId, work: SnapshotWork) {
         match work {
             SnapshotWork::Fetch { last, uri } => {
-                let draft = self.fetch(number, last, uri).await;
-                self.keep(number, draft);
+                let draft = self.fetch(job_id, last, uri).await;
+                self.store_draft(job_id, draft);
             }
-            SnapshotWork::Publish { installed } => self.publish(number, installed),
+            SnapshotWork::Publish { installed } => self.publish(job_id, installed),
             SnapshotWork::Discard => {
                 self.draft = None;
-                let text = "the node gave up the snapshot before it was complete";
-                self.tell(number, SnapshotEvent::Failed(Status::new(RaftError::ECANCELED, text)));
+                let text = "the snapshot was discarded before it was published";
+                self.notify(job_id, SnapshotEvent::Failed(Status::new(RaftError::ECANCELED, text)));
             }
-            SnapshotWork::ClearMarker => self.note_failure(|storage| storage.finish_install()),
+            SnapshotWork::ClearMarker => self.warn_on_error(|storage| storage.finish_install()),
         }
     }
 
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         let opened = self.storage.open()?;
-        self.lane.newest.lock().clone_from(&opened.newest);
+        self.handle.newest.lock().clone_from(&opened.newest);
         Ok(opened)
     }
 
-    fn tell(&self, number: JobId, news: SnapshotEvent) {
+    fn notify(&self, job_id: JobId, event: SnapshotEvent) {
         if let Some((node, _)) = &self.attached {
-            node.offer(Event::Snapshot(number, news));
+            node.offer(Event::Snapshot(job_id, event));
         }
     }
 
-    /// What failed here is tried again at the next start, and does no harm meanwhile.
-    fn note_failure(
+    /// Runs a cleanup step. A failure is harmless, and the step is retried on the next start.
+    fn warn_on_error(
         &mut self,
         call: impl FnOnce(&mut dyn SnapshotStorage) -> Result<(), StorageError>,
     ) {
         if let (Err(error), Some((_, fetcher))) = (call(&mut *self.storage), &self.attached) {
-            slog::warn!(fetcher.env.log, "old snapshots are still there"; "error" => %error);
+            slog::warn!(fetcher.env.log, "failed to clean up old snapshots"; "error" => %error);
         }
     }
 
-    fn keep(&mut self, number: JobId, draft: Result<Draft, Status>) {
-        let news = match draft {
+    fn store_draft(&mut self, job_id: JobId, draft: Result<Draft, Status>) {
+        let event = match draft {
             Ok(draft) => {
                 let end = draft.0.last.id.index;
-                self.draft = Some((number, draft));
+                self.draft = Some((job_id, draft));
                 SnapshotEvent::Written(end)
             }
             Err(status) => SnapshotEvent::Failed(status),
         };
         sim_point!("snapshot written");
-        self.tell(number, news);
+        self.notify(job_id, event);
     }
 
     fn begin(&mut self) {
         self.draft = None;
-        self.lane.written.store(0, Ordering::Relaxed);
+        self.handle.written.store(0, Ordering::Relaxed);
         if let Some((_, fetcher)) = &self.attached {
             let clock = Arc::clone(&fetcher.env.clock);
-            *self.lane.throttle.lock() = Some(Throttle::of_writes(clock, Arc::clone(&fetcher.log)));
+            *self.handle.throttle.lock() =
+                Some(Throttle::for_writes(clock, Arc::clone(&fetcher.log)));
         }
     }
 
-    /// Lets the state machine write its state down.
+    /// Writes the captured state into a new draft and seals it.
     fn save(&mut self, last: ConfigurationEntry, save: SaveSnapshot) -> Result<Draft, Status> {
         self.begin();
         let mut draft = self.storage.create().map_err(|error| disk_status(&error))?;
         let failed = |text: String| {
-            let text = format!("the state machine wrote no snapshot: {text}");
+            let text = format!("the state machine failed to write a snapshot: {text}");
             Status::new(RaftError::ESTATEMACHINE, text)
         };
-        let lane = Arc::clone(&self.lane);
-        let account = |bytes| lane.account(bytes);
+        let handle = Arc::clone(&self.handle);
+        let account = |bytes| handle.account(bytes);
         let mut writer = SnapshotWriter::new(&mut *draft, &account);
         let saved = catch_unwind(AssertUnwindSafe(|| save.run(&mut writer)));
         saved
             .map_err(|panic| failed(panic_text(&*panic)))?
             .map_err(|error| failed(error.to_string()))?;
         let mut files = writer.finish().map_err(|error| failed(error.to_string()))?;
-        if self.attached.as_ref().is_some_and(|(_, fetcher)| fetcher.reuses) {
+        if self.attached.as_ref().is_some_and(|(_, fetcher)| fetcher.reuse_files) {
             for file in &mut files {
                 let sum = sha256(|to| io::copy(&mut draft.read(&file.name)?, to).map(drop));
                 file.sha256 = Some(sum.map_err(|error| failed(error.to_string()))?);
@@ -273,40 +279,41 @@ impl SnapshotWorker {
 
     async fn fetch(
         &mut self,
-        number: JobId,
+        job_id: JobId,
         last: ConfigurationEntry,
         uri: SnapshotUri,
     ) -> Result<Draft, Status> {
         self.begin();
-        let (_, fetcher) = self.attached.as_ref().expect("a node asks for files after its start");
-        let fetched = fetcher.fetch(&self.lane, number, (last, uri), &mut *self.storage).await;
+        let (_, fetcher) = self.attached.as_ref().expect("attached before the first fetch");
+        let fetched = fetcher.fetch(&self.handle, job_id, (last, uri), &mut *self.storage).await;
         if fetched.as_ref().is_err_and(|status| status.is(RaftError::EIO)) {
-            // The disk is full, or it failed: what is left for the next fetch must go.
+            // The disk is full or faulty. Discard the partial download instead of keeping it to
+            // resume.
             drop(self.storage.create());
         }
         fetched
     }
 
-    fn publish(&mut self, number: JobId, installed: bool) {
-        let Some((_, (table, draft))) = self.draft.take_if(|(of, _)| *of == number) else { return };
+    fn publish(&mut self, job_id: JobId, installed: bool) {
+        let Some((_, (table, draft))) = self.draft.take_if(|(of, _)| *of == job_id) else { return };
         sim_point!("before snapshot publish");
-        let news = match self.storage.publish(draft, installed) {
+        let event = match self.storage.publish(draft, installed) {
             Ok(files) => {
-                // The one before is not needed any more, unless a peer reads it.
-                let old = self.lane.newest.lock().replace(files);
+                // Release the previous snapshot, so that it is pruned unless a peer is reading it.
+                let old = self.handle.newest.lock().replace(files);
                 drop(old);
                 SnapshotEvent::Published { bytes: table.bytes(), last: table.last }
             }
             Err(error) => SnapshotEvent::Failed(disk_status(&error)),
         };
         sim_point!("after snapshot publish");
-        self.tell(number, news);
-        self.tidy();
+        self.notify(job_id, event);
+        self.prune();
     }
 
-    fn tidy(&mut self) {
-        let lane = Arc::clone(&self.lane);
-        self.note_failure(|storage| storage.prune(&|bytes| lane.pause_after(bytes)));
+    fn prune(&mut self) {
+        let handle = Arc::clone(&self.handle);
+        self.warn_on_error(|storage| storage.prune(&|bytes| handle.pause_after(bytes)));
     }
 }
 pub(crate) mod fetch;

@@ -1,4 +1,4 @@
-//! `Throttle`: what can wait leaves the disk and the processors to the log while entries come in.
+//! Throttles background I/O so that it does not starve the log of disk bandwidth and CPU.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,51 +7,50 @@ use jraft_spi::env::{Clock, MonoTime};
 
 use crate::worker::log::LogThread;
 
-/// Follows the bytes that a lane writes or reads, and pauses between them if the log is synced meanwhile.
+/// Pauses a worker after each MiB of I/O if the log was fsynced in the meantime.
 pub(in crate::worker) struct Throttle {
     clock: Arc<dyn Clock>,
     log: Arc<LogThread>,
-    /// A pause is so many times as long as the work before it.
-    share: u32,
-    /// When the last pause ended, and how often the log had been synced by then.
+    /// Ratio of a pause to the work that preceded it.
+    pause_factor: u32,
+    /// The end of the last pause, and the log's fsync count at that time.
     since: MonoTime,
     syncs: u64,
     bytes: usize,
 }
 
 impl Throttle {
-    /// For a lane that writes a snapshot.
-    pub(super) fn of_writes(clock: Arc<dyn Clock>, log: Arc<LogThread>) -> Self {
+    /// Creates a throttle for writing snapshots.
+    pub(super) fn for_writes(clock: Arc<dyn Clock>, log: Arc<LogThread>) -> Self {
         Self::new(clock, log, 4)
     }
 
-    /// For a lane that reads for peers that are far behind. They must still come nearer.
-    pub(in crate::worker) fn of_reads(clock: Arc<dyn Clock>, log: Arc<LogThread>) -> Self {
+    /// Creates a throttle for reads on behalf of lagging peers. It pauses less, so that they can
+    /// still catch up.
+    pub(in crate::worker) fn for_reads(clock: Arc<dyn Clock>, log: Arc<LogThread>) -> Self {
         Self::new(clock, log, 1)
     }
 
-    fn new(clock: Arc<dyn Clock>, log: Arc<LogThread>, share: u32) -> Self {
+    fn new(clock: Arc<dyn Clock>, log: Arc<LogThread>, pause_factor: u32) -> Self {
         let since = clock.now();
         let syncs = log.syncs();
-        Self { clock, log, share, since, syncs, bytes: 0 }
+        Self { clock, log, pause_factor, since, syncs, bytes: 0 }
     }
 
-    /// So many more bytes were written or read.
-    pub(in crate::worker) fn moved(&mut self, bytes: usize) {
+    /// Records `bytes` of I/O, and blocks the thread if a pause is due.
+    pub(in crate::worker) fn record_io(&mut self, bytes: usize) {
         self.bytes += bytes;
-        if self.bytes < PART {
+        if self.bytes < PAUSE_INTERVAL_BYTES {
             return;
         }
         let syncs = self.log.syncs();
         if syncs > self.syncs {
             let taken = self.clock.now().since(self.since);
-            self.clock.sleep_blocking((taken * self.share).min(LONGEST));
+            self.clock.sleep_blocking((taken * self.pause_factor).min(MAX_PAUSE));
         }
         (self.since, self.syncs, self.bytes) = (self.clock.now(), self.log.syncs(), 0);
     }
 }
 
-/// Bytes between two pauses.
-const PART: usize = 1 << 20;
-/// The longest pause.
-const LONGEST: Duration = Duration::from_millis(200);
+const PAUSE_INTERVAL_BYTES: usize = 1 << 20;
+const MAX_PAUSE: Duration = Duration::from_millis(200);

@@ -1,3 +1,3 @@
-//! The lane of a state machine under many schedules of threads.
+//! Shuttle tests of the FSM worker.
 
 mod threads;

@@ -1,4 +1,4 @@
-//! A `Done` runs exactly once, whatever becomes of it and whenever the lane ends.
+//! A `Done` runs exactly once on every path, regardless of when the worker stops.
 
 use std::sync::Arc;
 
@@ -15,23 +15,23 @@ use crate::sync::thread;
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand, FsmThread};
 use crate::worker::fsm::{FsmHost, FsmWorker};
 
-struct Nothing;
+struct NoopMachine;
 
-impl StateMachine for Nothing {
+impl StateMachine for NoopMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         entries.for_each(drop);
         Ok(())
     }
 }
 
-impl FsmHost for Nothing {
+impl FsmHost for NoopMachine {
     fn applied(&self, _: LogIndex) {}
 
-    fn ends(&self) -> bool {
+    fn is_shutting_down(&self) -> bool {
         false
     }
 
-    fn refusal(&self, status: Status) -> Rejection {
+    fn rejection(&self, status: Status) -> Rejection {
         Rejection::Busy(status)
     }
 
@@ -43,8 +43,8 @@ impl FsmHost for Nothing {
 fn worker(queue: &Arc<FsmThread>) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
     FsmWorker::new(
-        Box::new(Nothing),
-        Arc::new(Nothing),
+        Box::new(NoopMachine),
+        Arc::new(NoopMachine),
         Arc::default(),
         Arc::clone(queue),
         reader,
@@ -52,7 +52,8 @@ fn worker(queue: &Arc<FsmThread>) -> FsmWorker {
     )
 }
 
-/// Committed entries that somebody waits for. There are none, so that he hears when the range is dropped.
+/// Returns a range with a task but no entries, so that the task completes when the range is
+/// dropped.
 fn range(done: Done) -> ApplyRange {
     let task =
         AcceptedTask { id: LogId::new(LogIndex(1), Term(1)), done: Some(done), context: None };
@@ -60,20 +61,20 @@ fn range(done: Done) -> ApplyRange {
     ApplyRange { from_disk: None, slices: Vec::new(), upto: LogIndex::ZERO, tasks }
 }
 
-fn refused() -> Outcome {
+fn rejected() -> Outcome {
     Outcome::Rejected(Rejection::Busy(Status::new(RaftError::EBUSY, "no")))
 }
 
-/// Shuts the lane down as a node does.
+/// Shuts the worker down as a node does.
 fn end(queue: &FsmThread) {
     let (sender, done) = oneshot::channel();
     queue.push(FsmCommand::Shutdown(sender));
     block_on(done).unwrap();
-    queue.lane.close();
+    queue.thread.close();
 }
 
 #[test]
-fn a_done_runs_once_run_dropped_or_enqueued_while_the_lane_ends() {
+fn done_runs_exactly_once_during_worker_shutdown() {
     explore(1_500, || {
         let queue = Arc::new(FsmThread::new(1));
         let runs: [Count; 3] = Default::default();
@@ -88,8 +89,8 @@ fn a_done_runs_once_run_dropped_or_enqueued_while_the_lane_ends() {
         let mut waiting = Done::wake(sender);
         waiting.mark_accepted(&home);
         let (dropped, ended, applied) = (done(0), done(1), done(2));
-        let lane = thread::spawn({
-            let run = queue.lane.run(worker(&queue));
+        let handle = thread::spawn({
+            let run = queue.thread.run(worker(&queue));
             move || block_on(run)
         });
         let of = |call: fn(&FsmThread, Done), done: Done| -> Call {
@@ -103,7 +104,7 @@ fn a_done_runs_once_run_dropped_or_enqueued_while_the_lane_ends() {
                     queue.push(FsmCommand::End {
                         done: Some(done),
                         context: None,
-                        outcome: refused(),
+                        outcome: rejected(),
                     })
                 },
                 ended,
@@ -116,7 +117,7 @@ fn a_done_runs_once_run_dropped_or_enqueued_while_the_lane_ends() {
                 move || end(&queue)
             }),
         ]);
-        lane.join().unwrap();
+        handle.join().unwrap();
         assert_eq!(runs.map(|count| count.get()), [1, 1, 1]);
     });
 }

@@ -1,4 +1,4 @@
-//! Start and end of a whole node, a group of one, while others use it.
+//! Start and shutdown of a single-node group, concurrent with other calls.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use jraft_spi::rpc::Replier;
 use jraft_spi::{LogId, NodeOptions, Term};
 use shuttle::future::block_on;
 
-use super::{id, nobody};
+use super::{id, unreachable_client};
 use crate::closure::Task;
 use crate::fsm::{ApplyError, Entries, StateMachine};
 use crate::memory::{MemoryLogEngine, MemoryMetaStorage};
@@ -33,18 +33,18 @@ impl StateMachine for Machine {
     }
 }
 
-/// A node that is open, and what must be closed behind it.
-struct Bench {
+/// An opened node and its workers.
+struct Fixture {
     node: Node,
     log: Arc<LogThread>,
     read: Arc<ReadThread>,
     shutdowns: Count,
-    /// How tasks ended: how many were taken in, and how many were told.
-    taken_in: Count,
-    told: Count,
+    /// Numbers of accepted tasks and of completed closures.
+    accepted: Count,
+    completed: Count,
 }
 
-impl Bench {
+impl Fixture {
     fn open() -> Self {
         let (env, _) = env();
         let log = LogThread::start(&env, "test", Box::new(MemoryLogEngine::new()));
@@ -58,8 +58,8 @@ impl Bench {
             initial_conf: "a:1".parse().unwrap(),
             timer: Timer::start(&env),
             env,
-            client: nobody(),
-            lane: Arc::clone(&log),
+            client: unreachable_client(),
+            log: Arc::clone(&log),
             reader: Arc::clone(&read),
             meta: Box::new(MemoryMetaStorage::new()),
             machine: Box::new(Machine { shutdowns: shutdowns.clone() }),
@@ -67,7 +67,7 @@ impl Bench {
             files: Arc::default(),
         };
         let node = Node::new(block_on(NodeImpl::open(parts)).unwrap());
-        Self { node, log, read, shutdowns, taken_in: Count::default(), told: Count::default() }
+        Self { node, log, read, shutdowns, accepted: Count::default(), completed: Count::default() }
     }
 
     fn start(&self) -> Call {
@@ -84,13 +84,13 @@ impl Bench {
     }
 
     fn apply(&self) -> Call {
-        let (node, told) = (self.node.clone(), self.told.clone());
-        let taken_in = self.taken_in.clone();
+        let (node, completed) = (self.node.clone(), self.completed.clone());
+        let accepted = self.accepted.clone();
         Box::new(move || {
-            let task = Task::new("x").done(move |_| told.add(1));
+            let task = Task::new("x").done(move |_| completed.add(1));
             match node.apply(task) {
-                Ok(()) => taken_in.add(1),
-                // The closure of a task that came back does not run.
+                Ok(()) => accepted.add(1),
+                // The closure of a task that `apply` returns does not run.
                 Err(rejected) => drop(rejected),
             }
         })
@@ -101,8 +101,8 @@ impl Bench {
         Box::new(move || drop(block_on(node.propose::<()>("y"))))
     }
 
-    /// A request that waits for the disk: it raises the term.
-    fn ask(&self) -> Call {
+    /// Sends a RequestVote with a higher term, so that the response waits for the disk.
+    fn request_vote(&self) -> Call {
         let node = self.node.clone();
         let request = RequestVoteRequest {
             group: id().group,
@@ -115,37 +115,37 @@ impl Bench {
             cluster_id: Default::default(),
         };
         Box::new(move || {
-            let (reply, answer) = Replier::channel();
+            let (reply, response) = Replier::channel();
             node.handle(RaftRequest::RequestVote(request), reply);
-            drop(block_on(answer));
+            drop(block_on(response));
         })
     }
 
-    /// All threads are done, one of them with a shutdown.
+    /// Checks the final state after all threads, including a shutdown, have finished.
     fn check(self) {
         assert_eq!(self.node.status().role, Role::Shutdown);
         assert_eq!(self.shutdowns.get(), 1);
         assert_eq!(
-            self.told.get(),
-            self.taken_in.get(),
-            "each caller that was taken in was told, once"
+            self.completed.get(),
+            self.accepted.get(),
+            "each accepted task must complete exactly once"
         );
         assert!(self.node.apply(Task::new("late")).is_err());
         self.read.close();
-        self.log.lane.close();
-        block_on(self.log.lane.ended());
+        self.log.thread.close();
+        block_on(self.log.thread.ended());
     }
 }
 
 #[test]
-fn all_who_shut_a_node_down_wait_for_the_same_end() {
+fn concurrent_shutdowns_all_wait_for_completion() {
     explore(300, || {
-        let bench = Bench::open();
+        let bench = Fixture::open();
         bench.start()();
         at_once([
             bench.apply(),
             bench.propose(),
-            bench.ask(),
+            bench.request_vote(),
             bench.shutdown(),
             bench.apply(),
             bench.shutdown(),
@@ -155,18 +155,18 @@ fn all_who_shut_a_node_down_wait_for_the_same_end() {
 }
 
 #[test]
-fn a_node_that_is_shut_down_while_it_starts_stays_down() {
+fn shutdown_during_start_leaves_node_down() {
     explore(300, || {
-        let bench = Bench::open();
+        let bench = Fixture::open();
         at_once([bench.start(), bench.shutdown(), bench.apply(), bench.propose()]);
         bench.check();
     });
 }
 
 #[test]
-fn a_node_that_never_started_shuts_down_and_tells_its_callers() {
+fn shutdown_before_start_completes_accepted_tasks() {
     explore(300, || {
-        let bench = Bench::open();
+        let bench = Fixture::open();
         at_once([bench.apply(), bench.shutdown(), bench.propose(), bench.shutdown()]);
         bench.check();
     });

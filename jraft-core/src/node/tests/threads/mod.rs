@@ -1,4 +1,5 @@
-//! What threads outside a loop touch of a node, under many schedules: proposals, view, start and end.
+//! Shuttle tests of the parts of a node that other threads access: the proposal queue, the view,
+//! start and shutdown.
 
 mod lifecycle;
 mod proposal_queue;
@@ -12,17 +13,17 @@ use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_spi::{Endpoint, NodeId};
 
-/// A client that reaches nobody.
-struct Nobody;
+/// A client whose calls all fail.
+struct UnreachableClient;
 
-impl RaftClientService for Nobody {
+impl RaftClientService for UnreachableClient {
     fn call(
         &self,
         to: &Endpoint,
         _: RaftRequest,
         _: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        ready(Err(RpcError::NotConnected { to: to.clone(), reason: "there is nobody".into() }))
+        ready(Err(RpcError::NotConnected { to: to.clone(), reason: "unreachable".into() }))
     }
 
     fn invoke(
@@ -31,12 +32,12 @@ impl RaftClientService for Nobody {
         _: UserMessage,
         _: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        ready(Err(RpcError::NotConnected { to: to.clone(), reason: "there is nobody".into() }))
+        ready(Err(RpcError::NotConnected { to: to.clone(), reason: "unreachable".into() }))
     }
 }
 
-fn nobody() -> Arc<dyn RaftClientService> {
-    Arc::new(Nobody)
+fn unreachable_client() -> Arc<dyn RaftClientService> {
+    Arc::new(UnreachableClient)
 }
 
 fn id() -> NodeId {

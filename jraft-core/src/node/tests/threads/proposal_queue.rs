@@ -1,4 +1,4 @@
-//! The queue of proposals: what is pushed is taken once or comes back, and nobody waits for ever.
+//! Each pushed task is taken exactly once or rejected, and no caller blocks forever.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -9,41 +9,43 @@ use shuttle::future::block_on;
 use crate::closure::{RejectedTask, Rejection, Task};
 use crate::node::batching::Batching;
 use crate::node::proposal_queue::{ProposalQueue, WhenFull};
-use crate::sync::tests::support::{Call, HandClock, at_once, explore};
+use crate::sync::tests::support::{Call, ManualClock, at_once, explore};
 use crate::sync::{WorkQueue, thread};
 use crate::worker::fsm::queue::FsmThread;
 
-/// A queue of proposals with the part of a node that empties it.
-struct Door {
+/// A proposal queue and a stand-in for the node's inbox.
+struct Fixture {
     proposals: ProposalQueue,
-    /// Says that tasks wait.
+    /// Signals that tasks are queued.
     inbox: WorkQueue<()>,
 }
 
-/// So that many wait.
 const CAPACITY: usize = 1;
 
 #[derive(Clone, Copy)]
-enum How {
-    GiveBack,
+enum PushMode {
+    Reject,
     Sleep,
     Await,
 }
 
-impl Door {
+impl Fixture {
     fn new() -> Arc<Self> {
-        let proposals =
-            ProposalQueue::new(CAPACITY, Arc::new(FsmThread::new(1)), Arc::<HandClock>::default());
+        let proposals = ProposalQueue::new(
+            CAPACITY,
+            Arc::new(FsmThread::new(1)),
+            Arc::<ManualClock>::default(),
+        );
         Arc::new(Self { proposals, inbox: WorkQueue::default() })
     }
 
-    /// Whether the task was taken in. If not, it has come back.
-    fn push(&self, number: u8, how: How) -> bool {
+    /// Returns `true` if the task was queued, and `false` if it was rejected.
+    fn push(&self, number: u8, mode: PushMode) -> bool {
         let task = Task::new(vec![number]);
-        let result = match how {
-            How::GiveBack => self.proposals.push(task, &WhenFull::GiveBack),
-            How::Sleep => self.proposals.push(task, &WhenFull::Wait),
-            How::Await => self.push_when_there_is_room(task),
+        let result = match mode {
+            PushMode::Reject => self.proposals.push(task, &WhenFull::Reject),
+            PushMode::Sleep => self.proposals.push(task, &WhenFull::Wait),
+            PushMode::Await => self.push_async(task),
         };
         match result {
             Ok(true) => self.inbox.offer(()),
@@ -51,16 +53,16 @@ impl Door {
             Err(ref rejected) => {
                 let full = matches!(rejected.reason, Rejection::Busy(_));
                 assert!(full != matches!(rejected.reason, Rejection::ShuttingDown(_)));
-                assert!(!full || matches!(how, How::GiveBack), "it does not wait");
+                assert!(!full || matches!(mode, PushMode::Reject), "a waiter got `Busy`");
                 assert_eq!(*rejected.task.data, [number]);
             }
         }
         result.is_ok()
     }
 
-    /// As a proposal does.
-    fn push_when_there_is_room(&self, task: Task) -> Result<bool, RejectedTask> {
-        let (mut task, number) = (Some(task), self.proposals.number_future());
+    /// Waits for capacity as `Proposal` does.
+    fn push_async(&self, task: Task) -> Result<bool, RejectedTask> {
+        let (mut task, number) = (Some(task), self.proposals.new_waiter_id());
         block_on(poll_fn(|context| {
             let pushed = task.take().unwrap();
             match self.proposals.push(pushed, &WhenFull::Wake(number, context.waker())) {
@@ -73,10 +75,10 @@ impl Door {
         }))
     }
 
-    /// Takes tasks as a turn does, to the last.
+    /// Drains the queue as the node driver does, until it is closed.
     fn take_all(&self) -> Vec<u8> {
         let (mut taken, mut batching, clock) =
-            (Vec::new(), Batching::default(), HandClock::default());
+            (Vec::new(), Batching::default(), ManualClock::default());
         let mut events = Vec::new();
         loop {
             let ended = !block_on(self.inbox.take(&mut events));
@@ -103,65 +105,68 @@ impl Door {
     }
 }
 
-/// Pushes tasks with these numbers, and says which were taken in.
-fn push(door: &Arc<Door>, numbers: [u8; 2], how: How) -> Call<Vec<u8>> {
-    let door = Arc::clone(door);
-    Box::new(move || numbers.into_iter().filter(|number| door.push(*number, how)).collect())
+/// Returns a call that pushes these tasks and returns the accepted ones.
+fn push(fixture: &Arc<Fixture>, numbers: [u8; 2], mode: PushMode) -> Call<Vec<u8>> {
+    let fixture = Arc::clone(fixture);
+    Box::new(move || numbers.into_iter().filter(|number| fixture.push(*number, mode)).collect())
 }
 
 #[test]
-fn every_task_is_taken_once_or_comes_back_when_the_node_ends() {
+fn each_task_is_taken_once_or_rejected_on_close() {
     explore(1_000, || {
-        let door = Door::new();
-        let turn = Arc::clone(&door);
-        let turn = thread::spawn(move || turn.take_all());
+        let fixture = Fixture::new();
+        let driver = Arc::clone(&fixture);
+        let driver = thread::spawn(move || driver.take_all());
         let close = {
-            let door = Arc::clone(&door);
+            let fixture = Arc::clone(&fixture);
             Box::new(move || {
-                door.close();
+                fixture.close();
                 Vec::new()
             })
         };
         let accepted = at_once([
-            push(&door, [1, 2], How::GiveBack),
-            push(&door, [3, 4], How::Sleep),
-            push(&door, [5, 6], How::Await),
+            push(&fixture, [1, 2], PushMode::Reject),
+            push(&fixture, [3, 4], PushMode::Sleep),
+            push(&fixture, [5, 6], PushMode::Await),
             close,
         ]);
-        let taken = turn.join().unwrap();
+        let taken = driver.join().unwrap();
         for accepted in &accepted {
-            let mine: Vec<u8> = taken.iter().copied().filter(|n| accepted.contains(n)).collect();
-            assert_eq!(mine, *accepted, "all, once and in order");
+            let own: Vec<u8> = taken.iter().copied().filter(|n| accepted.contains(n)).collect();
+            assert_eq!(own, *accepted, "each accepted task is taken once, in order");
         }
         assert_eq!(taken.len(), accepted.iter().map(Vec::len).sum::<usize>());
     });
 }
 
 #[test]
-fn a_caller_that_waits_for_room_gets_it() {
+fn blocked_callers_resume_when_queue_drains() {
     explore(1_000, || {
-        let door = Door::new();
-        let turn = Arc::clone(&door);
-        let turn = thread::spawn(move || turn.take_all());
+        let fixture = Fixture::new();
+        let driver = Arc::clone(&fixture);
+        let driver = thread::spawn(move || driver.take_all());
         let accepted = at_once([
-            push(&door, [1, 2], How::Sleep),
-            push(&door, [3, 4], How::Sleep),
-            push(&door, [5, 6], How::Await),
+            push(&fixture, [1, 2], PushMode::Sleep),
+            push(&fixture, [3, 4], PushMode::Sleep),
+            push(&fixture, [5, 6], PushMode::Await),
         ]);
         assert!(accepted.iter().all(|accepted| accepted.len() == 2));
-        door.close();
-        assert_eq!(turn.join().unwrap().len(), 6);
+        fixture.close();
+        assert_eq!(driver.join().unwrap().len(), 6);
     });
 }
 
 #[test]
-fn a_caller_that_waits_for_room_is_told_that_there_will_be_none() {
+fn blocked_callers_are_rejected_on_close() {
     explore(1_000, || {
-        let door = Door::new();
-        assert!(door.push(0, How::GiveBack));
-        let closing = Arc::clone(&door);
+        let fixture = Fixture::new();
+        assert!(fixture.push(0, PushMode::Reject));
+        let closing = Arc::clone(&fixture);
         let closing = thread::spawn(move || closing.close());
-        let accepted = at_once([push(&door, [1, 2], How::Sleep), push(&door, [3, 4], How::Await)]);
+        let accepted = at_once([
+            push(&fixture, [1, 2], PushMode::Sleep),
+            push(&fixture, [3, 4], PushMode::Await),
+        ]);
         assert!(accepted.iter().all(Vec::is_empty));
         closing.join().unwrap();
     });

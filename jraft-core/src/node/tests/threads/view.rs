@@ -1,4 +1,4 @@
-//! The published view: nobody who follows it misses the last change.
+//! A `StatusWatch` never misses the last change.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ fn cell() -> Arc<ViewCell> {
 }
 
 #[test]
-fn who_follows_the_view_sees_the_last_change_of_both_who_make_it() {
+fn watch_sees_last_change_of_both_publishers() {
     explore(2_000, || {
         let view = cell();
         let follow = || -> Call {
@@ -48,31 +48,31 @@ fn who_follows_the_view_sees_the_last_change_of_both_who_make_it() {
                 assert_eq!(last.term, Term(2));
             })
         };
-        let (publisher, lane) = (Arc::clone(&view), Arc::clone(&view));
+        let (publisher, applier) = (Arc::clone(&view), Arc::clone(&view));
         at_once([
             follow(),
             follow(),
             Box::new(move || {
                 (1..=2).for_each(|term| publisher.publish(&state(term), MonoTime::ZERO).wake())
             }),
-            Box::new(move || (1..=2).for_each(|index| lane.set_applied(LogIndex(index)))),
+            Box::new(move || (1..=2).for_each(|index| applier.set_applied(LogIndex(index)))),
         ]);
     });
 }
 
 #[test]
-fn what_has_changed_since_the_watch_was_made_is_told_at_once() {
+fn watch_reports_changes_since_its_creation() {
     explore(2_000, || {
         let view = cell();
         let mut watch = StatusWatch::new(Arc::clone(&view));
         let mut other = StatusWatch::new(Arc::clone(&view));
-        let (publisher, lane) = (Arc::clone(&view), Arc::clone(&view));
+        let (publisher, applier) = (Arc::clone(&view), Arc::clone(&view));
         at_once([
             Box::new(move || publisher.publish(&state(1), MonoTime::ZERO).wake()),
-            Box::new(move || lane.set_applied(LogIndex(1))),
+            Box::new(move || applier.set_applied(LogIndex(1))),
             Box::new(move || drop(block_on(other.changed()))),
             Box::new(move || {
-                // One change at a time, or both together.
+                // The changes may arrive separately or together.
                 let seen = block_on(watch.changed());
                 if (seen.term, seen.applied) != (Term(1), LogIndex(1)) {
                     let seen = block_on(watch.changed());

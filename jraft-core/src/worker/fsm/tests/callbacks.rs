@@ -36,11 +36,11 @@ impl FsmHost for Calls {
         self.push(format!("applied {index}"));
     }
 
-    fn ends(&self) -> bool {
+    fn is_shutting_down(&self) -> bool {
         false
     }
 
-    fn refusal(&self, status: Status) -> Rejection {
+    fn rejection(&self, status: Status) -> Rejection {
         Rejection::Busy(status)
     }
 
@@ -59,8 +59,8 @@ impl StateMachine for Machine {
         self.0.push(format!("role leader of {term}"));
     }
 
-    fn on_leader_stop(&mut self, why: &Status) {
-        self.0.push(format!("role not leader: {why}"));
+    fn on_leader_stop(&mut self, reason: &Status) {
+        self.0.push(format!("role not leader: {reason}"));
     }
 
     fn on_start_following(&mut self, change: &LeaderChange) {
@@ -72,8 +72,8 @@ impl StateMachine for Machine {
         self.0.push(format!("role left {} in {}: {}", change.leader, change.term, change.reason));
     }
 
-    fn on_error(&mut self, why: &Status) {
-        self.0.push(format!("error {why}"));
+    fn on_error(&mut self, reason: &Status) {
+        self.0.push(format!("error {reason}"));
     }
 
     fn on_shutdown(&mut self) {
@@ -91,13 +91,13 @@ impl Fixture {
         let calls = Calls::default();
         let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
         let (machine, host) = (Box::new(Machine(calls.clone(), on_apply)), Arc::new(calls.clone()));
-        let lane = Arc::new(FsmThread::new(1));
-        Self { worker: FsmWorker::new(machine, host, Arc::default(), lane, reader, None), calls }
+        let handle = Arc::new(FsmThread::new(1));
+        Self { worker: FsmWorker::new(machine, host, Arc::default(), handle, reader, None), calls }
     }
 
     fn run(&mut self, command: FsmCommand) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(self.worker.carry_out(command));
+        runtime.block_on(self.worker.execute(command));
     }
 
     /// Commits entries of term 1 whose payload is their index, each with a closure.
@@ -117,7 +117,7 @@ impl Fixture {
         self.run(FsmCommand::Apply(ApplyRange { from_disk: None, slices, upto, tasks }));
     }
 
-    /// Asserts that entries 1 to `applied` are committed for their callers, and the rest of ten fail.
+    /// Asserts that tasks 1 to `applied` committed, and that the rest of the ten failed.
     #[track_caller]
     fn assert_halted_after(&self, applied: u64) {
         assert_eq!(self.worker.applied, LogIndex(applied));
@@ -129,7 +129,7 @@ impl Fixture {
 }
 
 #[test]
-fn t_fsm_3_and_15_a_batch_visits_each_entry_once_and_advances_the_applied_index() {
+fn batch_visits_each_entry_once_and_advances_applied_index() {
     let mut fixture = Fixture::new(|entries, calls| {
         for entry in entries.by_ref() {
             assert!(entry.is_local() && entry.id().term == Term(1));
@@ -148,7 +148,7 @@ fn t_fsm_3_and_15_a_batch_visits_each_entry_once_and_advances_the_applied_index(
 }
 
 #[test]
-fn t_fsm_2_a_missing_committed_entry_fails_the_node() {
+fn missing_committed_entry_fails_the_node() {
     let mut fixture = Fixture::new(|_, _| Ok(()));
     fixture.worker.applied = LogIndex(10);
     let (upto, from_disk) = (LogIndex(11), Some((LogIndex(11), LogIndex(11))));
@@ -160,7 +160,7 @@ fn t_fsm_2_a_missing_committed_entry_fails_the_node() {
 }
 
 #[test]
-fn t_fsm_10_to_12_callbacks_get_the_arguments_of_their_notices() {
+fn callbacks_receive_notice_arguments() {
     let mut fixture = Fixture::new(|_, _| Ok(()));
     let leader: jraft_spi::PeerId = "b:1".parse().unwrap();
     let (found, lost) = (Reason::NewLeader(leader.clone()), Reason::LeaderLost(leader.clone()));
@@ -185,7 +185,7 @@ fn t_fsm_10_to_12_callbacks_get_the_arguments_of_their_notices() {
 }
 
 #[test]
-fn t_fsm_1_and_14_a_panic_is_not_retried_and_does_not_prevent_the_shutdown() {
+fn apply_panic_is_not_retried_and_allows_shutdown() {
     let mut fixture = Fixture::new(|entries, _| {
         entries.for_each(|entry| assert_ne!(entry.data(), "4", "bad payload"));
         Ok(())
@@ -200,7 +200,7 @@ fn t_fsm_1_and_14_a_panic_is_not_retried_and_does_not_prevent_the_shutdown() {
 }
 
 #[test]
-fn t_fsm_17_and_18_a_rollback_fails_the_closures_from_its_first_entry_on() {
+fn rollback_fails_closures_of_rolled_back_entries() {
     let mut fixture = Fixture::new(|entries, _| {
         entries.for_each(drop);
         Err(ApplyError::new("test").roll_back(5))
@@ -214,7 +214,7 @@ fn t_fsm_17_and_18_a_rollback_fails_the_closures_from_its_first_entry_on() {
 }
 
 #[test]
-fn t_fsm_19_a_rollback_stops_at_the_last_commit() {
+fn rollback_stops_at_the_last_commit() {
     let mut fixture = Fixture::new(|entries, calls| {
         entries.take(5).for_each(drop);
         entries.commit();
@@ -227,7 +227,7 @@ fn t_fsm_19_a_rollback_stops_at_the_last_commit() {
 }
 
 #[test]
-fn t_fsm_21_nothing_is_rolled_back_if_each_entry_was_committed() {
+fn rollback_skips_committed_entries() {
     let mut fixture = Fixture::new(|entries, _| {
         while entries.next().is_some() {
             entries.commit();

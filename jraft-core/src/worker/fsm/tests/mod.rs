@@ -1,4 +1,4 @@
-//! What a state machine hears of its leadership, and what becomes of tasks when that ends.
+//! Tests of leadership callbacks, halting, and the outcomes of orphans.
 
 mod callbacks;
 
@@ -15,11 +15,11 @@ use crate::raft::state::log::EntrySlice;
 use crate::sync::Mutex;
 use crate::worker::fsm::queue::ApplyRange;
 
-/// Writes down what it hears of its leadership. It cannot apply the entry 3.
+/// A state machine that records its callbacks and fails on the entry `BAD`.
 #[derive(Clone, Default)]
-struct Ear(Arc<Mutex<Vec<&'static str>>>);
+struct Recorder(Arc<Mutex<Vec<&'static str>>>);
 
-impl StateMachine for Ear {
+impl StateMachine for Recorder {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
             if entry.id() == BAD {
@@ -58,87 +58,94 @@ impl StateMachine for Ear {
     }
 }
 
-impl FsmHost for Ear {
+impl FsmHost for Recorder {
     fn applied(&self, _: LogIndex) {}
 
-    fn ends(&self) -> bool {
+    fn is_shutting_down(&self) -> bool {
         false
     }
 
-    fn refusal(&self, status: Status) -> Rejection {
+    fn rejection(&self, status: Status) -> Rejection {
         Rejection::Busy(status)
     }
 
     fn warn(&self, _: &str) {}
 }
 
-fn lane(ear: &Ear) -> FsmWorker {
+fn fsm_worker(recorder: &Recorder) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
-    let (machine, host) = (Box::new(ear.clone()), Arc::new(ear.clone()));
+    let (machine, host) = (Box::new(recorder.clone()), Arc::new(recorder.clone()));
     FsmWorker::new(machine, host, Arc::default(), Arc::new(FsmThread::new(1)), reader, None)
 }
 
-fn hears(notices: &[FsmNotice]) -> Vec<&'static str> {
-    let ear = Ear::default();
-    let mut lane = lane(&ear);
-    notices.iter().for_each(|notice| lane.notice(notice));
-    ear.0.lock().clone()
+fn callbacks_for(notices: &[FsmNotice]) -> Vec<&'static str> {
+    let recorder = Recorder::default();
+    let mut fsm_worker = fsm_worker(&recorder);
+    notices.iter().for_each(|notice| fsm_worker.notice(notice));
+    recorder.0.lock().clone()
 }
 
 #[test]
-fn a_leadership_starts_and_stops_in_pairs() {
+fn leader_start_and_stop_callbacks_are_paired() {
     let start = || FsmNotice::LeaderStart(Term(1));
     let stop = || FsmNotice::LeaderStop(Reason::Shutdown);
     let error = || FsmNotice::Error(shut_down());
-    assert_eq!(hears(&[start(), stop(), start(), stop()]), ["start", "stop", "start", "stop"]);
-    assert_eq!(hears(&[stop(), start()]), ["start"], "the first one fell before it had begun");
-    assert_eq!(hears(&[start(), stop(), error()]), ["start", "stop", "error"]);
-    assert_eq!(hears(&[start(), error(), stop()]), ["start", "stop", "error"], "it broke down");
-    assert_eq!(hears(&[error(), start(), stop()]), ["error"], "it never leads again");
+    assert_eq!(
+        callbacks_for(&[start(), stop(), start(), stop()]),
+        ["start", "stop", "start", "stop"]
+    );
+    assert_eq!(callbacks_for(&[stop(), start()]), ["start"], "no stop without a start");
+    assert_eq!(callbacks_for(&[start(), stop(), error()]), ["start", "stop", "error"]);
+    assert_eq!(
+        callbacks_for(&[start(), error(), stop()]),
+        ["start", "stop", "error"],
+        "an error ends the leadership"
+    );
+    assert_eq!(callbacks_for(&[error(), start(), stop()]), ["error"], "no start after an error");
 }
 
-/// A node that led in term 1 has tasks at 1, 2 and 3. How they end after some commands, by their indexes.
-fn endings(commands: Vec<FsmCommand>) -> [&'static str; 3] {
-    let told = Arc::new(Mutex::new(["open"; 3]));
+/// Creates orphans at indexes 1 to 3 of term 1, runs `commands`, and returns their outcomes.
+fn outcomes(commands: Vec<FsmCommand>) -> [&'static str; 3] {
+    let result = Arc::new(Mutex::new(["open"; 3]));
     let task = |index: usize| {
-        let told = Arc::clone(&told);
+        let result = Arc::clone(&result);
         let done = Done::new(move |outcome| {
-            told.lock()[index - 1] = match outcome {
+            result.lock()[index - 1] = match outcome {
                 Outcome::Committed(_) => "committed",
-                Outcome::Rejected(_) => "refused",
+                Outcome::Rejected(_) => "rejected",
                 Outcome::Unknown(_) => "unknown",
             };
         });
         AcceptedTask { id: id(index as u64, 1), done: Some(done), context: None }
     };
-    let mut lane = lane(&Ear::default());
+    let mut fsm_worker = fsm_worker(&Recorder::default());
     let orphans = FsmCommand::Orphans((1..=3).map(task).collect());
-    carry_out(&mut lane, std::iter::once(orphans).chain(commands));
-    *told.lock()
+    execute(&mut fsm_worker, std::iter::once(orphans).chain(commands));
+    *result.lock()
 }
 
-fn carry_out(lane: &mut FsmWorker, commands: impl IntoIterator<Item = FsmCommand>) {
+fn execute(fsm_worker: &mut FsmWorker, commands: impl IntoIterator<Item = FsmCommand>) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         for command in commands {
-            lane.carry_out(command).await;
+            fsm_worker.execute(command).await;
         }
     });
 }
 
-/// What the state machine cannot apply.
+/// The entry that the state machine fails to apply.
 const BAD: LogId = LogId::new(LogIndex(3), Term(7));
 
 #[test]
-fn a_halted_state_machine_hears_nothing_but_the_end() {
-    let ear = Ear::default();
-    let mut lane = lane(&ear);
+fn halted_state_machine_only_receives_shutdown() {
+    let recorder = Recorder::default();
+    let mut fsm_worker = fsm_worker(&recorder);
     let (sender, mut down) = tokio::sync::oneshot::channel();
     let reads = Arc::new(Mutex::new(Vec::new()));
     let read = |index| {
         let reads = Arc::clone(&reads);
-        let told = move |result: Result<(), Status>| reads.lock().push((index, result));
-        FsmCommand::WhenApplied(LogIndex(index), Box::new(told))
+        let result = move |result: Result<(), Status>| reads.lock().push((index, result));
+        FsmCommand::WhenApplied(LogIndex(index), Box::new(result))
     };
     let members = LogEntry::configuration(id(5, 7), EntryPeers::default());
     let slices = vec![EntrySlice::new(EntryBatch::new(vec![members]))];
@@ -156,29 +163,29 @@ fn a_halted_state_machine_hears_nothing_but_the_end() {
         FsmCommand::Notice(FsmNotice::Error(shut_down())),
         FsmCommand::Shutdown(sender),
     ];
-    carry_out(&mut lane, commands);
+    execute(&mut fsm_worker, commands);
     down.try_recv().unwrap();
-    let heard = ear.0.lock().clone();
-    assert_eq!(heard, ["start", "entry", "entry", "stop", "error", "shutdown"]);
-    assert_eq!(lane.applied, LogIndex(2));
+    let calls = recorder.0.lock().clone();
+    assert_eq!(calls, ["start", "entry", "entry", "stop", "error", "shutdown"]);
+    assert_eq!(fsm_worker.applied, LogIndex(2));
     let text = "the state machine has halted at entry 3: too new. Restart this member with a fixed \
                 binary or, if the leader runs the same binary, has applied the entry and has not \
                 halted, with an empty data directory";
-    let why = Status::new(RaftError::ESTATEMACHINE, text);
-    assert_eq!(*reads.lock(), [(3, Err(why.clone())), (1, Err(why))]);
+    let reason = Status::new(RaftError::ESTATEMACHINE, text);
+    assert_eq!(*reads.lock(), [(3, Err(reason.clone())), (1, Err(reason))]);
 }
 
 #[test]
-fn tasks_behind_an_entry_that_cannot_be_applied_are_unknown() {
-    let ends = endings(vec![apply(1, &[1, 1]), apply(3, &[BAD.term.0])]);
-    assert_eq!(ends, ["committed", "committed", "unknown"]);
+fn task_at_halting_entry_has_unknown_outcome() {
+    let results = outcomes(vec![apply(1, &[1, 1]), apply(3, &[BAD.term.0])]);
+    assert_eq!(results, ["committed", "committed", "unknown"]);
 }
 
 fn id(index: u64, term: u64) -> LogId {
     LogId::new(LogIndex(index), Term(term))
 }
 
-/// Entries of these terms are applied from `first` on.
+/// Returns a command that applies entries with these terms, starting at index `first`.
 fn apply(first: u64, terms: &[u64]) -> FsmCommand {
     let entry = |(index, term): (u64, &u64)| LogEntry::data(id(index, *term), Vec::new().into());
     let entries: Vec<LogEntry> = (first..).zip(terms).map(entry).collect();
@@ -188,19 +195,19 @@ fn apply(first: u64, terms: &[u64]) -> FsmCommand {
 }
 
 #[test]
-fn what_is_applied_next_tells_how_the_tasks_of_a_fallen_leader_end() {
-    assert_eq!(endings(vec![apply(1, &[1])]), ["committed", "open", "open"]);
-    assert_eq!(endings(vec![apply(1, &[1, 2])]), ["committed", "refused", "refused"]);
-    assert_eq!(endings(vec![apply(1, &[1, 1]), apply(3, &[1])]), ["committed"; 3]);
-    assert_eq!(endings(vec![apply(1, &[0])]), ["open"; 3], "an older entry says nothing");
+fn applied_entries_resolve_orphans() {
+    assert_eq!(outcomes(vec![apply(1, &[1])]), ["committed", "open", "open"]);
+    assert_eq!(outcomes(vec![apply(1, &[1, 2])]), ["committed", "rejected", "rejected"]);
+    assert_eq!(outcomes(vec![apply(1, &[1, 1]), apply(3, &[1])]), ["committed"; 3]);
+    assert_eq!(outcomes(vec![apply(1, &[0])]), ["open"; 3], "an older term resolves nothing");
 }
 
 #[test]
-fn tasks_of_a_fallen_leader_do_not_wait_for_ever() {
+fn orphans_become_unknown_on_timeout_or_error() {
     let late = || Status::new(RaftError::ETIMEDOUT, "late");
-    let give_up = |term| FsmCommand::GiveUp(Term(term), late());
-    assert_eq!(endings(vec![apply(1, &[1]), give_up(1)]), ["committed", "unknown", "unknown"]);
-    assert_eq!(endings(vec![give_up(0)]), ["open"; 3], "they are of a later leadership");
+    let give_up = |term| FsmCommand::AbandonOrphans(Term(term), late());
+    assert_eq!(outcomes(vec![apply(1, &[1]), give_up(1)]), ["committed", "unknown", "unknown"]);
+    assert_eq!(outcomes(vec![give_up(0)]), ["open"; 3], "the orphans are of a later term");
     let fails = FsmCommand::Notice(FsmNotice::Error(late()));
-    assert_eq!(endings(vec![apply(1, &[1]), fails]), ["committed", "unknown", "unknown"]);
+    assert_eq!(outcomes(vec![apply(1, &[1]), fails]), ["committed", "unknown", "unknown"]);
 }

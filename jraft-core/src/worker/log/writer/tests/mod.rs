@@ -1,4 +1,4 @@
-//! A worker whose disk takes its time: a sync ends when the test says so.
+//! Tests of the log worker with an engine whose fsyncs the test completes.
 
 mod full_disk;
 
@@ -17,10 +17,9 @@ use crate::memory::MemoryMetaStorage;
 use crate::raft::state::effect::LogChange;
 use crate::raft::state::log::EntrySlice;
 
-/// Time stands still.
-struct Still;
+struct FrozenClock;
 
-impl Clock for Still {
+impl Clock for FrozenClock {
     fn now(&self) -> MonoTime {
         MonoTime::ZERO
     }
@@ -34,30 +33,30 @@ impl Clock for Still {
     }
 }
 
-/// What the engine was asked for: entries written, syncs that have not ended.
+/// The calls that the engine has received, and its injected faults.
 #[derive(Default)]
-pub(super) struct Asked {
+pub(super) struct EngineState {
     written: usize,
-    /// Prefixes and whole logs that it was told to forget.
-    pub(super) forgotten: Vec<LogIndex>,
+    /// The indexes passed to `truncate_prefix` and `reset`.
+    pub(super) compacted: Vec<LogIndex>,
     syncs: Vec<Durable>,
-    /// Syncs in all.
+    /// Total number of fsyncs.
     synced: u64,
     closed: bool,
     flushes: usize,
     flush_fails: bool,
-    /// So many more entries have room on the disk.
-    pub(super) room: Option<usize>,
+    /// Number of entries that still fit on the disk. `None` is unlimited.
+    pub(super) capacity: Option<usize>,
 }
 
 #[derive(Clone, Default)]
-pub(super) struct SlowEngine(pub(super) Arc<Mutex<Asked>>);
+pub(super) struct SlowEngine(pub(super) Arc<Mutex<EngineState>>);
 
 impl SlowEngine {
-    /// How many flushes and syncs it was asked for; of syncs those that have not ended.
-    fn asked(&self) -> (usize, usize) {
-        let asked = self.0.lock();
-        (asked.flushes, asked.syncs.len())
+    /// Returns the numbers of flushes and of fsyncs in flight.
+    fn counts(&self) -> (usize, usize) {
+        let state = self.0.lock();
+        (state.flushes, state.syncs.len())
     }
 }
 
@@ -68,9 +67,9 @@ impl LogEngine for SlowEngine {
     }
 
     fn sync(&mut self, done: Durable) {
-        let mut asked = self.0.lock();
-        asked.synced += 1;
-        asked.syncs.push(done);
+        let mut state = self.0.lock();
+        state.synced += 1;
+        state.syncs.push(done);
     }
 
     fn sync_count(&self) -> u64 {
@@ -83,18 +82,22 @@ impl LogEngine for SlowEngine {
     }
 
     fn flush(&mut self) -> Result<(), StorageError> {
-        let mut asked = self.0.lock();
-        asked.flushes += 1;
-        if asked.flush_fails { Err(StorageError::Other("told to fail".to_owned())) } else { Ok(()) }
+        let mut state = self.0.lock();
+        state.flushes += 1;
+        if state.flush_fails {
+            Err(StorageError::Other("injected failure".to_owned()))
+        } else {
+            Ok(())
+        }
     }
 }
 
 impl LogStorage for SlowEngine {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
-        let mut asked = self.0.lock();
-        let taken = asked.room.map_or(entries.len(), |room| room.min(entries.len()));
-        asked.written += taken;
-        asked.room = asked.room.map(|room| room - taken);
+        let mut state = self.0.lock();
+        let taken = state.capacity.map_or(entries.len(), |capacity| capacity.min(entries.len()));
+        state.written += taken;
+        state.capacity = state.capacity.map(|capacity| capacity - taken);
         if taken < entries.len() {
             let source = Arc::new(std::io::ErrorKind::StorageFull.into());
             return Err(StorageError::Full { dir: "/data".into(), source, appended: taken });
@@ -103,7 +106,7 @@ impl LogStorage for SlowEngine {
     }
 
     fn truncate_prefix(&mut self, first: LogIndex) -> Result<(), StorageError> {
-        self.0.lock().forgotten.push(first);
+        self.0.lock().compacted.push(first);
         Ok(())
     }
 
@@ -112,7 +115,7 @@ impl LogStorage for SlowEngine {
     }
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
-        self.0.lock().forgotten.push(next);
+        self.0.lock().compacted.push(next);
         Ok(())
     }
 }
@@ -123,75 +126,75 @@ impl LogReader for SlowEngine {
     }
 }
 
-/// Tickets that became durable, how many failures were heard, and which tickets found no room.
-pub(super) fn heard(node: &Inbox) -> (Vec<WriteId>, usize, Vec<WriteId>) {
+/// Returns the durable write IDs, the number of failures, and the write IDs that hit a full disk.
+pub(super) fn reported(node: &Inbox) -> (Vec<WriteId>, usize, Vec<WriteId>) {
     let (mut durable, mut failures, mut full) = (Vec::new(), 0, Vec::new());
-    node.look(|events| {
+    node.inspect(|events| {
         for event in events {
             match event {
-                Event::Durable(ticket) => durable.push(*ticket),
-                Event::DiskFull(ticket, _) => full.push(*ticket),
+                Event::Durable(write_id) => durable.push(*write_id),
+                Event::DiskFull(write_id, _) => full.push(*write_id),
                 Event::Failed(_) => failures += 1,
-                event => panic!("a lane says nothing of {event:?}"),
+                event => panic!("unexpected event: {event:?}"),
             }
         }
     });
     (durable, failures, full)
 }
 
-/// A worker with two groups that are synced, or not, and who listens for them.
-fn worker_of(engine: &SlowEngine, synced: [bool; 2]) -> (LogWorker, [Arc<Inbox>; 2]) {
-    let mut worker = LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(Still));
-    let ears = [Arc::<Inbox>::default(), Arc::default()];
-    for (slot, ear) in ears.iter().enumerate() {
+/// Returns a worker with two groups that have these `sync` settings, and their inboxes.
+fn worker_with_sync(engine: &SlowEngine, synced: [bool; 2]) -> (LogWorker, [Arc<Inbox>; 2]) {
+    let mut worker =
+        LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock));
+    let inboxes = [Arc::<Inbox>::default(), Arc::default()];
+    for (slot, inbox) in inboxes.iter().enumerate() {
         let group = format!("g{slot}").parse().unwrap();
         let meta = Box::new(MemoryMetaStorage::new());
         worker.open(OpenGroup { group, meta, sync: synced[slot] }).unwrap();
-        carry_out(&mut worker, Command::Attach { slot: slot as u64, node: Arc::clone(ear) });
+        execute(&mut worker, Command::Attach { slot: slot as u64, node: Arc::clone(inbox) });
     }
-    (worker, ears)
+    (worker, inboxes)
 }
 
 pub(super) fn worker(engine: &SlowEngine) -> (LogWorker, [Arc<Inbox>; 2]) {
-    worker_of(engine, [true, true])
+    worker_with_sync(engine, [true, true])
 }
 
-/// Carries out what waits for nothing.
-pub(super) fn carry_out(worker: &mut LogWorker, command: Command) {
+/// Executes a command that must complete immediately.
+pub(super) fn execute(worker: &mut LogWorker, command: Command) {
     let mut context = Context::from_waker(Waker::noop());
-    assert!(pin!(worker.carry_out(command)).poll(&mut context).is_ready());
+    assert!(pin!(worker.execute(command)).poll(&mut context).is_ready());
 }
 
 fn write(worker: &mut LogWorker, slot: u64, index: u64) {
-    carry_out(worker, write_of(slot, index, 1));
+    execute(worker, append_command(slot, index, 1));
     worker.sync();
 }
 
 #[test]
-fn a_sync_that_ends_late_counts_when_it_ends() {
+fn reports_durable_only_after_fsync_completes() {
     let engine = SlowEngine::default();
     let (mut worker, [first, _]) = worker(&engine);
     write(&mut worker, 0, 1);
     write(&mut worker, 0, 2);
-    assert_eq!(heard(&first).0, []);
+    assert_eq!(reported(&first).0, []);
     let syncs = std::mem::take(&mut engine.0.lock().syncs);
     syncs.into_iter().for_each(Durable::ok);
-    assert_eq!(heard(&first).0, [WriteId(1), WriteId(2)]);
+    assert_eq!(reported(&first).0, [WriteId(1), WriteId(2)]);
 }
 
-/// After any error an engine is only closed, and nobody of its groups may believe it any more.
 #[test]
-fn s4_07_a_sync_that_fails_late_ends_the_engine_for_all_groups() {
+fn async_fsync_failure_fails_all_groups() {
     let engine = SlowEngine::default();
     let (mut worker, [first, second]) = worker(&engine);
     write(&mut worker, 0, 1);
     let sync = engine.0.lock().syncs.remove(0);
-    sync.fail(StorageError::Other("told to fail".to_owned()));
-    assert_eq!((heard(&first).1, heard(&second).1), (1, 0));
+    sync.fail(StorageError::Other("injected failure".to_owned()));
+    assert_eq!((reported(&first).1, reported(&second).1), (1, 0));
     write(&mut worker, 1, 1);
-    assert_eq!(engine.0.lock().written, 1, "nothing is written any more");
-    assert!(engine.0.lock().syncs.is_empty(), "and nothing synced");
-    assert!(heard(&first).1 >= 1 && heard(&second).1 == 1, "all are told");
+    assert_eq!(engine.0.lock().written, 1, "no write after a failure");
+    assert!(engine.0.lock().syncs.is_empty(), "no fsync after a failure");
+    assert!(reported(&first).1 >= 1 && reported(&second).1 == 1, "all nodes must fail");
     let again = OpenGroup {
         group: "late".parse().unwrap(),
         meta: Box::new(MemoryMetaStorage::new()),
@@ -200,9 +203,9 @@ fn s4_07_a_sync_that_fails_late_ends_the_engine_for_all_groups() {
     assert!(worker.open(again).is_err());
 }
 
-/// Only a write may say that the disk is full, and be made again.
+/// Only a write can be retried after a disk-full error.
 #[test]
-fn a_sync_that_finds_no_room_ends_the_engine() {
+fn full_disk_during_fsync_is_fatal() {
     let engine = SlowEngine::default();
     let (mut worker, [first, second]) = worker(&engine);
     write(&mut worker, 0, 1);
@@ -210,137 +213,137 @@ fn a_sync_that_finds_no_room_ends_the_engine() {
     let source = Arc::new(std::io::ErrorKind::StorageFull.into());
     sync.fail(StorageError::Full { dir: "/data".into(), source, appended: 0 });
     write(&mut worker, 1, 1);
-    assert!(heard(&first).1 >= 1 && heard(&second).1 >= 1, "all are told");
-    assert!(heard(&first).2.is_empty() && heard(&second).2.is_empty(), "and none waits");
+    assert!(reported(&first).1 >= 1 && reported(&second).1 >= 1, "all nodes must fail");
+    assert!(reported(&first).2.is_empty() && reported(&second).2.is_empty(), "no retry");
 }
 
-/// What is still in the memory of the process is lost with it.
+/// Even without fsync, data must leave the process before it is acknowledged.
 #[test]
-fn who_needs_no_sync_hears_of_a_flush() {
+fn flush_suffices_when_sync_is_disabled() {
     let engine = SlowEngine::default();
-    let (mut worker, [synced, flushed]) = worker_of(&engine, [true, false]);
+    let (mut worker, [synced, flushed]) = worker_with_sync(&engine, [true, false]);
     write(&mut worker, 1, 1);
-    assert_eq!(engine.asked(), (1, 0));
-    assert_eq!(heard(&flushed).0, [WriteId(1)]);
-    // A sync is for all, and is more.
-    carry_out(&mut worker, write_of(1, 2, 1));
+    assert_eq!(engine.counts(), (1, 0));
+    assert_eq!(reported(&flushed).0, [WriteId(1)]);
+    // An fsync covers all groups and replaces the flush.
+    execute(&mut worker, append_command(1, 2, 1));
     write(&mut worker, 0, 1);
-    assert_eq!(engine.asked(), (1, 1));
+    assert_eq!(engine.counts(), (1, 1));
     let sync = engine.0.lock().syncs.remove(0);
     sync.ok();
-    assert_eq!(heard(&synced).0, [WriteId(1)]);
-    assert_eq!(heard(&flushed).0, [WriteId(1), WriteId(2)]);
+    assert_eq!(reported(&synced).0, [WriteId(1)]);
+    assert_eq!(reported(&flushed).0, [WriteId(1), WriteId(2)]);
 }
 
 #[test]
-fn a_flush_that_fails_ends_the_engine() {
+fn flush_failure_fails_all_groups() {
     let engine = SlowEngine::default();
-    let (mut worker, [first, second]) = worker_of(&engine, [false, false]);
+    let (mut worker, [first, second]) = worker_with_sync(&engine, [false, false]);
     engine.0.lock().flush_fails = true;
     write(&mut worker, 1, 1);
-    assert!(heard(&second).0.is_empty());
-    assert!(heard(&first).1 >= 1 && heard(&second).1 >= 1, "all are told");
+    assert!(reported(&second).0.is_empty());
+    assert!(reported(&first).1 >= 1 && reported(&second).1 >= 1, "all nodes must fail");
 }
 
 #[test]
-fn a_worker_that_is_gone_leaves_nobody_waiting_and_nobody_trusting() {
+fn dropped_worker_fails_nodes_and_releases_waiters() {
     let engine = SlowEngine::default();
     let (worker, [first, second]) = worker(&engine);
-    let lane = Arc::clone(&worker.lane);
+    let handle = Arc::clone(&worker.handle);
     let late = Arc::<Inbox>::default();
-    lane.attach(7, Arc::clone(&late));
+    handle.attach(7, Arc::clone(&late));
     let (closed, mut done) = oneshot::channel();
-    lane.lane.push(Command::CloseGroup { slot: 0, closed });
-    drop(lane.lane.run(worker));
-    assert_eq!((heard(&first).1, heard(&second).1, heard(&late).1), (1, 1, 1));
-    assert!(done.try_recv().is_err(), "it ends without an answer");
+    handle.thread.push(Command::CloseGroup { slot: 0, closed });
+    drop(handle.thread.run(worker));
+    assert_eq!((reported(&first).1, reported(&second).1, reported(&late).1), (1, 1, 1));
+    assert!(done.try_recv().is_err(), "the request must be dropped");
     let later = Arc::<Inbox>::default();
-    lane.attach(8, Arc::clone(&later));
-    assert_eq!(heard(&later).1, 1);
+    handle.attach(8, Arc::clone(&later));
+    assert_eq!(reported(&later).1, 1);
 }
 
-/// As a turn does, so that what waits is joined.
-fn hand_over(lane: &LogThread, command: Command) {
+/// Submits writes as the node driver does, so that queued commands are merged.
+fn submit(handle: &LogThread, command: Command) {
     match command {
-        Command::Write { slot, writes } => lane.write(slot, writes),
+        Command::Write { slot, writes } => handle.write(slot, writes),
         _ => unreachable!("only writes"),
     }
 }
 
-pub(super) fn write_of(slot: u64, index: u64, bytes: usize) -> Command {
+pub(super) fn append_command(slot: u64, index: u64, bytes: usize) -> Command {
     let entry = LogEntry::data(LogId::new(LogIndex(index), Term(1)), vec![1; bytes].into());
     let entry = Write::Log(LogChange::Append(EntrySlice::new(EntryBatch::new(vec![entry]))));
     Command::Write { slot, writes: vec![(entry, WriteId(index))] }
 }
 
-/// Runs a worker whose queue is closed, to its end.
+/// Closes the worker's queue and runs the worker to completion.
 fn finish(worker: LogWorker) {
-    let lane = Arc::clone(&worker.lane);
-    lane.lane.close();
+    let handle = Arc::clone(&worker.handle);
+    handle.thread.close();
     let mut context = Context::from_waker(Waker::noop());
-    assert_eq!(pin!(lane.lane.run(worker)).poll(&mut context), Poll::Ready(()));
+    assert_eq!(pin!(handle.thread.run(worker)).poll(&mut context), Poll::Ready(()));
 }
 
 #[test]
-fn what_waits_together_is_synced_together_up_to_four_mib() {
-    let syncs_of = |sizes: &[usize]| {
+fn queued_writes_share_one_fsync_up_to_four_mib() {
+    let count_syncs = |sizes: &[usize]| {
         let engine = SlowEngine::default();
         let (worker, _) = worker(&engine);
         for (index, &bytes) in (1..).zip(sizes) {
-            hand_over(&worker.lane, write_of(0, index, bytes));
+            submit(&worker.handle, append_command(0, index, bytes));
         }
         finish(worker);
         engine.sync_count()
     };
-    assert_eq!(syncs_of(&[]), 0, "nothing is synced if nothing was written");
-    assert_eq!(syncs_of(&[1, 1, 1]), 1);
-    assert_eq!(syncs_of(&[2 << 20, 2 << 20]), 1, "exactly full, and nothing is left");
-    assert_eq!(syncs_of(&[2 << 20, 2 << 20, 1]), 2);
-    assert_eq!(syncs_of(&[4 << 20, (4 << 20) - 1, 1, 1]), 3);
+    assert_eq!(count_syncs(&[]), 0, "no fsync without a write");
+    assert_eq!(count_syncs(&[1, 1, 1]), 1);
+    assert_eq!(count_syncs(&[2 << 20, 2 << 20]), 1, "exactly at the limit");
+    assert_eq!(count_syncs(&[2 << 20, 2 << 20, 1]), 2);
+    assert_eq!(count_syncs(&[4 << 20, (4 << 20) - 1, 1, 1]), 3);
 }
 
 #[test]
-fn a_group_is_closed_after_its_last_write_and_a_lane_has_ended_after_its_engine() {
+fn close_waits_for_last_write_and_engine() {
     let engine = SlowEngine::default();
     let (worker, _) = worker(&engine);
-    let lane = Arc::clone(&worker.lane);
+    let handle = Arc::clone(&worker.handle);
     let mut context = Context::from_waker(Waker::noop());
-    lane.lane.push(write_of(0, 1, 1));
-    let mut closed = pin!(lane.close_group(0));
+    handle.thread.push(append_command(0, 1, 1));
+    let mut closed = pin!(handle.close_group(0));
     assert!(closed.as_mut().poll(&mut context).is_pending());
-    let mut run = Box::pin(lane.lane.run(worker));
+    let mut run = Box::pin(handle.thread.run(worker));
     assert!(run.as_mut().poll(&mut context).is_pending());
     assert!(closed.poll(&mut context).is_ready() && engine.sync_count() == 1);
-    let mut ended = pin!(lane.lane.ended());
+    let mut ended = pin!(handle.thread.ended());
     assert!(ended.as_mut().poll(&mut context).is_pending() && !engine.0.lock().closed);
-    lane.lane.close();
+    handle.thread.close();
     assert!(run.as_mut().poll(&mut context).is_ready());
     assert!(ended.poll(&mut context).is_ready() && engine.0.lock().closed);
 }
 
 #[test]
-fn syncs_of_the_log_and_saves_are_counted_together() {
+fn sync_count_includes_meta_saves() {
     let engine = SlowEngine::default();
     let (mut worker, _) = worker(&engine);
     write(&mut worker, 0, 1);
     write(&mut worker, 0, 2);
-    assert_eq!(worker.lane.syncs(), 2);
+    assert_eq!(worker.handle.syncs(), 2);
     engine.0.lock().syncs.drain(..).for_each(Durable::ok);
-    (3..=5).for_each(|ticket| carry_out(&mut worker, save_of(0, ticket)));
-    assert_eq!(worker.lane.syncs(), 5);
+    (3..=5).for_each(|write_id| execute(&mut worker, meta_command(0, write_id)));
+    assert_eq!(worker.handle.syncs(), 5);
 }
 
 #[test]
-fn nothing_is_asked_of_an_engine_that_has_failed() {
+fn failed_engine_is_not_synced() {
     let engine = SlowEngine::default();
     let (mut worker, _) = worker(&engine);
-    carry_out(&mut worker, write_of(0, 1, 1));
-    worker.failed.lock().replace(gone());
+    execute(&mut worker, append_command(0, 1, 1));
+    worker.failed.lock().replace(closed_error());
     worker.sync();
     assert_eq!(engine.sync_count(), 0);
 }
 
-/// Entries `from` to `to` in one write, which is reported as `to`.
+/// Returns a truncation with write ID `from`, and an append of `from..=to` with write ID `to`.
 fn batch(from: u64, to: u64) -> Command {
     let entry = |index| LogEntry::data(LogId::new(LogIndex(index), Term(1)), vec![1].into());
     let slice = EntrySlice::new(EntryBatch::new((from..=to).map(entry).collect()));
@@ -353,26 +356,26 @@ fn batch(from: u64, to: u64) -> Command {
 }
 
 #[test]
-fn what_finds_no_room_is_kept_in_order_and_goes_on_where_it_stopped() {
+fn writes_resume_in_order_after_full_disk() {
     let engine = SlowEngine::default();
-    let (mut worker, [ear, _]) = worker_of(&engine, [false, false]);
-    engine.0.lock().room = Some(5);
+    let (mut worker, [inbox, _]) = worker_with_sync(&engine, [false, false]);
+    engine.0.lock().capacity = Some(5);
     for command in [batch(1, 3), batch(4, 9), batch(10, 12)] {
-        carry_out(&mut worker, command);
+        execute(&mut worker, command);
         worker.sync();
     }
-    let check = |tickets: &[u64], full: &[u64]| {
-        let of = |tickets: &[u64]| tickets.iter().copied().map(WriteId).collect::<Vec<_>>();
-        assert_eq!(heard(&ear), (of(tickets), 0, of(full)));
+    let check = |write_ids: &[u64], full: &[u64]| {
+        let of = |write_ids: &[u64]| write_ids.iter().copied().map(WriteId).collect::<Vec<_>>();
+        assert_eq!(reported(&inbox), (of(write_ids), 0, of(full)));
     };
     check(&[3, 4], &[9]);
-    engine.0.lock().room = Some(1);
-    carry_out(&mut worker, Command::TryAgain);
+    engine.0.lock().capacity = Some(1);
+    execute(&mut worker, Command::Retry);
     worker.sync();
     check(&[3, 4], &[9, 9]);
-    assert_eq!(engine.0.lock().written, 6, "none is written twice");
-    engine.0.lock().room = None;
-    carry_out(&mut worker, Command::TryAgain);
+    assert_eq!(engine.0.lock().written, 6, "no entry is written twice");
+    engine.0.lock().capacity = None;
+    execute(&mut worker, Command::Retry);
     worker.sync();
     check(&[3, 4, 12], &[9, 9]);
     assert_eq!(engine.0.lock().written, 12);
@@ -381,26 +384,26 @@ fn what_finds_no_room_is_kept_in_order_and_goes_on_where_it_stopped() {
 }
 
 #[test]
-fn a_full_disk_does_not_hold_up_a_shutdown() {
+fn full_disk_does_not_block_shutdown() {
     let engine = SlowEngine::default();
-    let (mut worker, [ear, _]) = worker(&engine);
-    engine.0.lock().room = Some(0);
+    let (mut worker, [inbox, _]) = worker(&engine);
+    engine.0.lock().capacity = Some(0);
     write(&mut worker, 0, 1);
-    assert_eq!(heard(&ear).2, [WriteId(1)]);
+    assert_eq!(reported(&inbox).2, [WriteId(1)]);
     let (closed, mut done) = oneshot::channel();
-    carry_out(&mut worker, Command::CloseGroup { slot: 0, closed });
+    execute(&mut worker, Command::CloseGroup { slot: 0, closed });
     assert!(done.try_recv().is_ok() && worker.waiting.is_empty());
     finish(worker);
     assert!(engine.0.lock().closed);
 }
 
-/// Term and vote of the term `ticket`.
-pub(super) fn save_of(slot: u64, ticket: u64) -> Command {
-    let meta = RaftMeta::new(Term(ticket), None);
-    Command::Write { slot, writes: vec![(Write::Meta(meta), WriteId(ticket))] }
+/// Returns a metadata save whose term equals its write ID.
+pub(super) fn meta_command(slot: u64, write_id: u64) -> Command {
+    let meta = RaftMeta::new(Term(write_id), None);
+    Command::Write { slot, writes: vec![(Write::Meta(meta), WriteId(write_id))] }
 }
 
-/// Term and vote that are saved when the test says so.
+/// A metadata storage whose saves the test completes.
 #[derive(Clone, Default)]
 struct SlowMeta(Arc<Mutex<Vec<(u64, Durable)>>>);
 
@@ -414,30 +417,34 @@ impl RaftMetaStorage for SlowMeta {
     }
 }
 
-/// A worker with one group whose disk and whose metadata take their time.
+/// Returns a worker with one group, whose fsyncs and metadata saves the test completes.
 fn worker_with_slow_meta() -> (SlowEngine, SlowMeta, LogWorker, Arc<Inbox>) {
-    let (engine, meta, ear) = (SlowEngine::default(), SlowMeta::default(), Arc::<Inbox>::default());
-    let mut worker = LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(Still));
+    let (engine, meta, inbox) =
+        (SlowEngine::default(), SlowMeta::default(), Arc::<Inbox>::default());
+    let mut worker =
+        LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock));
     let open = OpenGroup { group: "g".parse().unwrap(), meta: Box::new(meta.clone()), sync: true };
     worker.open(open).unwrap();
-    carry_out(&mut worker, Command::Attach { slot: 0, node: Arc::clone(&ear) });
-    (engine, meta, worker, ear)
+    execute(&mut worker, Command::Attach { slot: 0, node: Arc::clone(&inbox) });
+    (engine, meta, worker, inbox)
 }
 
 #[test]
-fn a_save_waits_for_what_was_written_and_what_comes_later_for_the_save() {
-    let (engine, meta, mut worker, ear) = worker_with_slow_meta();
-    let lane = Arc::clone(&worker.lane);
-    carry_out(&mut worker, write_of(0, 1, 1));
-    [save_of(0, 2), write_of(0, 3, 1)].into_iter().for_each(|command| lane.lane.push(command));
+fn meta_save_is_ordered_with_log_writes() {
+    let (engine, meta, mut worker, inbox) = worker_with_slow_meta();
+    let handle = Arc::clone(&worker.handle);
+    execute(&mut worker, append_command(0, 1, 1));
+    [meta_command(0, 2), append_command(0, 3, 1)]
+        .into_iter()
+        .for_each(|command| handle.thread.push(command));
     let mut context = Context::from_waker(Waker::noop());
-    let mut run = pin!(lane.lane.run(worker));
-    let seen = || (engine.0.lock().written, meta.0.lock().len(), heard(&ear).0);
+    let mut run = pin!(handle.thread.run(worker));
+    let seen = || (engine.0.lock().written, meta.0.lock().len(), reported(&inbox).0);
     assert!(run.as_mut().poll(&mut context).is_pending());
-    assert_eq!(seen(), (1, 0, vec![]), "the entry before it is not durable");
+    assert_eq!(seen(), (1, 0, vec![]), "the save waits for the fsync");
     engine.0.lock().syncs.remove(0).ok();
     assert!(run.as_mut().poll(&mut context).is_pending());
-    assert_eq!(seen(), (1, 1, vec![WriteId(1)]), "it is not saved");
+    assert_eq!(seen(), (1, 1, vec![WriteId(1)]), "the next write waits for the save");
     let (_, saved) = meta.0.lock().remove(0);
     saved.ok();
     assert!(run.as_mut().poll(&mut context).is_pending());
@@ -445,74 +452,75 @@ fn a_save_waits_for_what_was_written_and_what_comes_later_for_the_save() {
 }
 
 #[test]
-fn nothing_is_written_behind_a_save_that_failed() {
-    let (engine, meta, mut worker, ear) = worker_with_slow_meta();
+fn no_writes_after_failed_meta_save() {
+    let (engine, meta, mut worker, inbox) = worker_with_slow_meta();
     let mut context = Context::from_waker(Waker::noop());
     {
-        let mut save = pin!(worker.carry_out(save_of(0, 1)));
+        let mut save = pin!(worker.execute(meta_command(0, 1)));
         assert!(save.as_mut().poll(&mut context).is_pending());
         let (_, saving) = meta.0.lock().remove(0);
-        saving.fail(StorageError::Other("told to fail".to_owned()));
+        saving.fail(StorageError::Other("injected failure".to_owned()));
         assert!(save.poll(&mut context).is_ready());
     }
     write(&mut worker, 0, 2);
-    assert_eq!((heard(&ear).1, engine.0.lock().written), (1, 0));
+    assert_eq!((reported(&inbox).1, engine.0.lock().written), (1, 0));
 }
 
 #[test]
-fn terms_that_rise_while_a_disk_hangs_take_no_memory() {
-    let lane = LogThread::default();
-    (1..=100).for_each(|ticket| hand_over(&lane, save_of(0, ticket)));
-    hand_over(&lane, write_of(0, 101, 1));
-    (102..=200).for_each(|ticket| hand_over(&lane, save_of(0, ticket)));
-    hand_over(&lane, save_of(1, 1));
-    let tickets = |command: &Command| match command {
+fn coalesces_meta_saves_while_disk_is_stalled() {
+    let handle = LogThread::default();
+    (1..=100).for_each(|write_id| submit(&handle, meta_command(0, write_id)));
+    submit(&handle, append_command(0, 101, 1));
+    (102..=200).for_each(|write_id| submit(&handle, meta_command(0, write_id)));
+    submit(&handle, meta_command(1, 1));
+    let write_ids = |command: &Command| match command {
         Command::Write { slot, writes } => {
-            (*slot, writes.iter().map(|(_, ticket)| ticket.0).collect::<Vec<_>>())
+            (*slot, writes.iter().map(|(_, write_id)| write_id.0).collect::<Vec<_>>())
         }
         _ => unreachable!("only writes"),
     };
-    let left: Vec<_> = lane.lane.queue.look(|commands| commands.iter().map(tickets).collect());
+    let left: Vec<_> =
+        handle.thread.queue.inspect(|commands| commands.iter().map(write_ids).collect());
     assert_eq!(left, [(0, vec![100, 101, 200]), (1, vec![1])]);
 }
 
 #[test]
-fn a_save_waits_for_a_sync_that_a_flush_has_overtaken() {
+fn meta_save_waits_for_fsync_despite_later_flush() {
     let engine = SlowEngine::default();
-    let (mut worker, [synced, flushed]) = worker_of(&engine, [true, false]);
+    let (mut worker, [synced, flushed]) = worker_with_sync(&engine, [true, false]);
     write(&mut worker, 0, 1);
     write(&mut worker, 1, 1);
-    assert_eq!((engine.asked(), heard(&flushed).0.len()), ((1, 1), 1));
+    assert_eq!((engine.counts(), reported(&flushed).0.len()), ((1, 1), 1));
     let mut context = Context::from_waker(Waker::noop());
-    let mut save = pin!(worker.carry_out(save_of(0, 2)));
+    let mut save = pin!(worker.execute(meta_command(0, 2)));
     assert!(save.as_mut().poll(&mut context).is_pending(), "entry 1 is not durable");
     let sync = engine.0.lock().syncs.remove(0);
     sync.ok();
     assert!(save.poll(&mut context).is_ready());
-    assert_eq!(heard(&synced).0, [WriteId(1), WriteId(2)]);
+    assert_eq!(reported(&synced).0, [WriteId(1), WriteId(2)]);
 }
 
 #[test]
-fn writes_of_others_go_on_when_the_group_before_them_is_closed() {
+fn closing_a_group_retries_writes_of_other_groups() {
     let engine = SlowEngine::default();
-    let (mut worker, [_, other]) = worker_of(&engine, [false, false]);
-    engine.0.lock().room = Some(0);
+    let (mut worker, [_, other]) = worker_with_sync(&engine, [false, false]);
+    engine.0.lock().capacity = Some(0);
     write(&mut worker, 0, 1);
     write(&mut worker, 1, 1);
-    engine.0.lock().room = None;
+    engine.0.lock().capacity = None;
     let (closed, _done) = oneshot::channel();
-    carry_out(&mut worker, Command::CloseGroup { slot: 0, closed });
+    execute(&mut worker, Command::CloseGroup { slot: 0, closed });
     worker.sync();
-    assert_eq!((heard(&other).0.clone(), engine.0.lock().written), (vec![WriteId(1)], 1));
+    assert_eq!((reported(&other).0.clone(), engine.0.lock().written), (vec![WriteId(1)], 1));
 }
 
 #[test]
-fn terms_that_rise_while_a_disk_is_full_take_no_memory() {
+fn coalesces_meta_saves_while_disk_is_full() {
     let engine = SlowEngine::default();
     let (mut worker, _) = worker(&engine);
-    engine.0.lock().room = Some(0);
+    engine.0.lock().capacity = Some(0);
     write(&mut worker, 0, 1);
-    (2..=100).for_each(|ticket| carry_out(&mut worker, save_of(0, ticket)));
-    let tickets: Vec<u64> = worker.waiting.iter().map(|(_, _, ticket)| ticket.0).collect();
-    assert_eq!(tickets, [1, 100]);
+    (2..=100).for_each(|write_id| execute(&mut worker, meta_command(0, write_id)));
+    let write_ids: Vec<u64> = worker.waiting.iter().map(|(_, _, write_id)| write_id.0).collect();
+    assert_eq!(write_ids, [1, 100]);
 }
