@@ -9,7 +9,7 @@ mod batching;
 mod callback_watchdog;
 mod driver;
 mod file_service;
-mod group_facts;
+mod group_info;
 mod leader_probe;
 mod lifecycle;
 pub(crate) mod metrics;

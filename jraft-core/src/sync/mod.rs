@@ -3,10 +3,10 @@
 //! All locks in this crate are imported from here, which `tests/tidy/layering.rs` enforces. By
 //! default they are `parking_lot`'s. With the `sim` feature they panic instead of blocking in a
 //! simulation (`strict`). With the `shuttle` feature, tests control the thread schedule
-//! (`explored`).
+//! (`model_checked`).
 
 #[cfg(feature = "shuttle")]
-mod explored;
+mod model_checked;
 #[cfg(all(feature = "sim", not(feature = "shuttle")))]
 mod strict;
 #[cfg(test)]
@@ -15,7 +15,7 @@ pub(crate) mod tests;
 mod work_queue;
 
 #[cfg(feature = "shuttle")]
-pub(crate) use explored::{Condvar, Mutex, MutexGuard, Notify, RwLock, atomic, thread};
+pub(crate) use model_checked::{Condvar, Mutex, MutexGuard, Notify, RwLock, atomic, thread};
 #[cfg(not(feature = "shuttle"))]
 pub(crate) use parking_lot::MutexGuard;
 #[cfg(not(any(feature = "sim", feature = "shuttle")))]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use jraft_spi::env::{Clock, Env, MonoTime};
 use jraft_spi::metrics::HistogramSnapshot;
 
-use super::late::{LateRun, LateRuns};
+use super::lag::{LateRun, LateRuns};
 use super::wheel::{Key, Wheel};
 use crate::sync::{Mutex, Notify, panic_text};
 

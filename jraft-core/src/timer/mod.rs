@@ -5,13 +5,13 @@
 //! are deterministic in a simulation.
 
 mod driver;
-mod late;
+mod lag;
 mod repeated;
 #[cfg(test)]
 mod tests;
 mod wheel;
 
 pub use driver::{Job, Timeout, Timer};
-pub(crate) use late::LateRun;
+pub(crate) use lag::LateRun;
 pub use repeated::{Adjust, RepeatedTimer, random_in};
 pub use wheel::{Key, Wheel};
