@@ -64,7 +64,8 @@ impl LeaderClock {
 
     /// Returns whether all members support every envelope field.
     pub(super) fn has_full_protocol(&self, node: &Node) -> bool {
-        self.is_protocol_recorded() || node.inner().cluster_protocol_version() >= envelope::PROTOCOL_VERSION
+        self.is_protocol_recorded()
+            || node.inner().cluster_protocol_version() >= envelope::PROTOCOL_VERSION
     }
 
     /// Returns the group time if this node is leader, has clock readings from a quorum, and all

@@ -31,7 +31,8 @@ impl NodeImpl {
                 match Weak::upgrade(&node) {
                     Some(node) if node.view.role() != Role::Shutdown => {
                         was_long = node.check_current_call(was_long);
-                        leader_change.poll(&node);                        load_sampler.poll(&node);
+                        leader_change.poll(&node);
+                        load_sampler.poll(&node);
                     }
                     _ => return,
                 }

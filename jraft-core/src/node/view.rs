@@ -142,8 +142,8 @@ impl ViewCell {
 
     /// Publishes the applied index.
     pub(crate) fn set_applied(&self, index: LogIndex) {
-        // Stores `applied`, then loads `watched`; a new watch does the reverse. With SeqCst at least one of them sees the other,
-        // so no wake-up is lost.
+        // Stores `applied`, then loads `watched`; a new watch does the reverse. With SeqCst
+        // at least one of them sees the other, so no wake-up is lost.
         self.applied.store(index.0, Ordering::SeqCst);
         if self.watched.load(Ordering::SeqCst) {
             let woken = self.cell.lock().all.notify();

@@ -182,9 +182,9 @@ impl FsmWorker {
         self.log_if_panicked(result, "a task closure");
     }
 
-    pub(super) fn log_if_panicked(&self, result: std::thread::Result<()>, what: &str) {
+    pub(super) fn log_if_panicked(&self, result: std::thread::Result<()>, name: &str) {
         if let Err(panic) = result {
-            self.host.warn(&format!("{what} panicked: {}", panic_text(&*panic)));
+            self.host.warn(&format!("{name} panicked: {}", panic_text(&*panic)));
         }
     }
 

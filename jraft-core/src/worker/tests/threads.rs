@@ -85,7 +85,7 @@ fn done_runs_exactly_once_during_worker_shutdown() {
             done.mark_accepted(&home);
             done
         };
-        let (sender, answer) = oneshot::channel();
+        let (sender, outcome) = oneshot::channel();
         let mut waiting = Done::wake(sender);
         waiting.mark_accepted(&home);
         let (dropped, ended, applied) = (done(0), done(1), done(2));
@@ -111,7 +111,7 @@ fn done_runs_exactly_once_during_worker_shutdown() {
             ),
             of(|queue, done| queue.push(FsmCommand::Apply(range(done))), applied),
             of(|_, done| drop(done), waiting),
-            Box::new(move || assert!(matches!(block_on(answer), Ok(Outcome::Unknown(_))))),
+            Box::new(move || assert!(matches!(block_on(outcome), Ok(Outcome::Unknown(_))))),
             Box::new({
                 let queue = Arc::clone(&queue);
                 move || end(&queue)

@@ -140,34 +140,34 @@ impl Fixture {
 #[test]
 fn concurrent_shutdowns_all_wait_for_completion() {
     explore(300, || {
-        let bench = Fixture::open();
-        bench.start()();
+        let fixture = Fixture::open();
+        fixture.start()();
         at_once([
-            bench.apply(),
-            bench.propose(),
-            bench.request_vote(),
-            bench.shutdown(),
-            bench.apply(),
-            bench.shutdown(),
+            fixture.apply(),
+            fixture.propose(),
+            fixture.request_vote(),
+            fixture.shutdown(),
+            fixture.apply(),
+            fixture.shutdown(),
         ]);
-        bench.check();
+        fixture.check();
     });
 }
 
 #[test]
 fn shutdown_during_start_leaves_node_down() {
     explore(300, || {
-        let bench = Fixture::open();
-        at_once([bench.start(), bench.shutdown(), bench.apply(), bench.propose()]);
-        bench.check();
+        let fixture = Fixture::open();
+        at_once([fixture.start(), fixture.shutdown(), fixture.apply(), fixture.propose()]);
+        fixture.check();
     });
 }
 
 #[test]
 fn shutdown_before_start_completes_accepted_tasks() {
     explore(300, || {
-        let bench = Fixture::open();
-        at_once([bench.apply(), bench.shutdown(), bench.propose(), bench.shutdown()]);
-        bench.check();
+        let fixture = Fixture::open();
+        at_once([fixture.apply(), fixture.shutdown(), fixture.propose(), fixture.shutdown()]);
+        fixture.check();
     });
 }
