@@ -1,16 +1,16 @@
 #!/bin/bash
-# A member without data catches up by a snapshot while the leader takes writes at half of its maximum.
+# Measures write latency while an empty member installs a snapshot, at half of the maximum load.
 #
-#   tests/bench/catch-up.sh [MIB]      size of the state in MiB; default: 1024
+#   tests/bench/catch-up.sh [MIB]      state size in MiB; default: 1024
 #
-# Three processes on this machine, 16 bytes a proposal, the log synced. First the script measures the maximum, then the
-# latency at half of it with all three members there. Then it starts the group again without its third member, waits until
-# a snapshot replaced the start of the log, and starts the third member: the last line is measured meanwhile.
+# Runs three local processes with 16-byte proposals and fsync enabled. The script measures the
+# maximum throughput, then the latency at half that rate. It then starts a new group without its
+# third member, waits until the log is compacted, and measures again while that member catches up.
 #
-# Needs Rust, and disk space for seven times the state. Takes 4 minutes. Keep the machine idle meanwhile.
-# From the environment:
-#   OPEN (1024)  the most proposals that the leader keeps open
-#   RATE (100000000)  the option snapshot_bytes_per_sec: all three share one disk and its processors here; 0: no limit
+# Requires Rust, and disk space for seven times the state. Takes 4 minutes; keep the machine idle.
+# Environment:
+#   OPEN (1024)        maximum number of proposals in flight
+#   RATE (100000000)   snapshot_bytes_per_sec, since the members share a disk and CPUs; 0: no limit
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
@@ -28,14 +28,14 @@ start() { # PORT ARGUMENT ...
     "${@:2}" >"$data/$1.out" 2>"$data/$1.err" &
   pids+=($!)
 }
-result() { # SECONDS: the leader's line, which comes at most so late
+result() { # SECONDS: waits at most that long for the leader's JSON result, and prints it
   for _ in $(seq 1 $(($1 * 5))); do
     grep -hs ops_per_s "$data"/*.out && return
     sleep 0.2
   done
   say "no result: $(tail -qn 1 "$data"/*.err)"; stop -KILL; exit 1
 }
-row() { # WHAT LINE
+row() { # LABEL LINE
   echo "| $1 | $(of ops_per_s "$2") | $(of p50_us "$2") | $(of p99_us "$2") | $(($(of peak_rss_kib "$2") / 1024)) |"
 }
 

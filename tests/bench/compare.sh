@@ -1,21 +1,23 @@
 #!/bin/bash
-# Throughput and latency beside SOFAJRaft: three processes on loopback, both libraries in turn, a table of ratios.
+# Compares throughput and latency with SOFAJRaft, using three processes on loopback.
 #
-#   tests/bench/compare.sh [MODE ...]      where the log is; default: true memory
-#       true: on the disk, synced      false: on the disk, unsynced      memory: in memory
+#   tests/bench/compare.sh [MODE ...]      log storage; default: true memory
+#       true: on disk with fsync      false: on disk without fsync      memory: in memory
 #
-# For each line of the table the same group is started anew several times, ours and SOFAJRaft's by turns, so that both
-# meet the same machine. The leader's process keeps the proposals open. The numbers are medians; the ratio has the
-# smallest and the largest one, too. Keep the machine idle meanwhile: both libraries need the processors.
-# SOFAJRaft has no log in memory: beside `memory` it runs with its log on the disk, unsynced.
+# Each table row starts a fresh group several times. The implementations alternate, so that both see
+# the same conditions. The leader's process generates the load. Results are medians; the ratio also
+# shows its range. Keep the machine idle, since both implementations need the CPUs. SOFAJRaft has no
+# in-memory log, so in mode `memory` it runs on disk without fsync.
 #
-# Needs Rust, a JDK (11 or newer) and Maven. Builds everything from this repository; Maven fetches SOFAJRaft.
-# From the environment:
-#   ROUNDS (3)  SECONDS_OF_LOAD (3)  WARMUP of the JVMs (5 s)  VERSION of SOFAJRaft (1.4.1)
-#   OPEN ("1 64 1024")  how many proposals the leader keeps open      PAYLOADS ("16 1024")  bytes of each
-#   OURS   another jraft-bench to measure     OTHER   another jraft-bench to compare with, instead of SOFAJRaft
+# Requires Rust, a JDK (11 or newer) and Maven, which downloads SOFAJRaft.
+# Environment:
+#   ROUNDS (3), SECONDS_OF_LOAD (3), WARMUP of the JVMs in seconds (5), VERSION of SOFAJRaft (1.4.1)
+#   OPEN ("1 64 1024")     proposals in flight
+#   PAYLOADS ("16 1024")   bytes per proposal
+#   OURS                   a prebuilt jraft-bench to measure
+#   OTHER                  another jraft-bench to compare with, instead of SOFAJRaft
 #
-# Example, one line in about a minute:  ROUNDS=2 OPEN=64 PAYLOADS=16 tests/bench/compare.sh true
+# Example (one row, about a minute): ROUNDS=2 OPEN=64 PAYLOADS=16 tests/bench/compare.sh true
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
@@ -36,7 +38,7 @@ data="" pids=()
 
 trap 'stop -KILL; exit 130' INT TERM
 
-run() { # KIND MODE OPEN PAYLOAD: one group from start to end; `line` is the leader's line of JSON
+run() { # KIND MODE IN_FLIGHT PAYLOAD: runs one group; sets `line` to the leader's JSON result
   local port args
   data=$(new_folder compare)
   for port in "${ports[@]}"; do
@@ -57,7 +59,7 @@ run() { # KIND MODE OPEN PAYLOAD: one group from start to end; `line` is the lea
   stop -TERM
 }
 
-compare() { # MODE OPEN PAYLOAD: one line of the table
+compare() { # MODE IN_FLIGHT PAYLOAD: prints one table row
   local mine=() theirs=() ratios=() round kind order
   for round in $(seq 1 "$rounds"); do
     order="ours $peer"; [ $((round % 2)) = 1 ] || order="$peer ours"

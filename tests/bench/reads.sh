@@ -1,12 +1,13 @@
 #!/bin/bash
-# Reads beside writes: three processes on loopback, and half of all operations are linearizable reads.
+# Measures a mix of 50% linearizable reads and 50% writes, using three processes on loopback.
 #
-#   tests/bench/reads.sh [MODE]      where the log is: true (default; on the disk, synced), false (unsynced) or memory
+#   tests/bench/reads.sh [MODE]      log storage; default: true
+#       true: on disk with fsync      false: on disk without fsync      memory: in memory
 #
-# The leader's process keeps the operations open. Each group runs with ReadIndex and with leases in turn. The numbers are medians, in
-# microseconds and operations a second. Keep the machine idle meanwhile.
+# The leader's process generates the load. Runs alternate between ReadIndex and lease reads. Results
+# are medians, in microseconds and operations per second. Keep the machine idle.
 #
-# From the environment: ROUNDS (3)  SECONDS_OF_LOAD (3)  OPEN ("1 64 1024")
+# Environment: ROUNDS (3), SECONDS_OF_LOAD (3), OPEN: operations in flight ("1 64 1024")
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
@@ -20,7 +21,7 @@ peers=127.0.0.1:19281,127.0.0.1:19282,127.0.0.1:19283
 
 trap 'stop -KILL; exit 130' INT TERM
 
-run() { # OPEN OPTION: the leader's line of JSON
+run() { # IN_FLIGHT READ_MODE: runs one group; sets `line` to the leader's JSON result
   local peer
   data=$(new_folder reads)
   for peer in ${peers//,/ }; do

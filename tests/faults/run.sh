@@ -1,22 +1,22 @@
 #!/bin/bash
-# Real faults on real processes: slow links, hung and full disks, killed and paused members.
+# Injects faults into real processes: slow links, hung and full disks, kills and pauses.
 #
 #   tests/faults/run.sh [OPTIONS] SCENARIO [ARGUMENT ...]
-#   tests/faults/run.sh [OPTIONS] --all        every scenario with its default arguments, then a table
-#   tests/faults/run.sh --clean                remove what a killed run has left
+#   tests/faults/run.sh [OPTIONS] --all        run every scenario with its defaults, and summarize
+#   tests/faults/run.sh --clean                clean up after a run that was killed
 #
-#   --programs DIR   test the programs in this folder; default: build them, and test target/release
-#   --logs DIR       keep what the programs print, a folder for each case
-#   --help           this text; after the name of a scenario: its arguments and what it demands
+#   --programs DIR   test the binaries in DIR (default: build and test target/release)
+#   --logs DIR       keep the output of the processes, in one directory per case
+#   --help           print this text; after a scenario name, print its arguments and checks
 #
-# Needs root, and Debian's iproute2 and util-linux; a scenario names what else it needs. All traffic stays in
-# network namespaces of the run, all data below $TMPDIR. Everything is removed at the end, however the run ends.
+# Requires root, iproute2 and util-linux; a scenario reports any other missing tool. All traffic
+# stays in the run's network namespaces, and all data under $TMPDIR. Both are removed on exit.
 # Exit status: 0 PASS, 1 FAIL, 2 not tested.
 set -u
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/lib.sh"
 
-help_of() { sed -n '/^#!/d; /^#/!q; s/^# \{0,1\}//p' "$1"; } # the comment that a script begins with
+help_of() { sed -n '/^#!/d; /^#/!q; s/^# \{0,1\}//p' "$1"; } # prints a script's header comment
 scenarios() { basename -s .sh "$here"/scenarios/*.sh; }
 usage() {
   help_of "$here/run.sh"
@@ -25,7 +25,7 @@ usage() {
   for name in $(scenarios); do printf '  %-16s %s\n' "$name" "$(help_of "$here/scenarios/$name.sh" | head -1)"; done
 }
 
-run_all() { # every scenario as a run of its own
+run_all() { # runs each scenario in a separate process
   local name status worst=0 table=""
   for name in $(scenarios); do
     "$here/run.sh" --programs "$programs" ${logs:+--logs "$logs"} "$name"

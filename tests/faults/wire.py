@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""A long wire between two tap devices: what enters one leaves the other some time later. Nothing is lost or reordered.
+"""Forwards frames between two tap devices with a fixed delay, without loss or reordering.
 
-wire.py MILLISECONDS TAP TAP
+Usage: wire.py MILLISECONDS TAP TAP
 """
 import collections
 import fcntl

@@ -1,9 +1,9 @@
 #!/bin/bash
-# A member of the example `java_member` that runs SOFAJRaft 1.4.1.
+# Runs a SOFAJRaft 1.4.1 member for the group of the `java_member` example.
 #
 #   tests/interop/counter.sh ME PEERS DATA_DIR
 #
-# Needs a JDK (11 or newer) and Maven, which fetches SOFAJRaft the first time.
+# Requires a JDK (11 or newer) and Maven, which downloads SOFAJRaft on the first run.
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh

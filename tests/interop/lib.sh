@@ -1,13 +1,13 @@
-# Functions for the scripts that measure this library, or compare it with SOFAJRaft: what must be installed, the two builds, results.
-# To be sourced from the root of the repository.
+# Helpers for the benchmark and interoperability scripts: prerequisite checks, the Rust and Java
+# builds, and result parsing. Source this file from the repository root.
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 programs=$target/release
-java_home_of() { echo "$target/interop/sofa-jraft-$1"; } # VERSION: where its process was built
+java_home_of() { echo "$target/interop/sofa-jraft-$1"; } # VERSION: prints its build directory
 
 say() { printf '%s  %s\n' "$(date +%T)" "$*" >&2; }
-help_of() { sed -n '/^#!/d; /^#/!q; s/^# \{0,1\}//p' "$1"; } # the comment that a script begins with
-need() { # COMMAND WHAT PACKAGE
+help_of() { sed -n '/^#!/d; /^#/!q; s/^# \{0,1\}//p' "$1"; } # prints a script's header comment
+need() { # COMMAND DESCRIPTION PACKAGE
   command -v "$1" >/dev/null && return
   echo "not tested: this needs $2, and there is no \`$1\`; on Debian: apt-get install $3" >&2
   exit 2
@@ -17,29 +17,29 @@ need_java() {
   need mvn Maven maven
 }
 
-new_folder() { # NAME: for logs and data; not in /tmp, which often is memory, where a sync costs nothing
+new_folder() { # NAME: creates a data directory; avoids /tmp, which may be a tmpfs with free fsyncs
   mkdir -p "$target/interop" && mktemp -d "$target/interop/$1.XXXXXX"
 }
 
-stop() { # [-SIGNAL]: ends the processes in `pids`, and removes their folder `data`
+stop() { # [-SIGNAL]: stops the processes in `pids`, and removes the directory `data`
   [ ${#pids[@]} = 0 ] || { kill "$@" "${pids[@]}"; wait "${pids[@]}"; } 2>/dev/null
   pids=()
   rm -rf "$data"
 }
 
-# Numbers of lines of JSON.
-field() { grep -o "\"$1\":[0-9.]*" | cut -d: -f2; } # NAME: of each line
+# Extract numeric fields from JSON lines.
+field() { grep -o "\"$1\":[0-9.]*" | cut -d: -f2; } # NAME: prints its value in each line
 median() { sort -n | awk '{v[NR] = $1} END {print v[int((NR + 1) / 2)]}'; }
-of() { printf '%s\n' "${@:2}" | field "$1" | median; } # NAME LINE ...: the median
+of() { printf '%s\n' "${@:2}" | field "$1" | median; } # NAME LINE...: prints the median
 
 build_ours() { # [--with-tools]
   need cargo "Rust, see README.md" rustup
   say "building this library (cargo build --release)"
   cargo build --release --package jraft-example --package jraft-bench --bins || exit 2
-  # By a command of its own: built together, our programs would get the features that only tests need.
+  # Build these separately, or feature unification would enable test-only features above.
   [ $# = 0 ] || cargo build --release --package jraft-tests --bin who-leads --bin move-leader || exit 2
 }
-maven() { # FOLDER OUTPUT [ARGUMENT ...]: builds the project into OUTPUT, unless it is there and newer than its sources
+maven() { # PROJECT OUTPUT [ARGUMENT...]: builds the project, unless OUTPUT is up to date
   local project=$1 out=$2
   shift 2
   [ -d "$out/lib" ] && [ -z "$(find "$project" -type f -newer "$out/lib")" ] && return
@@ -51,9 +51,10 @@ maven() { # FOLDER OUTPUT [ARGUMENT ...]: builds the project into OUTPUT, unless
   say "Maven failed; all it said is in $out/maven.log"
   exit 2
 }
-# With TLS=1, all processes and tools show a certificate. What ours are told is in `certificates`, what Java is told in `java_certificates`.
+# With TLS=1, all processes and tools present a certificate. `certificates` holds the arguments for
+# the Rust binaries, and `java_certificates` those for the JVM.
 certificates=() java_certificates=()
-make_certificates() { # FOLDER
+make_certificates() { # DIR
   need openssl "OpenSSL 3" openssl
   local at=$1 side new="-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 9"
   (
@@ -62,7 +63,7 @@ make_certificates() { # FOLDER
     openssl req -x509 -CA "$at/ca.pem" -CAkey "$at/ca.key" $new -subj /CN=member -addext basicConstraints=critical,CA:FALSE \
       -addext subjectAltName=IP:127.0.0.1 -keyout "$at/own.key" -out "$at/own.pem"
     openssl pkcs12 -export -in "$at/own.pem" -inkey "$at/own.key" -certfile "$at/ca.pem" -name member -passout pass:secret -out "$at/own.p12"
-    # Only so the authority is trusted, and not merely shown.
+    # Java trusts the CA only if it has its own entry, not just a place in the chain.
     keytool -importcert -noprompt -alias ca -file "$at/ca.pem" -keystore "$at/own.p12" -storetype PKCS12 -storepass secret
   ) >"$at/made" 2>&1 || { cat "$at/made" >&2; exit 2; }
   certificates=(--cert "$at/own.pem" --key "$at/own.key" --ca "$at/ca.pem")
@@ -74,9 +75,9 @@ make_certificates() { # FOLDER
 }
 build_sofa() { maven tests/interop/java "$(java_home_of "$1")" -Djraft.version="$1"; } # VERSION
 
-run_sofa() { # VERSION HEAP ARGUMENT ...: becomes a process of SOFAJRaft, which takes the arguments of jraft-bench
+run_sofa() { # VERSION HEAP ARGUMENT...: execs a SOFAJRaft node with jraft-bench's arguments
   local built; built=$(java_home_of "$1")
-  # 1.3.14 reads fields of the JDK that newer JDKs close off.
+  # 1.3.14 accesses JDK internals that newer JDKs encapsulate.
   exec java "-Xmx$2" "${java_certificates[@]}" --add-opens java.base/java.lang=ALL-UNNAMED --add-opens java.base/java.util=ALL-UNNAMED \
     -cp "$built/classes:$built/lib/*" "${main_class:-jraft.bench.BenchNode}" "${@:3}"
 }

@@ -1,29 +1,36 @@
 #!/bin/bash
-# SOFAJRaft as the judge: mixed groups of Java processes and of ours, under load, with every process killed.
+# Tests interoperability with SOFAJRaft: runs mixed groups of Java and Rust processes under load.
 #
-#   tests/interop/run.sh [VERSION ...]     versions of SOFAJRaft; default: 1.4.1 1.3.14
+#   tests/interop/run.sh [VERSION ...]     SOFAJRaft versions; default: 1.4.1 1.3.14
 #
-# Each version gets two groups of three processes, one with two Java processes and one with two of ours. The leader is
-# killed with SIGKILL in the middle of its load and started again, until both libraries have led and each process was
-# killed at least once. In the end all three must have applied the same entries in the same order, by a digest of their bytes.
-# Then a follower of each kind is down until a leader of the other kind has compacted what it lacks, and must install the
-# snapshot of that leader under load.
-# Then the leader hands over to a process of the other kind, again and again, under load. All processes read without an entry in
-# the log (by ReadIndex, and by lease where a majority grants it), whoever leads.
-# At last, Java's CliService administers a group of ours: it adds, removes and changes members and learners.
-# It takes four to five minutes a version. Exit status: 0 all groups agree, 1 they do not, 2 not tested.
+# Each version runs four parts. The last three each use two groups of three processes, one with a
+# Java majority and one with a Rust majority, and finally compare a digest of the applied entries.
+#   commands    Java's CliService adds, removes and changes voters and learners of a Rust group.
+#   group       The leader is killed with SIGKILL and restarted, until both implementations have
+#               been leader and every process has been killed at least once.
+#   snapshots   A follower stays down until a leader of the other implementation has compacted the
+#               entries that it needs, and must then install that leader's snapshot.
+#   transfers   Leadership is transferred repeatedly between the implementations. Under each leader,
+#               all processes must serve reads, by ReadIndex or, if a quorum grants one, by lease.
 #
-# Needs Rust, a JDK (11 or newer) and Maven. Builds everything from this repository; Maven fetches SOFAJRaft.
-# From the environment: ROUNDS (5 leaders killed at least), SECONDS_OF_LOAD (6), INFLIGHT (64 open proposals), PAYLOAD
-# (16 bytes), STATE_MIB (32 in a snapshot), ONLY (`group`, `snapshots`, `transfers` or `commands`: that part alone), TLS (1: all
-# connections are encrypted, with certificates on both sides; needs OpenSSL 3). If a group fails, its folder is
-# kept, with what each process printed and the stacks of the Java ones.
+# Takes four to five minutes per version. If a group fails, its directory is kept, with the output
+# of each process and the Java stack traces. Exit status: 0 passed, 1 failed, 2 not tested.
 #
-# SOFAJRaft has a flaw that this test can meet. After a leader was killed under load, a Java follower may take no entries
-# and answer nothing for 15 s, several times in a row: AppendEntriesRequestProcessor.onClosed holds a lock while it waits
-# for a thread that needs the same lock. The script waits for such a process, and says so. It is rare with the load above,
-# and common with INFLIGHT=1024 PAYLOAD=1024. With so much load a Java follower also falls behind a leader of ours; if it
-# never comes to lead, the run fails.
+# Requires Rust, a JDK (11 or newer) and Maven, which downloads SOFAJRaft.
+# Environment:
+#   ROUNDS (5)            minimum number of leaders to kill
+#   SECONDS_OF_LOAD (6)   duration of each leader's load in `group`
+#   INFLIGHT (64)         proposals in flight
+#   PAYLOAD (16)          bytes per proposal
+#   STATE_MIB (32)        snapshot size
+#   ONLY                  run only the named part
+#   TLS                   1: use mutual TLS on all connections; requires OpenSSL 3
+#
+# This test can trigger a SOFAJRaft bug. After a leader is killed under load, a Java follower may
+# stop responding for 15 s, several times in a row: AppendEntriesRequestProcessor.onClosed holds a
+# lock while it waits for a thread that needs the same lock. The script reports this and waits. It
+# is rare with the default load, and common with INFLIGHT=1024 PAYLOAD=1024. Under that load a Java
+# follower also lags behind a Rust leader, and the run fails if it never becomes leader.
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
@@ -43,7 +50,7 @@ fail() {
   say "FAILED: $*; see $data"
   exit 1
 }
-hangs() { # whether a Java process does what --help says of 1.3.14 and 1.4.1; keeps the stacks of all
+hangs() { # saves the Java stack traces; succeeds if one shows the bug described in --help
   local i
   for i in "${!pid[@]}"; do
     [ "${kinds[$i]:-}" = java ] && kill -0 "${pid[$i]}" 2>/dev/null && jstack -l "${pid[$i]}" >"$data/${ports[$i]}.stacks" 2>&1
@@ -54,37 +61,37 @@ stop_all() { for i in "${!pid[@]}"; do kill -"$1" "${pid[$i]}" 2>/dev/null; done
 trap 'stop_all KILL; rm -rf "$data"; exit 130' INT TERM
 trap 'rm -rf "$keys"' EXIT
 
-start() { # INDEX: one process of the group; it goes on with the log that it has
+start() { # INDEX: starts or restarts one process
   local i=$1 port=${ports[$1]} args
   args=(--group interop --self "127.0.0.1:$port" --peers "$peers" --data "$data/$port" --sync true --warmup 1
     --seconds "$seconds" --inflight "${INFLIGHT:-64}" --payload "${PAYLOAD:-16}" --progress-ms 500 "${more[@]}")
   if [ "${kinds[$i]}" = java ]; then
     run_sofa "$version" 1g "${args[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   else
-    # Otherwise it keeps more of the log behind a snapshot than one run writes.
+    # With the default retention, one run writes too little to trigger compaction.
     "$programs/jraft-bench" "${args[@]}" --set log_retention_bytes=0 --set read_only_options=lease_based \
       "${certificates[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   fi
   pid[$i]=$!
 }
-kill_one() { # INDEX WHAT
+kill_one() { # INDEX DESCRIPTION
   say "  SIGKILL for ${kinds[$1]} process $(($1 + 1)), $2"
   kill -KILL "${pid[$1]}"
   wait "${pid[$1]}" 2>/dev/null
   killed=$((killed | 1 << $1)) kills=$((kills + 1))
 }
 
-replaced_after() { # MILLISECONDS: says how long after that time a process of ours became leader
+replaced_after() { # MILLISECONDS: prints how long after that time a Rust process became leader
   local line
   line=$(grep -h ' becomes leader of term ' "$data"/*.err | sort -k 3,3 | tail -1)
   line=$(date -d "${line:0:19}" +%s%3N) && [ "$line" -gt "$1" ] && say "  replaced after $((line - $1)) ms"
 }
 
-named_by() { "$programs/who-leads" interop "$1" "${certificates[@]}" 2>/dev/null; } # PEERS: the leader that a majority of them names
-leader() { # prints the index of the process that leads
+named_by() { "$programs/who-leads" interop "$1" "${certificates[@]}" 2>/dev/null; } # PEERS: prints the leader that a majority of them reports
+leader() { # prints the index of the leader
   local who i
   for _ in $(seq 1 300); do
-    # For a moment the others still name a leader that was killed, so it must name itself, too.
+    # Followers briefly still report a killed leader, so the leader must confirm it.
     who=$(named_by "$peers") && [ "$(named_by "$who")" = "$who" ] && for i in 0 1 2; do
       [ "$who" = "127.0.0.1:${ports[$i]}" ] && { echo "$i"; return; }
     done
@@ -93,9 +100,9 @@ leader() { # prints the index of the process that leads
   return 1
 }
 
-hand_over() { # INDEX: the leader hands over to that process
+hand_over() { # INDEX: transfers leadership to that process
   local why tries=1
-  # A hand-over may take a second. With TLS, a Java process on a busy machine sometimes needs longer.
+  # A transfer times out after 1 s. With TLS, a Java process on a busy machine may need longer.
   [ "${TLS:-0}" = 1 ] && tries=3
   while ! why=$("$programs/move-leader" interop "$peers" "127.0.0.1:${ports[$1]}" "${certificates[@]}" 2>&1); do
     [ $((tries -= 1)) -gt 0 ] || fail "no hand-over: $why"
@@ -105,24 +112,24 @@ hand_over() { # INDEX: the leader hands over to that process
   for _ in $(seq 1 20); do [ "$(leader)" = "$1" ] && return; sleep 0.1; done
   fail "${kinds[$1]} process $(($1 + 1)) does not lead after the hand-over"
 }
-group() { # KIND KIND KIND: one group, from its start to its digests
+group() { # KIND KIND KIND: kills and restarts processes, then compares their digests
   kinds=("$@") data=$(new_folder group) pid=() killed=0 seconds=${SECONDS_OF_LOAD:-6} more=()
   local led="" rounds=0 wanted=${ROUNDS:-5} i other since
   say "SOFAJRaft $version: group of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
   while [ "$killed" != 7 ] || [[ $led != *java* ]] || [[ $led != *rust* ]] || [ "$rounds" -lt "$wanted" ]; do
     [ $((rounds += 1)) -le $((wanted + 10)) ] || fail "after $rounds rounds only these have led: $led"
-    for i in 0 1 2; do kill -0 "${pid[$i]}" 2>/dev/null || start "$i"; done # Each ends by itself after two minutes.
+    for i in 0 1 2; do kill -0 "${pid[$i]}" 2>/dev/null || start "$i"; done # Each exits after two minutes.
     i=$(leader) || fail "no leader within 30 s"
     if [ "$rounds" -gt "$wanted" ] && [[ $led${kinds[$i]} != *java* ]]; then
-      # Ours are quicker to stand, so a single Java process seldom wins.
+      # Rust nodes campaign sooner, so a single Java process rarely wins an election.
       for i in 0 1 2; do [ "${kinds[$i]}" = java ] && break; done
       hand_over "$i"
     fi
     say "  ${kinds[$i]} process $((i + 1)) leads"
     led+=" ${kinds[$i]}"
     sleep 3
-    # A process that does not come to lead is killed as a follower, while others carry load.
+    # Kill processes that have not become leader while they are followers, under load.
     for other in 0 1 2; do
       if [ "$other" != "$i" ] && [ $((killed >> other & 1)) = 0 ] && [ "$rounds" -ge 3 ]; then
         kill_one "$other" "a follower"; start "$other"; sleep 3; break
@@ -139,7 +146,7 @@ group() { # KIND KIND KIND: one group, from its start to its digests
   compare
 }
 
-snapshots() { # KIND KIND KIND: the third process lacks what the others have compacted
+snapshots() { # KIND KIND KIND: the third process needs entries that the others have compacted
   kinds=("$@") data=$(new_folder snapshots) pid=() killed=0 seconds=45
   more=(--snapshot-secs 5 --state-mib "${STATE_MIB:-32}")
   local i missed loaded=0
@@ -152,7 +159,8 @@ snapshots() { # KIND KIND KIND: the third process lacks what the others have com
     [ "${missed:-0}" -gt 0 ] && break
   done
   kill_one 2 "to be down for 20 s"
-  # If it led, two young members of version 1.3 may need many seconds to elect another one. Only then there is a snapshot to come.
+  # If it was the leader, two recently started 1.3 members may take many seconds to elect a new one.
+  # Snapshots resume only after that.
   leader >/dev/null || fail "no leader within 30 s"
   sleep 20
   i=$(leader) || fail "no leader within 30 s"
@@ -166,12 +174,12 @@ snapshots() { # KIND KIND KIND: the third process lacks what the others have com
   [ "$loaded" -gt "$missed" ] || fail "no snapshot was installed within 30 s"
   say "  installed a snapshot with $loaded entries, $(applied "$i") are applied; waiting until the load is over"
   wait_for_rest
-  # A Java leader may compact what its follower needs next.
+  # A Java leader may compact entries that its follower still needs.
   [ "${kinds[$i]}" = java ] || [ "$(last_snapshot 2)" = "$loaded" ] || fail "it needed more than one snapshot"
   stop_all TERM
   compare
 }
-transfers() { # KIND KIND KIND: leadership goes from one kind to the other, and nobody dies
+transfers() { # KIND KIND KIND: transfers leadership between the implementations
   kinds=("$@") data=$(new_folder transfers) pid=() killed=0 seconds=20 more=()
   local i to round
   say "SOFAJRaft $version: planned hand-overs in a group of ${kinds[*]}"
@@ -187,7 +195,7 @@ transfers() { # KIND KIND KIND: leadership goes from one kind to the other, and 
   stop_all TERM
   compare
 }
-commands() { # Java's CliService changes the members of a group of ours
+commands() { # changes the membership of a Rust group with Java's CliService
   data=$(new_folder commands) pid=()
   local i all=("${ports[@]}" 19084 19085) self
   say "SOFAJRaft $version: its CliService administers a group of ours"
@@ -205,7 +213,7 @@ commands() { # Java's CliService changes the members of a group of ours
   stop_all TERM
   rm -rf "$data"
 }
-all_read() { # KIND: of the leader, from which all processes get answers to their reads
+all_read() { # LEADER_KIND: checks that every process completes reads
   local i before after
   before=$(for i in 0 1 2; do reads "$i"; done)
   for _ in $(seq 1 20); do
@@ -217,11 +225,11 @@ all_read() { # KIND: of the leader, from which all processes get answers to thei
 }
 reads() { grep -o ' reads: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0; } # INDEX
 applied() { grep -o ' applied: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | cut -d: -f2 | tr -d ' '; } # INDEX
-last_snapshot() { # INDEX: about how many entries the newest snapshot holds that it has loaded; 0 if there is none
+last_snapshot() { # INDEX: prints the approximate index of its last loaded snapshot, or 0
   grep -oE '(snapshot loaded: |installed snapshot; last=LogId .index=)[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
 }
 
-wait_for_rest() { # until all three have applied equally much, and no more comes
+wait_for_rest() { # waits until all three have the same applied count, and it is stable
   local start=$SECONDS i now="" before=none
   while [ "$now" != "$before" ] || [ "$(sort -u <<<"$now" | wc -l)" != 1 ]; do
     [ $((SECONDS - start)) -lt 100 ] || fail "after 100 s some have applied more than others:" $now
@@ -232,7 +240,7 @@ wait_for_rest() { # until all three have applied equally much, and no more comes
   done
 }
 
-compare() { # the last lines of the three processes of a group
+compare() { # compares the final digests of the three processes
   local states
   states=$(for port in "${ports[@]}"; do grep digest "$data/$port.out" | tail -1 | grep -o '"applied.*'; done)
   sed 's/^/            /' <<<"$states" >&2

@@ -1,23 +1,23 @@
 #!/bin/bash
-# A member of ours in a real Apache Seata cluster, whose transactions go on only because it is there.
+# Runs a Rust member in an Apache Seata cluster, and checks that it counts towards the quorum.
 #
-#   tests/interop/seata.sh [TRANSACTIONS]      how many in each step; default: 300
+#   tests/interop/seata.sh [TRANSACTIONS]      per step; default: 300
 #
-# Seata 2.0 keeps its transactions in a SOFAJRaft 1.3.13 group. Here that group has two Seata servers, as released, and
-# one process of this library, which knows nothing of Seata: it votes, and stores and acknowledges entries.
-# The steps:
-#   1. All three run.
-#   2. The Seata server that follows is killed. The leader has a majority only with our process.
-#   3. Our process is killed, too. Now nothing may be committed.
-#   4. Both are started again.
-#   5. The Seata server that leads is killed. The other one can lead only with the vote of our process.
-# In the steps 1, 2, 4 and 5 every transaction of a Seata client must be committed, in step 3 none.
-# It takes about three minutes. Exit status: 0 PASS, 1 FAIL, 2 not tested.
+# Seata 2.0 stores its transactions in a SOFAJRaft 1.3.13 group. Here the group consists of two
+# unmodified Seata servers and one Rust process, which votes and stores entries without interpreting
+# them. The steps:
+#   1. Start all three.
+#   2. Kill the Seata follower. The leader now needs the Rust process for a quorum.
+#   3. Kill the Rust process too.
+#   4. Restart both.
+#   5. Kill the Seata leader. The other server needs the Rust process's vote to become leader.
+# Every transaction of a Seata client must commit in steps 1, 2, 4 and 5, and none in step 3. Takes
+# about three minutes. Exit status: 0 PASS, 1 FAIL, 2 not tested.
 #
-# Needs Linux, Rust, a JDK (11 or newer), Maven, and Debian's iproute2. Builds everything from this repository; Maven
-# fetches Seata. Seata refuses loopback addresses, so all processes run in a network namespace of their own; root is
-# needed only where the system lets nobody else make one. Processes and files are removed however the run ends; the
-# logs of a failed run are kept.
+# Requires Linux, Rust, iproute2, a JDK (11 or newer) and Maven, which downloads Seata. Seata
+# rejects loopback addresses, so all processes run in a network namespace. Root is required only if
+# unprivileged users cannot create one. Processes and files are removed on exit, except for the logs
+# of a failed run.
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
@@ -27,7 +27,7 @@ members=$address:9091,$address:9092,$address:9093
 built=$target/interop/seata
 declare -A pid name=([1]="Seata server 1" [2]="Seata server 2" [3]="our process")
 
-outside() { # COUNT: builds, runs `inside` in the namespace, and cleans up behind it
+outside() { # COUNT: builds, runs `inside` in a new namespace, and cleans up
   local namespace=(unshare --net --pid --fork --kill-child) work status
   need unshare "namespaces" util-linux; need ip "the tool ip" iproute2; need_java
   [ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
@@ -35,8 +35,8 @@ outside() { # COUNT: builds, runs `inside` in the namespace, and cleans up behin
   build_ours --with-tools
   maven tests/interop/seata "$built"
   work=$(new_folder seata-run)
-  # When the first process of the namespace ends, the kernel ends all others in it. A session of its own keeps Ctrl-C from
-  # reaching them before this script, which then ends them.
+  # When the namespace's first process exits, the kernel kills the others. With setsid, Ctrl-C
+  # reaches only this script, which then kills that process.
   setsid "${namespace[@]}" tests/interop/seata.sh --inside "$work" "$1" &
   trap 'kill -KILL $!' INT TERM
   wait $!
@@ -45,10 +45,10 @@ outside() { # COUNT: builds, runs `inside` in the namespace, and cleans up behin
   exit "$status"
 }
 
-start() { # MEMBER: 1 and 2 are Seata's, 3 is ours. Each goes on with the log that it has
+start() { # MEMBER: starts or restarts it; 1 and 2 are Seata servers, 3 is the Rust process
   mkdir -p "$work/$1"
   if [ "$1" = 3 ]; then
-    # No load of its own. It hardly ever stands for election: Seata's clients need a Seata server that leads.
+    # Generates no load, and almost never campaigns: Seata's clients need a Seata server as leader.
     "$programs/jraft-bench" --group default --self "$address:9093" --peers "$members" --data "$work/3/data" --sync true \
       --seconds 0 --warmup 3600 --set max_election_delay_ms=3600000 >>"$work/3/out" 2>&1 &
   else
@@ -65,7 +65,7 @@ kill_one() { # MEMBER
 }
 fail() { say "FAIL: $*"; exit 1; }
 
-find_leader() { # sets `leads` to the member that all who run name, once it serves clients
+find_leader() { # waits until all live members agree on a leader that serves clients; sets `leads`
   local end=$((SECONDS + 120)) named i
   while [ $SECONDS -lt $end ]; do
     for i in "${!pid[@]}"; do kill -0 "${pid[$i]}" 2>/dev/null || fail "${name[$i]} has ended: $(tail -n 1 "$work/$i/out")"; done
@@ -75,14 +75,14 @@ find_leader() { # sets `leads` to the member that all who run name, once it serv
   done
   fail "no Seata server has come to lead within 120 s"
 }
-transact() { # COUNT PATIENCE: a client of the leader; sets `committed`
-  # Seata's client reads its settings from Spring if it finds Seata's classes for that, which belong to the server.
+transact() { # COUNT TIMEOUT_SECONDS: runs a client against the leader; sets `committed`
+  # Leave out the server's Spring classes, or the client would read its settings from Spring.
   committed=$(java -XX:-UsePerfData -Dregistry.type=file -Dconfig.type=file -Dconfig.file.name=none \
     -Dservice.vgroupMapping.default_tx_group=default -Dservice.default.grouplist="$address:809$leads" \
     -Dtransport.rpcTmRequestTimeout=5000 -cp "$built/classes:$(printf '%s\n' "$built"/lib/*.jar | grep -v spring-autoconfigure | paste -sd:)" \
     jraft.seata.Transactions "$1" "$2" 2>&1 | tee -a "$work/client" | sed -n 's/^committed //p')
 }
-step() { # COUNT WHAT: all must be committed
+step() { # COUNT DESCRIPTION: checks that all transactions commit
   find_leader
   transact "$1" 60
   say "$2; ${name[$leads]} leads: ${committed:-0} of $1 transactions committed"

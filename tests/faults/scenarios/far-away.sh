@@ -1,18 +1,19 @@
-# Members on three continents: a round trip takes 250 ms.
+# Runs members over high-latency links, with a round-trip time of 250 ms.
 #
 #   far-away [ROUND_TRIP_MS]      default: 250
 #
-# 1,024 proposals of 1 KiB are open for 30 s. Demands: 88 % of such a window is committed each round trip, 3,600 a second for
-# 250 ms; no leader steps down. The wires are programs: on a machine that delays them by 100 ms nothing is tested.
+# Keeps 1,024 proposals of 1 KiB in flight for 30 s. Passes if 88% of that window commits per round
+# trip (3,600 per second at 250 ms) and no leader steps down. The delay is emulated in user space,
+# so the result is "not tested" if machine load adds 100 ms or more.
 
 need python3 python3; need ping iputils-ping
 
-far() { # MEMBER ONE_WAY_MS: puts a long wire between its link and the bridge. Other load must not make it longer
+far() { # MEMBER ONE_WAY_MS: delays its link to the bridge, in a high-priority process
   local bridge=far$1 a=a$1 b=b$1 device
   inside "$clients_in" ip link add "$bridge" type bridge
   for device in "$a" "$b"; do
     inside "$clients_in" ip tuntap add "$device" mode tap
-    inside "$clients_in" ip link set "$device" txqueuelen 10000 # a whole window at once
+    inside "$clients_in" ip link set "$device" txqueuelen 10000 # fits a full window
   done
   inside "$clients_in" ip link set "to$1" master "$bridge"
   inside "$clients_in" ip link set "$a" master "$bridge"
@@ -23,9 +24,9 @@ far() { # MEMBER ONE_WAY_MS: puts a long wire between its link and the bridge. O
 
 begin_case "a round trip of ${1:-250} ms"
 three_hosts
-for i in 1 2 3; do far "$i" "$(calc "${1:-250} / 4" 1)"; done # a message crosses two wires, and so does its answer
+for i in 1 2 3; do far "$i" "$(calc "${1:-250} / 4" 1)"; done # a round trip has four delays
 sleep 1
-inside "${ns[1]}" ping -c 2 10.77.0.2 >/dev/null # the first one has to ask for the address
+inside "${ns[1]}" ping -c 2 10.77.0.2 >/dev/null # warms up the ARP cache
 trip=$(inside "${ns[1]}" ping -c 5 -i 0.3 10.77.0.2 | awk -F/ '/^rtt/ {print $5}')
 [ -n "$trip" ] || abort "the wires carry nothing: $(cat "$work"/wire?.err)"
 start_bench --warmup 5 --seconds 30 --inflight 1024 --payload 1024

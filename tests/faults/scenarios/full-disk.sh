@@ -1,12 +1,14 @@
-# The disks of all members fill up under load, or that of the leader alone; later there is room again.
+# Fills the disks of all members, or only the leader's, under load, then frees the space.
 #
-#   full-disk [everyone | leader]      default: one after the other
+#   full-disk [everyone | leader]      default: both, in turn
 #
-# Each member has a file system of 128 MiB and a log in segments of 4 MiB; a ballast file takes the rest. 64 clients add.
-# Demands: everyone: once the ballast is gone, additions are acknowledged within 10 s. leader: another member acknowledges
-# within 10 s, though the disk is still full, and the victim catches up within 15 s after the ballast is gone.
-# `jraft-admin why` says `disk_full` if the leader has changed.
-# In both cases no process ends, nothing acknowledged is lost, and nothing is applied twice.
+# Each member has a 128 MiB file system and 4 MiB log segments. A ballast file uses up the free
+# space while 64 clients write. Passes if:
+# - everyone: writes are acknowledged within 10 s after the ballast is deleted.
+# - leader: another member acknowledges writes within 10 s while the disk is still full, and the old
+#   leader catches up within 15 s after the ballast is deleted.
+# - `jraft-admin why` reports `disk_full` if the leader changed.
+# - No process exits, no acknowledged write is lost, and no write is applied twice.
 
 need fallocate util-linux
 
@@ -19,7 +21,7 @@ everyone() {
   done
   say "  free: $(df -h --output=avail "$work"/data? | grep -v Avail | xargs)"
   [ "$(field acked)" = 0 ] || abort "the disks do not get full"
-  # A leader hands over if its disk is the first one that is full.
+  # A leader transfers leadership if its disk fills up first.
   explained counter "$([ "$(lost_leads)" = 0 ] && echo none || echo disk_full)"
   rm "$work"/data?/ballast
   start=$EPOCHREALTIME took=never
@@ -30,8 +32,8 @@ everyone() {
 leader_alone() {
   local victim follows=never room
   victim=$(leader) room=$(df --output=avail -BK "$work/data$(leader)" | grep -o '[0-9]*')
-  fallocate -l "$((room - 1024))K" "$work/data$victim/ballast" || abort "no ballast" # less than a segment is left
-  load 64 15 # longer than what is left of the last segment
+  fallocate -l "$((room - 1024))K" "$work/data$victim/ballast" || abort "no ballast" # leaves under one segment
+  load 64 15 # long enough to fill the current segment
   count_load
   start=$EPOCHREALTIME took=never
   within 10 add "$peers" 1000 && took=$(since "$start")

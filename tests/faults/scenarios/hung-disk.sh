@@ -1,11 +1,13 @@
-# The disk of a member neither answers nor fails.
+# Stalls a member's disk, so that writes neither complete nor fail.
 #
-#   hung-disk [leader | follower | everyone]      default: one after the other
+#   hung-disk [leader | follower | everyone]      default: all three, in turn
 #
-# 256 proposals of 4 KiB are open all the time; fsfreeze holds up each write to the victim's file system.
-# Demands: leader, for 15 s: another member leads and commits within 5 s. follower, for 15 s: no leader steps down, and
-# commits never pause for a second. everyone, for 2 s: no leader steps down. `jraft-admin why` says `disk_hung`, or that
-# nothing has changed. In the end all have the same entries.
+# Keeps 256 proposals of 4 KiB in flight, and blocks writes with fsfreeze. Passes if:
+# - leader (frozen for 15 s): another member becomes leader and commits within 5 s.
+# - follower (15 s): no leader steps down, and every pause in commits is shorter than 1 s.
+# - everyone (2 s): no leader steps down.
+# - `jraft-admin why` reports `disk_hung` in the first case, and no leader change in the others.
+# - All members end with the same entries.
 
 hung_disk() { # leader | follower | everyone
   local i victims victim lead frozen clock took=never lost stall before

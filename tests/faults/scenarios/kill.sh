@@ -1,7 +1,8 @@
-# The process of the leader is killed, and started again after 5 s.
+# Kills the leader with SIGKILL, and restarts it after 5 s.
 #
-# 32 clients add all the time. Demands: another member acknowledges within 5 s; the victim catches up within 15 s;
-# nothing acknowledged is lost, nothing is applied twice; `jraft-admin why` says `killed`.
+# 32 clients write continuously. Passes if another member acknowledges a write within 5 s, the old
+# leader catches up within 15 s, no acknowledged write is lost, no write is applied twice, and
+# `jraft-admin why` reports `killed`.
 
 harm() { kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null; }
 heal() { start_server "$1"; }

@@ -1,8 +1,9 @@
-# One entry as large as a frame allows, over a link that needs seconds for it.
+# Replicates maximum-size entries over a link that takes seconds to transfer each.
 #
-#   large-entry [RATE BYTES]      default: 100mbit 33554432, which is half of max_frame_bytes
+#   large-entry [RATE BYTES]      default: 100mbit 33554432 (half of max_frame_bytes)
 #
-# Demands: entries are committed, one after the other, for 40 s, at 80 % of what the link carries; no leader steps down.
+# Proposes one entry at a time for 40 s. Passes if throughput reaches 80% of the link's capacity and
+# no leader steps down.
 
 rate=${1:-100mbit} bytes=${2:-33554432}
 begin_case "$bytes bytes over $rate"

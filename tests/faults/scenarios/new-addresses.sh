@@ -1,23 +1,25 @@
-# Members are machines with names, and come back under new addresses: one after the other, then all at once.
+# Restarts members under the same host names with new IP addresses, one by one, then all at once.
 #
-# As in Kubernetes, where each new pod has another address. A machine vanishes without a word, and its member starts on
-# another one 2 s later. In the end all three vanish, and each gets the address that another one had. 32 clients add all the
-# time. Demands: another member acknowledges within 5 s, and after the end of all any member; each member catches up within
-# 15 s; those that stay need no restart; nothing acknowledged is lost, nothing is applied twice. When a leader vanishes,
-# `jraft-admin why` says `unresponsive`.
+# This models Kubernetes, where each new pod gets a new address. A host disappears without closing
+# its connections, and its member restarts at another address 2 s later. Finally all three disappear
+# and swap addresses. 32 clients write continuously. Passes if:
+# - A write is acknowledged within 5 s after each failure, and after the final restart.
+# - Each member catches up within 15 s, and the other members need no restart.
+# - No acknowledged write is lost, and no write is applied twice.
+# - `jraft-admin why` reports `unresponsive` after the leader disappears.
 
 declare -A address
 
-inside() { ip netns exec "$@"; } # also with the names of the namespace
-tell_names() { # everybody learns who has which address
+inside() { ip netns exec "$@"; } # also uses the namespace's hosts file
+tell_names() { # writes the current addresses to every namespace's hosts file
   local name i
   for name in "$clients_in" "${ns[@]}"; do
     mkdir -p "/etc/netns/$name"
-    # Running processes see changes of this very file, not a new one in its place.
+    # Overwrite in place: running processes would not see a replaced file.
     { echo "127.0.0.1 localhost"; for i in 1 2 3; do echo "${address[$i]} member-$i"; done; } >"/etc/netns/$name/hosts"
   done
 }
-vanish() { # MEMBER: its machine says no last word to anybody
+vanish() { # MEMBER: kills it without sending FIN or RST to its peers
   inside "${ns[$1]}" ip addr flush dev eth0
   kill -KILL "${pid[$1]}"
   wait "${pid[$1]}" 2>/dev/null
@@ -27,11 +29,11 @@ appear() { # MEMBER ADDRESS
   address[$1]=$2
   inside "${ns[$1]}" ip addr add "$2/24" dev eth0
   tell_names
-  # A real machine announces its address, so that nobody sends to the one that had it before.
+  # Stands in for the gratuitous ARP that a real host would send.
   for name in "$clients_in" "${ns[@]}"; do inside "$name" ip neigh flush all; done
   start_server "$1"
 }
-acknowledged() { # PEERS: demands that one of them takes an addition soon
+acknowledged() { # PEERS: checks that one of them acknowledges a write within 5 s
   local start=$EPOCHREALTIME took=never
   within 10 add "$1" 500 && took=$(since "$start")
   say "  an addition is acknowledged after: $took s"

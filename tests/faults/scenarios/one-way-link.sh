@@ -1,14 +1,15 @@
-# The leader hears the other members no more, or they do not hear it, for 5 s. Clients still reach it.
+# Drops the traffic between the leader and its followers in one direction for 5 s.
 #
-#   one-way-link [deaf | mute]      default: one after the other
+#   one-way-link [deaf | mute]      deaf: to the leader; mute: from it; default: both, in turn
 #
-# 32 clients add all the time. Demands: another member acknowledges within 5 s; the victim catches up within 15 s;
-# nothing acknowledged is lost, nothing is applied twice; `jraft-admin why` says `asymmetric_partition` or `partitioned`:
-# TCP sends nothing new into a line without acknowledgements, so soon neither side may hear the other.
+# Clients can still reach the leader, and 32 of them write continuously. Passes if another member
+# acknowledges a write within 5 s, the old leader catches up within 15 s, no acknowledged write is
+# lost, and no write is applied twice. `jraft-admin why` must report `asymmetric_partition` or
+# `partitioned`: TCP stops sending without ACKs, so both directions may soon stall.
 
 need nft nftables
 
-harm() { # the bridge forwards between members; clients sit at the bridge itself
+harm() { # drops only forwarded traffic; clients run on the bridge and are unaffected
   inside "$clients_in" nft -f - <<<"table bridge faults {
     chain forward { type filter hook forward priority 0; ether type ip $([ "$way" = deaf ] && echo oifname || echo iifname) to$1 drop; }
   }"

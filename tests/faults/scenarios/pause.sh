@@ -1,7 +1,8 @@
-# The process of the leader stands still for 5 s, and goes on as if nothing had been.
+# Pauses the leader with SIGSTOP, and resumes it after 5 s.
 #
-# 32 clients add all the time. Demands: another member acknowledges within 5 s; the victim catches up within 15 s;
-# nothing acknowledged is lost, nothing is applied twice; `jraft-admin why` says `paused`.
+# 32 clients write continuously. Passes if another member acknowledges a write within 5 s, the old
+# leader catches up within 15 s, no acknowledged write is lost, no write is applied twice, and
+# `jraft-admin why` reports `paused`.
 
 harm() { kill -STOP "${pid[$1]}"; }
 heal() { kill -CONT "${pid[$1]}"; }

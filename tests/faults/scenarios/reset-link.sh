@@ -1,8 +1,9 @@
-# All connections between the leader and one follower are reset every 50 ms.
+# Resets all connections between the leader and one follower every 50 ms.
 #
 #   reset-link [SECONDS]      default: 60
 #
-# 8 clients add all the time. Demands: no leader steps down; nothing acknowledged is lost, nothing is applied twice.
+# 8 clients write continuously. Passes if no leader steps down, no acknowledged write is lost, and
+# no write is applied twice.
 
 need ss iproute2
 

@@ -1,9 +1,10 @@
-# A thousand connections to each member never say a word.
+# Opens 1,100 idle connections to each member.
 #
-#   silent-clients [CONNECTIONS]      to each member; default: 1100
+#   silent-clients [CONNECTIONS]      per member; default: 1100
 #
-# Demands: a new client is served within 5 s; so is it after the leader is killed; the victim is started again and catches
-# up within 15 s; nothing acknowledged is lost, nothing is applied twice.
+# Passes if a new client is served within 5 s, both before and after the leader is killed, the
+# restarted leader catches up within 15 s, no acknowledged write is lost, and no write is applied
+# twice.
 
 silent=${1:-1100}
 begin_case "$silent silent connections to each member"

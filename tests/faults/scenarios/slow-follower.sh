@@ -1,10 +1,10 @@
-# One follower of three sits behind a slow link of its own.
+# Limits the bandwidth of one follower's link.
 #
 #   slow-follower [RATE]      default: 10mbit
 #
-# 1,024 proposals of 1 KiB are open all the time; the link slows down in the middle.
-# Demands: no leader steps down; at least 80 % of the commits of before the link was slow; commits never pause for a
-# second. 80 % and not all, since other programs on the machine take their part, too.
+# Keeps 1,024 proposals of 1 KiB in flight, and applies the limit halfway through. Passes if no
+# leader steps down, every pause in commits is shorter than 1 s, and throughput stays at or above
+# 80% of its earlier level. The margin allows for other load on the machine.
 
 rate=${1:-10mbit}
 begin_case "$rate for one follower"
@@ -12,7 +12,7 @@ three_hosts
 start_bench --warmup 1 --seconds 45 --inflight 1024 --payload 1024
 lead=$(leader) victim=$((lead % 3 + 1))
 sleep 4
-speed() { # SECONDS: committed a second, from now on
+speed() { # SECONDS: prints the commits per second over that interval
   local from start=$EPOCHREALTIME; from=$(applied)
   sleep "$1"; calc "($(applied) - $from) / ($EPOCHREALTIME - $start)"
 }

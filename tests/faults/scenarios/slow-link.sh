@@ -1,12 +1,16 @@
-# Three members share a loopback that is slower than their load.
+# Overloads a bandwidth-limited loopback interface that all three members share.
 #
-#   slow-link [RATE OPEN PAYLOAD]      for example: slow-link 100mbit 1024 16384
+#   slow-link [RATE IN_FLIGHT PAYLOAD]      example: slow-link 100mbit 1024 16384
 #
-# Without arguments: 100 Mbit/s and 1 Gbit/s with 1,024 open proposals of 1 KiB and of 16 KiB, 100 Mbit/s with 64 of
-# 1 MiB, 10 Mbit/s with 1,024 of 1 KiB. Each for $SECONDS_OF_LOAD (60), after 5 s of load that do not count.
-# Demands: no leader steps down; at least 90 % of what the link carries is committed. The link carries each entry twice.
+# Without arguments, runs these cases:
+# - 100 Mbit/s and 1 Gbit/s, with 1,024 proposals of 1 KiB or 16 KiB in flight
+# - 100 Mbit/s, with 64 proposals of 1 MiB
+# - 10 Mbit/s, with 1,024 proposals of 1 KiB
+#
+# Each case measures for $SECONDS_OF_LOAD (default: 60) after a 5 s warm-up. Passes if no leader
+# steps down and throughput reaches 90% of the link's capacity. Each entry crosses the link twice.
 
-slow_link() { # RATE OPEN PAYLOAD
+slow_link() { # RATE IN_FLIGHT PAYLOAD
   local seconds=${SECONDS_OF_LOAD:-60} from start rate carries lost
   begin_case "$1 with $2 open of $3 bytes"
   one_host
@@ -23,7 +27,7 @@ slow_link() { # RATE OPEN PAYLOAD
   explained bench none
   demand "at least 90 % of what the link carries is committed" "$rate >= 0.9 * $carries"
 }
-ENTRY_OVERHEAD=24 # what the protocol adds to each entry
+ENTRY_OVERHEAD=24 # protocol overhead per entry, in bytes
 
 if [ $# = 3 ]; then
   slow_link "$@"
