@@ -1,4 +1,4 @@
-//! What a test says when a rule breaks, and the files that it leaves.
+//! The failure report of a test: its panic message, plan file and HTML timeline.
 
 use std::fs;
 use std::io;
@@ -9,40 +9,40 @@ use std::thread;
 use jraft_core::PeerId;
 
 use crate::page::{Page, time};
+use crate::rows::{self, Row, headlines};
 use crate::sim::observer::timeline::Timeline;
 use crate::sim::plan::Plan;
-use crate::story::{self, Row, headlines};
 
-/// A rule that broke in a run.
+/// An invariant violation and the run that produced it.
 pub(crate) struct Failure {
     pub(crate) plan: Plan,
-    pub(crate) broken: String,
+    pub(crate) violation: String,
     pub(crate) timeline: Timeline,
 }
 
 impl Failure {
-    /// Writes the plan and the page of a test, and returns what to tell people.
-    pub(crate) fn keep(&self, test: &str) -> String {
-        let Self { plan, broken, timeline } = self;
+    /// Writes the plan and the HTML timeline of `test`, and returns the panic message.
+    pub(crate) fn report(&self, test: &str) -> String {
+        let Self { plan, violation, timeline } = self;
         let (names, lines) = timeline.lines();
-        let rows = story::tell(&lines, names.len());
+        let rows = rows::build_rows(&lines, names.len());
         let files = match self.write(&folder(), test, &names, &rows) {
             Ok((plan, page)) => format!(
-                "All events, for a browser: {}\nThe same again: JRAFT_SIM_PLAN={} cargo test {test}",
+                "Timeline: {}\nTo reproduce: JRAFT_SIM_PLAN={} cargo test {test}",
                 page.display(),
                 plan.display()
             ),
-            Err(why) => format!("The page with all events cannot be written: {why}"),
+            Err(error) => format!("Cannot write the timeline: {error}"),
         };
         let headlines = headlines(&rows);
         let short = headlines
             .iter()
             .map(|(_, row)| format!("{:>10} ms  {}\n", time(row.at), row.headline()));
-        // The plan begins with comments that repeat the rule.
+        // Omit the plan's leading comments, which repeat the violation.
         let plan_text = plan.to_string();
         let settings = plan_text.lines().filter(|line| !line.starts_with('#'));
         format!(
-            "{broken}\n\nIn short:\n{}\n{files}\n\nThe plan of seed {}:\n{}\n",
+            "{violation}\n\nSummary:\n{}\n{files}\n\nPlan for seed {}:\n{}\n",
             short.collect::<String>(),
             plan.seed,
             settings.collect::<Vec<_>>().join("\n")
@@ -59,22 +59,22 @@ impl Failure {
         fs::create_dir_all(folder)?;
         let file = |end: &str| folder.join(format!("{}.{end}", test.replace("::", "-")));
         fs::write(file("plan"), self.plan.to_string())?;
-        let Self { plan, broken, .. } = self;
-        let page = Page { test, broken, plan, names, rows };
+        let Self { plan, violation, .. } = self;
+        let page = Page { test, violation, plan, names, rows };
         fs::write(file("html"), page.render())?;
         Ok((file("plan"), file("html")))
     }
 }
 
-/// `target/jraft-sim`, wherever `target` is.
+/// Returns the `jraft-sim` directory inside Cargo's target directory.
 fn folder() -> PathBuf {
     let program = std::env::current_exe().unwrap_or_default();
-    // Cargo marks the folders that it builds in.
+    // Cargo puts this marker file in its target directory.
     let target = program.ancestors().find(|folder| folder.join("CACHEDIR.TAG").exists());
     target.unwrap_or_else(|| Path::new("target")).join("jraft-sim")
 }
 
-/// The name of the test that runs, or its place in the code.
+/// Returns the name of the running test, or else the caller's source location.
 #[track_caller]
 pub(crate) fn test_name() -> String {
     let place = Location::caller();

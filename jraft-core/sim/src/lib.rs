@@ -1,5 +1,8 @@
-//! Tests the state machine of your application in simulated groups: members die, restart from snapshots, are cut off, and lose their leader, while
-//! clients send commands. Each run is the real library in one thread, with simulated time, network and disks. So a failure can be repeated exactly.
+//! Deterministic simulation testing for your application's state machine.
+//!
+//! While clients send commands, members crash, restart from snapshots, get partitioned and lose
+//! their leader. Each run executes the real library on one thread with simulated time, network and
+//! disks, so every failure can be reproduced exactly.
 //!
 //! ```toml
 //! [dev-dependencies]
@@ -9,7 +12,7 @@
 //! opt-level = 1       # tests run eight times as fast
 //! ```
 //!
-//! Say how the state begins, and which commands clients send. That is a test:
+//! A test supplies the initial state and a command generator:
 //!
 //! ```
 //! use std::collections::BTreeMap;
@@ -32,9 +35,9 @@
 //!
 //!     fn apply(&mut self, order: Order) -> bool {
 //!         match order {
-//!             Order::Bring(what, count) => *self.0.entry(what).or_default() += count,
-//!             Order::Take(what, count) => match self.0.get_mut(&what) {
-//!                 Some(there) if *there >= count => *there -= count,
+//!             Order::Bring(item, count) => *self.0.entry(item).or_default() += count,
+//!             Order::Take(item, count) => match self.0.get_mut(&item) {
+//!                 Some(stock) if *stock >= count => *stock -= count,
 //!                 _ => return false,
 //!             },
 //!         }
@@ -45,63 +48,69 @@
 //! // #[test]
 //! fn stock_holds_under_faults() {
 //!     Sim::new(Stock::default, |rng| {
-//!         let what = rng.choose(&["tea", "rice"]).to_owned();
+//!         let item = rng.choose(&["tea", "rice"]).to_owned();
 //!         let count = rng.within(1, 9);
-//!         if rng.chance(500) { Order::Bring(what, count) } else { Order::Take(what, count) }
+//!         if rng.chance(500) { Order::Bring(item, count) } else { Order::Take(item, count) }
 //!     })
-//!     .always("nothing is endless", |stock| stock.0.values().all(|count| *count < 1_000_000))
+//!     .always("stock is bounded", |stock| stock.0.values().all(|count| *count < 1_000_000))
 //! #   .seeds(1..2)
 //!     .run();
 //! }
 //! # stock_holds_under_faults();
 //! ```
 //!
-//! [`Sim::client`] runs code of your service instead: what it does for a request, and how it repeats what failed.
+//! [`Sim::client`] runs your own client code instead, such as request handlers and retry loops.
 //!
-//! [`check_old_commands`] tests a new version of your program: does it do the same with old commands?
+//! [`check_old_commands`] tests that a new version of your application applies old commands the
+//! same way as the previous version.
 //!
 //! # What it checks
 //!
-//! | what is wrong | an example |
-//! | ------------- | ---------- |
-//! | The state machine asks for the clock, for random numbers or for environment variables. | `SystemTime::now()` in `apply` |
-//! | Two members have applied the same commands, and differ in state or answer. | the order of a `HashMap` |
-//! | A member differs after a restart, or after a snapshot of its leader. | a field with `#[serde(skip)]` that counts |
-//! | The state machine panics or fails. | an index that is too large |
-//! | A rule of yours does not hold: [`Sim::always`]. | an account below zero |
-//! | Code of a client panics ([`Sim::client`]). | a payment that is repeated without an id, and counts twice |
-//! | A command is lost or counts twice, or a read is too old. | a bug of this library |
+//! | Problem | Example |
+//! | ------- | ------- |
+//! | The state machine reads the clock, entropy or the environment. | `SystemTime::now()` in `apply` |
+//! | Members diverge in state or replies after the same commands. | `HashMap` iteration order |
+//! | A member diverges after loading a snapshot. | a `#[serde(skip)]` field that affects results |
+//! | The state machine panics or fails. | an index out of bounds |
+//! | An invariant given to [`Sim::always`] is violated. | a negative balance |
+//! | Client code panics ([`Sim::client`]). | a payment retried without an ID is applied twice |
+//! | A command is lost or duplicated, or a read is stale. | a bug in jraft |
 //!
-//! The last row stands for all rules that the library itself is tested with: `tests/sim/INVARIANTS.md` in its repository.
+//! The last row summarizes the invariants that jraft itself is tested against. They are listed in
+//! `tests/sim/INVARIANTS.md` in its repository.
 //!
-//! # When it fails
+//! # When a test fails
 //!
-//! The test prints the broken rule, who led, which faults there were, and a *plan*. The plan repeats the failure, without everything that does not matter for it. In
-//! `target/jraft-sim` the test leaves the plan, and a page for your browser: a column for each member, with each command and what it returned.
+//! The test prints the violation, the leader changes and faults before it, and a *plan*: a
+//! minimized description of the run that reproduces the failure. It also writes the plan and an
+//! HTML timeline to `target/jraft-sim`. The timeline has a column per member and shows each command
+//! with its reply.
 //!
-//! | variable | what it does |
-//! | -------- | ------------ |
-//! | `JRAFT_SIM_PLAN=target/jraft-sim/my_test.plan` | runs this plan again |
-//! | `JRAFT_SIM_SEEDS=1..5000` | runs more seeds, for example at night. Each seed is another group with other faults |
+//! | Variable | Effect |
+//! | -------- | ------ |
+//! | `JRAFT_SIM_PLAN=target/jraft-sim/my_test.plan` | Replays this plan. |
+//! | `JRAFT_SIM_SEEDS=1..5000` | Runs these seeds, each with a different group and faults. |
 //!
-//! To keep a failure as a test, copy its plan, and give it to [`Sim::plan`].
+//! To keep a failure as a regression test, pass a copy of its plan to [`Sim::plan`].
 //!
-//! # What it does not do
+//! # Limitations
 //!
-//! Your server and your files are not simulated, only the state machine, and code that uses nothing but an `AppHandle`. The clock, random numbers and environment variables are noticed on Linux only. Nobody notices
-//! if `apply` asks for something else of its machine, such as its name, its files or the number of its processors: all simulated members have the same.
+//! Only the state machine and code that depends on nothing but an `AppHandle` are simulated, not
+//! your server or your files. Access to the clock, entropy and environment variables is detected on
+//! Linux only. Other host dependencies in `apply`, such as the host name, files or the CPU count,
+//! go undetected, because all simulated members share one host.
 
+mod adapters;
 #[doc(hidden)]
 pub mod checks;
 mod failure;
-mod guests;
 mod old_commands;
 mod page;
+mod rows;
 mod settings;
 #[doc(hidden)]
 pub mod sim;
 mod simulation;
-mod story;
 #[doc(hidden)]
 pub mod value;
 

@@ -1,4 +1,4 @@
-//! Whether a new program does the same with old commands.
+//! Checks that a new application version applies old commands as the previous version did.
 
 use std::fs;
 use std::path::Path;
@@ -12,17 +12,17 @@ use serde::{Deserialize, Serialize};
 use crate::sim::rng::SimRng;
 use crate::value::Value;
 
-/// So many commands are kept.
+/// Number of commands in a recording.
 const COMMANDS: usize = 400;
-/// The state is kept after each of so many.
-const SNAPSHOT_EACH: usize = 100;
-/// When the first command is applied, in milliseconds since 1970.
+/// Number of commands between two recorded states.
+const SNAPSHOT_INTERVAL: usize = 100;
+/// Group time at the start of a recording, in milliseconds since the Unix epoch.
 const BEGIN: GroupTime = GroupTime(1_700_000_000_000);
 
-/// What an old program did.
+/// The recorded behavior of an older application version.
 #[derive(Serialize, Deserialize)]
 struct Recording {
-    /// Its [`App::VERSION`].
+    /// The [`App::VERSION`] that made the recording.
     version: u32,
     steps: Vec<Step>,
 }
@@ -30,21 +30,23 @@ struct Recording {
 #[derive(Serialize, Deserialize)]
 struct Step {
     time: GroupTime,
-    /// The command and its answer. None if the state was only told the time.
+    /// The encoded command and reply, or `None` if the step only advanced the time.
     command: Option<(Vec<u8>, Vec<u8>)>,
-    /// What a snapshot held then.
+    /// A snapshot of the state after this step.
     state: Option<Vec<u8>>,
 }
 
-/// Tests that a new program does the same with old commands as the program before it. Members differ if it does not, since a restarted member
-/// applies old commands again.
+/// Checks that the application applies recorded commands as the version that recorded them did.
 ///
-/// The first run draws commands, applies them, and writes them to `file` with their answers and some states. Add that file to your repository. From
-/// then on, each run applies the commands of the file, with the old [`ApplyContext::version`], and `cmd` draws nothing. The test fails if
+/// A restarted member replays old commands, so any change in their behavior makes members diverge.
 ///
-/// - a command, an answer or a state of the old program cannot be read,
-/// - an answer is another one; fields that are new do not count,
-/// - a member that loads an old snapshot gets another state than one that applies all commands.
+/// The first run generates commands with `cmd`, applies them to `fresh()`, and writes them to
+/// `file` with their replies and several snapshots. Commit that file. Later runs replay the file
+/// with the recorded [`ApplyContext::version`] and do not call `cmd`. The check fails if:
+///
+/// - a recorded command, reply or snapshot cannot be decoded;
+/// - a reply differs, ignoring newly added fields;
+/// - resuming from a recorded snapshot gives a different state than replaying all commands.
 ///
 /// ```
 /// use jraft_core::App;
@@ -63,7 +65,7 @@ struct Step {
 /// }
 ///
 /// // #[test]
-/// fn old_commands_do_the_same() {
+/// fn old_commands_are_compatible() {
 ///     jraft_sim::check_old_commands("tests/version_1.commands", Counter::default, |rng| rng.within(1, 9) as i64);
 /// }
 /// # let folder = std::env::temp_dir().join(format!("jraft-old-{}", std::process::id()));
@@ -73,10 +75,12 @@ struct Step {
 /// # std::fs::remove_dir_all(folder).unwrap();
 /// ```
 ///
-/// When a version is in production that has new commands, let another test keep a file of that version, too.
+/// Add a test with a separate file for each deployed version that introduces new commands.
 ///
 /// # Panics
-/// The new program does something else, or there was no file yet.
+///
+/// Panics if the check fails, if `file` cannot be read or written, and after creating `file` on the
+/// first run.
 #[track_caller]
 pub fn check_old_commands<A: App>(
     file: impl AsRef<Path>,
@@ -84,8 +88,8 @@ pub fn check_old_commands<A: App>(
     cmd: impl FnMut(&mut SimRng) -> A::Cmd,
 ) {
     let file = file.as_ref();
-    if let Err(why) = check(file, fresh, cmd) {
-        panic!("{}: {why}", file.display());
+    if let Err(error) = check(file, fresh, cmd) {
+        panic!("{}: {error}", file.display());
     }
 }
 
@@ -95,82 +99,86 @@ fn check<A: App>(
     cmd: impl FnMut(&mut SimRng) -> A::Cmd,
 ) -> Result<(), String> {
     if file.exists() {
-        let bytes = fs::read(file).map_err(|why| why.to_string())?;
+        let bytes = fs::read(file).map_err(|error| error.to_string())?;
         return compare(&decode(&bytes)?, fresh);
     }
     let recording = encode(&record(fresh(), cmd));
     let folder = file.parent().map_or(Ok(()), fs::create_dir_all);
-    folder.and_then(|()| fs::write(file, recording)).map_err(|why| why.to_string())?;
-    Err("this file is new, and has what this program does. Add it to your repository, and run the test again".to_owned())
+    folder.and_then(|()| fs::write(file, recording)).map_err(|error| error.to_string())?;
+    Err("created a new recording; commit this file and run the test again".to_owned())
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    rmp_serde::to_vec_named(value).unwrap_or_else(|why| panic!("no encoding: {why}"))
+    rmp_serde::to_vec_named(value).unwrap_or_else(|error| panic!("cannot encode value: {error}"))
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    rmp_serde::from_slice(bytes).map_err(|why| why.to_string())
+    rmp_serde::from_slice(bytes).map_err(|error| error.to_string())
 }
 
-/// The moment of a step.
-fn moment(at: usize, time: GroupTime, version: u32) -> ApplyContext {
+/// Returns the apply context of step `at`.
+fn context(at: usize, time: GroupTime, version: u32) -> ApplyContext {
     ApplyContext::new(LogId { index: LogIndex(at as u64 + 1), term: Term(1) }, time, version)
 }
 
-/// Applies commands that are drawn.
+/// Applies generated commands and records the results.
 fn record<A: App>(mut app: A, mut cmd: impl FnMut(&mut SimRng) -> A::Cmd) -> Recording {
     let mut rng = SimRng::new(1, "old commands");
     let (mut steps, mut time) = (Vec::new(), BEGIN);
     for number in 1..=COMMANDS {
         time = time + Duration::from_millis(rng.within(1, 1000));
         if let Some(wake) = app.wake_at().filter(|wake| *wake < time) {
-            app.on_time(&moment(steps.len(), wake, A::VERSION));
+            app.on_time(&context(steps.len(), wake, A::VERSION));
             steps.push(Step { time: wake, command: None, state: None });
         }
         let cmd = cmd(&mut rng);
         let bytes = encode(&cmd);
-        app.on_time(&moment(steps.len(), time, A::VERSION));
+        app.on_time(&context(steps.len(), time, A::VERSION));
         let reply = encode(&app.apply(cmd));
-        let state = (number % SNAPSHOT_EACH == 0 && number < COMMANDS).then(|| encode(&app));
+        let state = (number % SNAPSHOT_INTERVAL == 0 && number < COMMANDS).then(|| encode(&app));
         steps.push(Step { time, command: Some((bytes, reply)), state });
     }
     Recording { version: A::VERSION, steps }
 }
 
-/// Applies all commands, and then those behind each old state.
+/// Replays the recording from the start, then from each recorded snapshot.
 fn compare<A: App>(old: &Recording, fresh: impl Fn() -> A) -> Result<(), String> {
-    let end = Value::read(&encode(&go_on(old, 0, fresh())?))?;
+    let end = Value::read(&encode(&replay(old, 0, fresh())?))?;
     for (at, step) in old.steps.iter().enumerate() {
         let Some(state) = &step.state else { continue };
-        let mut app: A = decode(state).map_err(|why| {
-            format!("a snapshot of the old program cannot be read: {why}. A field that is new needs `#[serde(default)]`")
+        let mut app: A = decode(state).map_err(|error| {
+            format!(
+                "cannot decode a recorded snapshot: {error}; new fields need `#[serde(default)]`"
+            )
         })?;
         app.on_restored(fresh());
-        let other = Value::read(&encode(&go_on(old, at + 1, app)?))?;
+        let other = Value::read(&encode(&replay(old, at + 1, app)?))?;
         if let Some(difference) = end.difference(&other) {
             return Err(format!(
-                "a member that applies all old commands has another state than one that goes on from a snapshot of the old program: {difference}"
+                "replaying all commands and resuming from a recorded snapshot give \
+                 different states: {difference}"
             ));
         }
     }
     Ok(())
 }
 
-/// Applies the steps from `first` on, and compares the answers.
-fn go_on<A: App>(old: &Recording, first: usize, mut app: A) -> Result<A, String> {
+/// Applies the steps from `first` on and compares the replies.
+fn replay<A: App>(old: &Recording, first: usize, mut app: A) -> Result<A, String> {
     for (at, step) in old.steps.iter().enumerate().skip(first) {
-        app.on_time(&moment(at, step.time, old.version));
+        app.on_time(&context(at, step.time, old.version));
         let Some((command, reply)) = &step.command else { continue };
         let text = Value::read(command)?;
         let cmd = decode(command)
-            .map_err(|why| format!("the old command {text} cannot be read: {why}"))?;
+            .map_err(|error| format!("cannot decode the recorded command {text}: {error}"))?;
         let typed: A::Out = decode(reply)
-            .map_err(|why| format!("the old answer to {text} cannot be read: {why}"))?;
+            .map_err(|error| format!("cannot decode the recorded reply to {text}: {error}"))?;
         let (known, expected) = (Value::read(reply)?, Value::read(&encode(&typed))?);
         let given = without_new_fields(&known, &expected, Value::read(&encode(&app.apply(cmd)))?);
         if let Some(difference) = expected.difference(&given) {
             return Err(format!(
-                "the old command {text} had another answer{}{difference}. Ask for `ApplyContext::version` before you do something else than the old program",
+                "the reply to the recorded command {text} changed{}{difference}; make new \
+                 behavior conditional on `ApplyContext::version`",
                 if difference.starts_with(": ") { "" } else { ": " }
             ));
         }
@@ -178,7 +186,8 @@ fn go_on<A: App>(old: &Recording, first: usize, mut app: A) -> Result<A, String>
     Ok(app)
 }
 
-/// Fields that the old answer `known` lacks count as they do in `expected`, which is the old answer as this program reads it.
+/// Replaces the fields of `given` that the recorded reply `known` lacks with their values in
+/// `expected`, the recorded reply as the current version decodes it.
 fn without_new_fields(known: &Value, expected: &Value, given: Value) -> Value {
     match (known, expected, given) {
         (Value::Map(known), Value::Map(expected), Value::Map(given)) => {
@@ -218,106 +227,109 @@ mod tests {
 
     #[derive(Default, Serialize, Deserialize)]
     struct Stock {
-        there: BTreeMap<u64, u64>,
+        stock: BTreeMap<u64, u64>,
     }
 
     #[derive(Serialize, Deserialize)]
     struct Bring {
-        what: u64,
+        item: u64,
         count: u64,
     }
 
     #[derive(Serialize, Deserialize)]
-    struct There {
+    struct Level {
         count: u64,
     }
 
     impl App for Stock {
         type Cmd = Bring;
-        type Out = There;
+        type Out = Level;
 
-        fn apply(&mut self, Bring { what, count }: Bring) -> There {
-            let there = self.there.entry(what).or_default();
-            *there += count;
-            There { count: *there }
+        fn apply(&mut self, Bring { item, count }: Bring) -> Level {
+            let stock = self.stock.entry(item).or_default();
+            *stock += count;
+            Level { count: *stock }
         }
     }
 
     fn old() -> Recording {
-        record(Stock::default(), |rng| Bring { what: rng.below(9), count: rng.within(1, 20) })
+        record(Stock::default(), |rng| Bring { item: rng.below(9), count: rng.within(1, 20) })
     }
 
-    /// The next program. Since version 2, there is room for 50 of each.
+    /// The next version, which caps each item at 50 from version 2 on.
     #[derive(Default, Serialize, Deserialize)]
     struct Shop<const FORGETS_VERSION: bool> {
-        there: BTreeMap<u64, u64>,
+        stock: BTreeMap<u64, u64>,
         #[serde(default)]
         version: u32,
     }
 
     #[derive(Serialize, Deserialize)]
-    struct Answer {
+    struct Reply {
         count: u64,
         #[serde(default)]
-        room: u64,
+        capacity: u64,
     }
 
     impl<const FORGETS_VERSION: bool> App for Shop<FORGETS_VERSION> {
         type Cmd = Bring;
-        type Out = Answer;
+        type Out = Reply;
         const VERSION: u32 = 2;
 
         fn on_time(&mut self, now: &ApplyContext) {
             self.version = now.version;
         }
 
-        fn apply(&mut self, Bring { what, count }: Bring) -> Answer {
-            let most = if self.version >= 2 || FORGETS_VERSION { 50 } else { u64::MAX };
-            let there = self.there.entry(what).or_default();
-            *there = (*there + count).min(most);
-            Answer { count: *there, room: most - *there }
+        fn apply(&mut self, Bring { item, count }: Bring) -> Reply {
+            let max = if self.version >= 2 || FORGETS_VERSION { 50 } else { u64::MAX };
+            let stock = self.stock.entry(item).or_default();
+            *stock = (*stock + count).min(max);
+            Reply { count: *stock, capacity: max - *stock }
         }
     }
 
     #[test]
-    fn new_fields_and_what_a_new_version_changes_are_no_difference() {
+    fn allows_new_fields_and_versioned_changes() {
         assert_eq!(compare(&old(), Shop::<false>::default), Ok(()));
         assert_eq!(compare(&old(), Stock::default), Ok(()));
     }
 
     #[test]
-    fn a_program_that_does_something_else_with_old_commands_is_found() {
-        let why = compare(&old(), Shop::<true>::default).unwrap_err();
-        assert!(why.contains("had another answer: count: ") && why.contains(", not 50."), "{why}");
+    fn detects_changed_reply() {
+        let error = compare(&old(), Shop::<true>::default).unwrap_err();
+        assert!(error.contains("changed: count: ") && error.contains(", not 50;"), "{error}");
     }
 
     #[test]
-    fn another_first_state_is_found() {
-        let fresh = || Shop::<false> { there: [(100, 1)].into(), version: 0 };
-        let why = compare(&old(), fresh).unwrap_err();
-        assert!(why.contains("another state than one that goes on from a snapshot"), "{why}");
+    fn detects_changed_initial_state() {
+        let fresh = || Shop::<false> { stock: [(100, 1)].into(), version: 0 };
+        let error = compare(&old(), fresh).unwrap_err();
+        assert!(error.contains("give different states"), "{error}");
     }
 
     #[test]
-    fn a_new_field_without_a_default_is_found() {
+    fn detects_new_field_without_default() {
         #[derive(Default, Serialize, Deserialize)]
         struct Strict {
-            there: BTreeMap<u64, u64>,
+            stock: BTreeMap<u64, u64>,
             new: u64,
         }
 
         impl App for Strict {
             type Cmd = Bring;
-            type Out = There;
+            type Out = Level;
 
-            fn apply(&mut self, Bring { what, count }: Bring) -> There {
-                let there = self.there.entry(what).or_default();
-                *there += count;
-                There { count: *there }
+            fn apply(&mut self, Bring { item, count }: Bring) -> Level {
+                let stock = self.stock.entry(item).or_default();
+                *stock += count;
+                Level { count: *stock }
             }
         }
 
-        let why = compare(&old(), Strict::default).unwrap_err();
-        assert!(why.contains("missing field `new`") && why.contains("#[serde(default)]"), "{why}");
+        let error = compare(&old(), Strict::default).unwrap_err();
+        assert!(
+            error.contains("missing field `new`") && error.contains("#[serde(default)]"),
+            "{error}"
+        );
     }
 }

@@ -1,19 +1,19 @@
-//! The page of a failure: one file, with a column for each member and a row for each event.
+//! The HTML timeline of a failure: one file with a column per member and a row per event.
 
 use std::fmt::{Display, Write as _};
 
 use jraft_core::PeerId;
 
+use crate::rows::{Kind, Row, headlines};
 use crate::sim::plan::Plan;
-use crate::story::{Kind, Row, headlines};
 
-/// So many rows are shown at most: the last ones. Details do not take the place of others.
-const ROWS: usize = 4_000;
+/// Maximum number of rows; the latest are kept. Detail rows are counted separately.
+const MAX_ROWS: usize = 4_000;
 
-/// What a run is told to people with.
+/// The contents of the timeline page.
 pub(crate) struct Page<'a> {
     pub(crate) test: &'a str,
-    pub(crate) broken: &'a str,
+    pub(crate) violation: &'a str,
     pub(crate) plan: &'a Plan,
     pub(crate) names: &'a [PeerId],
     pub(crate) rows: &'a [Row],
@@ -21,19 +21,19 @@ pub(crate) struct Page<'a> {
 
 impl Page<'_> {
     pub(crate) fn render(&self) -> String {
-        let [test, broken] = [self.test, self.broken].map(escaped);
+        let [test, violation] = [self.test, self.violation].map(escaped);
         let (seed, plan) = (self.plan.seed, escaped(&self.plan.to_string()));
         let mut page = format!(
             "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
              <meta name=\"viewport\" content=\"width=device-width\">\n<title>{test}</title>\n\
-             <style>\n{style}</style>\n<h1>{test}</h1>\n<p class=\"bad\">{broken}</p>\n",
+             <style>\n{style}</style>\n<h1>{test}</h1>\n<p class=\"bad\">{violation}</p>\n",
             style = include_str!("page.css"),
         );
         self.put_headlines(&mut page);
         put(
             &mut page,
             format_args!(
-                "<details><summary>The plan of seed {seed}</summary><pre>{plan}</pre></details>\n{KEY}"
+                "<details><summary>Plan for seed {seed}</summary><pre>{plan}</pre></details>\n{LEGEND}"
             ),
         );
         self.put_table(&mut page);
@@ -42,14 +42,14 @@ impl Page<'_> {
     }
 
     fn put_headlines(&self, page: &mut String) {
-        page.push_str("<h2>In short</h2>\n<ul class=\"short\">\n");
+        page.push_str("<h2>Summary</h2>\n<ul class=\"short\">\n");
         for (at, row) in headlines(self.rows) {
             let (time, text) = (time(row.at), escaped(&row.headline()));
             put(page, format_args!("<li><a href=\"#{at}\">{time} ms</a> {text}</li>\n"));
         }
         page.push_str("</ul>\n");
         if self.rows.iter().all(|row| row.kind != Kind::Fault) {
-            page.push_str("<p>There was no fault: no node and no link failed.</p>\n");
+            page.push_str("<p>No faults were injected.</p>\n");
         }
     }
 
@@ -58,13 +58,13 @@ impl Page<'_> {
         let mut is_shown = |row: &Row| {
             let count = if row.kind == Kind::Detail { &mut details } else { &mut others };
             *count += 1;
-            *count <= ROWS
+            *count <= MAX_ROWS
         };
         let mut shown: Vec<_> =
             self.rows.iter().enumerate().rev().filter(|(_, row)| is_shown(row)).collect();
         shown.reverse();
-        if others > ROWS {
-            put(page, format_args!("<p>The first {} rows are left out.</p>\n", others - ROWS));
+        if others > MAX_ROWS {
+            put(page, format_args!("<p>The first {} rows are omitted.</p>\n", others - MAX_ROWS));
         }
         page.push_str("<table>\n<thead><tr><th>ms</th>");
         for (node, name) in self.names.iter().enumerate() {
@@ -77,17 +77,17 @@ impl Page<'_> {
     }
 }
 
-/// What colours and texts mean.
-const KEY: &str = "<h2>All events</h2>\n\
-    <p>Each column is a node. An entry of the log is shown where it is applied first, with its command and what that returns. \
-    <b>+2.0 ms</b>: this node applied the same entry so much later.</p>\n\
-    <p class=\"key\"><span class=\"leads\">leader</span><span class=\"stands\">candidate</span>\
-    <span class=\"down\">down</span><span class=\"fault\">fault</span><span class=\"broken\">broken rule</span></p>\n\
+/// The legend above the table.
+const LEGEND: &str = "<h2>All events</h2>\n\
+    <p>Each column is a node. A log entry is shown, with its command and reply, on the node that applied it first. \
+    <b>+2.0 ms</b>: this node applied the same entry that much later.</p>\n\
+    <p class=\"key\"><span class=\"leader\">leader</span><span class=\"candidate\">candidate</span>\
+    <span class=\"down\">down</span><span class=\"fault\">fault</span><span class=\"violation\">violation</span></p>\n\
     <p><label><input type=\"checkbox\" id=\"details\"> Show messages between nodes, and their logs</label></p>\n\
     <p class=\"help\"><code>-&gt; Append b:1 t4 7@2 +3 c5</code>: sends three entries to b:1, in term 4. The entry before them has \
-    index 7 and term 2, and the commit index is 5. <code>ack</code> and <code>nack</code> are responses. What stands in quotes is the log of the node.</p>\n";
+    index 7 and term 2, and the commit index is 5. <code>ack</code> and <code>nack</code> are responses. Quoted text is the node's log output.</p>\n";
 
-/// Milliseconds of the run.
+/// Formats nanoseconds as milliseconds.
 pub(crate) fn time(nanos: u64) -> String {
     format!("{:.1}", nanos as f64 / 1e6)
 }
@@ -97,16 +97,16 @@ const fn class(kind: Kind) -> &'static str {
         Kind::Detail => "detail",
         Kind::Event => "event",
         Kind::Command => "command",
-        Kind::Turn => "turn",
+        Kind::Milestone => "milestone",
         Kind::Fault => "fault",
-        Kind::Broken => "broken",
+        Kind::Violation => "violation",
     }
 }
 
 fn put_row(page: &mut String, at: usize, row: &Row) {
     let class = class(row.kind);
     put(page, format_args!("<tr class=\"{class}\" id=\"{at}\"><td>{}</td>", time(row.at)));
-    if let Some(text) = &row.whole {
+    if let Some(text) = &row.global {
         let (columns, text) = (row.cells.len(), escaped(text));
         return put(
             page,
@@ -131,7 +131,7 @@ fn put_row(page: &mut String, at: usize, row: &Row) {
 }
 
 fn put(page: &mut String, text: impl Display) {
-    // A string takes all that is written.
+    // Writing to a `String` cannot fail.
     let _ = write!(page, "{text}");
 }
 
@@ -142,8 +142,8 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rows::build_rows;
     use crate::sim::observer::columns::Line;
-    use crate::story::tell;
 
     fn render(lines: &[(Option<usize>, &str)]) -> String {
         let names = ["a:1", "b:1"].map(|name| name.parse().unwrap());
@@ -152,13 +152,13 @@ mod tests {
             node,
             text: text.to_owned(),
         };
-        let rows = tell(&lines.iter().map(line).collect::<Vec<_>>(), 2);
+        let rows = build_rows(&lines.iter().map(line).collect::<Vec<_>>(), 2);
         let plan = Plan::default();
-        Page { test: "t", broken: "a < b", plan: &plan, names: &names, rows: &rows }.render()
+        Page { test: "t", violation: "a < b", plan: &plan, names: &names, rows: &rows }.render()
     }
 
     #[test]
-    fn events_have_the_column_of_their_member_and_its_colour() {
+    fn renders_events_in_node_columns() {
         let text = render(&[
             (Some(0), "= LEADER t1"),
             (Some(1), "-> Vote"),
@@ -169,23 +169,23 @@ mod tests {
         for part in [
             "<p class=\"bad\">a &lt; b</p>",
             "<a href=\"#0\">1.5 ms</a> node 0: becomes leader of term 1</li>",
-            "id=\"0\"><td>1.5</td><td class=\"leads turn\" data-node=\"0\">becomes leader of term 1</td><td class=\"down\"></td></tr>",
+            "id=\"0\"><td>1.5</td><td class=\"leader milestone\" data-node=\"0\">becomes leader of term 1</td><td class=\"down\"></td></tr>",
             "<tr class=\"detail\"",
             "data-node=\"1\">entry 3: Buy &quot;&lt;tea&gt;&quot; → 1</td></tr>",
-            "colspan=\"2\">node 1 is cut off from the others</td></tr>",
+            "colspan=\"2\">node 1 is isolated</td></tr>",
             "<a href=\"#4\">1.5 ms</a> node 1: violation after entry 4</li>",
         ] {
             assert!(text.contains(part), "{part} is not in {text}");
         }
-        assert!(!text.contains("http"), "the page needs nothing from elsewhere");
+        assert!(!text.contains("http"), "the page must be self-contained");
     }
 
     #[test]
-    fn many_messages_do_not_hide_what_happened_before() {
+    fn details_do_not_displace_other_rows() {
         let mut lines = vec![(Some(0), "starts, process 1"), (Some(0), "crashes: kill")];
-        lines.resize(ROWS + 100, (Some(1), "-> Vote"));
+        lines.resize(MAX_ROWS + 100, (Some(1), "-> Vote"));
         let text = render(&lines);
-        assert!(text.contains(">killed</td>") && !text.contains("left out"));
-        assert_eq!(text.matches("<tr class=\"detail\"").count(), ROWS);
+        assert!(text.contains(">killed</td>") && !text.contains("omitted"));
+        assert_eq!(text.matches("<tr class=\"detail\"").count(), MAX_ROWS);
     }
 }

@@ -1,4 +1,4 @@
-//! What a test shall run: a plan, or seeds. The environment can change it.
+//! Selects what a test runs: a plan or a range of seeds. Environment variables override the seeds.
 
 use std::fmt;
 use std::ops::Range;
@@ -6,9 +6,10 @@ use std::str::FromStr;
 
 use crate::sim::plan;
 
-/// All that happens in one simulated group: its members, its network, its faults with their times. As text it has a line for each.
+/// A complete description of one simulated run: members, network, and faults with their times.
 ///
-/// A failure prints its plan and writes it to a file. [`Sim::plan`](crate::Sim::plan) runs it again.
+/// The text form has one line per item. A failing test prints its plan and writes it to a file;
+/// [`Sim::plan`](crate::Sim::plan) replays it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Plan(pub(crate) plan::Plan);
 
@@ -29,33 +30,29 @@ impl FromStr for Plan {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let plan: plan::Plan = text.parse()?;
-        if plan.forwarding {
-            Ok(Self(plan))
-        } else {
-            Err("the line \"forwarding\" is missing".to_owned())
-        }
+        if plan.forwarding { Ok(Self(plan)) } else { Err("missing line \"forwarding\"".to_owned()) }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "tests are told what to run; nodes are not")]
+#[expect(clippy::disallowed_methods, reason = "only the test harness reads the environment")]
 fn setting<T>(name: &str, read: impl Fn(&str) -> Result<T, String>) -> Option<T> {
     let text = std::env::var(name).ok()?;
-    Some(read(&text).unwrap_or_else(|why| panic!("{name}: {why}")))
+    Some(read(&text).unwrap_or_else(|error| panic!("{name}: {error}")))
 }
 
-/// The plan that the environment names.
+/// Returns the plan in the file named by `JRAFT_SIM_PLAN`, if set.
 pub(crate) fn plan() -> Option<Plan> {
     setting("JRAFT_SIM_PLAN", read_plan)
 }
 
-/// The seeds that the environment names.
+/// Returns the range in `JRAFT_SIM_SEEDS`, if set.
 pub(crate) fn seeds() -> Option<Range<u64>> {
     setting("JRAFT_SIM_SEEDS", read_seeds)
 }
 
 fn read_plan(path: &str) -> Result<Plan, String> {
-    let text = std::fs::read_to_string(path).map_err(|why| format!("{path}: {why}"))?;
-    text.parse().map_err(|why| format!("{path}: {why}"))
+    let text = std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
+    text.parse().map_err(|error| format!("{path}: {error}"))
 }
 
 fn read_seeds(text: &str) -> Result<Range<u64>, String> {
@@ -71,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_are_a_range() {
+    fn parses_seed_range() {
         assert_eq!(read_seeds("3..7"), Ok(3..7));
         for wrong in ["", "7", "7..3", "a..b"] {
             assert!(read_seeds(wrong).unwrap_err().contains("such as 1..100"), "{wrong}");
@@ -79,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_is_none_is_refused() {
+    fn rejects_invalid_plan() {
         assert!(read_plan("no/such.plan").unwrap_err().starts_with("no/such.plan: "));
         assert!("seed 1\nhurry 5\n".parse::<Plan>().unwrap_err().contains("hurry"));
         assert!(

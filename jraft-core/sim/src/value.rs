@@ -1,24 +1,24 @@
-//! `Value`: what MessagePack says, whatever type it came from. Maps are sorted: a `HashMap` has no order.
+//! A dynamically typed MessagePack value, for comparing and printing application data.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
-/// See the [module](self).
+/// A decoded MessagePack value. Map entries are sorted, since a `HashMap` has no defined order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Value {
     /// `None`, or `()`.
     Nil,
-    /// Yes or no.
+    /// A boolean.
     Bool(bool),
-    /// A whole number.
+    /// An integer.
     Int(i128),
-    /// The bits of another number.
+    /// The bits of a floating-point number.
     Float(u64),
-    /// A text.
+    /// A string.
     Text(String),
-    /// Bytes.
+    /// A byte string.
     Bytes(Vec<u8>),
     /// A list or a set.
     List(Vec<Self>),
@@ -27,22 +27,23 @@ pub enum Value {
 }
 
 impl Value {
-    /// What these bytes say.
+    /// Decodes a value.
     ///
     /// # Errors
-    /// They are no MessagePack.
+    ///
+    /// Returns the decoder's message if `bytes` is not valid MessagePack.
     pub fn read(bytes: &[u8]) -> Result<Self, String> {
         rmp_serde::from_slice(bytes).map_err(|error| error.to_string())
     }
 
-    /// A hash that is the same in each run.
+    /// Returns a hash that is stable across runs.
     pub fn digest(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.hash(&mut hasher);
         hasher.finish()
     }
 
-    /// The same with all lists sorted: a set is a list without an order.
+    /// Returns a copy with all lists sorted, since sets are encoded as lists in arbitrary order.
     pub fn without_order(&self) -> Self {
         match self {
             Self::List(items) => {
@@ -63,7 +64,8 @@ impl Value {
         Self::Map(items)
     }
 
-    /// The first place at which another value differs, and what stands there: `held.printer.token: 7, not 9`.
+    /// Describes the first difference from `other` by path and values, as in
+    /// `held.printer.token: 7, not 9`.
     pub fn difference(&self, other: &Self) -> Option<String> {
         let within = |key: String, a: &Self, b: &Self| {
             let inner = a.difference(b)?;
@@ -88,7 +90,7 @@ impl Value {
         inner.unwrap_or_else(|| (self != other).then(|| format!(": {self}, not {other}")))
     }
 
-    /// As a name, if it is one.
+    /// Formats the value, without quotes if it is an identifier.
     fn bare(&self) -> String {
         match self {
             Self::Text(text) if is_name(text) => text.clone(),
@@ -118,7 +120,7 @@ impl fmt::Display for Value {
                 f.write_str("]")
             }
             Self::Map(items) => match &items[..] {
-                // A variant of an enum.
+                // An enum variant.
                 [(Self::Text(name), value)]
                     if is_name(name) && name.starts_with(char::is_uppercase) =>
                 {
@@ -148,7 +150,7 @@ impl<'de> Visitor<'de> for Reader {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("anything")
+        f.write_str("any value")
     }
 
     fn visit_unit<E>(self) -> Result<Value, E> {
@@ -218,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_reads_as_people_write_it() {
+    fn formats_values() {
         let order = Order::Buy { what: "tea".to_owned(), count: -1 };
         assert_eq!(value(order).to_string(), "Buy {count: -1, what: \"tea\"}");
         let more = (None::<u8>, true, 1.5, [1, 2], BTreeMap::from([(3, "c d")]));
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_has_a_place() {
+    fn difference_includes_path() {
         let a = value(BTreeMap::from([("held", BTreeMap::from([("printer", [7, 8])]))]));
         let b = value(BTreeMap::from([("held", BTreeMap::from([("printer", [7, 9])]))]));
         assert_eq!(a.difference(&b).as_deref(), Some("held.printer.1: 8, not 9"));
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_and_maps_have_no_order() {
+    fn ignores_order_of_sets_and_maps() {
         let pairs =
             |all: [(u8, u8); 2]| Value::map(all.into_iter().map(|(a, b)| (value(a), value(b))));
         assert_eq!(pairs([(1, 2), (3, 4)]).digest(), pairs([(3, 4), (1, 2)]).digest());

@@ -1,4 +1,4 @@
-//! The kit as its users see it. One program, so that less is linked, and the tests run side by side.
+//! Tests of the public API, in one binary to save link time and run them in parallel.
 
 mod bugs;
 mod clients;

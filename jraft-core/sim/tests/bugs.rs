@@ -1,5 +1,10 @@
-//! Bugs that applications have, found through the public API with the usual seeds; and applications without one.
-#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "the bugs of others")]
+//! Typical application bugs must be detected with the default seeds, and correct applications must
+//! pass.
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "models faulty applications"
+)]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -10,7 +15,7 @@ use jraft_core::{App, ApplyContext, GroupTime};
 use jraft_sim::{Sim, SimRng};
 use serde::{Deserialize, Serialize};
 
-/// Accounts with 100 coins each, and what may be wrong with them.
+/// Accounts with an initial balance of 100, and state used by the injected bugs.
 #[derive(Default, Serialize, Deserialize)]
 struct Bank {
     accounts: BTreeMap<u64, i64>,
@@ -41,7 +46,7 @@ struct Move {
 
 impl App for Bank {
     type Cmd = Move;
-    /// What is left, if there was enough.
+    /// The remaining balance, or `None` if the funds were insufficient.
     type Out = Option<i64>;
 
     fn apply(&mut self, Move { from, to, sum, bug }: Move) -> Option<i64> {
@@ -78,62 +83,65 @@ fn bank(bug: Bug) -> Sim<Bank> {
         .always("no account is negative", |bank| bank.accounts.values().all(|sum| *sum >= 0))
 }
 
-/// What the simulation says about a bug.
-fn said(bug: Bug) -> String {
-    let panic = catch_unwind(|| bank(bug).run()).expect_err("the bug is not found");
-    *panic.downcast::<String>().expect("a panic has a text")
+/// Returns the failure message for `bug`.
+fn message(bug: Bug) -> String {
+    let panic = catch_unwind(|| bank(bug).run()).expect_err("the bug was not detected");
+    *panic.downcast::<String>().expect("the panic payload is a string")
 }
 
 #[test]
-#[ignore = "takes long in a debug build"]
-fn a_healthy_application_passes() {
+#[ignore = "slow in a debug build"]
+fn correct_application_passes() {
     bank(Bug::None).run();
 }
 
 #[test]
-fn a_clock_is_found() {
-    let said = said(Bug::Clock);
-    assert!(said.starts_with("nondeterministic call: "), "{said}");
+fn detects_clock_access() {
+    let message = message(Bug::Clock);
+    assert!(message.starts_with("nondeterministic call: "), "{message}");
 }
 
 #[test]
-fn the_order_of_a_hash_map_is_found() {
-    let said = said(Bug::Order);
-    assert!(said.starts_with("state divergence: "), "{said}");
+fn detects_hash_map_order_dependence() {
+    let message = message(Bug::Order);
+    assert!(message.starts_with("state divergence: "), "{message}");
 }
 
 #[test]
-#[ignore = "takes long in a debug build"]
-fn a_field_that_is_not_saved_is_found() {
-    let said = said(Bug::Skipped);
-    assert!(said.starts_with("state divergence: "), "{said}");
+#[ignore = "slow in a debug build"]
+fn detects_unserialized_field() {
+    let message = message(Bug::Skipped);
+    assert!(message.starts_with("state divergence: "), "{message}");
 }
 
 #[test]
-#[ignore = "takes some seconds"]
-fn a_rule_of_the_owner_is_checked() {
-    let said = said(Bug::Overdrawn);
+#[ignore = "takes several seconds"]
+fn checks_user_invariant() {
+    let message = message(Bug::Overdrawn);
     assert!(
-        said.starts_with("no account is negative: invariant violated in state {accounts: "),
-        "{said}"
+        message.starts_with("no account is negative: invariant violated in state {accounts: "),
+        "{message}"
     );
-    assert!(said.contains(" becomes leader of term 1\n"), "{said}");
+    assert!(message.contains(" becomes leader of term 1\n"), "{message}");
 }
 
 #[test]
-fn a_panic_is_found() {
-    let said = said(Bug::Panic);
-    assert!(said.starts_with("state machine panic: ") && said.contains("too many names"), "{said}");
+fn detects_panic() {
+    let message = message(Bug::Panic);
+    assert!(
+        message.starts_with("state machine panic: ") && message.contains("too many names"),
+        "{message}"
+    );
 }
 
-/// Seats that are free again after two minutes: longer than any simulated group lives.
+/// Seat reservations that expire after two minutes, longer than any simulated run.
 #[derive(Default, Serialize, Deserialize)]
 struct Seats {
     now: GroupTime,
     held: BTreeMap<u64, GroupTime>,
-    /// Seats stay as they are.
+    /// Bug: reservations never expire.
     forgets: bool,
-    /// It does not ask to be woken.
+    /// Bug: no wakeup is requested.
     sleeps: bool,
 }
 
@@ -168,12 +176,12 @@ fn seats(forgets: bool, sleeps: bool) {
 }
 
 #[test]
-#[ignore = "takes long in a debug build"]
-fn minutes_pass() {
+#[ignore = "slow in a debug build"]
+fn advances_time_to_wakeups() {
     seats(false, false);
     for (sleeps, rule) in [(false, "repeated wakeup: "), (true, "seats are free in time: ")] {
-        let panic = catch_unwind(|| seats(true, sleeps)).expect_err("the bug is not found");
-        let said = panic.downcast::<String>().expect("a panic has a text");
-        assert!(said.starts_with(rule), "{said}");
+        let panic = catch_unwind(|| seats(true, sleeps)).expect_err("the bug was not detected");
+        let message = panic.downcast::<String>().expect("the panic payload is a string");
+        assert!(message.starts_with(rule), "{message}");
     }
 }

@@ -1,5 +1,5 @@
-//! Clients that run code of their application: a right one, and mistakes that such code makes.
-#![allow(clippy::disallowed_methods, reason = "what applications do")]
+//! Tests of `Sim::client` with correct client code and with typical mistakes.
+#![allow(clippy::disallowed_methods, reason = "models application code")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use jraft_sim::Sim;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-/// What people have paid in.
+/// Balances by account.
 #[derive(Default, Serialize, Deserialize)]
 struct Bank(BTreeMap<u64, u64>);
 
@@ -22,9 +22,9 @@ impl Bank {
 }
 
 impl App for Bank {
-    /// An account, and a sum.
+    /// Account and amount.
     type Cmd = (u64, u64);
-    /// What is in the account then.
+    /// The new balance.
     type Out = u64;
 
     fn apply(&mut self, (account, sum): (u64, u64)) -> u64 {
@@ -33,20 +33,20 @@ impl App for Bank {
     }
 }
 
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The code of a service: each payment counts once, whatever happens.
+/// Pays exactly once by retrying with the same request ID.
 async fn pay(bank: AppHandle<Bank>, account: u64, sum: u64) -> u64 {
     let id = bank.new_request_id();
     loop {
         if let Ok(total) = bank.propose_once(id, (account, sum)).await {
             return total;
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Clients that pay some times, and compare the answers.
+/// Returns a simulation whose clients make three payments and check each reply.
 fn payers<F: Future<Output = u64> + Send + 'static>(
     pay: impl Fn(AppHandle<Bank>, u64, u64) -> F + Copy + Send + Sync + 'static,
 ) -> Sim<Bank> {
@@ -55,43 +55,43 @@ fn payers<F: Future<Output = u64> + Send + 'static>(
         for _ in 0..3 {
             let sum = rng.within(1, 9);
             paid += sum;
-            assert_eq!(pay(bank.clone(), account, sum).await, paid, "what is in the account");
+            assert_eq!(pay(bank.clone(), account, sum).await, paid, "wrong balance");
         }
     })
 }
 
-/// What the simulation says about wrong clients.
-fn said(wrong: Sim<Bank>) -> String {
+/// Returns the failure message for faulty clients.
+fn message(wrong: Sim<Bank>) -> String {
     let panic = catch_unwind(std::panic::AssertUnwindSafe(|| wrong.run()));
-    *panic.expect_err("the mistake is not found").downcast::<String>().unwrap()
+    *panic.expect_err("the mistake was not detected").downcast::<String>().unwrap()
 }
 
 #[test]
-#[ignore = "takes long in a debug build"]
-fn right_clients_pass() {
+#[ignore = "slow in a debug build"]
+fn correct_clients_pass() {
     payers(pay).run();
 }
 
 #[test]
-#[ignore = "takes long in a debug build"]
-fn who_repeats_an_unknown_command_without_an_id_is_found() {
-    let said = said(payers(|bank, account, sum| async move {
+#[ignore = "slow in a debug build"]
+fn detects_retry_without_request_id() {
+    let message = message(payers(|bank, account, sum| async move {
         loop {
             if let Ok(total) = bank.propose((account, sum)).await {
                 return total;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }));
-    assert!(said.starts_with("client: panic: ") && said.contains("what is in the account"));
-    assert!(said.contains("JRAFT_SIM_PLAN=") && said.contains("The plan of seed "), "{said}");
+    assert!(message.starts_with("client: panic: ") && message.contains("wrong balance"));
+    assert!(message.contains("JRAFT_SIM_PLAN=") && message.contains("Plan for seed "), "{message}");
 }
 
-/// That a repetition was refused says nothing of the first attempt.
+/// A rejected retry does not imply that the first attempt failed.
 #[test]
-#[ignore = "takes long in a debug build"]
-fn who_takes_a_new_id_after_a_refusal_is_found() {
-    let said = said(payers(|bank, account, sum| async move {
+#[ignore = "slow in a debug build"]
+fn detects_new_request_id_after_rejection() {
+    let message = message(payers(|bank, account, sum| async move {
         let mut id = bank.new_request_id();
         loop {
             match bank.propose_once(id, (account, sum)).await {
@@ -99,13 +99,13 @@ fn who_takes_a_new_id_after_a_refusal_is_found() {
                 Err(ProposeError::Rejected(_)) => id = bank.new_request_id(),
                 Err(_) => {}
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }));
-    assert!(said.contains("what is in the account"), "{said}");
+    assert!(message.contains("wrong balance"), "{message}");
 }
 
-/// Pays, then looks at the account.
+/// Returns a simulation whose clients pay and then read the balance.
 fn readers<F: Future<Output = Result<u64, Rejection>> + Send + 'static>(
     read: impl Fn(AppHandle<Bank>, u64) -> F + Copy + Send + Sync + 'static,
 ) -> Sim<Bank> {
@@ -113,14 +113,14 @@ fn readers<F: Future<Output = Result<u64, Rejection>> + Send + 'static>(
         let account = rng.below(u64::MAX);
         let paid = pay(bank.clone(), account, 5).await;
         if let Ok(seen) = read(bank, account).await {
-            assert_eq!(seen, paid, "what the client sees");
+            assert_eq!(seen, paid, "stale read");
         }
     })
 }
 
 #[test]
-#[ignore = "takes some seconds"]
-fn who_reads_an_old_state_after_a_command_is_found() {
+#[ignore = "takes several seconds"]
+fn detects_stale_local_read() {
     let read = |bank: AppHandle<Bank>, account| async move {
         bank.read(move |bank| bank.of(account)).await
     };
@@ -128,35 +128,35 @@ fn who_reads_an_old_state_after_a_command_is_found() {
     let local = |bank: AppHandle<Bank>, account| async move {
         bank.read_local(move |bank| bank.of(account)).await
     };
-    let said = said(readers(local));
-    assert!(said.contains("what the client sees"), "{said}");
+    let message = message(readers(local));
+    assert!(message.contains("stale read"), "{message}");
 }
 
 #[test]
-fn who_asks_the_operating_system_is_found() {
+fn detects_system_clock_access() {
     let wrong = Sim::client(Bank::default, |_, _| async {
         _ = std::time::Instant::now();
     });
-    let said = said(wrong);
+    let message = message(wrong);
     assert!(
-        said.starts_with(
+        message.starts_with(
             "client: nondeterministic call: accessed the clock of the operating system"
         ),
-        "{said}"
+        "{message}"
     );
 }
 
-/// A request that takes too long, and a task that works on: both go by the clock of the member.
+/// Timeouts and spawned tasks both follow the member's simulated clock.
 #[test]
-fn clients_have_the_time_and_the_tasks_of_tokio() {
+fn clients_can_use_tokio_time_and_tasks() {
     let client = Sim::client(Bank::default, |bank, _| async move {
         let begun = Instant::now();
         let never = bank.wait_for(|bank| bank.0.contains_key(&0).then_some(()));
-        timeout(Duration::from_millis(30), never).await.expect_err("nobody has account 0");
+        timeout(Duration::from_millis(30), never).await.expect_err("account 0 never exists");
         let waited = begun.elapsed();
         assert!((30..35).contains(&waited.as_millis()), "{waited:?}");
         let task = tokio::spawn(async move {
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
             pay(bank, 1, 1).await
         });
         assert!(task.await.unwrap() > 0);
@@ -164,13 +164,13 @@ fn clients_have_the_time_and_the_tasks_of_tokio() {
     client.seeds(1..4).run();
 }
 
-/// The run would never end: nothing in a simulated process goes on while one of its tasks is busy.
+/// Such a run would never end: a busy task blocks its whole simulated process.
 #[test]
-#[ignore = "takes some seconds"]
-fn who_never_pauses_is_found() {
-    let said = said(Sim::client(Bank::default, |bank, _| async move {
+#[ignore = "takes several seconds"]
+fn detects_client_that_never_yields() {
+    let message = message(Sim::client(Bank::default, |bank, _| async move {
         bank.node().shutdown().await;
         while bank.read(|bank| bank.0.len()).await.is_err() {}
     }));
-    assert!(said.starts_with("client: panic: 10000 calls without yielding"), "{said}");
+    assert!(message.starts_with("client: panic: 10000 calls without yielding"), "{message}");
 }

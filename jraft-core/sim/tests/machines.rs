@@ -1,4 +1,4 @@
-//! A `StateMachine` in the simulator, and what is left of a failure.
+//! Tests of `Sim::machine` and of the files written on failure.
 
 use std::fs;
 use std::panic::catch_unwind;
@@ -12,7 +12,7 @@ use jraft_sim::{Plan, Sim};
 struct Tape {
     length: u64,
     last: Vec<u8>,
-    /// Whether a snapshot brings the last command back.
+    /// Bug: loading a snapshot does not restore the last command.
     forgets: bool,
 }
 
@@ -47,43 +47,45 @@ impl ForwardingStateMachine for Tape {}
 fn tape(forgets: bool) -> Sim<Tape> {
     let fresh = move || Tape { forgets, ..Tape::default() };
     Sim::machine(fresh, |rng| format!("command {}", rng.below(1000)).into_bytes())
-        .always("the tape is as long as its end", |tape| tape.length >= tape.last.len() as u64)
+        .always("the length includes the last command", |tape| {
+            tape.length >= tape.last.len() as u64
+        })
         .seeds(1..4)
 }
 
 #[test]
-fn a_healthy_state_machine_passes() {
+fn correct_state_machine_passes() {
     tape(false).run();
 }
 
 #[test]
-fn a_failure_leaves_a_plan_that_repeats_it_and_a_page() {
+fn failure_writes_replayable_plan_and_page() {
     let fails = |sim: Sim<Tape>| {
         let panic = catch_unwind(std::panic::AssertUnwindSafe(|| sim.run())).unwrap_err();
         *panic.downcast::<String>().unwrap()
     };
-    // It is made small in few runs.
-    let said = fails(tape(true).seeds(23..24));
-    assert!(said.starts_with("state divergence: "), "{said}");
+    // This seed is minimized in few runs.
+    let message = fails(tape(true).seeds(23..24));
+    assert!(message.starts_with("state divergence: "), "{message}");
     let file = |end: &str| {
-        let name = format!("a_failure_leaves_a_plan_that_repeats_it_and_a_page.{end}");
-        let path = said.split_whitespace().find(|word| word.ends_with(&name)).unwrap();
+        let name = format!("failure_writes_replayable_plan_and_page.{end}");
+        let path = message.split_whitespace().find(|word| word.ends_with(&name)).unwrap();
         fs::read_to_string(path.trim_start_matches("JRAFT_SIM_PLAN=")).unwrap()
     };
     assert!(file("html").contains("state divergence: "));
     let plan: Plan = file("plan").parse().unwrap();
     assert_eq!(plan.to_string(), file("plan"));
     let again = fails(tape(true).plan(plan.clone()));
-    assert_eq!(again.lines().next(), said.lines().next());
+    assert_eq!(again.lines().next(), message.lines().next());
     tape(false).plan(plan).run();
 }
 
 #[test]
-#[ignore = "takes some seconds"]
-fn options_are_set_by_name_and_belong_to_the_plan() {
+#[ignore = "takes several seconds"]
+fn sets_options_by_name() {
     tape(false).seeds(1..2).option("raft.apply_batch", 3).run();
     let wrong = || tape(false).seeds(1..2).option("raft.apply_bunch", 3).run();
     let panic = catch_unwind(wrong).unwrap_err();
-    let said = panic.downcast::<String>().unwrap();
-    assert!(said.contains("apply_bunch"), "{said}");
+    let message = panic.downcast::<String>().unwrap();
+    assert!(message.contains("apply_bunch"), "{message}");
 }

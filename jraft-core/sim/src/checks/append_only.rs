@@ -1,27 +1,27 @@
-//! I-2: as long as a node leads a term, its log only grows.
+//! I-2: a leader's log only grows during its term.
 //!
-//! That no entry of it is replaced by another one of the same term is what [`super::log_matching`] sees.
+//! [`super::log_matching`] detects an entry that is replaced by another of the same term.
 
 use super::facts::Facts;
-use super::{Check, Seen, Verdict};
+use super::{Check, Observation, Verdict};
 
-/// See the [module](self).
+/// Checks I-2.
 pub struct AppendOnly;
 
 impl Check for AppendOnly {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        let Seen::Looked { node, inside } = seen else { return Ok(()) };
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        let Observation::Inspected { node, view } = observation else { return Ok(()) };
         let before = &facts.nodes[*node];
-        if inside.last_log() == before.last
+        if view.last_log() == before.last
             || !before.role.is_leader_like()
-            || !inside.role().is_leader_like()
-            || before.term != inside.term()
-            || inside.term_of(before.last.index) == Some(before.last.term)
+            || !view.role().is_leader_like()
+            || before.term != view.term()
+            || view.term_of(before.last.index) == Some(before.last.term)
         {
             return Ok(());
         }
-        let (term, had, has) = (inside.term(), before.last, inside.last_log());
-        Err(format!("I-2: node {node} leads term {term} and had {had}, now it ends in {has}"))
+        let (term, had, has) = (view.term(), before.last, view.last_log());
+        Err(format!("I-2: leader {node} of term {term} removed {had}; its log now ends at {has}"))
     }
 }
 
@@ -29,26 +29,26 @@ impl Check for AppendOnly {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_breaks};
+    use super::super::support::{Fake, World, assert_violates};
     use super::*;
 
     #[test]
-    fn a_leader_appends_and_a_follower_may_truncate() {
+    fn allows_leader_append_and_follower_truncation() {
         let mut world = World::new(AppendOnly);
         world.start(0).unwrap();
-        world.look(0, &Fake::new(Role::Follower, 2, &[1, 1, 1])).unwrap();
-        world.look(0, &Fake::new(Role::Follower, 2, &[1, 1])).unwrap();
-        world.look(0, &Fake::new(Role::Leader, 3, &[1, 1, 3])).unwrap();
-        world.look(0, &Fake::new(Role::Leader, 3, &[1, 1, 3, 3])).unwrap();
-        world.look(0, &Fake::new(Role::Follower, 4, &[1, 1, 4])).unwrap();
+        world.inspect(0, &Fake::new(Role::Follower, 2, &[1, 1, 1])).unwrap();
+        world.inspect(0, &Fake::new(Role::Follower, 2, &[1, 1])).unwrap();
+        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 1, 3])).unwrap();
+        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 1, 3, 3])).unwrap();
+        world.inspect(0, &Fake::new(Role::Follower, 4, &[1, 1, 4])).unwrap();
     }
 
     #[test]
-    fn a_leader_that_truncates_is_found() {
+    fn detects_leader_truncation() {
         for wrong in [&[1, 1][..], &[1, 1, 2, 3]] {
             let mut world = World::new(AppendOnly);
-            world.look(0, &Fake::new(Role::Leader, 3, &[1, 1, 3])).unwrap();
-            assert_breaks(&world.look(0, &Fake::new(Role::Leader, 3, wrong)), "I-2");
+            world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 1, 3])).unwrap();
+            assert_violates(&world.inspect(0, &Fake::new(Role::Leader, 3, wrong)), "I-2");
         }
     }
 }

@@ -1,19 +1,19 @@
-//! I-30: what grows with work has a limit.
+//! I-30: queues and buffers stay within their limits.
 
 use jraft_core::NodeOptions;
 
 use super::facts::Facts;
-use super::look::Look;
-use super::{Check, Seen, Verdict};
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
 
-/// Two queues of promises, each with this limit.
-const PROMISES: usize = 2 * 8192;
-/// What is estimated, beside its payload, for an entry.
+/// The combined limit of the two queues of deferred messages.
+const MAX_DEFERRED: usize = 2 * 8192;
+/// Estimated bytes per entry, excluding its payload.
 const OVERHEAD: usize = 1024;
 
-/// See the [module](self).
+/// Checks I-30.
 pub struct Bounds {
-    /// The payload of the largest entry that a disk was given, or may be given soon.
+    /// Payload size of the largest entry that was written or may be written soon.
     largest: usize,
 }
 
@@ -24,11 +24,11 @@ impl Default for Bounds {
 }
 
 impl Check for Bounds {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        match seen {
-            Seen::Looked { node, inside } => within(*inside, &facts.options, self.largest)
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match observation {
+            Observation::Inspected { node, view } => within(*view, &facts.options, self.largest)
                 .map_err(|wrong| format!("I-30: node {node}: {wrong}")),
-            Seen::Appends { entries, .. } => {
+            Observation::Appends { entries, .. } => {
                 let largest = entries.iter().map(|entry| entry.data.len()).max();
                 self.largest = self.largest.max(largest.unwrap_or_default());
                 Ok(())
@@ -38,31 +38,32 @@ impl Check for Bounds {
     }
 }
 
-fn within(inside: &dyn Look, options: &NodeOptions, largest: usize) -> Verdict {
-    let (held, bytes) = (inside.deferred_messages(), inside.bytes_in_memory());
-    if held > PROMISES {
-        return Err(format!("{held} promises wait for a disk"));
+fn within(view: &dyn NodeView, options: &NodeOptions, largest: usize) -> Verdict {
+    let (deferred, bytes) = (view.deferred_messages(), view.bytes_in_memory());
+    if deferred > MAX_DEFERRED {
+        return Err(format!("{deferred} messages are waiting for fsync"));
     }
-    let limit = most_bytes(options, largest);
+    let limit = max_bytes(options, largest);
     if bytes > limit {
-        return Err(format!("{bytes} bytes of entries in memory, more than {limit}"));
+        return Err(format!("{bytes} bytes of entries in memory exceed the limit of {limit}"));
     }
-    if !inside.role().is_leader_like() {
+    if !view.role().is_leader_like() {
         return Ok(());
     }
     let raft = &options.raft;
     let window = if raft.replicator_pipeline { raft.max_replicator_inflight_msgs } else { 1 };
     let mut verdict = Ok(());
-    inside.each_peer(&mut |peer| {
+    view.each_peer(&mut |peer| {
         if peer.inflight > window as usize {
-            verdict = Err(format!("{} requests under way to {}", peer.inflight, peer.peer));
+            verdict = Err(format!("{} requests in flight to {}", peer.inflight, peer.peer));
         }
     });
     verdict
 }
 
-/// No entries are taken when the budget is used up, but the last ones may come in one batch, of tasks or from a leader.
-fn most_bytes(options: &NodeOptions, largest: usize) -> usize {
+/// Returns the memory budget plus one batch of proposals or replicated entries, by which the budget
+/// may be exceeded.
+fn max_bytes(options: &NodeOptions, largest: usize) -> usize {
     let raft = &options.raft;
     let Ok(budget) = usize::try_from(raft.max_logs_in_memory_bytes) else { return usize::MAX };
     let count = raft.max_entries_size.max(raft.apply_batch) as usize;
@@ -74,7 +75,7 @@ fn most_bytes(options: &NodeOptions, largest: usize) -> usize {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_breaks, peer};
+    use super::super::support::{Fake, World, assert_violates, peer};
     use super::*;
 
     fn leader(inflight: usize) -> Fake {
@@ -83,21 +84,26 @@ mod tests {
     }
 
     #[test]
-    fn up_to_the_limits_all_is_well() {
+    fn allows_usage_up_to_limits() {
         let mut world = World::new(Bounds::default());
-        world.look(0, &Fake { held: PROMISES, bytes: 256 << 20, ..leader(256) }).unwrap();
+        world
+            .inspect(0, &Fake { deferred: MAX_DEFERRED, bytes: 256 << 20, ..leader(256) })
+            .unwrap();
         world.facts.options.raft.max_logs_in_memory_bytes = -1;
-        world.look(0, &Fake { bytes: usize::MAX, ..leader(0) }).unwrap();
+        world.inspect(0, &Fake { bytes: usize::MAX, ..leader(0) }).unwrap();
     }
 
     #[test]
-    fn more_is_found() {
+    fn detects_exceeded_limits() {
         let mut world = World::new(Bounds::default());
-        assert_breaks(&world.look(0, &leader(257)), "I-30");
-        assert_breaks(&world.look(0, &Fake { held: PROMISES + 1, ..leader(0) }), "I-30");
-        assert_breaks(&world.look(0, &Fake { bytes: 260 << 20, ..leader(0) }), "I-30");
+        assert_violates(&world.inspect(0, &leader(257)), "I-30");
+        assert_violates(
+            &world.inspect(0, &Fake { deferred: MAX_DEFERRED + 1, ..leader(0) }),
+            "I-30",
+        );
+        assert_violates(&world.inspect(0, &Fake { bytes: 260 << 20, ..leader(0) }), "I-30");
         world.facts.options.raft.replicator_pipeline = false;
-        world.look(0, &leader(1)).unwrap();
-        assert_breaks(&world.look(0, &leader(2)), "I-30");
+        world.inspect(0, &leader(1)).unwrap();
+        assert_violates(&world.inspect(0, &leader(2)), "I-30");
     }
 }

@@ -1,60 +1,69 @@
-//! I-19: a leader makes one change of members at a time. If voters change, a joint configuration comes first, and the new one when that
-//! is committed.
+//! I-19: a leader makes one membership change at a time. A change of voters writes a joint
+//! configuration first, and the new configuration after that commits.
 //!
-//! The first entry of a leader repeats the configuration that it found, and must be committed before any change. That both majorities of
-//! a joint configuration are needed is checked by [`super::election_safety`] and [`super::commit_rule`].
+//! A leader's first entry repeats the current configuration and must commit before any change.
+//! [`super::election_safety`] and [`super::commit_rule`] check that a joint configuration needs
+//! both majorities.
 
 use jraft_core::members::ConfigurationEntry;
 
 use super::confs::is_same;
 use super::facts::Facts;
-use super::look::Look;
-use super::membership::tell;
-use super::{Check, Seen, Verdict};
+use super::membership::describe_conf;
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
 
-/// See the [module](self).
+/// Checks I-19.
 pub struct Changes;
 
-/// The configuration that a leader has just written, with the one before it.
+/// Returns the configuration that a leader has just appended, and its predecessor.
 pub(super) fn written<'a>(
-    inside: &'a dyn Look,
+    view: &'a dyn NodeView,
     facts: &'a Facts,
 ) -> Option<(&'a ConfigurationEntry, &'a ConfigurationEntry)> {
-    let new = inside.conf();
-    let is_own = inside.role().is_leader_like() && new.id.term == inside.term();
+    let new = view.conf();
+    let is_own = view.role().is_leader_like() && new.id.term == view.term();
     (is_own && facts.confs.get(new.id).is_none())
-        .then(|| (new, facts.newest_conf(inside, new.id.index.prev())))
+        .then(|| (new, facts.newest_conf(view, new.id.index.prev())))
 }
 
-/// Whether this is the first entry of its term.
-pub(super) fn is_first(conf: &ConfigurationEntry, inside: &dyn Look) -> bool {
-    inside.term_of(conf.id.index.prev()) != Some(conf.id.term)
+/// Returns whether `conf` is the first entry of its term.
+pub(super) fn is_first(conf: &ConfigurationEntry, view: &dyn NodeView) -> bool {
+    view.term_of(conf.id.index.prev()) != Some(conf.id.term)
 }
 
 impl Check for Changes {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        let Seen::Looked { node, inside } = seen else { return Ok(()) };
-        let Some((new, old)) = written(*inside, facts).filter(|_| !facts.gave_up) else {
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        let Observation::Inspected { node, view } = observation else { return Ok(()) };
+        let Some((new, old)) = written(*view, facts).filter(|_| !facts.conf_forced) else {
             return Ok(());
         };
-        let wrong = |why: &str| {
-            Err(format!("I-19: leader {node} writes {} after {}: {why}", tell(new), tell(old)))
+        let wrong = |reason: &str| {
+            Err(format!(
+                "I-19: leader {node} appended {} after {}: {reason}",
+                describe_conf(new),
+                describe_conf(old)
+            ))
         };
-        if is_first(new, *inside) {
+        if is_first(new, *view) {
             let is_repeated =
                 is_same(&new.conf, &old.conf) && is_same(&new.old_conf, &old.old_conf);
-            return if is_repeated { Ok(()) } else { wrong("its first entry is a change") };
+            return if is_repeated {
+                Ok(())
+            } else {
+                wrong("its first entry changes the configuration")
+            };
         }
-        if inside.committed() < old.id.index {
-            return wrong("that is not committed");
+        if view.committed() < old.id.index {
+            return wrong("the previous configuration is not committed");
         }
         match (old.is_stable(), new.is_stable()) {
             (false, _) if !new.is_stable() || !is_same(&new.conf, &old.conf) => {
-                wrong("the joint change is not over")
+                wrong("the joint change is incomplete")
             }
-            (true, false) if heals(new, old) => Ok(()),
+            (true, false) if is_readmission(new, old) => Ok(()),
             (true, false) if !is_same_voters(&new.old_conf, &old.conf) => {
-                wrong("the old members are others")
+                wrong("the old voters do not match")
             }
             (true, true) if !is_same_voters(&new.conf, &old.conf) => {
                 wrong("voters change without a joint configuration")
@@ -64,14 +73,15 @@ impl Check for Changes {
     }
 }
 
-/// Whether a voter comes back with another data directory: the old half lacks it, and nobody else.
-fn heals(new: &ConfigurationEntry, old: &ConfigurationEntry) -> bool {
+/// Returns whether a voter is readmitted with a new incarnation: the old half omits exactly that
+/// voter.
+fn is_readmission(new: &ConfigurationEntry, old: &ConfigurationEntry) -> bool {
     let voters = old.conf.peers();
     let missing = voters.iter().filter(|peer| !new.old_conf.contains(peer)).collect::<Vec<_>>();
-    let [healed] = missing[..] else { return false };
+    let [readmitted] = missing[..] else { return false };
     is_same_voters(&new.conf, &old.conf)
         && new.old_conf.peers().len() + 1 == voters.len()
-        && new.incarnation_of(healed) != old.incarnation_of(healed)
+        && new.incarnation_of(readmitted) != old.incarnation_of(readmitted)
 }
 
 fn is_same_voters(
@@ -88,7 +98,7 @@ fn is_same_voters(
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_breaks, conf, peer};
+    use super::super::support::{Fake, World, assert_violates, conf, peer};
     use super::*;
 
     fn leads(conf: ConfigurationEntry, log: &[u64], committed: u64) -> Fake {
@@ -98,46 +108,49 @@ mod tests {
     /// A leader of term 3 whose first entry is entry 2.
     fn world() -> World<Changes> {
         let mut world = World::new(Changes);
-        world.look(0, &leads(conf(2, 3, &[0, 1, 2], &[]), &[1, 3], 0)).unwrap();
+        world.inspect(0, &leads(conf(2, 3, &[0, 1, 2], &[]), &[1, 3], 0)).unwrap();
         world
     }
 
     #[test]
-    fn two_entries_change_the_voters_and_one_the_learners() {
+    fn allows_joint_change_and_learner_change() {
         let mut world = world();
-        world.look(0, &leads(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
-        world.look(0, &leads(conf(4, 3, &[0, 1], &[]), &[1, 3, 3, 3], 3)).unwrap();
+        world.inspect(0, &leads(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
+        world.inspect(0, &leads(conf(4, 3, &[0, 1], &[]), &[1, 3, 3, 3], 3)).unwrap();
         let mut learns = conf(5, 3, &[0, 1], &[]);
         learns.conf =
             jraft_core::members::Configuration::new(vec![peer(0), peer(1)], vec![peer(2)]);
-        world.look(0, &leads(learns, &[1, 3, 3, 3, 3], 4)).unwrap();
+        world.inspect(0, &leads(learns, &[1, 3, 3, 3, 3], 4)).unwrap();
     }
 
     #[test]
-    fn a_change_before_the_first_commit_of_the_term_is_found() {
+    fn detects_change_before_first_commit() {
         let joint = conf(3, 3, &[0, 1], &[0, 1, 2]);
-        assert_breaks(&world().look(0, &leads(joint, &[1, 3, 3], 1)), "I-19");
+        assert_violates(&world().inspect(0, &leads(joint, &[1, 3, 3], 1)), "I-19");
     }
 
     #[test]
-    fn a_change_without_a_joint_configuration_is_found() {
-        assert_breaks(&world().look(0, &leads(conf(3, 3, &[0, 1], &[]), &[1, 3, 3], 2)), "I-19");
+    fn detects_change_without_joint_configuration() {
+        assert_violates(
+            &world().inspect(0, &leads(conf(3, 3, &[0, 1], &[]), &[1, 3, 3], 2)),
+            "I-19",
+        );
         let others = conf(3, 3, &[0, 1], &[1, 2]);
-        assert_breaks(&world().look(0, &leads(others, &[1, 3, 3], 2)), "I-19");
+        assert_violates(&world().inspect(0, &leads(others, &[1, 3, 3], 2)), "I-19");
     }
 
     #[test]
-    fn a_joint_change_is_finished_before_anything_else() {
+    fn detects_change_during_joint_configuration() {
         for next in [conf(4, 3, &[1, 2], &[]), conf(4, 3, &[0], &[0, 1])] {
             let mut world = world();
-            world.look(0, &leads(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
-            assert_breaks(&world.look(0, &leads(next, &[1, 3, 3, 3], 3)), "I-19");
+            world.inspect(0, &leads(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
+            assert_violates(&world.inspect(0, &leads(next, &[1, 3, 3, 3], 3)), "I-19");
         }
     }
 
     #[test]
-    fn a_first_entry_that_changes_something_is_found() {
+    fn detects_change_in_first_entry() {
         let mut world = World::new(Changes);
-        assert_breaks(&world.look(0, &leads(conf(2, 3, &[0, 1], &[]), &[1, 3], 0)), "I-19");
+        assert_violates(&world.inspect(0, &leads(conf(2, 3, &[0, 1], &[]), &[1, 3], 0)), "I-19");
     }
 }

@@ -1,70 +1,79 @@
-//! I-10: a leader commits an entry of its own term, once it is durable on a majority of the configuration that judges it; all
-//! others only follow.
+//! I-10: a leader commits only an entry of its own term that is durable on a quorum of the entry's
+//! configuration. Other nodes commit only what a leader has committed.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, Term};
 
 use super::confs::minority;
 use super::facts::Facts;
-use super::look::Look;
-use super::{Check, Seen, Verdict};
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
 
-/// See the [module](self).
+/// Checks I-10.
 pub struct CommitRule;
 
 impl Check for CommitRule {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        let Seen::Looked { node, inside } = seen else { return Ok(()) };
-        let (before, committed) = (&facts.nodes[*node], inside.committed());
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        let Observation::Inspected { node, view } = observation else { return Ok(()) };
+        let (before, committed) = (&facts.nodes[*node], view.committed());
         if committed <= before.committed {
             return Ok(());
         }
-        let Some(term) = inside.term_of(committed) else {
-            return Err(format!("I-10: node {node} commits {committed}, which it does not have"));
+        let Some(term) = view.term_of(committed) else {
+            return Err(format!(
+                "I-10: node {node} committed {committed}, which is not in its log"
+            ));
         };
         let id = LogId::new(committed, term);
-        agrees(*node, *inside, facts)?;
-        let leads = if inside.role().is_leader_like() {
-            inside.term()
+        agrees(*node, *view, facts)?;
+        let leads = if view.role().is_leader_like() {
+            view.term()
         } else if before.role.is_leader_like() {
-            // It resigned in the same poll.
+            // It stepped down within the same poll.
             before.term
-        } else if facts.truth(committed).is_some() {
+        } else if facts.committed_at(committed).is_some() {
             return Ok(());
         } else {
-            return Err(format!("I-10: node {node} commits {id}, which no leader has committed"));
+            return Err(format!("I-10: node {node} committed {id}, which no leader has committed"));
         };
-        by_counting(*node, id, leads, *inside, facts)
+        check_quorum(*node, id, leads, *view, facts)
     }
 }
 
-/// What was known to be committed is what this node commits. One entry stands for all before it (I-3).
-fn agrees(node: usize, inside: &dyn Look, facts: &Facts) -> Verdict {
-    let known = (inside.committed().0 as usize).min(facts.committed.len());
-    let Some(truth) = known.checked_sub(1).map(|place| facts.committed[place].id) else {
+/// Checks the node's committed prefix against the known one. By I-3, comparing the last entry
+/// suffices.
+fn agrees(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+    let known = (view.committed().0 as usize).min(facts.committed.len());
+    let Some(entry) = known.checked_sub(1).map(|position| facts.committed[position].id) else {
         return Ok(());
     };
-    match inside.term_of(truth.index) {
-        Some(term) if term == truth.term => Ok(()),
-        other => Err(format!("I-10: node {node} commits {other:?} where {truth} is committed")),
+    match view.term_of(entry.index) {
+        Some(term) if term == entry.term => Ok(()),
+        other => Err(format!(
+            "I-10: node {node} committed an entry of term {other:?} in place of {entry}"
+        )),
     }
 }
 
-fn by_counting(node: usize, id: LogId, term: Term, inside: &dyn Look, facts: &Facts) -> Verdict {
+fn check_quorum(node: usize, id: LogId, term: Term, view: &dyn NodeView, facts: &Facts) -> Verdict {
     if id.term != term {
-        return Err(format!("I-10: leader {node} of term {term} commits {id} by counting"));
+        return Err(format!(
+            "I-10: leader {node} of term {term} committed {id} of another term by counting replicas"
+        ));
     }
     let has = |peer: &PeerId| facts.node_of(peer).is_some_and(|node| facts.holds(node, id));
-    let Some((count, part)) = minority(facts.conf_at(inside, id.index), has) else { return Ok(()) };
+    let Some((count, part)) = minority(facts.conf_at(view, id.index), has) else { return Ok(()) };
     let own = facts.nodes[node].record.lock().describe();
-    Err(format!("I-10: leader {node} commits {id}, durable on {count} of {part}; itself: {own}"))
+    Err(format!(
+        "I-10: leader {node} committed {id}, durable on only {count} of {part}; its own disk: {own}"
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_breaks};
+    use super::super::support::{Fake, World, assert_violates};
     use super::*;
 
     fn leader(term: u64, log: &[u64], committed: u64) -> Fake {
@@ -80,41 +89,41 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_commits_and_others_follow() {
+    fn allows_commit_by_quorum() {
         let mut world = world(&[1, 3]);
-        world.look(0, &leader(3, &[1, 3, 3], 0)).unwrap();
-        world.look(0, &leader(3, &[1, 3, 3], 2)).unwrap();
-        world.look(1, &Fake::new(Role::Follower, 3, &[1, 3]).committed(2)).unwrap();
+        world.inspect(0, &leader(3, &[1, 3, 3], 0)).unwrap();
+        world.inspect(0, &leader(3, &[1, 3, 3], 2)).unwrap();
+        world.inspect(1, &Fake::new(Role::Follower, 3, &[1, 3]).committed(2)).unwrap();
     }
 
     #[test]
-    fn a_leader_that_resigns_at_once_has_committed() {
+    fn allows_commit_just_before_step_down() {
         let mut world = world(&[1, 3]);
-        world.look(0, &leader(3, &[1, 3, 3], 0)).unwrap();
-        world.look(0, &Fake::new(Role::Error, 3, &[1, 3]).committed(2)).unwrap();
+        world.inspect(0, &leader(3, &[1, 3, 3], 0)).unwrap();
+        world.inspect(0, &Fake::new(Role::Error, 3, &[1, 3]).committed(2)).unwrap();
     }
 
     #[test]
-    fn a_minority_is_found() {
+    fn detects_commit_by_minority() {
         let mut world = world(&[1]);
         world.durable(0, &[3]);
-        assert_breaks(&world.look(0, &leader(3, &[1, 3], 2)), "I-10");
-        world.facts.nodes[1].forgetful = true;
-        world.look(0, &leader(3, &[1, 3], 2)).unwrap();
+        assert_violates(&world.inspect(0, &leader(3, &[1, 3], 2)), "I-10");
+        world.facts.nodes[1].lost_data = true;
+        world.inspect(0, &leader(3, &[1, 3], 2)).unwrap();
     }
 
     #[test]
-    fn older_terms_and_followers_that_run_ahead_are_found() {
-        assert_breaks(&world(&[1, 2]).look(0, &leader(3, &[1, 2], 2)), "I-10");
+    fn detects_old_term_commit_and_early_follower_commit() {
+        assert_violates(&world(&[1, 2]).inspect(0, &leader(3, &[1, 2], 2)), "I-10");
         let ahead = Fake::new(Role::Follower, 3, &[1, 3]).committed(2);
-        assert_breaks(&world(&[1, 3]).look(1, &ahead), "I-10");
+        assert_violates(&world(&[1, 3]).inspect(1, &ahead), "I-10");
     }
 
     #[test]
-    fn two_truths_are_found() {
+    fn detects_conflicting_commits() {
         let mut world = world(&[1, 3]);
-        world.look(0, &leader(3, &[1, 3], 2)).unwrap();
+        world.inspect(0, &leader(3, &[1, 3], 2)).unwrap();
         let other = Fake::new(Role::Follower, 4, &[1, 2]).committed(2);
-        assert_breaks(&world.look(1, &other), "I-10");
+        assert_violates(&world.inspect(1, &other), "I-10");
     }
 }

@@ -1,43 +1,45 @@
-//! I-4: a leader holds every entry that was committed in a term below its own.
+//! I-4: a leader has every entry that was committed in an earlier term.
 //!
-//! Not everything that is committed: a leader of an older term may be elected late.
+//! It need not have every committed entry, because a leader of an older term may be elected late.
 
 use jraft_core::storage::Term;
 
 use super::facts::Facts;
-use super::{Check, Seen, Verdict};
+use super::{Check, Observation, Verdict};
 
-/// For each node: the term that it led when it was seen, and how much of the truth it was asked for then.
+/// Checks I-4. Holds, per node, the term it last led and how many committed entries were checked in
+/// it.
 pub struct Completeness(Vec<(Term, usize)>);
 
 impl Completeness {
-    /// For so many nodes.
+    /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
         Self(vec![(Term::ZERO, 0); nodes])
     }
 }
 
 impl Check for Completeness {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        let Seen::Looked { node, inside } = seen else { return Ok(()) };
-        if !inside.role().is_leader_like() {
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        let Observation::Inspected { node, view } = observation else { return Ok(()) };
+        if !view.role().is_leader_like() {
             return Ok(());
         }
-        let (term, asked) = &mut self.0[*node];
-        if *term != inside.term() {
-            (*term, *asked) = (inside.term(), 0);
+        let (term, checked) = &mut self.0[*node];
+        if *term != view.term() {
+            (*term, *checked) = (view.term(), 0);
         }
-        for truth in &facts.committed[*asked..] {
-            let (id, by) = (truth.id, truth.by);
-            // What was compacted is in a snapshot, and that holds the truth (I-21).
-            let is_compacted = id.index < inside.first_log().prev();
-            if by < *term && !is_compacted && inside.term_of(id.index) != Some(id.term) {
+        for entry in &facts.committed[*checked..] {
+            let (id, commit_term) = (entry.id, entry.commit_term);
+            // Compacted entries are in a snapshot, which I-21 checks.
+            let is_compacted = id.index < view.first_log().prev();
+            if commit_term < *term && !is_compacted && view.term_of(id.index) != Some(id.term) {
                 return Err(format!(
-                    "I-4: node {node} leads term {term} without {id}, committed in term {by}"
+                    "I-4: leader {node} of term {term} lacks {id}, committed in term \
+                     {commit_term}"
                 ));
             }
         }
-        *asked = facts.committed.len();
+        *checked = facts.committed.len();
         Ok(())
     }
 }
@@ -46,35 +48,35 @@ impl Check for Completeness {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_breaks};
+    use super::super::support::{Fake, World, assert_violates};
     use super::*;
 
     /// Entries 1 and 2 are committed, in term 3.
     fn world() -> World<Completeness> {
         let mut world = World::new(Completeness::new(3));
-        world.look(0, &Fake::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();
+        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();
         world
     }
 
     #[test]
-    fn a_newer_leader_has_it_and_an_older_one_need_not() {
+    fn only_newer_leaders_need_committed_entries() {
         let mut world = world();
-        world.look(1, &Fake::new(Role::Leader, 4, &[1, 3, 4])).unwrap();
-        world.look(2, &Fake::new(Role::Leader, 2, &[1, 2])).unwrap();
-        world.look(2, &Fake::new(Role::Follower, 5, &[1, 2])).unwrap();
+        world.inspect(1, &Fake::new(Role::Leader, 4, &[1, 3, 4])).unwrap();
+        world.inspect(2, &Fake::new(Role::Leader, 2, &[1, 2])).unwrap();
+        world.inspect(2, &Fake::new(Role::Follower, 5, &[1, 2])).unwrap();
     }
 
     #[test]
-    fn a_newer_leader_without_it_is_found() {
-        assert_breaks(&world().look(1, &Fake::new(Role::Leader, 4, &[1, 2, 4])), "I-4");
-        assert_breaks(&world().look(1, &Fake::new(Role::Leader, 4, &[1])), "I-4");
+    fn detects_leader_missing_committed_entry() {
+        assert_violates(&world().inspect(1, &Fake::new(Role::Leader, 4, &[1, 2, 4])), "I-4");
+        assert_violates(&world().inspect(1, &Fake::new(Role::Leader, 4, &[1])), "I-4");
     }
 
     #[test]
-    fn a_leader_is_asked_again_when_more_becomes_known() {
+    fn rechecks_leader_after_new_commits() {
         let mut world = World::new(Completeness::new(3));
-        world.look(1, &Fake::new(Role::Leader, 4, &[1, 2, 4])).unwrap();
-        world.look(0, &Fake::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();
-        assert_breaks(&world.look(1, &Fake::new(Role::Leader, 4, &[1, 2, 4])), "I-4");
+        world.inspect(1, &Fake::new(Role::Leader, 4, &[1, 2, 4])).unwrap();
+        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();
+        assert_violates(&world.inspect(1, &Fake::new(Role::Leader, 4, &[1, 2, 4])), "I-4");
     }
 }

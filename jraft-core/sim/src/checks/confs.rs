@@ -1,4 +1,4 @@
-//! The configurations that the logs of a group hold, as the checks know them. They do not believe what a node says of its own.
+//! Tracks the configurations in the group's logs, independently of what the nodes report.
 
 use std::collections::BTreeMap;
 
@@ -6,38 +6,38 @@ use jraft_core::PeerId;
 use jraft_core::members::{Configuration, ConfigurationEntry};
 use jraft_core::storage::{LogId, LogIndex, Term};
 
-/// See the [module](self).
+/// All configurations known to be in some log.
 pub struct Confs {
-    /// What the group begins with. No entry holds it.
+    /// The initial configuration, which is in no log entry.
     first: ConfigurationEntry,
-    /// By index and term of the entry.
+    /// Keyed by the entry's index and term.
     logged: BTreeMap<(LogIndex, Term), ConfigurationEntry>,
 }
 
 impl Confs {
-    /// Those of a group that begins with this one.
+    /// Creates the set for a group with the initial configuration `first`.
     pub fn new(first: Configuration) -> Self {
         let first = ConfigurationEntry::new(LogId::NONE, first, Configuration::default());
         Self { first, logged: BTreeMap::new() }
     }
 
-    /// What the group begins with.
+    /// Returns the initial configuration.
     pub const fn first(&self) -> &ConfigurationEntry {
         &self.first
     }
 
-    /// The configuration in this entry, if it is known.
+    /// Returns the configuration in entry `id`, if known.
     pub fn get(&self, id: LogId) -> Option<&ConfigurationEntry> {
         self.logged.get(&(id.index, id.term))
     }
 
-    /// There is an entry that holds this one.
+    /// Records a configuration entry.
     pub(super) fn learn(&mut self, conf: &ConfigurationEntry) {
         let id = (conf.id.index, conf.id.term);
         self.logged.entry(id).or_insert_with(|| conf.clone());
     }
 
-    /// The newest one up to `upto` in the log that `holds` these entries.
+    /// Returns the newest configuration up to `upto` among the entries that `holds` accepts.
     pub fn newest(&self, upto: LogIndex, holds: impl Fn(LogId) -> bool) -> &ConfigurationEntry {
         let upto = ..=(upto, Term(u64::MAX));
         let known = self.logged.range(upto).rev().map(|(_, conf)| conf);
@@ -45,7 +45,7 @@ impl Confs {
     }
 }
 
-/// Whether two configurations have the same members, in any order.
+/// Returns whether two configurations have the same members, in any order.
 pub fn is_same(one: &Configuration, other: &Configuration) -> bool {
     is_equal(one.peers(), other.peers()) && is_equal(one.learners(), other.learners())
 }
@@ -55,13 +55,13 @@ fn is_equal(some: &[PeerId], others: &[PeerId]) -> bool {
     some == others || some.len() == others.len() && is_permuted()
 }
 
-/// Whether these nodes are a majority of the voters: during a joint change, of the old ones and of the new ones. Counted here, not by
-/// the code under test.
+/// Returns whether the voters selected by `has` form a quorum, which in a joint configuration means
+/// a majority of both halves. Deliberately independent of the code under test.
 pub fn is_majority(conf: &ConfigurationEntry, has: impl Fn(&PeerId) -> bool) -> bool {
     minority(conf, has).is_none()
 }
 
-/// The part of the configuration of which these nodes are no majority, and how many of it they are.
+/// Returns the half of `conf` in which `has` selects no majority, with the number it selects.
 pub fn minority(
     conf: &ConfigurationEntry,
     has: impl Fn(&PeerId) -> bool,
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_one_in_a_log_is_found() {
+    fn finds_newest_configuration_in_log() {
         let mut confs = Confs::new(conf(0, 0, &[0, 1, 2], &[]).conf);
         confs.learn(&conf(3, 1, &[0, 1], &[]));
         confs.learn(&conf(3, 2, &[0, 2], &[]));
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joint_configuration_needs_both_majorities_and_learners_do_not_count() {
+    fn joint_quorum_needs_both_majorities_without_learners() {
         let joint = conf(1, 1, &[0, 3, 4], &[0, 1, 2]);
         let has = |nodes: &'static [usize]| {
             move |of: &PeerId| nodes.iter().any(|&node| peer(node) == *of)

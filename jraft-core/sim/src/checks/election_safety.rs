@@ -1,4 +1,4 @@
-//! I-1: at most one node ever leads a term, and it has the durable votes of a majority of each configuration.
+//! I-1: each term has at most one leader, elected by the durable votes of a quorum.
 
 use std::collections::BTreeMap;
 
@@ -7,40 +7,40 @@ use jraft_core::storage::Term;
 
 use super::confs::minority;
 use super::facts::Facts;
-use super::look::Look;
-use super::{Check, Seen, Verdict};
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
 
-/// Who led which term.
+/// Checks I-1. Holds the leader of each term.
 #[derive(Default)]
 pub struct ElectionSafety(BTreeMap<Term, usize>);
 
 impl Check for ElectionSafety {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        let Seen::Looked { node, inside } = seen else { return Ok(()) };
-        if !inside.role().is_leader_like() {
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        let Observation::Inspected { node, view } = observation else { return Ok(()) };
+        if !view.role().is_leader_like() {
             return Ok(());
         }
-        let term = inside.term();
+        let term = view.term();
         match self.0.get(&term) {
             Some(first) if first == node => Ok(()),
-            Some(first) => Err(format!("I-1: {first} and {node} both lead term {term}")),
+            Some(first) => Err(format!("I-1: nodes {first} and {node} both lead term {term}")),
             None => {
                 self.0.insert(term, *node);
-                is_elected(*node, *inside, facts)
+                is_elected(*node, *view, facts)
             }
         }
     }
 }
 
-fn is_elected(node: usize, inside: &dyn Look, facts: &Facts) -> Verdict {
-    let (term, me) = (inside.term(), &facts.peers[node]);
+fn is_elected(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+    let (term, me) = (view.term(), &facts.peers[node]);
     let voted = |peer: &PeerId| {
         let voter = facts.node_of(peer);
         voter.is_some_and(|voter| facts.nodes[voter].record.lock().was_durable(term, me))
     };
-    match minority(inside.conf(), voted) {
+    match minority(view.conf(), voted) {
         Some((count, part)) => Err(format!(
-            "I-1: node {node} leads term {term} with durable votes of {count} of {part}"
+            "I-1: node {node} leads term {term} with durable votes from only {count} of {part}"
         )),
         None => Ok(()),
     }
@@ -50,7 +50,7 @@ fn is_elected(node: usize, inside: &dyn Look, facts: &Facts) -> Verdict {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_breaks};
+    use super::super::support::{Fake, World, assert_violates};
     use super::*;
 
     fn leader(term: u64) -> Fake {
@@ -58,32 +58,32 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_has_a_majority_which_may_go_on() {
+    fn allows_leader_whose_voters_changed_term() {
         let mut world = World::new(ElectionSafety::default());
         world.meta(0, 3, Some(0));
         world.meta(2, 3, Some(0));
         world.meta(2, 4, None);
-        world.look(0, &leader(3)).unwrap();
-        world.look(0, &leader(3)).unwrap();
+        world.inspect(0, &leader(3)).unwrap();
+        world.inspect(0, &leader(3)).unwrap();
         world.meta(1, 4, Some(1));
         world.meta(2, 4, Some(1));
-        world.look(1, &leader(4)).unwrap();
+        world.inspect(1, &leader(4)).unwrap();
     }
 
     #[test]
-    fn two_leaders_are_found() {
+    fn detects_two_leaders() {
         let mut world = World::new(ElectionSafety::default());
         world.meta(0, 3, Some(0));
         world.meta(2, 3, Some(0));
-        world.look(0, &leader(3)).unwrap();
-        assert_breaks(&world.look(1, &leader(3)), "I-1");
+        world.inspect(0, &leader(3)).unwrap();
+        assert_violates(&world.inspect(1, &leader(3)), "I-1");
     }
 
     #[test]
-    fn a_leader_of_a_minority_is_found() {
+    fn detects_leader_without_quorum() {
         let mut world = World::new(ElectionSafety::default());
         world.meta(0, 3, Some(0));
         world.meta(2, 3, Some(1));
-        assert_breaks(&world.look(0, &leader(3)), "I-1");
+        assert_violates(&world.inspect(0, &leader(3)), "I-1");
     }
 }

@@ -1,5 +1,5 @@
-//! What the checks know of the world: each node as it was when it was last looked at, its disk, and the truth about what is
-//! committed.
+//! The state shared by the checks: each node as last inspected, its disk, and the committed
+//! entries.
 
 use std::sync::Arc;
 
@@ -9,78 +9,79 @@ use jraft_core::storage::{LogId, LogIndex, RaftMeta, Term};
 use jraft_core::{NodeOptions, PeerId};
 use parking_lot::Mutex;
 
-use super::Seen;
+use super::Observation;
 use super::confs::Confs;
-use super::look::Look;
-use super::record::{Copied, Mark, Record};
+use super::node_view::NodeView;
+use super::record::{DiskCopy, Fingerprint, Record};
 
-/// A node, as it was when it was last looked at.
+/// A node's state when it was last inspected.
 pub struct NodeFacts {
-    /// Whether a process of it runs.
+    /// Whether its process is running.
     pub up: bool,
-    /// Rises with every start.
+    /// Incremented at every start.
     pub epoch: u64,
     /// Its role.
     pub role: Role,
-    /// Its term; kept over its death.
+    /// Its term, retained after the process exits.
     pub term: Term,
-    /// Whom it voted for in that term.
+    /// Its vote in that term.
     pub voted_for: Option<PeerId>,
     /// The leader it knew.
     pub leader: Option<PeerId>,
-    /// Since when it has led its term, if it leads.
+    /// When it became leader of its term, if it is the leader.
     pub led_since: Option<u64>,
     /// The last entry of its log.
     pub last: LogId,
     /// Its commit index; zero after a start.
     pub committed: LogIndex,
-    /// What its state machine has applied; zero after a start.
+    /// Its applied index; zero after a start.
     pub applied: LogIndex,
     /// Its disk.
     pub record: Arc<Mutex<Record>>,
-    /// Its disk was damaged: Raft answers for nothing that it forgot.
-    pub forgetful: bool,
-    /// When its clock jumped last, in the time of the world.
+    /// Whether its disk was wiped or corrupted. Raft guarantees nothing about the lost data.
+    pub lost_data: bool,
+    /// The simulated time of its last clock jump.
     pub jumped_at: Option<u64>,
 }
 
-/// An entry that is committed.
+/// A committed entry.
 #[derive(Clone, Copy, Debug)]
-pub struct Truth {
+pub struct CommittedEntry {
     /// The entry.
     pub id: LogId,
-    /// The term of the leader that committed it, as far as it was seen: the lowest.
-    pub by: Term,
-    /// Its mark, once somebody applied it.
-    pub mark: Option<Mark>,
-    /// A hash of the state after it, as the first state machine reported that applied it.
+    /// The lowest term in which it was observed to be committed.
+    pub commit_term: Term,
+    /// Its fingerprint, once a state machine has applied it.
+    pub fingerprint: Option<Fingerprint>,
+    /// The state hash reported by the first state machine that applied it.
     pub state: u64,
 }
 
-/// See the [module](self).
+/// What the checks know about the simulated group.
 pub struct Facts {
-    /// Nanoseconds of the world.
+    /// The simulated time, in nanoseconds.
     pub now: u64,
     /// The options of the nodes.
     pub options: NodeOptions,
-    /// No machine loses power.
+    /// Whether crashes only kill processes, without power loss.
     pub kills_only: bool,
-    /// The names of the nodes.
+    /// The peer ID of each node.
     pub peers: Vec<PeerId>,
-    /// The configurations that logs hold.
+    /// The configurations in the logs.
     pub confs: Confs,
     /// The nodes.
     pub nodes: Vec<NodeFacts>,
-    /// By index, from 1 on: what is committed.
-    pub committed: Vec<Truth>,
-    /// When the last message arrives that was sent before the faults ended. On one connection it delays all behind it.
+    /// The committed entries, starting at index 1.
+    pub committed: Vec<CommittedEntry>,
+    /// When the last message sent during the fault phase arrives. It delays later messages on its
+    /// connection.
     pub quiet_at: u64,
-    /// Members were given up without a change that the log holds.
-    pub gave_up: bool,
+    /// Whether a configuration was forced, bypassing the log.
+    pub conf_forced: bool,
 }
 
 impl Facts {
-    /// Nodes that were never started, and all vote.
+    /// Creates the facts for voters that have not started yet.
     pub fn new(options: NodeOptions, peers: Vec<PeerId>, records: Vec<Arc<Mutex<Record>>>) -> Self {
         let node = |record| NodeFacts {
             up: false,
@@ -94,7 +95,7 @@ impl Facts {
             committed: LogIndex::ZERO,
             applied: LogIndex::ZERO,
             record,
-            forgetful: false,
+            lost_data: false,
             jumped_at: None,
         };
         let nodes = records.into_iter().map(node).collect();
@@ -109,105 +110,111 @@ impl Facts {
             nodes,
             committed: Vec::new(),
             quiet_at: 0,
-            gave_up: false,
+            conf_forced: false,
         }
     }
 
-    /// Which node has this name.
+    /// Returns the number of the node with this peer ID.
     pub fn node_of(&self, peer: &PeerId) -> Option<usize> {
         self.peers.iter().position(|known| known == peer)
     }
 
-    /// The term of an entry that no power loss can take from this node.
+    /// Returns the term of the node's entry at `index`, if that entry is durable.
     pub fn durable_term(&self, node: usize, index: LogIndex) -> Option<Term> {
         self.nodes[node].record.lock().durable_term(index)
     }
 
-    /// Term and vote that no power loss can take from it.
+    /// Returns the node's durable term and vote.
     pub fn durable_meta(&self, node: usize) -> RaftMeta {
         self.nodes[node].record.lock().durable_meta()
     }
 
-    /// The term of that.
+    /// Returns the node's durable term.
     pub fn durable_meta_term(&self, node: usize) -> Term {
         self.nodes[node].record.lock().durable_meta_term()
     }
 
-    /// Whether a node holds an entry so that no power loss can take it, as far as its disk can be blamed on the node.
+    /// Returns whether the node has `id` durably, or is exempt because of data loss or disabled
+    /// fsync.
     pub fn holds(&self, node: usize, id: LogId) -> bool {
-        !self.is_answerable()
-            || self.nodes[node].forgetful
+        !self.guarantees_durability()
+            || self.nodes[node].lost_data
             || self.holds_durably(&mut self.nodes[node].record.lock(), id)
     }
 
-    /// Whether an entry is on a disk for good: in the log, or in a snapshot.
+    /// Returns whether `id` is durable in the log or covered by a durable snapshot.
     pub fn holds_durably(&self, disk: &mut Record, id: LogId) -> bool {
         disk.durable_term(id.index) == Some(id.term)
             || id.index < disk.durable_snapshot().index
-                && self.truth(id.index).is_some_and(|truth| truth.id == id)
+                && self.committed_at(id.index).is_some_and(|entry| entry.id == id)
     }
 
-    /// Whether nodes promise what the account of their disks holds: not if they were told not to sync and may lose power.
-    pub const fn is_answerable(&self) -> bool {
+    /// Returns whether acknowledged writes must be durable. They need not be if fsync is disabled
+    /// and power can fail.
+    pub const fn guarantees_durability(&self) -> bool {
         self.options.raft.sync || self.kills_only
     }
 
-    /// The disk of a node is an empty one now. Its next process is a stranger with an old name.
-    fn emptied(&mut self, node: usize) {
+    /// Resets a node whose disk was wiped. Its next process reuses the peer ID without any state.
+    fn wipe(&mut self, node: usize) {
         let facts = &mut self.nodes[node];
-        (facts.term, facts.voted_for, facts.forgetful) = (Term::ZERO, None, true);
-        facts.record.lock().replaced(Copied::default());
+        (facts.term, facts.voted_for, facts.lost_data) = (Term::ZERO, None, true);
+        facts.record.lock().replaced(DiskCopy::default());
     }
 
-    /// From now on no machine loses power: nodes that do not sync answer for what they have flushed.
-    pub fn only_kills(&mut self) {
+    /// Declares that no machine will lose power, so flushed writes are durable even without fsync.
+    pub fn assume_no_power_loss(&mut self) {
         if !self.options.raft.sync {
             self.kills_only = true;
             self.nodes.iter().for_each(|node| node.record.lock().kills_only());
         }
     }
 
-    /// A hash of the state after the entry at `index`, as state machines have reported it; `None` if no entry of a user is among
-    /// those up to there.
+    /// Returns the reported state hash after `index`, or `None` if no user entry up to there was
+    /// applied.
     pub fn state_at(&self, index: LogIndex) -> Option<u64> {
         let upto = self.committed.len().min(index.0 as usize);
-        let newest = self.committed[..upto].iter().rev().find(|truth| truth.mark.is_some());
-        newest.map(|truth| truth.state)
+        let newest = self.committed[..upto].iter().rev().find(|entry| entry.fingerprint.is_some());
+        newest.map(|entry| entry.state)
     }
 
-    /// What is committed at an index.
-    pub fn truth(&self, index: LogIndex) -> Option<&Truth> {
+    /// Returns the committed entry at `index`.
+    pub fn committed_at(&self, index: LogIndex) -> Option<&CommittedEntry> {
         self.committed.get((index.0 as usize).checked_sub(1)?)
     }
 
-    /// The newest configuration up to `index` in the log of a node.
-    pub fn newest_conf(&self, inside: &dyn Look, index: LogIndex) -> &ConfigurationEntry {
-        self.confs.newest(index, |id| match inside.term_of(id.index) {
+    /// Returns the newest configuration up to `index` in a node's log.
+    pub fn newest_conf(&self, view: &dyn NodeView, index: LogIndex) -> &ConfigurationEntry {
+        self.confs.newest(index, |id| match view.term_of(id.index) {
             // It was compacted, so it was committed.
-            None if id.index < inside.first_log() => self.is_committed(id),
+            None if id.index < view.first_log() => self.is_committed(id),
             term => term == Some(id.term),
         })
     }
 
-    /// The configuration that judges the entry at `index` in the log of a node.
-    pub fn conf_at<'a>(&'a self, inside: &'a dyn Look, index: LogIndex) -> &'a ConfigurationEntry {
-        let newest = inside.conf();
-        if newest.id.index <= index { newest } else { self.newest_conf(inside, index) }
+    /// Returns the configuration whose quorum commits the entry at `index` in a node's log.
+    pub fn conf_at<'a>(
+        &'a self,
+        view: &'a dyn NodeView,
+        index: LogIndex,
+    ) -> &'a ConfigurationEntry {
+        let newest = view.conf();
+        if newest.id.index <= index { newest } else { self.newest_conf(view, index) }
     }
 
-    /// The configuration that was in force after the committed entry at `index`.
+    /// Returns the configuration in effect after the committed entry at `index`.
     pub fn committed_conf(&self, index: LogIndex) -> &ConfigurationEntry {
         self.confs.newest(index, |id| self.is_committed(id))
     }
 
     fn is_committed(&self, id: LogId) -> bool {
-        self.truth(id.index).is_some_and(|truth| truth.id == id)
+        self.committed_at(id.index).is_some_and(|entry| entry.id == id)
     }
 
-    /// Takes over what was seen, after the checks have judged it.
-    pub(super) fn take_over(&mut self, seen: &Seen<'_>) {
-        match seen {
-            Seen::Started { node, epoch } => {
+    /// Applies an observation that has passed the checks.
+    pub(super) fn update(&mut self, observation: &Observation<'_>) {
+        match observation {
+            Observation::Started { node, epoch } => {
                 let node = &mut self.nodes[*node];
                 (node.up, node.epoch) = (true, *epoch);
                 (node.role, node.leader) = (Role::Uninitialized, None);
@@ -215,71 +222,77 @@ impl Facts {
                 (node.last, node.voted_for, node.led_since) = (LogId::NONE, None, None);
                 node.record.lock().started();
             }
-            Seen::Died { node } => self.nodes[*node].up = false,
-            Seen::Emptied { node } => self.emptied(*node),
-            Seen::GoesOn => self.gave_up = true,
-            Seen::Looked { node, inside } => self.looked(*node, *inside),
-            Seen::Applies { node, mark, state } => {
-                self.nodes[*node].applied = mark.id.index;
-                let truth = self.committed.get_mut(mark.id.index.0 as usize - 1);
-                if let Some(truth) = truth.filter(|truth| truth.mark.is_none()) {
-                    (truth.mark, truth.state) = (Some(*mark), *state);
+            Observation::Exited { node } => self.nodes[*node].up = false,
+            Observation::Wiped { node } => self.wipe(*node),
+            Observation::ForcedConfiguration => self.conf_forced = true,
+            Observation::Inspected { node, view } => self.inspect(*node, *view),
+            Observation::Applies { node, fingerprint, state } => {
+                self.nodes[*node].applied = fingerprint.id.index;
+                let entry = self.committed.get_mut(fingerprint.id.index.0 as usize - 1);
+                if let Some(entry) = entry.filter(|entry| entry.fingerprint.is_none()) {
+                    (entry.fingerprint, entry.state) = (Some(*fingerprint), *state);
                 }
             }
-            Seen::Loads { node, last, .. } => self.nodes[*node].applied = last.index,
-            Seen::Jumps { node } => self.nodes[*node].jumped_at = Some(self.now),
-            Seen::Appends { entries, .. } => {
+            Observation::Loads { node, last, .. } => self.nodes[*node].applied = last.index,
+            Observation::ClockJumps { node } => self.nodes[*node].jumped_at = Some(self.now),
+            Observation::Appends { entries, .. } => {
                 let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);
                 confs.for_each(|conf| self.confs.learn(&conf));
             }
-            Seen::Core { .. }
-            | Seen::Calm
-            | Seen::Healed
-            | Seen::Hears { .. }
-            | Seen::Answers { .. }
-            | Seen::Answered { .. }
-            | Seen::Compacts { .. }
-            | Seen::Resets { .. }
-            | Seen::Publishes { .. }
-            | Seen::Sends { .. }
-            | Seen::Tells { .. }
-            | Seen::Truncates { .. }
-            | Seen::Refused { .. } => {}
+            Observation::HealthyQuorum { .. }
+            | Observation::StableLeader
+            | Observation::Healed
+            | Observation::Receives { .. }
+            | Observation::Responds { .. }
+            | Observation::ResponseReceived { .. }
+            | Observation::Compacts { .. }
+            | Observation::Resets { .. }
+            | Observation::Publishes { .. }
+            | Observation::Sends { .. }
+            | Observation::TimeDelivered { .. }
+            | Observation::Truncates { .. }
+            | Observation::ConnectionRefused { .. } => {}
         }
     }
 
-    fn looked(&mut self, node: usize, inside: &dyn Look) {
-        let conf = inside.conf();
-        // The end of a snapshot is no entry that holds a configuration.
-        if conf.id.index > inside.snapshot().index && self.confs.get(conf.id).is_none() {
+    fn inspect(&mut self, node: usize, view: &dyn NodeView) {
+        let conf = view.conf();
+        // A configuration loaded from a snapshot carries the snapshot's last ID, which need not be
+        // a configuration entry.
+        if conf.id.index > view.snapshot().index && self.confs.get(conf.id).is_none() {
             self.confs.learn(conf);
         }
         let from = self.nodes[node].committed;
-        for index in from.next().0..=inside.committed().0 {
-            let Some(term) = inside.term_of(LogIndex(index)) else { continue };
-            let (id, by) = (LogId::new(LogIndex(index), term), inside.term());
+        for index in from.next().0..=view.committed().0 {
+            let Some(term) = view.term_of(LogIndex(index)) else { continue };
+            let (id, commit_term) = (LogId::new(LogIndex(index), term), view.term());
             let known = self.committed.len() as u64;
             match self.committed.get_mut(index as usize - 1) {
-                Some(truth) => truth.by = truth.by.min(by),
+                Some(entry) => entry.commit_term = entry.commit_term.min(commit_term),
                 None if known + 1 == index => {
-                    self.committed.push(Truth { id, by, mark: None, state: 0 });
+                    self.committed.push(CommittedEntry {
+                        id,
+                        commit_term,
+                        fingerprint: None,
+                        state: 0,
+                    });
                 }
                 None => {}
             }
         }
         let facts = &mut self.nodes[node];
-        let goes_on = facts.role.is_leader_like() && facts.term == inside.term();
-        let since = facts.led_since.filter(|_| goes_on).unwrap_or(self.now);
-        facts.led_since = inside.role().is_leader_like().then_some(since);
-        facts.role = inside.role();
-        facts.term = inside.term();
-        if facts.voted_for.as_ref() != inside.voted_for() {
-            facts.voted_for = inside.voted_for().cloned();
+        let still_leads = facts.role.is_leader_like() && facts.term == view.term();
+        let since = facts.led_since.filter(|_| still_leads).unwrap_or(self.now);
+        facts.led_since = view.role().is_leader_like().then_some(since);
+        facts.role = view.role();
+        facts.term = view.term();
+        if facts.voted_for.as_ref() != view.voted_for() {
+            facts.voted_for = view.voted_for().cloned();
         }
-        if facts.leader.as_ref() != inside.leader() {
-            facts.leader = inside.leader().cloned();
+        if facts.leader.as_ref() != view.leader() {
+            facts.leader = view.leader().cloned();
         }
-        facts.last = inside.last_log();
-        facts.committed = inside.committed();
+        facts.last = view.last_log();
+        facts.committed = view.committed();
     }
 }

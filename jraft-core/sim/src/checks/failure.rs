@@ -1,66 +1,69 @@
-//! I-14: a node whose disk failed says so, and promises nothing and commits nothing any more.
+//! I-14: after a disk failure, a node enters the error state and stops acknowledging and
+//! committing.
 //!
-//! What it had decided before may still be on its way out: an answer counts if its request came after the failure.
+//! Responses decided before the failure may still be sent, so only requests that arrived after it
+//! count.
 
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::status::Role;
 
 use super::facts::Facts;
-use super::look::Look;
-use super::{Check, Seen, Verdict};
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
 
-/// So long may a node run, in nanoseconds, between being told that its disk failed and having failed itself.
-const LIMIT: u64 = 300_000_000;
-/// A node that is not looked at for longer does not run.
-const LONGEST_STEP: u64 = 50_000_000;
+/// Maximum running time between a disk error and the error state, in nanoseconds.
+const MAX_DETECTION_DELAY: u64 = 300_000_000;
+/// A longer gap between inspections means that the node was paused.
+const MAX_STEP: u64 = 50_000_000;
 
 #[derive(Clone, Default)]
-struct Life {
-    /// When it was first seen to have failed.
+struct Process {
+    /// When it was first observed in the error state.
     failed_at: Option<u64>,
-    /// How long it has run since it was told that its disk failed.
+    /// Its running time since it received the disk error.
     unaware: u64,
-    looked_at: u64,
+    inspected_at: u64,
 }
 
-/// See the [module](self).
-pub struct Failure(Vec<Life>);
+/// Checks I-14.
+pub struct Failure(Vec<Process>);
 
 impl Failure {
-    /// For so many nodes.
+    /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![Life::default(); nodes])
+        Self(vec![Process::default(); nodes])
     }
 
-    fn looked(&mut self, node: usize, inside: &dyn Look, facts: &Facts) -> Verdict {
-        let life = &mut self.0[node];
-        if inside.role() == Role::Error {
+    fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+        let process = &mut self.0[node];
+        if view.role() == Role::Error {
             let before = facts.nodes[node].committed;
-            if life.failed_at.is_some() && inside.committed() > before {
-                let now = inside.committed();
+            if process.failed_at.is_some() && view.committed() > before {
+                let now = view.committed();
                 return Err(format!(
-                    "I-14: node {node} has failed, and commits {now} after {before}"
+                    "I-14: failed node {node} advanced its commit index from {before} to {now}"
                 ));
             }
-            life.failed_at.get_or_insert(facts.now);
-        } else if inside.role().is_active() && facts.nodes[node].record.lock().told() {
-            if life.failed_at.is_some() {
-                return Err(format!("I-14: node {node} lives again after it had failed"));
+            process.failed_at.get_or_insert(facts.now);
+        } else if view.role().is_active() && facts.nodes[node].record.lock().failure_reported() {
+            if process.failed_at.is_some() {
+                return Err(format!("I-14: node {node} left the error state without a restart"));
             }
-            life.unaware += (facts.now - life.looked_at.min(facts.now)).min(LONGEST_STEP);
-            if life.unaware > LIMIT {
-                return Err(format!("I-14: node {node} goes on with a disk that failed"));
+            process.unaware += (facts.now - process.inspected_at.min(facts.now)).min(MAX_STEP);
+            if process.unaware > MAX_DETECTION_DELAY {
+                return Err(format!("I-14: node {node} kept running after a disk failure"));
             }
         }
-        life.looked_at = facts.now;
+        process.inspected_at = facts.now;
         Ok(())
     }
 
-    /// A promise leaves, whose request came then; its own request, if it is no answer.
-    fn promises(&self, node: usize, came: u64, what: &str) -> Verdict {
+    /// Checks an outgoing message. `received_at` is when its request arrived, or the current time
+    /// if it is not a response.
+    fn check_send(&self, node: usize, received_at: u64, kind: &str) -> Verdict {
         match self.0[node].failed_at {
-            Some(failed) if came > failed => {
-                Err(format!("I-14: node {node} has failed, and sends {what}"))
+            Some(failed) if received_at > failed => {
+                Err(format!("I-14: failed node {node} sent {kind}"))
             }
             _ => Ok(()),
         }
@@ -68,28 +71,30 @@ impl Failure {
 }
 
 impl Check for Failure {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        match seen {
-            Seen::Started { node, .. } => {
-                self.0[*node] = Life { looked_at: facts.now, ..Life::default() };
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match observation {
+            Observation::Started { node, .. } => {
+                self.0[*node] = Process { inspected_at: facts.now, ..Process::default() };
                 Ok(())
             }
-            Seen::Looked { node, inside } => self.looked(*node, *inside, facts),
-            Seen::Sends { node, request: RaftRequest::RequestVote(request) }
+            Observation::Inspected { node, view } => self.inspect(*node, *view, facts),
+            Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
             {
-                self.promises(*node, facts.now, "a RequestVote")
+                self.check_send(*node, facts.now, "a RequestVote")
             }
-            Seen::Answers { node, heard, answer: RaftResponse::RequestVote(answer), .. }
-                if answer.granted =>
-            {
-                self.promises(*node, *heard, "a vote")
-            }
-            Seen::Answers { node, heard, answer: RaftResponse::AppendEntries(answer), .. }
-                if answer.success =>
-            {
-                self.promises(*node, *heard, "an acceptance")
-            }
+            Observation::Responds {
+                node,
+                received_at,
+                response: RaftResponse::RequestVote(response),
+                ..
+            } if response.granted => self.check_send(*node, *received_at, "a vote"),
+            Observation::Responds {
+                node,
+                received_at,
+                response: RaftResponse::AppendEntries(response),
+                ..
+            } if response.success => self.check_send(*node, *received_at, "an acknowledgement"),
             _ => Ok(()),
         }
     }
@@ -99,7 +104,7 @@ impl Check for Failure {
 mod tests {
     use jraft_core::storage::StorageError;
 
-    use super::super::support::{Fake, World, accepted, append, assert_breaks, vote, voted};
+    use super::super::support::{Fake, World, accepted, append, assert_violates, vote, voted};
     use super::*;
 
     fn follower() -> Fake {
@@ -114,67 +119,67 @@ mod tests {
         let mut record = world.facts.nodes[0].record.lock();
         let broken = Err(StorageError::Other("broken".into()));
         record.log_synced(1, &broken);
-        record.tells(&broken);
+        record.report_result(&broken);
     }
 
     #[test]
-    fn what_was_decided_before_may_leave() {
+    fn allows_responses_decided_before_failure() {
         let (mut world, request) = (World::new(Failure::new(3)), append(1, 3, (0, 0), &[]));
         world.start(0).unwrap();
-        world.hears(0, &request).unwrap();
-        world.look(0, &failed()).unwrap();
+        world.receives(0, &request).unwrap();
+        world.inspect(0, &failed()).unwrap();
         world.wait(1);
-        world.answers(0, &request, &accepted(3)).unwrap();
-        world.answers(0, &append(1, 3, (0, 0), &[3]), &accepted(3)).unwrap();
+        world.responds(0, &request, &accepted(3)).unwrap();
+        world.responds(0, &append(1, 3, (0, 0), &[3]), &accepted(3)).unwrap();
     }
 
     #[test]
-    fn promises_of_the_failed_are_found() {
+    fn detects_acknowledgements_after_failure() {
         let mut world = World::new(Failure::new(3));
         let (beat, ask) = (append(1, 3, (0, 0), &[]), vote(1, 4, (0, 0), false));
-        world.look(0, &failed()).unwrap();
+        world.inspect(0, &failed()).unwrap();
         world.wait(1);
-        world.hears(0, &beat).unwrap();
-        world.hears(0, &ask).unwrap();
-        assert_breaks(&world.answers(0, &beat, &accepted(3)), "I-14");
-        assert_breaks(&world.answers(0, &ask, &voted(4, true)), "I-14");
-        assert_breaks(&world.sends(0, &vote(0, 4, (0, 0), false)), "I-14");
-        world.answers(0, &ask, &voted(4, false)).unwrap();
+        world.receives(0, &beat).unwrap();
+        world.receives(0, &ask).unwrap();
+        assert_violates(&world.responds(0, &beat, &accepted(3)), "I-14");
+        assert_violates(&world.responds(0, &ask, &voted(4, true)), "I-14");
+        assert_violates(&world.sends(0, &vote(0, 4, (0, 0), false)), "I-14");
+        world.responds(0, &ask, &voted(4, false)).unwrap();
         world.start(0).unwrap();
-        world.hears(0, &beat).unwrap();
-        world.answers(0, &beat, &accepted(3)).unwrap();
+        world.receives(0, &beat).unwrap();
+        world.responds(0, &beat, &accepted(3)).unwrap();
     }
 
     #[test]
-    fn who_does_not_notice_is_found_but_not_who_sleeps() {
+    fn detects_ignored_failure_excluding_pauses() {
         let mut world = World::new(Failure::new(3));
         world.start(0).unwrap();
         break_disk(&world);
         world.wait(60_000);
-        world.look(0, &follower()).unwrap();
+        world.inspect(0, &follower()).unwrap();
         for _ in 0..5 {
             world.wait(50);
-            world.look(0, &follower()).unwrap();
+            world.inspect(0, &follower()).unwrap();
         }
         world.wait(50);
-        assert_breaks(&world.look(0, &follower()), "I-14");
+        assert_violates(&world.inspect(0, &follower()), "I-14");
     }
 
     #[test]
-    fn who_commits_after_a_failure_is_found() {
+    fn detects_commit_after_failure() {
         let mut world = World::new(Failure::new(3));
-        world.look(0, &Fake::new(Role::Leader, 3, &[3; 9]).committed(4)).unwrap();
+        world.inspect(0, &Fake::new(Role::Leader, 3, &[3; 9]).committed(4)).unwrap();
         let failed = Fake::new(Role::Error, 3, &[3; 9]);
-        world.look(0, &failed.clone().committed(5)).unwrap();
-        world.look(0, &failed.clone().committed(5)).unwrap();
-        assert_breaks(&world.look(0, &failed.committed(6)), "I-14");
+        world.inspect(0, &failed.clone().committed(5)).unwrap();
+        world.inspect(0, &failed.clone().committed(5)).unwrap();
+        assert_violates(&world.inspect(0, &failed.committed(6)), "I-14");
     }
 
     #[test]
-    fn who_lives_again_is_found() {
+    fn detects_leaving_error_state() {
         let mut world = World::new(Failure::new(3));
         break_disk(&world);
-        world.look(0, &failed()).unwrap();
-        assert_breaks(&world.look(0, &follower()), "I-14");
+        world.inspect(0, &failed()).unwrap();
+        assert_violates(&world.inspect(0, &follower()), "I-14");
     }
 }

@@ -1,65 +1,70 @@
-//! I-32: nobody stands for election who has just heard of a leader, unless that leader hands over or its machine refuses connections.
+//! I-32: a node with recent leader contact does not campaign, unless the leader transfers
+//! leadership or its host refuses connections.
 //!
-//! Judged by the time of the world. A node's clock may run 1.3 times as fast, so three quarters of an election timeout are what
-//! it must have waited; if its clock jumped since, nothing is known.
+//! The check uses simulated global time. A node's clock may run 1.3 times as fast, so it must have
+//! waited three quarters of an election timeout. The check is skipped if its clock has jumped since
+//! the contact.
 
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
-use super::{Check, Seen, Verdict};
+use super::{Check, Observation, Verdict};
 
 #[derive(Clone, Copy, Default)]
-struct Life {
-    /// When the newest request came that it accepted from a leader.
+struct Process {
+    /// When the latest accepted request from a leader arrived.
     contact: Option<u64>,
-    /// When it was told to stand at once, or that the process of a peer has ended.
-    told: Option<u64>,
+    /// When it last received TimeoutNow or had a connection refused.
+    hinted_at: Option<u64>,
 }
 
-/// See the [module](self).
-pub struct FreshLeader(Vec<Life>);
+/// Checks I-32 for candidates.
+pub struct FreshLeader(Vec<Process>);
 
 impl FreshLeader {
-    /// For so many nodes.
+    /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![Life::default(); nodes])
+        Self(vec![Process::default(); nodes])
     }
 
-    fn stands(&self, node: usize, what: &str, facts: &Facts) -> Verdict {
-        let Life { contact, told } = self.0[node];
+    fn check_campaign(&self, node: usize, kind: &str, facts: &Facts) -> Verdict {
+        let Process { contact, hinted_at } = self.0[node];
         let timeout = facts.options.election_timeout_ms * 1_000_000;
-        let told = told.is_some_and(|told| facts.now - told < 2 * timeout);
-        let Some(contact) = contact.filter(|_| !told) else { return Ok(()) };
+        let hinted_at = hinted_at.is_some_and(|hinted_at| facts.now - hinted_at < 2 * timeout);
+        let Some(contact) = contact.filter(|_| !hinted_at) else { return Ok(()) };
         if !is_fresh(node, contact, facts) {
             return Ok(());
         }
         let micros = (facts.now - contact) / 1000;
-        Err(format!("I-32: node {node} sends a {what} {micros} us after it heard of a leader"))
+        Err(format!("I-32: node {node} sent a {kind} only {micros} us after leader contact"))
     }
 }
 
-/// Whether a leader of whom a node heard then must still count as alive for it.
+/// Returns whether `node` must still consider a leader alive that contacted it at time `contact`.
 pub fn is_fresh(node: usize, contact: u64, facts: &Facts) -> bool {
     let timeout = facts.options.election_timeout_ms * 1_000_000;
     facts.now - contact < timeout / 4 * 3 && facts.nodes[node].jumped_at < Some(contact)
 }
 
 impl Check for FreshLeader {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        match seen {
-            Seen::Started { node, .. } => self.0[*node] = Life::default(),
-            Seen::Hears { node, request: RaftRequest::TimeoutNow(_) } => {
-                self.0[*node].told = Some(facts.now);
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match observation {
+            Observation::Started { node, .. } => self.0[*node] = Process::default(),
+            Observation::Receives { node, request: RaftRequest::TimeoutNow(_) } => {
+                self.0[*node].hinted_at = Some(facts.now);
             }
-            Seen::Refused { node } => self.0[*node].told = Some(facts.now),
-            Seen::Answers { node, heard, answer: RaftResponse::AppendEntries(answer), .. }
-                if answer.success =>
-            {
+            Observation::ConnectionRefused { node } => self.0[*node].hinted_at = Some(facts.now),
+            Observation::Responds {
+                node,
+                received_at,
+                response: RaftResponse::AppendEntries(response),
+                ..
+            } if response.success => {
                 let contact = &mut self.0[*node].contact;
-                *contact = Some(*heard).max(*contact);
+                *contact = Some(*received_at).max(*contact);
             }
-            Seen::Sends { node, request: request @ RaftRequest::RequestVote(_) } => {
-                return self.stands(*node, request.name(), facts);
+            Observation::Sends { node, request: request @ RaftRequest::RequestVote(_) } => {
+                return self.check_campaign(*node, request.name(), facts);
             }
             _ => {}
         }
@@ -69,39 +74,39 @@ impl Check for FreshLeader {
 
 #[cfg(test)]
 mod tests {
-    use super::super::support::{World, accepted, append, assert_breaks, timeout_now, vote};
+    use super::super::support::{World, accepted, append, assert_violates, timeout_now, vote};
     use super::*;
 
-    /// Node 0 has heard of a leader 100 ms ago, and has just answered.
+    /// Node 0 received a heartbeat 100 ms ago and has just responded.
     fn world() -> World<FreshLeader> {
         let (mut world, beat) = (World::new(FreshLeader::new(3)), append(1, 3, (0, 0), &[]));
         world.wait(5_000);
-        world.hears(0, &beat).unwrap();
+        world.receives(0, &beat).unwrap();
         world.wait(100);
-        world.answers(0, &beat, &accepted(3)).unwrap();
+        world.responds(0, &beat, &accepted(3)).unwrap();
         world
     }
 
     #[test]
-    fn after_a_timeout_or_a_hint_a_node_may_stand() {
-        let mut patient = world();
-        patient.wait(650);
-        patient.sends(0, &vote(0, 4, (0, 0), true)).unwrap();
-        let mut told = world();
-        told.hears(0, &timeout_now(1, 3)).unwrap();
-        told.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
+    fn allows_campaign_after_timeout_or_hint() {
+        let mut timed_out = world();
+        timed_out.wait(650);
+        timed_out.sends(0, &vote(0, 4, (0, 0), true)).unwrap();
+        let mut hinted_at = world();
+        hinted_at.receives(0, &timeout_now(1, 3)).unwrap();
+        hinted_at.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
         let mut other = world();
         other.sends(2, &vote(2, 4, (0, 0), true)).unwrap();
     }
 
     #[test]
-    fn haste_is_found() {
+    fn detects_premature_campaign() {
         for pre_vote in [true, false] {
             let mut world = world();
             world.wait(649);
             let request = vote(0, 4, (0, 0), pre_vote);
-            assert_breaks(&world.sends(0, &request), "I-32");
-            world.see(&Seen::Jumps { node: 0 }).unwrap();
+            assert_violates(&world.sends(0, &request), "I-32");
+            world.observe(&Observation::ClockJumps { node: 0 }).unwrap();
             world.sends(0, &request).unwrap();
         }
     }

@@ -1,5 +1,5 @@
-//! I-41: the time of a routed group never goes back, is the same for all state machines at the same entry, and is not ahead of all clocks that
-//! nobody has set wrong.
+//! I-41: the time of a forwarding group never decreases, is the same on all state machines at the
+//! same entry, and is not ahead of every correct clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,46 +8,52 @@ use jraft_core::GroupTime;
 use jraft_core::storage::LogIndex;
 
 use super::facts::Facts;
-use super::{Check, Seen, Verdict};
+use super::{Check, Observation, Verdict};
 
-/// A leader knows another clock as exactly as messages are quick, and some are seconds late.
-const INEXACT: Duration = Duration::from_secs(10);
+/// A leader's estimate of another clock is off by the message delay, which can be seconds.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(10);
 
-/// See the [module](self).
+/// Checks I-41.
 pub struct GroupTimes {
-    /// What the first state machine heard at each entry.
-    told: BTreeMap<LogIndex, GroupTime>,
-    /// What the state machine of each node heard last.
+    /// The time first delivered at each entry.
+    by_index: BTreeMap<LogIndex, GroupTime>,
+    /// The time last delivered to each node's state machine.
     last: Vec<GroupTime>,
 }
 
 impl GroupTimes {
-    /// For so many nodes.
+    /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self { told: BTreeMap::new(), last: vec![GroupTime(0); nodes] }
+        Self { by_index: BTreeMap::new(), last: vec![GroupTime(0); nodes] }
     }
 }
 
 impl Check for GroupTimes {
-    fn see(&mut self, seen: &Seen<'_>, _: &Facts) -> Verdict {
-        let (node, at, time, latest) = match seen {
-            Seen::Started { node, .. } => {
+    fn observe(&mut self, observation: &Observation<'_>, _: &Facts) -> Verdict {
+        let (node, at, time, latest) = match observation {
+            Observation::Started { node, .. } => {
                 self.last[*node] = GroupTime(0);
                 return Ok(());
             }
-            Seen::Tells { node, at, time, latest } => (*node, *at, *time, *latest),
+            Observation::TimeDelivered { node, at, time, latest } => (*node, *at, *time, *latest),
             _ => return Ok(()),
         };
         let before = std::mem::replace(&mut self.last[node], time);
         if time < before {
-            return Err(format!("I-41: at {at} node {node} hears {time}, before it was {before}"));
+            return Err(format!(
+                "I-41: the time on node {node} decreased from {before} to {time} at {at}"
+            ));
         }
-        let first = *self.told.entry(at.index).or_insert(time);
+        let first = *self.by_index.entry(at.index).or_insert(time);
         if time != first {
-            return Err(format!("I-41: at {at} node {node} hears {time}, others heard {first}"));
+            return Err(format!(
+                "I-41: the time at {at} is {time} on node {node}, but {first} on others"
+            ));
         }
-        if time > latest + INEXACT {
-            return Err(format!("I-41: at {at} it is {time}, no right clock is beyond {latest}"));
+        if time > latest + CLOCK_TOLERANCE {
+            return Err(format!(
+                "I-41: the time at {at} is {time}, but no correct clock is past {latest}"
+            ));
         }
         Ok(())
     }
@@ -55,32 +61,32 @@ impl Check for GroupTimes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::support::{World, assert_breaks, id};
+    use super::super::support::{World, assert_violates, id};
     use super::*;
 
-    fn tells(world: &mut World<GroupTimes>, node: usize, index: u64, time: u64) -> Verdict {
+    fn deliver(world: &mut World<GroupTimes>, node: usize, index: u64, time: u64) -> Verdict {
         let (at, latest) = (id(index, 1), GroupTime(100_000));
-        world.see(&Seen::Tells { node, at, time: GroupTime(time), latest })
+        world.observe(&Observation::TimeDelivered { node, at, time: GroupTime(time), latest })
     }
 
     #[test]
-    fn all_hear_the_same_time_again_after_a_restart() {
+    fn allows_same_times_after_restart() {
         let mut world = World::new(GroupTimes::new(3));
         for node in [0, 1, 0] {
             world.start(node).unwrap();
-            tells(&mut world, node, 2, 7).unwrap();
-            tells(&mut world, node, 3, 7).unwrap();
-            tells(&mut world, node, 4, 9).unwrap();
+            deliver(&mut world, node, 2, 7).unwrap();
+            deliver(&mut world, node, 3, 7).unwrap();
+            deliver(&mut world, node, 4, 9).unwrap();
         }
     }
 
     #[test]
-    fn a_time_that_goes_back_or_differs_or_runs_away_is_found() {
+    fn detects_decreasing_diverging_or_future_time() {
         let mut world = World::new(GroupTimes::new(3));
-        tells(&mut world, 0, 2, 7).unwrap();
-        assert_breaks(&tells(&mut world, 1, 2, 8), "I-41");
-        assert_breaks(&tells(&mut world, 0, 3, 6), "I-41");
-        tells(&mut world, 0, 4, 110_000).unwrap();
-        assert_breaks(&tells(&mut world, 0, 5, 110_001), "I-41");
+        deliver(&mut world, 0, 2, 7).unwrap();
+        assert_violates(&deliver(&mut world, 1, 2, 8), "I-41");
+        assert_violates(&deliver(&mut world, 0, 3, 6), "I-41");
+        deliver(&mut world, 0, 4, 110_000).unwrap();
+        assert_violates(&deliver(&mut world, 0, 5, 110_001), "I-41");
     }
 }

@@ -1,6 +1,7 @@
-//! I-36: a leader does not send a second snapshot to a node that has installed one, as long as it hears that node.
+//! I-36: a leader does not send a second snapshot to a responsive node that has installed one.
 //!
-//! It must keep what the node needs next. It need not if the plan limits how much it keeps for one node.
+//! It must retain the entries that the node needs next, unless the plan limits per-peer log
+//! retention.
 
 use std::collections::BTreeMap;
 
@@ -8,32 +9,32 @@ use jraft_core::rpc::message::{InstallSnapshotRequest, RaftRequest, RaftResponse
 use jraft_core::storage::{LogId, Term};
 
 use super::facts::Facts;
-use super::look::Look;
-use super::{Check, Seen, Verdict};
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
 
-/// A leader has sent a node a snapshot.
+/// A snapshot that a leader has sent to a node.
 struct Install {
     term: Term,
     last: LogId,
-    /// When the leader heard the node last.
-    heard: u64,
-    /// The node has installed it, and the leader knows.
+    /// When the leader last received a response from the node.
+    last_contact: u64,
+    /// Whether the leader knows that the install succeeded.
     done: bool,
 }
 
-/// See the [module](self). By leader and follower. Only as long as the leader hears the node.
+/// Checks I-36. Holds the installs of responsive nodes, keyed by leader and follower.
 #[derive(Default)]
 pub struct Installs(BTreeMap<(usize, usize), Install>);
 
-/// What a leader keeps for a node at least, in bytes, if this check counts.
-const KEPT: u64 = 16 << 20;
+/// The check applies only if per-peer log retention is at least this many bytes.
+const MIN_RETENTION: u64 = 16 << 20;
 
 impl Installs {
     fn answered(
         &mut self,
         node: usize,
         request: &RaftRequest,
-        answer: &RaftResponse,
+        response: &RaftResponse,
         facts: &Facts,
     ) {
         let (peer, term, last) = match request {
@@ -44,58 +45,60 @@ impl Installs {
             _ => return,
         };
         let Some(peer) = facts.node_of(peer) else { return };
-        self.forget_silent(node, peer, facts);
+        self.forget_unresponsive(node, peer, facts);
         if let Some(known) = self.0.get_mut(&(node, peer)).filter(|known| known.term == term) {
-            known.heard = facts.now;
-            let took = matches!(answer, RaftResponse::InstallSnapshot(answer) if answer.success);
+            known.last_contact = facts.now;
+            let took =
+                matches!(response, RaftResponse::InstallSnapshot(response) if response.success);
             known.done |= took && last == Some(known.last);
         }
     }
 
-    /// A leader need not keep anything for a node that does not answer.
-    fn forget_silent(&mut self, node: usize, peer: usize, facts: &Facts) {
-        let patience = facts.options.election_timeout_ms * 1_000_000;
+    /// Drops the install of an unresponsive node, for which the leader need not retain entries.
+    fn forget_unresponsive(&mut self, node: usize, peer: usize, facts: &Facts) {
+        let timeout = facts.options.election_timeout_ms * 1_000_000;
         let jumped = facts.nodes[node].jumped_at.unwrap_or_default();
         self.0.retain(|key, known| {
-            *key != (node, peer) || facts.now - known.heard <= patience && jumped <= known.heard
+            *key != (node, peer)
+                || facts.now - known.last_contact <= timeout && jumped <= known.last_contact
         });
     }
 
-    /// Nor for a node that is no member for a while.
-    fn forget_removed(&mut self, node: usize, inside: &dyn Look, facts: &Facts) {
+    /// Drops the installs of nodes that the leader no longer replicates to.
+    fn forget_removed(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
         let mut members = Vec::new();
-        inside.each_peer(&mut |to| members.extend(facts.node_of(to.peer)));
+        view.each_peer(&mut |to| members.extend(facts.node_of(to.peer)));
         self.0.retain(|(leader, peer), _| *leader != node || members.contains(peer));
     }
 
     fn sends(&mut self, node: usize, install: &InstallSnapshotRequest, facts: &Facts) -> Verdict {
         let (term, last) = (install.term, install.last.id);
         let Some(peer) = facts.node_of(&install.peer) else { return Ok(()) };
-        self.forget_silent(node, peer, facts);
-        let new = Install { term, last, heard: facts.now, done: false };
+        self.forget_unresponsive(node, peer, facts);
+        let new = Install { term, last, last_contact: facts.now, done: false };
         let Some(old) = self.0.insert((node, peer), new) else { return Ok(()) };
-        let counts = facts.options.raft.log_retention_for_peer_bytes >= KEPT;
-        if !old.done || old.term != term || !counts || facts.nodes[peer].forgetful {
+        let counts = facts.options.raft.log_retention_for_peer_bytes >= MIN_RETENTION;
+        if !old.done || old.term != term || !counts || facts.nodes[peer].lost_data {
             return Ok(());
         }
         let old = old.last;
         Err(format!(
-            "I-36: leader {node} sends {peer} a snapshot up to {last}, after one up to {old}"
+            "I-36: leader {node} sent node {peer} a snapshot up to {last} after one up to {old}"
         ))
     }
 }
 
 impl Check for Installs {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        match seen {
-            Seen::Looked { node, inside } if !self.0.is_empty() => {
-                self.forget_removed(*node, *inside, facts);
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match observation {
+            Observation::Inspected { node, view } if !self.0.is_empty() => {
+                self.forget_removed(*node, *view, facts);
             }
-            Seen::Started { node, .. } => self.0.retain(|(leader, _), _| leader != node),
-            Seen::Answered { node, request, answer } => {
-                self.answered(*node, request, answer, facts);
+            Observation::Started { node, .. } => self.0.retain(|(leader, _), _| leader != node),
+            Observation::ResponseReceived { node, request, response } => {
+                self.answered(*node, request, response, facts);
             }
-            Seen::Sends { node, request: RaftRequest::InstallSnapshot(install) } => {
+            Observation::Sends { node, request: RaftRequest::InstallSnapshot(install) } => {
                 return self.sends(*node, install, facts);
             }
             _ => {}
@@ -106,10 +109,10 @@ impl Check for Installs {
 
 #[cfg(test)]
 mod tests {
-    use super::super::support::{World, accepted, append, assert_breaks, install, installed};
+    use super::super::support::{World, accepted, append, assert_violates, install, installed};
     use super::*;
 
-    /// Node 0 has installed a snapshot of leader 1.
+    /// Node 0 has installed a snapshot from leader 1.
     fn world() -> World<Installs> {
         let mut world = World::new(Installs::default());
         let request = install(1, 3, (7, 2));
@@ -119,30 +122,30 @@ mod tests {
         world
     }
 
-    fn answered(world: &mut World<Installs>, request: &RaftRequest, answer: &RaftResponse) {
-        world.see(&Seen::Answered { node: 1, request, answer }).unwrap();
+    fn answered(world: &mut World<Installs>, request: &RaftRequest, response: &RaftResponse) {
+        world.observe(&Observation::ResponseReceived { node: 1, request, response }).unwrap();
     }
 
     #[test]
-    fn a_second_snapshot_is_found() {
+    fn detects_second_snapshot() {
         let mut world = world();
         for _ in 0..5 {
             world.wait(900);
             answered(&mut world, &append(1, 3, (7, 2), &[3]), &accepted(3));
         }
-        assert_breaks(&world.sends(1, &install(1, 3, (9, 2))), "I-36");
+        assert_violates(&world.sends(1, &install(1, 3, (9, 2))), "I-36");
         world.sends(1, &install(1, 4, (9, 2))).unwrap();
     }
 
     #[test]
-    fn a_node_that_was_silent_may_need_another_one() {
+    fn allows_second_snapshot_after_lost_contact() {
         let mut world = world();
         world.wait(1_001);
         world.sends(1, &install(1, 3, (9, 2))).unwrap();
     }
 
     #[test]
-    fn a_node_that_was_silent_meanwhile_may_need_another_one() {
+    fn allows_second_snapshot_after_lost_contact_during_install() {
         let mut world = World::new(Installs::default());
         let request = install(1, 3, (7, 2));
         world.sends(1, &request).unwrap();
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_excuses_the_leader() {
+    fn allows_second_snapshot_with_low_retention() {
         let mut world = world();
         world.facts.options.raft.log_retention_for_peer_bytes = 1000;
         world.sends(1, &install(1, 3, (9, 2))).unwrap();

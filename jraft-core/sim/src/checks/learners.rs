@@ -1,49 +1,51 @@
-//! I-20, in part: a learner never stands for election and never leads. That it counts in no quorum is what
-//! [`super::election_safety`] and [`super::commit_rule`] see: they count voters only.
+//! I-20, in part: a learner never campaigns or leads.
+//!
+//! [`super::election_safety`] and [`super::commit_rule`] count only voters, which checks that
+//! learners are in no quorum.
 
 use jraft_core::PeerId;
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
 
 use super::facts::Facts;
-use super::look::Look;
-use super::{Check, Seen, Verdict};
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
 
-/// See the [module](self). For each node, whether it was a learner when it was last looked at.
+/// Checks I-20. Holds whether each node was a learner when last inspected.
 pub struct Learners(Vec<bool>);
 
 impl Learners {
-    /// For so many nodes.
+    /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
         Self(vec![false; nodes])
     }
 
-    fn looked(&mut self, node: usize, inside: &dyn Look, facts: &Facts) -> Verdict {
-        self.0[node] = is_learner(&facts.peers[node], inside);
-        let role = inside.role();
+    fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+        self.0[node] = is_learner(&facts.peers[node], view);
+        let role = view.role();
         if self.0[node] && (role == Role::Candidate || role.is_leader_like()) {
-            return Err(format!("I-20: node {node}, a learner, is a {role} of {}", inside.term()));
+            return Err(format!("I-20: learner {node} is a {role} in term {}", view.term()));
         }
         Ok(())
     }
 }
 
-fn is_learner(peer: &PeerId, inside: &dyn Look) -> bool {
-    let conf = inside.conf();
+fn is_learner(peer: &PeerId, view: &dyn NodeView) -> bool {
+    let conf = view.conf();
     let parts = || [&conf.conf, &conf.old_conf].into_iter();
     parts().any(|part| part.learners().contains(peer))
         && !parts().any(|part| part.peers().contains(peer))
 }
 
 impl Check for Learners {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        match seen {
-            Seen::Started { node, .. } => self.0[*node] = false,
-            Seen::Looked { node, inside } => return self.looked(*node, *inside, facts),
-            Seen::Sends { node, request: request @ RaftRequest::RequestVote(_) }
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match observation {
+            Observation::Started { node, .. } => self.0[*node] = false,
+            Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
+            Observation::Sends { node, request: request @ RaftRequest::RequestVote(_) }
                 if self.0[*node] =>
             {
-                return Err(format!("I-20: node {node}, a learner, sends a {}", request.name()));
+                return Err(format!("I-20: learner {node} sent a {}", request.name()));
             }
             _ => {}
         }
@@ -56,10 +58,10 @@ mod tests {
     use jraft_core::members::{Configuration, ConfigurationEntry};
     use jraft_core::storage::LogId;
 
-    use super::super::support::{Fake, World, assert_breaks, peer, vote};
+    use super::super::support::{Fake, World, assert_violates, peer, vote};
     use super::*;
 
-    /// Of three nodes the first learns; or votes still, in the old configuration.
+    /// Node 0 is a learner. With `votes_still`, it is also a voter in the old configuration.
     fn fake(role: Role, votes_still: bool) -> Fake {
         let conf = Configuration::new(vec![peer(1), peer(2)], vec![peer(0)]);
         let old = if votes_still { vec![peer(0), peer(1)] } else { Vec::new() };
@@ -69,23 +71,23 @@ mod tests {
     }
 
     #[test]
-    fn voters_stand_and_learners_follow() {
+    fn allows_voters_to_campaign() {
         let mut world = World::new(Learners::new(3));
-        world.look(0, &fake(Role::Follower, false)).unwrap();
-        world.look(1, &fake(Role::Leader, false)).unwrap();
+        world.inspect(0, &fake(Role::Follower, false)).unwrap();
+        world.inspect(1, &fake(Role::Leader, false)).unwrap();
         world.sends(1, &vote(1, 4, (0, 0), true)).unwrap();
-        world.look(0, &fake(Role::Candidate, true)).unwrap();
+        world.inspect(0, &fake(Role::Candidate, true)).unwrap();
         world.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
     }
 
     #[test]
-    fn learners_that_stand_are_found() {
+    fn detects_campaigning_learner() {
         for role in [Role::Candidate, Role::Leader, Role::Transferring] {
             let mut world = World::new(Learners::new(3));
-            assert_breaks(&world.look(0, &fake(role, false)), "I-20");
+            assert_violates(&world.inspect(0, &fake(role, false)), "I-20");
         }
         let mut world = World::new(Learners::new(3));
-        world.look(0, &fake(Role::Follower, false)).unwrap();
-        assert_breaks(&world.sends(0, &vote(0, 4, (0, 0), true)), "I-20");
+        world.inspect(0, &fake(Role::Follower, false)).unwrap();
+        assert_violates(&world.sends(0, &vote(0, 4, (0, 0), true)), "I-20");
     }
 }

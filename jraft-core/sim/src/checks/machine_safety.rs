@@ -1,50 +1,54 @@
-//! I-5: all state machines apply the same entries, in order, each once in a life, and leave none out.
+//! I-5: all state machines apply the same entries in order, without gaps, and once per process.
 //!
-//! Only entries of users are shown, and nobody says which those are. So an entry counts as left out when others applied it,
-//! sooner or later.
+//! Only user entries are applied, and the check does not know which entries those are. An entry
+//! therefore counts as skipped if any other node applies it, earlier or later.
 
 use super::facts::Facts;
-use super::record::Mark;
-use super::{Check, Seen, Verdict};
+use super::record::Fingerprint;
+use super::{Check, Observation, Verdict};
 
-/// See the [module](self).
+/// Checks I-5.
 pub struct MachineSafety;
 
 impl Check for MachineSafety {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        let Seen::Applies { node, mark, state } = seen else { return Ok(()) };
-        let id = mark.id;
-        let Some(truth) = facts.truth(id.index).filter(|truth| truth.id == id) else {
-            let known = facts.truth(id.index).map(|truth| truth.id);
-            return Err(format!("I-5: node {node} applies {id}, committed there is {known:?}"));
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        let Observation::Applies { node, fingerprint, state } = observation else { return Ok(()) };
+        let id = fingerprint.id;
+        let Some(entry) = facts.committed_at(id.index).filter(|entry| entry.id == id) else {
+            let known = facts.committed_at(id.index).map(|entry| entry.id);
+            return Err(format!(
+                "I-5: node {node} applied {id}, but the committed entry is {known:?}"
+            ));
         };
-        if truth.mark.is_some_and(|known| known != *mark) {
-            return Err(format!("I-5: node {node} applies another {id} than others did"));
+        if entry.fingerprint.is_some_and(|known| known != *fingerprint) {
+            return Err(format!("I-5: node {node} applied a different entry {id} than others"));
         }
-        leaves_none_out(*node, mark, facts)?;
-        if truth.mark.is_some() {
-            if truth.state == *state {
+        check_no_gap(*node, fingerprint, facts)?;
+        if entry.fingerprint.is_some() {
+            if entry.state == *state {
                 return Ok(());
             }
             return Err(format!(
-                "I-5: node {node} is in another state after {id} than others were"
+                "I-5: the state of node {node} after {id} differs from that of others"
             ));
         }
         match facts.nodes.iter().position(|other| other.applied >= id.index) {
-            Some(other) => Err(format!("I-5: node {node} applies {id}, which {other} left out")),
+            Some(other) => {
+                Err(format!("I-5: node {node} applied {id}, which node {other} skipped"))
+            }
             None => Ok(()),
         }
     }
 }
 
-fn leaves_none_out(node: usize, mark: &Mark, facts: &Facts) -> Verdict {
-    let (index, applied) = (mark.id.index, facts.nodes[node].applied);
+fn check_no_gap(node: usize, fingerprint: &Fingerprint, facts: &Facts) -> Verdict {
+    let (index, applied) = (fingerprint.id.index, facts.nodes[node].applied);
     if index <= applied {
-        return Err(format!("I-5: node {node} applies {index} after {applied}"));
+        return Err(format!("I-5: node {node} applied {index} after {applied}"));
     }
     let between = &facts.committed[applied.0 as usize..index.prev().0 as usize];
-    match between.iter().find(|truth| truth.mark.is_some()) {
-        Some(left) => Err(format!("I-5: node {node} applies {index} and leaves {} out", left.id)),
+    match between.iter().find(|entry| entry.fingerprint.is_some()) {
+        Some(left) => Err(format!("I-5: node {node} applied {index} but skipped {}", left.id)),
         None => Ok(()),
     }
 }
@@ -53,46 +57,46 @@ fn leaves_none_out(node: usize, mark: &Mark, facts: &Facts) -> Verdict {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_breaks, mark};
+    use super::super::support::{Fake, World, assert_violates, fingerprint};
     use super::*;
 
     /// Three committed entries.
     fn world() -> World<MachineSafety> {
         let mut world = World::new(MachineSafety);
-        world.look(0, &Fake::new(Role::Leader, 2, &[1, 1, 2]).committed(3)).unwrap();
+        world.inspect(0, &Fake::new(Role::Leader, 2, &[1, 1, 2]).committed(3)).unwrap();
         world
     }
 
-    fn applies(world: &mut World<MachineSafety>, node: usize, mark: Mark) -> Verdict {
-        world.see(&Seen::Applies { node, mark, state: mark.hash })
+    fn applies(world: &mut World<MachineSafety>, node: usize, fingerprint: Fingerprint) -> Verdict {
+        world.observe(&Observation::Applies { node, fingerprint, state: fingerprint.hash })
     }
 
     #[test]
-    fn everybody_applies_the_same_again_after_a_restart() {
+    fn allows_reapplying_after_restart() {
         let mut world = world();
         for node in [0, 1, 0] {
             world.start(node).unwrap();
-            applies(&mut world, node, mark(2, 1, "a")).unwrap();
-            applies(&mut world, node, mark(3, 2, "b")).unwrap();
+            applies(&mut world, node, fingerprint(2, 1, "a")).unwrap();
+            applies(&mut world, node, fingerprint(3, 2, "b")).unwrap();
         }
     }
 
     #[test]
-    fn what_is_not_committed_or_not_the_same_is_found() {
+    fn detects_uncommitted_or_different_entry() {
         let mut world = world();
-        applies(&mut world, 0, mark(2, 1, "a")).unwrap();
-        assert_breaks(&applies(&mut world, 1, mark(2, 1, "b")), "I-5");
-        assert_breaks(&applies(&mut world, 1, mark(2, 2, "a")), "I-5");
-        assert_breaks(&applies(&mut world, 1, mark(4, 2, "a")), "I-5");
+        applies(&mut world, 0, fingerprint(2, 1, "a")).unwrap();
+        assert_violates(&applies(&mut world, 1, fingerprint(2, 1, "b")), "I-5");
+        assert_violates(&applies(&mut world, 1, fingerprint(2, 2, "a")), "I-5");
+        assert_violates(&applies(&mut world, 1, fingerprint(4, 2, "a")), "I-5");
     }
 
     #[test]
-    fn twice_and_left_out_is_found() {
+    fn detects_duplicated_and_skipped_entries() {
         let mut world = world();
-        applies(&mut world, 0, mark(2, 1, "a")).unwrap();
-        assert_breaks(&applies(&mut world, 0, mark(2, 1, "a")), "I-5");
-        assert_breaks(&applies(&mut world, 1, mark(3, 2, "b")), "I-5");
-        applies(&mut world, 0, mark(3, 2, "b")).unwrap();
-        assert_breaks(&applies(&mut world, 1, mark(1, 1, "c")), "I-5");
+        applies(&mut world, 0, fingerprint(2, 1, "a")).unwrap();
+        assert_violates(&applies(&mut world, 0, fingerprint(2, 1, "a")), "I-5");
+        assert_violates(&applies(&mut world, 1, fingerprint(3, 2, "b")), "I-5");
+        applies(&mut world, 0, fingerprint(3, 2, "b")).unwrap();
+        assert_violates(&applies(&mut world, 1, fingerprint(1, 1, "c")), "I-5");
     }
 }

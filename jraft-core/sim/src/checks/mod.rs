@@ -1,6 +1,7 @@
-//! The checks of the invariants, a small file for each one or for a few that belong together. `tests/sim/INVARIANTS.md` lists them.
+//! The invariant checks, one module per invariant or related group. `tests/sim/INVARIANTS.md` lists
+//! them.
 //!
-//! They look at a node after each poll of one of its tasks, and whenever a message leaves it.
+//! The checks inspect a node after each poll of one of its tasks and whenever it sends a message.
 
 pub mod acceptance;
 pub mod append_only;
@@ -16,15 +17,14 @@ pub mod facts;
 pub mod failure;
 pub mod fresh_leader;
 pub mod group_time;
-pub mod hand_over;
 pub mod installs;
 pub mod learners;
 pub mod linear;
 pub mod log_matching;
-pub mod look;
 pub mod machine_safety;
 pub mod membership;
 pub mod new_term;
+pub mod node_view;
 pub mod order;
 pub mod pre_votes;
 pub mod progress;
@@ -34,6 +34,7 @@ pub mod replication;
 pub mod snapshots;
 #[cfg(test)]
 mod support;
+pub mod transfer;
 pub mod truncation;
 pub mod votes;
 pub mod write_order;
@@ -43,79 +44,82 @@ use jraft_core::members::ConfigurationEntry;
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
 
-use self::coverage::Scout;
+use self::coverage::CoverageTracker;
 use self::facts::Facts;
-use self::look::Look;
-use self::record::Mark;
+use self::node_view::NodeView;
+use self::record::Fingerprint;
 
-/// An event that the checks judge. The [`Facts`] still show the state before the event.
-pub enum Seen<'a> {
-    /// A process of a node starts.
+/// An event passed to the checks. The [`Facts`] still describe the state before it.
+pub enum Observation<'a> {
+    /// A node's process starts.
     Started {
         /// The node.
         node: usize,
-        /// 1 for its first process, 2 for the next one.
+        /// The number of the process, starting at 1.
         epoch: u64,
     },
-    /// The process of a node ended: by a crash, or in good order.
-    Died {
+    /// A node's process crashed or shut down.
+    Exited {
         /// The node.
         node: usize,
     },
-    /// A node that is down lost its disk, and has an empty one now.
-    Emptied {
+    /// The disk of a stopped node was replaced with an empty one.
+    Wiped {
         /// The node.
         node: usize,
     },
-    /// Most members are lost, and the others are told to go on without them. That is no step of Raft.
-    GoesOn,
-    /// The machine of a peer refused a connection of this node, or seemed to: the process there may have ended.
-    Refused {
+    /// A new configuration is forced on the survivors of a quorum loss. This is outside Raft's
+    /// guarantees.
+    ForcedConfiguration,
+    /// A connection from this node was refused, or appeared to be, so the peer's process may have
+    /// exited.
+    ConnectionRefused {
         /// The node.
         node: usize,
     },
-    /// A node was looked at: after a poll, or before a promise leaves.
-    Looked {
+    /// A node was inspected, after a poll or before a deferred message is sent.
+    Inspected {
         /// The node.
         node: usize,
-        /// What it decides with now.
-        inside: &'a dyn Look,
+        /// Its current in-memory state.
+        view: &'a dyn NodeView,
     },
-    /// A request leaves a node.
+    /// A node sends a request.
     Sends {
         /// The node.
         node: usize,
         /// The request.
         request: &'a RaftRequest,
     },
-    /// A request reaches a node.
-    Hears {
+    /// A node receives a request.
+    Receives {
         /// The node.
         node: usize,
         /// The request.
         request: &'a RaftRequest,
     },
-    /// The answer to a request leaves a node.
-    Answers {
+    /// A node sends a response.
+    Responds {
         /// The node.
         node: usize,
         /// The request.
         request: &'a RaftRequest,
-        /// When the request arrived, in simulated nanoseconds. The answer may leave much later, when the disk is ready.
-        heard: u64,
-        /// The answer.
-        answer: &'a RaftResponse,
+        /// When the request arrived, in simulated nanoseconds. The response may be sent much later,
+        /// after an fsync.
+        received_at: u64,
+        /// The response.
+        response: &'a RaftResponse,
     },
-    /// The answer to a request has reached the node that sent it.
-    Answered {
-        /// That node.
+    /// A node receives the response to its request.
+    ResponseReceived {
+        /// The node.
         node: usize,
         /// The request.
         request: &'a RaftRequest,
-        /// The answer.
-        answer: &'a RaftResponse,
+        /// The response.
+        response: &'a RaftResponse,
     },
-    /// Entries are handed to the disk of a node.
+    /// A node submits entries to its log storage.
     Appends {
         /// The node.
         node: usize,
@@ -124,125 +128,129 @@ pub enum Seen<'a> {
         /// The entries.
         entries: &'a [LogEntry],
     },
-    /// A node forgets the end of its log.
+    /// A node truncates the end of its log.
     Truncates {
         /// The node.
         node: usize,
-        /// The last entry that stays.
+        /// The last retained index.
         last_kept: LogIndex,
     },
-    /// A node forgets the beginning of its log: a snapshot holds that.
+    /// A node compacts the prefix of its log that a snapshot covers.
     Compacts {
         /// The node.
         node: usize,
-        /// The first entry that stays.
+        /// The first retained index.
         first_kept: LogIndex,
     },
-    /// A node forgets all of its log, which goes on behind a snapshot.
+    /// A node discards its whole log, which restarts after a snapshot.
     Resets {
         /// The node.
         node: usize,
         /// The index of the next entry.
         next: LogIndex,
     },
-    /// The state machine of a node applies an entry of a user.
+    /// A node's state machine applies a user entry.
     Applies {
         /// The node.
         node: usize,
         /// The entry.
-        mark: Mark,
-        /// A hash of its state after that.
+        fingerprint: Fingerprint,
+        /// A hash of the resulting state.
         state: u64,
     },
-    /// The state machine of a node hears the time of its group.
-    Tells {
+    /// A node's state machine receives the group time.
+    TimeDelivered {
         /// The node.
         node: usize,
-        /// At this entry.
+        /// The entry that carries the time.
         at: LogId,
-        /// The time.
+        /// The group time.
         time: GroupTime,
-        /// What the latest clock shows now that nobody has set wrong.
+        /// The latest current reading among the clocks that were not skewed.
         latest: GroupTime,
     },
-    /// A node has a new snapshot.
+    /// A node publishes a snapshot.
     Publishes {
         /// The node.
         node: usize,
-        /// The last entry that it holds, and the members after that.
+        /// Its last included entry and the configuration at that entry.
         last: &'a ConfigurationEntry,
         /// A hash of the state in its files.
         state: u64,
-        /// It comes from a leader.
+        /// Whether it was received from a leader.
         installed: bool,
     },
-    /// The state machine of a node has replaced its state by that of a snapshot.
+    /// A node's state machine has loaded a snapshot.
     Loads {
         /// The node.
         node: usize,
-        /// The last entry that the snapshot holds.
+        /// The last entry included in the snapshot.
         last: LogId,
         /// A hash of the new state.
         state: u64,
     },
-    /// The clock of a node jumps ahead.
-    Jumps {
+    /// A node's clock jumps forward.
+    ClockJumps {
         /// The node.
         node: usize,
     },
-    /// The faults are over for a majority of the voters. These nodes are healthy and connected to each other.
-    Core {
-        /// Those nodes.
+    /// Faults have ended for a quorum of voters, which are now healthy and connected.
+    HealthyQuorum {
+        /// The nodes of that quorum.
         members: &'a [usize],
     },
-    /// That majority has a stable leader, and no message from the time of the faults is on its way any more.
-    Calm,
-    /// The faults are over for all nodes.
+    /// The healthy quorum has a stable leader, and no message from the fault phase is still in
+    /// flight.
+    StableLeader,
+    /// Faults have ended for all nodes.
     Healed,
 }
 
-/// What a check says.
+/// The result of a check. The error describes the violation.
 pub type Verdict = Result<(), String>;
 
-/// One thing that must hold.
+/// A check of one or more invariants.
 pub trait Check {
-    /// Judges what was seen, with the facts of before.
+    /// Checks an observation against the facts as they were before it.
     ///
     /// # Errors
-    /// What is wrong, beginning with the name of the invariant, as in `I-1: two leaders ...`.
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict;
+    ///
+    /// Returns the violation, prefixed with the invariant's number, as in `I-1: ...`.
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict;
 }
 
 /// All checks, and the facts that they share.
-pub struct Judge {
-    /// The facts.
+pub struct Checker {
+    /// The state shared by the checks.
     pub facts: Facts,
-    /// Counts the dangerous states that were reached.
-    pub scout: Scout,
+    /// Counts the rare states that the run reached.
+    pub tracker: CoverageTracker,
     checks: Vec<Box<dyn Check + Send>>,
 }
 
-impl Judge {
-    /// All checks.
+impl Checker {
+    /// Creates a checker with all checks.
     pub fn new(facts: Facts) -> Self {
-        Self { scout: Scout::default(), checks: all(facts.nodes.len()), facts }
+        Self { tracker: CoverageTracker::default(), checks: all(facts.nodes.len()), facts }
     }
 
-    /// Shows something to all checks, then takes it over into the facts.
+    /// Runs all checks on an observation, then updates the facts.
     ///
     /// # Errors
-    /// The first thing that is wrong.
-    pub fn see(&mut self, seen: &Seen<'_>) -> Verdict {
+    ///
+    /// Returns the first violation.
+    pub fn observe(&mut self, observation: &Observation<'_>) -> Verdict {
         for check in &mut self.checks {
-            check.see(seen, &self.facts)?;
+            check.observe(observation, &self.facts)?;
         }
-        self.scout.see(seen, &self.facts);
-        self.facts.take_over(seen);
+        self.tracker.observe(observation, &self.facts);
+        self.facts.update(observation);
         Ok(())
     }
 }
 
-/// A check of every kind, for so many nodes. Those that find the cause come before those that find the damage.
+/// Creates all checks for `nodes` nodes. Checks that detect a cause precede those that detect its
+/// effects.
 fn all(nodes: usize) -> Vec<Box<dyn Check + Send>> {
     vec![
         Box::new(recovery::Recovery::new(nodes)),
@@ -267,7 +275,7 @@ fn all(nodes: usize) -> Vec<Box<dyn Check + Send>> {
         Box::new(group_time::GroupTimes::new(nodes)),
         Box::new(bounds::Bounds::default()),
         Box::new(installs::Installs::default()),
-        Box::new(hand_over::HandOver),
+        Box::new(transfer::Transfer),
         Box::new(fresh_leader::FreshLeader::new(nodes)),
         Box::new(pre_votes::PreVotes::new(nodes)),
         Box::new(progress::Progress::default()),

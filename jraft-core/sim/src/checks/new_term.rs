@@ -1,16 +1,16 @@
-//! I-35: a node that asks for votes or leads has raised its term since it started.
+//! I-35: a node that campaigns or leads has incremented its term since it started.
 //!
-//! A node that votes for itself and dies before its entries are on the disk may have led that term already. If it stood in
-//! the same term again, it could write other entries with the same index and term.
+//! A node that voted for itself and crashed before persisting its entries may already have led that
+//! term. Campaigning in it again could produce different entries with the same index and term.
 
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
 use jraft_core::storage::Term;
 
 use super::facts::Facts;
-use super::{Check, Seen, Verdict};
+use super::{Check, Observation, Verdict};
 
-/// See the [module](self).
+/// Checks I-35.
 pub struct NewTerm;
 
 fn is_new(node: usize, term: Term, does: &str, facts: &Facts) -> Verdict {
@@ -18,21 +18,21 @@ fn is_new(node: usize, term: Term, does: &str, facts: &Facts) -> Verdict {
     if term > found {
         return Ok(());
     }
-    Err(format!("I-35: node {node} {does} in term {term}, and started with term {found}"))
+    Err(format!("I-35: node {node} {does} in term {term}, but started in term {found}"))
 }
 
 impl Check for NewTerm {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        match seen {
-            Seen::Looked { node, inside }
-                if inside.role() == Role::Candidate || inside.role().is_leader_like() =>
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match observation {
+            Observation::Inspected { node, view }
+                if view.role() == Role::Candidate || view.role().is_leader_like() =>
             {
-                is_new(*node, inside.term(), &format!("is {}", inside.role()), facts)
+                is_new(*node, view.term(), &format!("is {}", view.role()), facts)
             }
-            Seen::Sends { node, request: RaftRequest::RequestVote(request) }
+            Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
             {
-                is_new(*node, request.term, "asks for votes", facts)
+                is_new(*node, request.term, "requests votes", facts)
             }
             _ => Ok(()),
         }
@@ -43,10 +43,10 @@ impl Check for NewTerm {
 mod tests {
     use jraft_core::storage::RaftMeta;
 
-    use super::super::support::{Fake, World, assert_breaks, peer, vote};
+    use super::super::support::{Fake, World, assert_violates, peer, vote};
     use super::*;
 
-    /// Node 0 has started, and found on its disk that it voted for itself in term 3.
+    /// Node 0 has started and recovered its vote for itself in term 3.
     fn started() -> World<NewTerm> {
         let mut world = World::new(NewTerm);
         world.meta(0, 3, Some(0));
@@ -57,20 +57,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_stands_in_a_term_of_its_own() {
+    fn allows_campaign_in_new_term() {
         let mut world = started();
-        world.look(0, &Fake::new(Role::Follower, 3, &[])).unwrap();
+        world.inspect(0, &Fake::new(Role::Follower, 3, &[])).unwrap();
         world.sends(0, &vote(0, 4, (0, 0), true)).unwrap();
-        world.look(0, &Fake::new(Role::Candidate, 4, &[])).unwrap();
+        world.inspect(0, &Fake::new(Role::Candidate, 4, &[])).unwrap();
         world.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
-        world.look(0, &Fake::new(Role::Leader, 4, &[])).unwrap();
+        world.inspect(0, &Fake::new(Role::Leader, 4, &[])).unwrap();
     }
 
     #[test]
-    fn a_node_that_stands_or_leads_in_the_term_it_started_with_is_found() {
+    fn detects_campaign_in_recovered_term() {
         for role in [Role::Candidate, Role::Leader] {
-            assert_breaks(&started().look(0, &Fake::new(role, 3, &[])), "I-35");
+            assert_violates(&started().inspect(0, &Fake::new(role, 3, &[])), "I-35");
         }
-        assert_breaks(&started().sends(0, &vote(0, 3, (0, 0), false)), "I-35");
+        assert_violates(&started().sends(0, &vote(0, 3, (0, 0), false)), "I-35");
     }
 }

@@ -1,101 +1,115 @@
-//! I-6 and I-11: what only rises, and what is never greater than what.
+//! I-6 and I-11: the term and commit index never decrease, and log indexes are consistently
+//! ordered.
 //!
-//! A node may forget a term that was not durable and that it had promised nothing in; then its term falls with a restart.
+//! A restart may lower the term if that term was not durable and the node acknowledged nothing in
+//! it.
 
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::storage::{LogIndex, Term};
 
 use super::facts::Facts;
-use super::look::Look;
-use super::{Check, Seen, Verdict};
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
 
 #[derive(Clone, Default)]
-struct Life {
-    /// It was looked at already.
-    seen: bool,
-    /// Over all lives: the newest term of a promise.
-    promised: Term,
+struct Process {
+    /// Whether the current process has been inspected.
+    inspected: bool,
+    /// The highest term of any vote or acknowledgement, across restarts.
+    acknowledged: Term,
 }
 
-/// See the [module](self).
-pub struct Order(Vec<Life>);
+/// Checks I-6 and I-11.
+pub struct Order(Vec<Process>);
 
 impl Order {
-    /// For so many nodes.
+    /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![Life::default(); nodes])
+        Self(vec![Process::default(); nodes])
     }
 
-    fn looked(&mut self, node: usize, inside: &dyn Look, facts: &Facts) -> Verdict {
+    fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
         let before = &facts.nodes[node];
-        let life = &mut self.0[node];
-        let least = if std::mem::replace(&mut life.seen, true) {
+        let process = &mut self.0[node];
+        let least = if std::mem::replace(&mut process.inspected, true) {
             before.term
         } else {
-            before.record.lock().durable_meta_term().max(life.promised)
+            before.record.lock().durable_meta_term().max(process.acknowledged)
         };
-        let (term, committed) = (inside.term(), inside.committed());
+        let (term, committed) = (view.term(), view.committed());
         if term < least {
-            return Err(format!("I-6: the term of node {node} falls from {least} to {term}"));
+            return Err(format!("I-6: the term of node {node} decreased from {least} to {term}"));
         }
         if committed < before.committed {
             let was = before.committed;
             return Err(format!(
-                "I-6: the commit index of node {node} falls from {was} to {committed}"
+                "I-6: the commit index of node {node} decreased from {was} to {committed}"
             ));
         }
-        in_order(node, inside)
+        in_order(node, view)
     }
 
-    fn promises(&mut self, node: usize, term: Term) {
-        let promised = &mut self.0[node].promised;
-        *promised = term.max(*promised);
+    fn acknowledge(&mut self, node: usize, term: Term) {
+        let acknowledged = &mut self.0[node].acknowledged;
+        *acknowledged = term.max(*acknowledged);
     }
 }
 
-fn in_order(node: usize, inside: &dyn Look) -> Verdict {
-    let (first, last, committed) = (inside.first_log(), inside.last_log(), inside.committed());
+fn in_order(node: usize, view: &dyn NodeView) -> Verdict {
+    let (first, last, committed) = (view.first_log(), view.last_log(), view.committed());
     if committed > last.index {
-        return Err(format!("I-11: node {node} committed {committed}, its log ends in {last}"));
+        return Err(format!("I-11: node {node} committed {committed}, but its log ends at {last}"));
     }
     if first == LogIndex::ZERO || first > last.index.next() || first > committed.next() {
         return Err(format!(
-            "I-11: the log of node {node} begins with {first}, committed is {committed}, last {last}"
+            "I-11: node {node} has first index {first}, commit index {committed} and last \
+             entry {last}"
         ));
     }
-    if last.term > inside.term() {
-        return Err(format!("I-11: node {node} of term {} has {last}", inside.term()));
+    if last.term > view.term() {
+        return Err(format!(
+            "I-11: node {node} in term {} has the newer entry {last}",
+            view.term()
+        ));
     }
     Ok(())
 }
 
 impl Check for Order {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        match seen {
-            Seen::Looked { node, inside } => return self.looked(*node, *inside, facts),
-            Seen::Started { node, .. } => self.0[*node].seen = false,
-            Seen::Emptied { node } => self.0[*node] = Life::default(),
-            Seen::Sends { node, request: RaftRequest::RequestVote(request) }
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match observation {
+            Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
+            Observation::Started { node, .. } => self.0[*node].inspected = false,
+            Observation::Wiped { node } => self.0[*node] = Process::default(),
+            Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
             {
-                self.promises(*node, request.term);
+                self.acknowledge(*node, request.term);
             }
-            Seen::Answers { node, request: RaftRequest::RequestVote(request), answer, .. } => {
-                let grants = matches!(answer, RaftResponse::RequestVote(vote) if vote.granted);
+            Observation::Responds {
+                node,
+                request: RaftRequest::RequestVote(request),
+                response,
+                ..
+            } => {
+                let grants = matches!(response, RaftResponse::RequestVote(vote) if vote.granted);
                 if grants && !request.pre_vote {
-                    self.promises(*node, request.term);
+                    self.acknowledge(*node, request.term);
                 }
             }
-            Seen::Answers { node, answer: RaftResponse::AppendEntries(answer), .. }
-                if answer.success =>
-            {
-                self.promises(*node, answer.term);
+            Observation::Responds {
+                node, response: RaftResponse::AppendEntries(response), ..
+            } if response.success => {
+                self.acknowledge(*node, response.term);
             }
-            Seen::Applies { node, mark, .. }
-                if self.0[*node].seen && mark.id.index > facts.nodes[*node].committed =>
+            Observation::Applies { node, fingerprint, .. }
+                if self.0[*node].inspected
+                    && fingerprint.id.index > facts.nodes[*node].committed =>
             {
-                let (applied, committed) = (mark.id.index, facts.nodes[*node].committed);
-                return Err(format!("I-11: node {node} applies {applied}, committed {committed}"));
+                let (applied, committed) = (fingerprint.id.index, facts.nodes[*node].committed);
+                return Err(format!(
+                    "I-11: node {node} applied {applied} beyond its commit index {committed}"
+                ));
             }
             _ => {}
         }
@@ -107,7 +121,7 @@ impl Check for Order {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, accepted, append, assert_breaks, mark};
+    use super::super::support::{Fake, World, accepted, append, assert_violates, fingerprint};
     use super::*;
 
     fn follower(term: u64, log: &[u64], committed: u64) -> Fake {
@@ -115,46 +129,53 @@ mod tests {
     }
 
     #[test]
-    fn what_rises_is_well_and_a_start_counts_from_the_disk() {
+    fn allows_increasing_values_and_restart_from_disk() {
         let mut world = World::new(Order::new(3));
         world.start(0).unwrap();
-        world.look(0, &follower(2, &[1, 2], 1)).unwrap();
-        world.see(&Seen::Applies { node: 0, mark: mark(1, 1, "x"), state: 1 }).unwrap();
-        world.look(0, &follower(5, &[1, 2, 3], 3)).unwrap();
+        world.inspect(0, &follower(2, &[1, 2], 1)).unwrap();
+        world
+            .observe(&Observation::Applies {
+                node: 0,
+                fingerprint: fingerprint(1, 1, "x"),
+                state: 1,
+            })
+            .unwrap();
+        world.inspect(0, &follower(5, &[1, 2, 3], 3)).unwrap();
         world.meta(0, 4, None);
         world.start(0).unwrap();
-        world.look(0, &follower(4, &[1, 2, 3], 0)).unwrap();
+        world.inspect(0, &follower(4, &[1, 2, 3], 0)).unwrap();
     }
 
     #[test]
-    fn falling_values_are_found() {
+    fn detects_decreasing_values() {
         let world = || {
             let mut world = World::new(Order::new(3));
-            world.look(0, &follower(3, &[1, 2], 2)).unwrap();
+            world.inspect(0, &follower(3, &[1, 2], 2)).unwrap();
             world
         };
-        assert_breaks(&world().look(0, &follower(2, &[1, 2], 2)), "I-6");
-        assert_breaks(&world().look(0, &follower(3, &[1, 2], 1)), "I-6");
+        assert_violates(&world().inspect(0, &follower(2, &[1, 2], 2)), "I-6");
+        assert_violates(&world().inspect(0, &follower(3, &[1, 2], 1)), "I-6");
     }
 
     #[test]
-    fn a_promised_term_survives_a_restart() {
+    fn acknowledged_term_must_survive_restart() {
         let mut world = World::new(Order::new(3));
-        world.look(0, &follower(3, &[1], 0)).unwrap();
-        world.answers(0, &append(1, 3, (1, 1), &[]), &accepted(3)).unwrap();
+        world.inspect(0, &follower(3, &[1], 0)).unwrap();
+        world.responds(0, &append(1, 3, (1, 1), &[]), &accepted(3)).unwrap();
         world.start(0).unwrap();
-        assert_breaks(&world.look(0, &follower(2, &[1], 0)), "I-6");
+        assert_violates(&world.inspect(0, &follower(2, &[1], 0)), "I-6");
     }
 
     #[test]
-    fn disorder_is_found() {
+    fn detects_misordered_indexes() {
         let mut world = World::new(Order::new(3));
-        assert_breaks(&world.look(0, &follower(3, &[1, 2], 3)), "I-11");
-        assert_breaks(&world.look(0, &follower(1, &[1, 2], 0)), "I-11");
+        assert_violates(&world.inspect(0, &follower(3, &[1, 2], 3)), "I-11");
+        assert_violates(&world.inspect(0, &follower(1, &[1, 2], 0)), "I-11");
         let compacted = Fake { first: 4, ..follower(3, &[1, 2], 2) };
-        assert_breaks(&world.look(0, &compacted), "I-11");
-        world.look(1, &follower(3, &[1, 2], 1)).unwrap();
-        let applies = Seen::Applies { node: 1, mark: mark(2, 2, "x"), state: 1 };
-        assert_breaks(&world.see(&applies), "I-11");
+        assert_violates(&world.inspect(0, &compacted), "I-11");
+        world.inspect(1, &follower(3, &[1, 2], 1)).unwrap();
+        let applies =
+            Observation::Applies { node: 1, fingerprint: fingerprint(2, 2, "x"), state: 1 };
+        assert_violates(&world.observe(&applies), "I-11");
     }
 }

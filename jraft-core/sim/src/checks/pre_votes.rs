@@ -1,7 +1,8 @@
-//! I-32, the other half: nobody encourages an election who leads, has just heard of a leader, or is ahead of the candidate's
-//! term.
+//! I-32 for voters: a node does not grant a pre-vote if it is the leader, has recent leader
+//! contact, or has a higher term than the candidate.
 //!
-//! A grant may leave a while after it was decided, so it is wrong only if it was wrong all the time since its request came.
+//! A grant may be sent some time after it was decided, so it is a violation only if it was wrong
+//! for the whole time since the request arrived.
 
 use jraft_core::PeerId;
 use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteRequest};
@@ -9,43 +10,44 @@ use jraft_core::storage::Term;
 
 use super::facts::Facts;
 use super::fresh_leader::is_fresh;
-use super::{Check, Seen, Verdict};
+use super::{Check, Observation, Verdict};
 
-/// A request for a pre-vote that is not answered yet, and the node as it was when that came.
-struct Asked {
+/// A pending pre-vote request, and the node's state when it arrived.
+struct PendingPreVote {
     at: u64,
     server: PeerId,
     term: Term,
     leads: bool,
-    /// When the newest request came that it had accepted from the leader of that term, if it knew one.
+    /// When the latest accepted request from that term's leader arrived, if it knew a leader.
     contact: Option<u64>,
 }
 
 #[derive(Default)]
-struct Life {
-    asked: Vec<Asked>,
+struct Process {
+    pending: Vec<PendingPreVote>,
     contact: Option<(u64, Term)>,
 }
 
-/// See the [module](self).
-pub struct PreVotes(Vec<Life>);
+/// Checks I-32 for pre-vote grants.
+pub struct PreVotes(Vec<Process>);
 
-/// Requests whose answers never come are forgotten in the end.
-const MOST_ASKED: usize = 64;
+/// Maximum pending requests per node. Some never get a response, so the oldest is evicted.
+const MAX_PENDING: usize = 64;
 
 impl PreVotes {
-    /// For so many nodes.
+    /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self((0..nodes).map(|_| Life::default()).collect())
+        Self((0..nodes).map(|_| Process::default()).collect())
     }
 
-    fn hears(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) {
-        let (life, me) = (&mut self.0[node], &facts.nodes[node]);
-        if life.asked.len() == MOST_ASKED {
-            life.asked.remove(0);
+    fn receives(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) {
+        let (process, me) = (&mut self.0[node], &facts.nodes[node]);
+        if process.pending.len() == MAX_PENDING {
+            process.pending.remove(0);
         }
-        let of_this_term = life.contact.filter(|(_, term)| *term == me.term && me.leader.is_some());
-        life.asked.push(Asked {
+        let of_this_term =
+            process.contact.filter(|(_, term)| *term == me.term && me.leader.is_some());
+        process.pending.push(PendingPreVote {
             at: facts.now,
             server: request.server.clone(),
             term: me.term,
@@ -54,59 +56,74 @@ impl PreVotes {
         });
     }
 
-    fn grants(&mut self, node: usize, server: &PeerId, heard: u64) -> Option<Asked> {
-        let asked = &mut self.0[node].asked;
-        let place = asked.iter().position(|one| one.at == heard && one.server == *server)?;
-        Some(asked.remove(place))
+    fn take_pending(
+        &mut self,
+        node: usize,
+        server: &PeerId,
+        received_at: u64,
+    ) -> Option<PendingPreVote> {
+        let pending = &mut self.0[node].pending;
+        let position =
+            pending.iter().position(|one| one.at == received_at && one.server == *server)?;
+        Some(pending.remove(position))
     }
 }
 
-fn may_grant(node: usize, request: &RequestVoteRequest, asked: &Asked, facts: &Facts) -> Verdict {
+fn may_grant(
+    node: usize,
+    request: &RequestVoteRequest,
+    pending: &PendingPreVote,
+    facts: &Facts,
+) -> Verdict {
     let (me, server) = (&facts.nodes[node], &request.server);
-    let wrong = |why: &str| Err(format!("I-32: node {node} grants {server} a pre-vote and {why}"));
-    if request.term < asked.term {
-        return wrong(&format!("is in term {}, not {}", asked.term, request.term));
+    let wrong =
+        |reason: &str| Err(format!("I-32: node {node} granted {server} a pre-vote but {reason}"));
+    if request.term < pending.term {
+        return wrong(&format!("is in term {}, not {}", pending.term, request.term));
     }
-    if me.term != asked.term {
+    if me.term != pending.term {
         return Ok(());
     }
-    if asked.leads && me.role.is_leader_like() {
+    if pending.leads && me.role.is_leader_like() {
         return wrong(&format!("leads term {}", me.term));
     }
-    match asked.contact {
+    match pending.contact {
         Some(contact) if me.leader.is_some() && is_fresh(node, contact, facts) => {
             let micros = (facts.now - contact) / 1000;
-            wrong(&format!("has heard of a leader {micros} us ago"))
+            wrong(&format!("had leader contact {micros} us ago"))
         }
         _ => Ok(()),
     }
 }
 
 impl Check for PreVotes {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        match seen {
-            Seen::Started { node, .. } => self.0[*node] = Life::default(),
-            Seen::Hears { node, request: RaftRequest::RequestVote(request) }
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match observation {
+            Observation::Started { node, .. } => self.0[*node] = Process::default(),
+            Observation::Receives { node, request: RaftRequest::RequestVote(request) }
                 if request.pre_vote =>
             {
-                self.hears(*node, request, facts);
+                self.receives(*node, request, facts);
             }
-            Seen::Answers { node, heard, answer: RaftResponse::AppendEntries(answer), .. }
-                if answer.success =>
-            {
+            Observation::Responds {
+                node,
+                received_at,
+                response: RaftResponse::AppendEntries(response),
+                ..
+            } if response.success => {
                 let contact = &mut self.0[*node].contact;
-                let older = contact.filter(|(_, term)| *term == answer.term).map(|(at, _)| at);
-                *contact = Some((older.unwrap_or_default().max(*heard), answer.term));
+                let older = contact.filter(|(_, term)| *term == response.term).map(|(at, _)| at);
+                *contact = Some((older.unwrap_or_default().max(*received_at), response.term));
             }
-            Seen::Answers {
+            Observation::Responds {
                 node,
                 request: RaftRequest::RequestVote(request),
-                heard,
-                answer: RaftResponse::RequestVote(answer),
+                received_at,
+                response: RaftResponse::RequestVote(response),
             } if request.pre_vote => {
-                let asked = self.grants(*node, &request.server, *heard);
-                return match asked.filter(|_| answer.granted) {
-                    Some(asked) => may_grant(*node, request, &asked, facts),
+                let pending = self.take_pending(*node, &request.server, *received_at);
+                return match pending.filter(|_| response.granted) {
+                    Some(pending) => may_grant(*node, request, &pending, facts),
                     None => Ok(()),
                 };
             }
@@ -120,67 +137,69 @@ impl Check for PreVotes {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, accepted, append, assert_breaks, peer, vote, voted};
+    use super::super::support::{
+        Fake, World, accepted, append, assert_violates, peer, vote, voted,
+    };
     use super::*;
 
-    /// Node 0 follows node 1 in term 3, and has heard of it 100 ms ago.
+    /// Node 0 follows node 1 in term 3 and received a heartbeat 100 ms ago.
     fn world() -> World<PreVotes> {
         let mut world = World::new(PreVotes::new(3));
         let beat = append(1, 3, (0, 0), &[]);
         world.wait(5_000);
         let follower = Fake { leader: Some(peer(1)), ..Fake::new(Role::Follower, 3, &[]) };
-        world.look(0, &follower).unwrap();
-        world.hears(0, &beat).unwrap();
-        world.answers(0, &beat, &accepted(3)).unwrap();
+        world.inspect(0, &follower).unwrap();
+        world.receives(0, &beat).unwrap();
+        world.responds(0, &beat, &accepted(3)).unwrap();
         world.wait(100);
         world
     }
 
     fn grants(world: &mut World<PreVotes>, term: u64) -> Verdict {
         let request = vote(2, term, (0, 0), true);
-        world.hears(0, &request).unwrap();
-        world.answers(0, &request, &voted(3, true))
+        world.receives(0, &request).unwrap();
+        world.responds(0, &request, &voted(3, true))
     }
 
     #[test]
-    fn a_node_that_has_waited_may_encourage_others() {
-        let mut patient = world();
-        patient.wait(650);
-        grants(&mut patient, 4).unwrap();
-        let mut refusing = world();
+    fn allows_grant_without_live_leader() {
+        let mut timed_out = world();
+        timed_out.wait(650);
+        grants(&mut timed_out, 4).unwrap();
+        let mut rejecting = world();
         let request = vote(2, 4, (0, 0), true);
-        refusing.hears(0, &request).unwrap();
-        refusing.answers(0, &request, &voted(3, false)).unwrap();
+        rejecting.receives(0, &request).unwrap();
+        rejecting.responds(0, &request, &voted(3, false)).unwrap();
         let mut lost = world();
-        lost.look(0, &Fake::new(Role::Follower, 3, &[])).unwrap();
+        lost.inspect(0, &Fake::new(Role::Follower, 3, &[])).unwrap();
         grants(&mut lost, 4).unwrap();
         let mut jumped = world();
-        jumped.see(&Seen::Jumps { node: 0 }).unwrap();
+        jumped.observe(&Observation::ClockJumps { node: 0 }).unwrap();
         grants(&mut jumped, 4).unwrap();
     }
 
     #[test]
-    fn an_answer_may_be_late() {
+    fn allows_delayed_response() {
         let mut world = world();
         let request = vote(2, 4, (0, 0), true);
-        world.hears(0, &request).unwrap();
-        world.look(0, &Fake::new(Role::Leader, 4, &[])).unwrap();
-        world.answers(0, &request, &voted(4, true)).unwrap();
+        world.receives(0, &request).unwrap();
+        world.inspect(0, &Fake::new(Role::Leader, 4, &[])).unwrap();
+        world.responds(0, &request, &voted(4, true)).unwrap();
     }
 
     #[test]
-    fn encouragement_against_a_leader_is_found() {
-        assert_breaks(&grants(&mut world(), 4), "I-32");
+    fn detects_grant_despite_live_leader() {
+        assert_violates(&grants(&mut world(), 4), "I-32");
         let mut leader = world();
         leader.wait(2_000);
-        leader.look(0, &Fake::new(Role::Leader, 4, &[])).unwrap();
-        assert_breaks(&grants(&mut leader, 5), "I-32");
+        leader.inspect(0, &Fake::new(Role::Leader, 4, &[])).unwrap();
+        assert_violates(&grants(&mut leader, 5), "I-32");
     }
 
     #[test]
-    fn encouragement_of_an_older_term_is_found() {
+    fn detects_grant_for_older_term() {
         let mut world = world();
         world.wait(2_000);
-        assert_breaks(&grants(&mut world, 2), "I-32");
+        assert_violates(&grants(&mut world, 2), "I-32");
     }
 }

@@ -1,185 +1,203 @@
-//! I-27 and I-28: when the faults are over, entries are committed again, and elections come to an end.
+//! I-27 and I-28: after faults end, entries are committed again and elections terminate.
 //!
-//! The faults end in two steps. First they end for a majority, the core: clients work on, and the terms of the other nodes do not
-//! count. When the core has a stable leader, no other node may replace it. Then the faults end for all nodes.
+//! Faults end in two phases. First they end for a quorum: clients keep working, and the terms of
+//! other nodes are ignored. Once that healthy quorum has a stable leader, no other node may depose
+//! it. Then faults end for all nodes.
 //!
-//! Nothing has to be committed while the leader has committed its whole log, since clients may be idle, or while no majority
-//! runs. The first entry needs all. Terms count from the arrival of the last message that was sent during the faults. Until then that message may hold
-//! up its connection, and the node behind it hears no leader.
+//! No commit is required while the leader has committed its whole log, since clients may be idle,
+//! or while no quorum is running. The first entry requires all voters. Terms are counted from the
+//! arrival of the last message sent during the faults, because until then that message can block
+//! its connection and cut a node off from the leader.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, LogIndex, Term};
 
 use super::confs::is_majority;
 use super::facts::{Facts, NodeFacts};
-use super::{Check, Seen, Verdict};
+use super::{Check, Observation, Verdict};
 
-/// How many more terms may begin after the faults.
-const TERMS: u64 = 10;
-/// How many election timeouts may pass until the next entry is committed, if all members may stand in each.
-const TIMEOUTS: u64 = 10;
-/// So many of them a member of priority 0 leaves to others when all of those had their turn.
-const PATIENCE: usize = 5;
+/// Maximum number of new terms after faults end.
+const MAX_NEW_TERMS: u64 = 10;
+/// Maximum election timeouts until the next commit, if all members have the same priority.
+const MAX_TIMEOUTS: u64 = 10;
+/// Additional election timeouts that a member with priority 0 waits after all others had their
+/// turn.
+const PRIORITY_0_TIMEOUTS: usize = 5;
 /// How long a lost snapshot chunk delays an install, in nanoseconds: its request times out after
 /// 10 s and is retried 1 s later, as in SOFAJRaft. The quorum may depend on that install.
 const CHUNK_RETRY: u64 = 11_000_000_000;
 
-/// The time since the last entry was committed.
-struct Since {
+/// The period since the last commit.
+struct Window {
     at: u64,
-    /// How many entries were committed then.
+    /// The number of committed entries at its start.
     committed: usize,
-    /// The newest term when the last message from before the end of the faults had arrived.
+    /// The highest term when the last message from the fault phase arrived.
     term: Term,
-    /// The nodes that have no faults any more; empty if that is all of them.
-    core: Vec<usize>,
-    /// The newest term of the core when it had a stable leader.
-    calm: Option<Term>,
+    /// The healthy quorum, or empty if all nodes are healthy.
+    quorum: Vec<usize>,
+    /// The quorum's highest term when it had a stable leader.
+    stable_term: Option<Term>,
     /// Whether a running node has needed entries that the leader has compacted.
     needs_snapshot: bool,
 }
 
-/// See the [module](self).
+/// Checks I-27 and I-28.
 #[derive(Default)]
-pub struct Progress(Option<Since>);
+pub struct Progress(Option<Window>);
 
-impl Since {
-    fn now(facts: &Facts, core: &[usize]) -> Self {
+impl Window {
+    fn now(facts: &Facts, quorum: &[usize]) -> Self {
         Self {
             at: facts.now,
             committed: facts.committed.len(),
             term: newest(facts, |_| true),
-            core: core.to_vec(),
-            calm: None,
+            quorum: quorum.to_vec(),
+            stable_term: None,
             needs_snapshot: false,
         }
     }
 
-    /// I-28.
-    fn judge_term(&mut self, node: usize, term: Term, is_quiet: bool) -> Verdict {
-        if !self.core.is_empty() && !self.core.contains(&node) {
+    /// Checks I-28.
+    fn check_term(&mut self, node: usize, term: Term, is_quiet: bool) -> Verdict {
+        if !self.quorum.is_empty() && !self.quorum.contains(&node) {
             return Ok(());
         }
         if !is_quiet {
             self.term = self.term.max(term);
         }
-        if let Some(calm) = self.calm.filter(|calm| term > *calm) {
-            let what = "a leader is deposed that all had followed";
-            return Err(format!("I-28: {what}: node {node} is in term {term}, was in {calm}"));
+        if let Some(stable_term) = self.stable_term.filter(|stable_term| term > *stable_term) {
+            let kind = "the stable leader was deposed";
+            return Err(format!(
+                "I-28: {kind}: node {node} is in term {term}, was in {stable_term}"
+            ));
         }
-        if term.0 > self.term.0 + TERMS {
+        if term.0 > self.term.0 + MAX_NEW_TERMS {
             let was = self.term;
-            return Err(format!("I-28: no end of elections: term {term}, after the faults {was}"));
+            return Err(format!(
+                "I-28: elections do not terminate: term {term}, was {was} when faults ended"
+            ));
         }
         Ok(())
     }
 }
 
-/// The newest term of some nodes.
+/// Returns the highest term among the selected nodes.
 fn newest(facts: &Facts, of: impl Fn(usize) -> bool) -> Term {
     let nodes = facts.nodes.iter().enumerate().filter(|(node, _)| of(*node));
     nodes.map(|(_, node)| node.term).max().unwrap_or_default()
 }
 
 impl Check for Progress {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        match (seen, &mut self.0) {
-            (Seen::GoesOn, since) => *since = None,
-            (Seen::Healed, since) => *since = Some(Since::now(facts, &[])),
-            (Seen::Core { members }, since) => *since = Some(Since::now(facts, members)),
-            (Seen::Calm, Some(since)) => {
-                since.calm = Some(newest(facts, |node| since.core.contains(&node)));
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match (observation, &mut self.0) {
+            (Observation::ForcedConfiguration, window) => *window = None,
+            (Observation::Healed, window) => *window = Some(Window::now(facts, &[])),
+            (Observation::HealthyQuorum { members }, window) => {
+                *window = Some(Window::now(facts, members))
+            }
+            (Observation::StableLeader, Some(window)) => {
+                window.stable_term = Some(newest(facts, |node| window.quorum.contains(&node)));
             }
             _ => {}
         }
-        let (Seen::Looked { node, inside }, Some(since)) = (seen, &mut self.0) else {
+        let (Observation::Inspected { node, view }, Some(window)) = (observation, &mut self.0)
+        else {
             return Ok(());
         };
-        since.judge_term(*node, inside.term(), facts.now >= facts.quiet_at)?;
+        window.check_term(*node, view.term(), facts.now >= facts.quiet_at)?;
         let is_up = |peer: &PeerId| facts.node_of(peer).is_some_and(|node| facts.nodes[node].up);
         let newest = facts.committed_conf(LogIndex(facts.committed.len() as u64));
-        // To found a group needs all of its voters, and a majority is enough later.
-        let founds = facts.committed.is_empty() && !newest.conf.peers().iter().all(is_up);
-        let majority = is_majority(newest, is_up) && !founds;
-        let satisfied =
-            inside.role().is_leader_like() && inside.committed() == inside.last_log().index;
-        let idle = !majority || satisfied && since.core.is_empty();
-        if idle || facts.committed.len() > since.committed {
-            (since.at, since.committed) = (facts.now, facts.committed.len());
-            since.needs_snapshot = false;
+        // Bootstrap needs all voters. Afterwards a quorum is enough.
+        let bootstrapping = facts.committed.is_empty() && !newest.conf.peers().iter().all(is_up);
+        let majority = is_majority(newest, is_up) && !bootstrapping;
+        let satisfied = view.role().is_leader_like() && view.committed() == view.last_log().index;
+        let idle = !majority || satisfied && window.quorum.is_empty();
+        if idle || facts.committed.len() > window.committed {
+            (window.at, window.committed) = (facts.now, facts.committed.len());
+            window.needs_snapshot = false;
             return Ok(());
         }
-        let waited = facts.now - since.at;
-        let lacks_prefix =
-            |node: &NodeFacts| node.up && node.last.index.next() < inside.first_log();
-        since.needs_snapshot |=
-            inside.role().is_leader_like() && facts.nodes.iter().any(lacks_prefix);
-        if waited <= patience(facts) + if since.needs_snapshot { CHUNK_RETRY } else { 0 } {
+        let waited = facts.now - window.at;
+        let lacks_prefix = |node: &NodeFacts| node.up && node.last.index.next() < view.first_log();
+        window.needs_snapshot |=
+            view.role().is_leader_like() && facts.nodes.iter().any(lacks_prefix);
+        if waited <= commit_timeout(facts) + if window.needs_snapshot { CHUNK_RETRY } else { 0 } {
             return Ok(());
         }
         let millis = waited / 1_000_000;
         Err(format!(
-            "I-27: nothing is committed for {millis} ms behind {}: {}",
-            since.committed,
-            picture(facts)
+            "I-27: no commit for {millis} ms after index {}: {}",
+            window.committed,
+            describe_nodes(facts)
         ))
     }
 }
 
-/// How long it may take until the next entry is committed, in nanoseconds.
-fn patience(facts: &Facts) -> u64 {
+/// Returns the maximum time until the next commit, in nanoseconds.
+fn commit_timeout(facts: &Facts) -> u64 {
     let options = &facts.options;
     let timeout = options.election_timeout_ms + options.raft.max_election_delay_ms;
-    // A leader whose last request got lost sends nothing more to that node until the request has timed out.
+    // If a leader's last request was lost, it sends nothing more to that node until the request
+    // times out.
     let request = options.rpc.rpc_default_timeout;
     (timeouts(&facts.peers) * timeout + request) * 1_000_000
 }
 
-/// How many election timeouts may pass until a healthy majority commits an entry. Each member must have had two turns to stand.
+/// Returns the maximum election timeouts until a healthy quorum commits. Each priority gets two
+/// chances to campaign.
 pub fn timeouts(peers: &[PeerId]) -> u64 {
     let mut priorities: Vec<i32> = peers.iter().map(PeerId::priority).collect();
     priorities.sort_unstable();
     priorities.dedup();
     let has_last = priorities.contains(&PeerId::PRIORITY_NEVER);
-    let turns = priorities.len() + if has_last { PATIENCE } else { 0 };
-    TIMEOUTS + 2 * (turns as u64 - 1)
+    let turns = priorities.len() + if has_last { PRIORITY_0_TIMEOUTS } else { 0 };
+    MAX_TIMEOUTS + 2 * (turns as u64 - 1)
 }
 
-fn picture(facts: &Facts) -> String {
+fn describe_nodes(facts: &Facts) -> String {
     let node = |(number, node): (usize, &NodeFacts)| {
         let (role, term, last, committed) = (node.role, node.term, node.last, node.committed);
         let role = if node.up { role.to_string() } else { "down".to_owned() };
         format!(
-            "{number} {role} of {term}, last {}@{}, committed {committed}",
+            "{number} {role} in term {term}, last {}@{}, committed {committed}",
             last.index, last.term
         )
     };
     facts.nodes.iter().enumerate().map(node).collect::<Vec<_>>().join("; ")
 }
 
-/// I-27 at the end of a run, when clients have stopped and all nodes had time to catch up: there is one leader, and all running
-/// nodes have the same term, log and commit index as the leader.
+/// Checks I-27 at the end of a run, after clients have stopped and nodes have caught up: there is
+/// one leader, and every running node has its term, last entry and commit index.
 ///
 /// # Errors
-/// What differs.
-pub fn settled(facts: &Facts) -> Verdict {
+///
+/// Returns the violation with the state of each node.
+pub fn check_converged(facts: &Facts) -> Verdict {
     let up = || facts.nodes.iter().filter(|node| node.up);
     let state =
         |node: &NodeFacts| -> (Term, LogId, LogIndex) { (node.term, node.last, node.committed) };
     let mut leaders = up().filter(|node| node.role.is_leader_like());
     let (Some(leader), None) = (leaders.next(), leaders.next()) else {
-        return Err(format!("I-27: not one leader at the end: {}", picture(facts)));
+        return Err(format!(
+            "I-27: expected exactly one leader at the end: {}",
+            describe_nodes(facts)
+        ));
     };
     let all =
         leader.committed == leader.last.index && up().all(|node| state(node) == state(leader));
-    if all { Ok(()) } else { Err(format!("I-27: not equal at the end: {}", picture(facts))) }
+    if all {
+        Ok(())
+    } else {
+        Err(format!("I-27: the nodes differ at the end: {}", describe_nodes(facts)))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_breaks};
+    use super::super::support::{Fake, World, assert_violates};
     use super::*;
 
     fn leader(committed: u64) -> Fake {
@@ -190,121 +208,121 @@ mod tests {
         let mut world = World::new(Progress::default());
         (0..2).for_each(|node| world.start(node).unwrap());
         world.wait(100_000);
-        world.look(0, &leader(1)).unwrap();
-        world.see(&Seen::Healed).unwrap();
+        world.inspect(0, &leader(1)).unwrap();
+        world.observe(&Observation::Healed).unwrap();
         world
     }
 
     #[test]
-    fn a_minority_owes_nothing() {
+    fn minority_need_not_commit() {
         let mut world = healed();
-        world.see(&Seen::Died { node: 1 }).unwrap();
+        world.observe(&Observation::Exited { node: 1 }).unwrap();
         world.wait(17_001);
-        world.look(0, &leader(1)).unwrap();
+        world.inspect(0, &leader(1)).unwrap();
     }
 
     #[test]
-    fn slow_progress_is_progress() {
+    fn allows_slow_progress() {
         let mut world = healed();
         for committed in 2..6 {
             world.wait(16_999);
-            world.look(0, &leader(committed)).unwrap();
-            world.look(0, &leader(committed)).unwrap();
+            world.inspect(0, &leader(committed)).unwrap();
+            world.inspect(0, &leader(committed)).unwrap();
         }
     }
 
     #[test]
-    fn an_idle_leader_owes_nothing() {
+    fn idle_leader_need_not_commit() {
         let mut world = healed();
         for _ in 0..3 {
             world.wait(16_000);
-            world.look(0, &leader(9)).unwrap();
-            world.look(1, &Fake { role: Role::Follower, ..leader(8) }).unwrap();
+            world.inspect(0, &leader(9)).unwrap();
+            world.inspect(1, &Fake { role: Role::Follower, ..leader(8) }).unwrap();
         }
     }
 
     #[test]
-    fn standing_still_is_found_but_only_after_the_faults() {
+    fn detects_stall_only_after_faults_end() {
         let mut world = World::new(Progress::default());
         world.wait(100_000);
-        world.look(0, &leader(1)).unwrap();
+        world.inspect(0, &leader(1)).unwrap();
         let mut world = healed();
         world.wait(17_001);
-        assert_breaks(&world.look(0, &leader(1)), "I-27");
+        assert_violates(&world.inspect(0, &leader(1)), "I-27");
     }
 
     #[test]
-    fn endless_elections_are_found() {
+    fn detects_endless_elections() {
         let mut world = healed();
-        world.look(1, &Fake::new(Role::Candidate, 13, &[])).unwrap();
-        assert_breaks(&world.look(1, &Fake::new(Role::Candidate, 14, &[])), "I-28");
+        world.inspect(1, &Fake::new(Role::Candidate, 13, &[])).unwrap();
+        assert_violates(&world.inspect(1, &Fake::new(Role::Candidate, 14, &[])), "I-28");
     }
 
     #[test]
-    fn elections_are_counted_once_all_messages_of_before_have_arrived() {
+    fn counts_terms_after_delayed_messages_arrive() {
         let mut world = healed();
         world.facts.quiet_at = world.facts.now + 4_000_000_000;
         world.wait(3_999);
-        world.look(1, &Fake::new(Role::Candidate, 20, &[])).unwrap();
+        world.inspect(1, &Fake::new(Role::Candidate, 20, &[])).unwrap();
         world.wait(1);
-        world.look(1, &Fake::new(Role::Candidate, 30, &[])).unwrap();
-        assert_breaks(&world.look(1, &Fake::new(Role::Candidate, 31, &[])), "I-28");
+        world.inspect(1, &Fake::new(Role::Candidate, 30, &[])).unwrap();
+        assert_violates(&world.inspect(1, &Fake::new(Role::Candidate, 31, &[])), "I-28");
     }
 
-    /// Nodes 0 and 1 are well, 2 is not.
-    fn core() -> World<Progress> {
+    /// Nodes 0 and 1 are healthy; node 2 is not.
+    fn quorum() -> World<Progress> {
         let mut world = World::new(Progress::default());
         (0..3).for_each(|node| world.start(node).unwrap());
-        world.look(0, &leader(1)).unwrap();
-        world.look(1, &Fake { role: Role::Follower, ..leader(1) }).unwrap();
-        world.see(&Seen::Core { members: &[0, 1] }).unwrap();
+        world.inspect(0, &leader(1)).unwrap();
+        world.inspect(1, &Fake { role: Role::Follower, ..leader(1) }).unwrap();
+        world.observe(&Observation::HealthyQuorum { members: &[0, 1] }).unwrap();
         world
     }
 
     #[test]
-    fn a_core_owes_progress_even_under_an_idle_leader() {
-        let mut world = core();
+    fn healthy_quorum_must_commit_despite_idle_leader() {
+        let mut world = quorum();
         world.wait(16_999);
-        (0..2).for_each(|_| world.look(0, &leader(9)).unwrap());
+        (0..2).for_each(|_| world.inspect(0, &leader(9)).unwrap());
         world.wait(17_000);
-        world.look(0, &leader(9)).unwrap();
+        world.inspect(0, &leader(9)).unwrap();
         world.wait(1);
-        assert_breaks(&world.look(0, &leader(9)), "I-27");
+        assert_violates(&world.inspect(0, &leader(9)), "I-27");
     }
 
     #[test]
-    fn terms_outside_of_the_core_are_their_own_affair() {
-        let mut world = core();
-        world.look(2, &Fake::new(Role::Candidate, 99, &[])).unwrap();
-        world.look(1, &Fake::new(Role::Candidate, 13, &[])).unwrap();
-        assert_breaks(&world.look(1, &Fake::new(Role::Candidate, 14, &[])), "I-28");
+    fn ignores_terms_outside_healthy_quorum() {
+        let mut world = quorum();
+        world.inspect(2, &Fake::new(Role::Candidate, 99, &[])).unwrap();
+        world.inspect(1, &Fake::new(Role::Candidate, 13, &[])).unwrap();
+        assert_violates(&world.inspect(1, &Fake::new(Role::Candidate, 14, &[])), "I-28");
     }
 
     #[test]
-    fn the_leader_of_a_calm_core_is_deposed_by_nobody() {
-        let mut world = core();
-        world.look(2, &Fake::new(Role::Candidate, 7, &[])).unwrap();
-        world.see(&Seen::Calm).unwrap();
-        world.look(0, &leader(2)).unwrap();
-        world.look(2, &Fake::new(Role::Candidate, 8, &[])).unwrap();
-        assert_breaks(&world.look(1, &Fake::new(Role::Follower, 4, &[3; 9])), "I-28");
-        // A node that comes back may bring a newer term.
-        world.see(&Seen::Core { members: &[0, 1, 2] }).unwrap();
-        world.look(1, &Fake::new(Role::Follower, 8, &[3; 9])).unwrap();
+    fn detects_deposed_stable_leader() {
+        let mut world = quorum();
+        world.inspect(2, &Fake::new(Role::Candidate, 7, &[])).unwrap();
+        world.observe(&Observation::StableLeader).unwrap();
+        world.inspect(0, &leader(2)).unwrap();
+        world.inspect(2, &Fake::new(Role::Candidate, 8, &[])).unwrap();
+        assert_violates(&world.inspect(1, &Fake::new(Role::Follower, 4, &[3; 9])), "I-28");
+        // A returning node may bring a newer term.
+        world.observe(&Observation::HealthyQuorum { members: &[0, 1, 2] }).unwrap();
+        world.inspect(1, &Fake::new(Role::Follower, 8, &[3; 9])).unwrap();
     }
 
     #[test]
-    fn an_end_has_one_leader_and_equal_logs() {
+    fn convergence_requires_one_leader_and_equal_logs() {
         let mut world = World::new(Progress::default());
         let follower = Fake { role: Role::Follower, ..leader(9) };
         world.start(0).unwrap();
         world.start(1).unwrap();
-        world.look(0, &leader(9)).unwrap();
-        world.look(1, &follower).unwrap();
-        settled(&world.facts).unwrap();
-        world.look(1, &follower.committed(8)).unwrap_or_default();
-        assert_breaks(&settled(&world.facts), "I-27");
-        world.look(0, &Fake { role: Role::Follower, ..leader(9) }).unwrap();
-        assert_breaks(&settled(&world.facts), "I-27");
+        world.inspect(0, &leader(9)).unwrap();
+        world.inspect(1, &follower).unwrap();
+        check_converged(&world.facts).unwrap();
+        world.inspect(1, &follower.committed(8)).unwrap_or_default();
+        assert_violates(&check_converged(&world.facts), "I-27");
+        world.inspect(0, &Fake { role: Role::Follower, ..leader(9) }).unwrap();
+        assert_violates(&check_converged(&world.facts), "I-27");
     }
 }

@@ -1,4 +1,5 @@
-//! What a node wrote to its disk, and which part of that is durable: no loss of power can undo it.
+//! Tracks what a node wrote to its disk and which part is durable, meaning that it survives power
+//! loss.
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -8,21 +9,21 @@ use jraft_core::PeerId;
 use jraft_core::storage::{LogEntry, LogId, LogIndex, RaftMeta, StorageError, Term};
 use jraft_storage::sim_disk::SimDisk;
 
-use super::disk_log::{Change, DiskLog, Part};
+use super::disk_log::{Change, DiskLog, LogSlice};
 use crate::sim::storage::log::{log_dir, meta_dir};
 use crate::sim::storage::snapshots::snapshot_dir;
 
-/// An entry, as far as checks look at it.
+/// Identifies an entry and its contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark {
-    /// Where it stands.
+pub struct Fingerprint {
+    /// The entry's index and term.
     pub id: LogId,
     /// A hash of its kind, its members and its payload.
     pub hash: u64,
 }
 
-impl Mark {
-    /// The mark of an entry.
+impl Fingerprint {
+    /// Computes the fingerprint of `entry`.
     pub fn of(entry: &LogEntry) -> Self {
         let mut hash = entry.kind as u64 ^ 0xcbf2_9ce4_8422_2325;
         for piece in entry.data.chunks(8) {
@@ -43,15 +44,16 @@ impl Mark {
     }
 }
 
-/// What the record needs to know from a disk.
-pub trait Floor: Send {
-    /// Whether all changes of a file or a directory are durable, up to this operation of the disk.
-    fn keeps(&self, of: &Path, op: u64) -> bool;
+/// The durability information that a [`Record`] needs from a disk.
+pub trait Durability: Send {
+    /// Returns whether all changes to a file or directory up to disk operation `op` are durable.
+    fn is_durable(&self, of: &Path, op: u64) -> bool;
 }
 
-impl Floor for SimDisk {
-    fn keeps(&self, of: &Path, op: u64) -> bool {
-        // Files are prepared for later, and hold nothing yet; with a full disk they stay as they are.
+impl Durability for SimDisk {
+    fn is_durable(&self, of: &Path, op: u64) -> bool {
+        // Ignore preallocated and temporary files. They hold no data yet, and a full disk can leave
+        // them unsynced.
         let is_used = |path: &Path| {
             let kind = path.extension().and_then(OsStr::to_str);
             !matches!(kind, Some("new" | "spare" | "tmp"))
@@ -60,31 +62,31 @@ impl Floor for SimDisk {
     }
 }
 
-/// A change of a disk that has become durable.
+/// A disk change that has become durable.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Durable<'a> {
-    /// The log has these entries, too.
-    LogAdded(&'a [Mark]),
-    /// The log has nothing behind this entry.
+    /// These entries were appended.
+    LogAdded(&'a [Fingerprint]),
+    /// The entries after this index were truncated.
     LogCut(LogIndex),
-    /// The log has nothing before this entry.
+    /// The entries before this index were compacted.
     LogCompacted(LogIndex),
-    /// The log is empty, and goes on with this entry.
+    /// The log was emptied. The next entry has this index.
     LogReset(LogIndex),
-    /// Term and vote.
+    /// The term and vote were saved.
     Meta(&'a RaftMeta),
-    /// There is a snapshot that ends here.
+    /// A snapshot up to this entry was published.
     Snapshot(LogId),
 }
 
 type Listener = Box<dyn FnMut(Durable<'_>) + Send>;
 
-/// A change, and the operation of the disk that completed it, if it is complete.
+/// A change, and the disk operation that completed it, if any.
 type Pending<T> = (T, Option<u64>);
 
-/// What a copy of the disk holds. A change that was under way may be in it.
+/// The contents of a disk backup. It may include changes that were in flight.
 #[derive(Default)]
-pub struct Copied {
+pub struct DiskCopy {
     log: DiskLog,
     changes: VecDeque<Pending<Change>>,
     meta: Option<RaftMeta>,
@@ -93,11 +95,11 @@ pub struct Copied {
     snapshots: VecDeque<Pending<LogId>>,
 }
 
-impl Copied {
-    /// The last entry that may be in it.
+impl DiskCopy {
+    /// Returns the highest index that the copy may contain.
     pub fn last(&self) -> LogIndex {
         let mut log = self.log.clone();
-        self.changes.iter().for_each(|(change, _)| change.carry_out(&mut log));
+        self.changes.iter().for_each(|(change, _)| change.apply(&mut log));
         log.part().last().max(self.log.part().last()).max(self.snapshot.index)
     }
 }
@@ -106,10 +108,11 @@ fn unfinished<T: Clone>(pending: &VecDeque<Pending<T>>) -> VecDeque<Pending<T>> 
     pending.iter().map(|(change, _)| (change.clone(), None)).collect()
 }
 
-/// The record of one node's disk. It outlives the processes of the node.
+/// The record of one node's disk. It outlives the node's processes.
 pub struct Record {
-    disk: Box<dyn Floor>,
-    /// Machines never lose power in this run, so the log is durable as soon as the operating system has it.
+    disk: Box<dyn Durability>,
+    /// Whether the run has no power loss, so that the log is durable once flushed to the operating
+    /// system.
     kills_only: bool,
     durable: DiskLog,
     pending: VecDeque<Pending<Change>>,
@@ -117,28 +120,29 @@ pub struct Record {
     meta_pending: VecDeque<Pending<RaftMeta>>,
     /// The term that the node read at its last start.
     found_term: Term,
-    /// All terms and votes that were ever durable. An answer may leave when a newer term is durable already.
+    /// Every term and vote that was ever durable. A response may be sent after a newer term is
+    /// durable.
     metas: Vec<RaftMeta>,
     /// The last entry of the newest snapshot.
     snapshot: LogId,
-    /// Snapshots that were published, or almost, and may be lost.
+    /// Sealed or published snapshots that are not durable yet.
     snapshots_pending: VecDeque<Pending<LogId>>,
-    /// The newest snapshot may be damaged. Then an older one may be found, or none.
-    damaged: bool,
-    /// The last start found less than the node had written.
+    /// Whether the newest snapshot may be corrupt, so that recovery may find an older one or none.
+    corrupt: bool,
+    /// Whether the last start recovered less than the node had written.
     torn: bool,
-    /// A write or a sync of the present process failed.
+    /// Whether a write or fsync of the current process failed.
     failed: bool,
-    /// The node was told about it.
-    told: bool,
-    trouble: Option<String>,
-    /// Is told about each change when it is durable.
+    /// Whether the node has received that error.
+    failure_reported: bool,
+    violation: Option<String>,
+    /// Notified of each change when it becomes durable.
     listener: Option<Listener>,
 }
 
 impl Record {
-    /// The record of an empty disk.
-    pub fn new(disk: impl Floor + 'static) -> Self {
+    /// Creates the record of an empty disk.
+    pub fn new(disk: impl Durability + 'static) -> Self {
         Self {
             disk: Box::new(disk),
             kills_only: false,
@@ -150,47 +154,48 @@ impl Record {
             metas: Vec::new(),
             snapshot: LogId::NONE,
             snapshots_pending: VecDeque::new(),
-            damaged: false,
+            corrupt: false,
             torn: false,
             failed: false,
-            told: false,
-            trouble: None,
+            failure_reported: false,
+            violation: None,
             listener: None,
         }
     }
 
-    /// From now on tells `listener` of each change as soon as it is durable, in the order of the changes.
+    /// Notifies `listener` of each future change, in order, as soon as it is durable.
     pub fn listen(&mut self, listener: impl FnMut(Durable<'_>) + Send + 'static) {
         self.listener = Some(Box::new(listener));
     }
 
-    /// The listener wants to know at once. Without one, `settle` is called when a check asks.
-    fn tell(&mut self) {
+    /// Advances the durable state eagerly if there is a listener. Otherwise it advances when
+    /// queried.
+    fn notify(&mut self) {
         if self.listener.is_some() {
-            self.settle();
+            self.advance_durable();
         }
     }
 
-    /// From now on only processes die, and machines keep their power.
+    /// Declares that crashes only kill processes, without power loss.
     pub const fn kills_only(&mut self) {
         self.kills_only = true;
     }
 
-    /// The process is dead. The next one uses this handle of the disk.
-    pub fn died(&mut self, disk: impl Floor + 'static) {
+    /// Records that the process exited. The next one uses the handle `disk`.
+    pub fn died(&mut self, disk: impl Durability + 'static) {
         self.disk = Box::new(disk);
-        (self.failed, self.told) = (false, false);
+        (self.failed, self.failure_reported) = (false, false);
     }
 
-    /// A new process starts. Failures of the old one no longer count.
+    /// Records a process start, which clears the previous process's failures.
     pub const fn started(&mut self) {
-        (self.failed, self.told) = (false, false);
+        (self.failed, self.failure_reported) = (false, false);
     }
 
-    /// What a copy of the disk holds that is made now.
-    pub fn copy(&mut self) -> Copied {
-        self.settle();
-        Copied {
+    /// Returns the contents of a backup taken now.
+    pub fn copy(&mut self) -> DiskCopy {
+        self.advance_durable();
+        DiskCopy {
             log: self.durable.clone(),
             changes: unfinished(&self.pending),
             meta: self.meta.clone(),
@@ -200,130 +205,134 @@ impl Record {
         }
     }
 
-    /// The disk holds this now. The votes that were durable are remembered.
-    pub fn replaced(&mut self, by: Copied) {
+    /// Replaces the disk's contents. The history of durable votes is retained.
+    pub fn replaced(&mut self, by: DiskCopy) {
         (self.durable, self.pending) = (by.log, by.changes);
         (self.meta, self.meta_pending) = (by.meta, by.metas);
         (self.snapshot, self.snapshots_pending) = (by.snapshot, by.snapshots);
     }
 
-    /// In a few words, for a person.
+    /// Returns a short description for failure messages.
     pub fn describe(&mut self) -> String {
-        let (first, kept) = (self.durable_log().first, self.durable_log().marks.len());
+        let (first, kept) = (self.durable_log().first, self.durable_log().fingerprints.len());
         let pending: Vec<String> =
             self.pending.iter().map(|(change, op)| format!("{change}, op {op:?}")).collect();
-        let (all, snapshot) = (self.durable.part().marks.len(), self.snapshot);
-        format!("{kept} of {all} durable from {first} on, snapshot {snapshot}, then {pending:?}")
+        let (all, snapshot) = (self.durable.part().fingerprints.len(), self.snapshot);
+        format!(
+            "{kept} of {all} entries durable from index {first}, snapshot {snapshot}, pending \
+         {pending:?}"
+        )
     }
 
-    /// The violation that was found, if there is one.
-    pub const fn take_trouble(&mut self) -> Option<String> {
-        self.trouble.take()
+    /// Takes the violation detected during recovery, if any.
+    pub const fn take_violation(&mut self) -> Option<String> {
+        self.violation.take()
     }
 
-    /// Whether the present process was told that a write or a sync failed.
-    pub const fn told(&self) -> bool {
-        self.told
+    /// Returns whether the current process has received a write or fsync error.
+    pub const fn failure_reported(&self) -> bool {
+        self.failure_reported
     }
 
-    /// The node is told how a write or a sync ended. A full disk is no failure.
-    pub fn tells(&mut self, result: &Result<(), StorageError>) {
-        self.told |= result.as_ref().is_err_and(|error| !error.is_full());
+    /// Records a write or fsync result that is returned to the node. A full disk is not a failure.
+    pub fn report_result(&mut self, result: &Result<(), StorageError>) {
+        self.failure_reported |= result.as_ref().is_err_and(|error| !error.is_full());
     }
 
-    /// Whether the last start found less than all that had been written.
+    /// Returns whether the last start recovered less than had been written.
     pub const fn torn(&self) -> bool {
         self.torn
     }
 
-    /// The log handed these to the disk.
+    /// Records an append.
     pub fn log_appends(&mut self, entries: &[LogEntry]) {
-        let marks = entries.iter().map(Mark::of).collect();
-        self.pending.push_back((Change::Append(marks), None));
+        let fingerprints = entries.iter().map(Fingerprint::of).collect();
+        self.pending.push_back((Change::Append(fingerprints), None));
     }
 
-    /// The log removes all entries behind `last_kept`.
+    /// Records the truncation of all entries after `last_kept`.
     pub fn log_truncates(&mut self, last_kept: LogIndex) {
-        self.pending.push_back((Change::CutBehind(last_kept), None));
+        self.pending.push_back((Change::TruncateAfter(last_kept), None));
     }
 
-    /// The log removes all entries before `first_kept`.
+    /// Records the compaction of all entries before `first_kept`.
     pub fn log_compacts(&mut self, first_kept: LogIndex) {
-        self.pending.push_back((Change::CutBefore(first_kept), None));
+        self.pending.push_back((Change::CompactBefore(first_kept), None));
     }
 
-    /// The log removes all entries, and goes on with `next`.
+    /// Records a log reset. The next entry has index `next`.
     pub fn log_resets(&mut self, next: LogIndex) {
         self.pending.push_back((Change::Reset(next), None));
     }
 
-    /// The disk was full: of the last change only the first `taken` entries were written.
-    pub fn log_refused(&mut self, taken: usize) {
-        if let Some((Change::Append(marks), _)) = self.pending.back_mut()
+    /// Records that the disk filled up after the first `taken` entries of the last change.
+    pub fn log_disk_full(&mut self, taken: usize) {
+        if let Some((Change::Append(fingerprints), _)) = self.pending.back_mut()
             && taken > 0
         {
-            marks.truncate(taken);
+            fingerprints.truncate(taken);
         } else {
             self.pending.pop_back();
         }
     }
 
-    /// The last change of the log failed. It never becomes durable.
+    /// Records that the last log change failed. It never becomes durable.
     pub fn log_failed(&mut self) {
         self.failed = true;
     }
 
-    /// The log says that the operating system has all of it; `op` is the last operation of the disk.
+    /// Records a flush to the operating system. `op` is the last disk operation.
     pub fn log_flushed(&mut self, op: u64, result: &Result<(), StorageError>) {
         if self.kills_only {
             self.log_synced(op, result);
         }
     }
 
-    /// The log says that all of it is durable; `op` is the last operation of the disk.
+    /// Records an fsync reported by the log. `op` is the last disk operation.
     pub fn log_synced(&mut self, op: u64, result: &Result<(), StorageError>) {
         self.failed |= result.is_err();
         if self.failed {
             return;
         }
         self.pending.iter_mut().for_each(|(_, complete)| *complete = complete.or(Some(op)));
-        self.tell();
+        self.notify();
     }
 
-    /// A node found this log on its disk (I-15, I-16).
+    /// Records the recovered log and checks it (I-15, I-16).
     pub fn log_opened(&mut self, found: &DiskLog, op: u64) {
-        self.settle();
+        self.advance_durable();
         self.torn = self.written() != *found;
-        if self.torn && !self.could_be_left(found) {
+        if self.torn && !self.is_valid_after_crash(found) {
             let (found, kept) = (found.part(), self.describe());
             let text = format!(
-                "I-15: found entries {} to {}, which no crash could leave of {kept}",
+                "I-15: recovered entries {} to {}, which no crash could produce from {kept}",
                 found.first,
                 found.last()
             );
-            self.trouble.get_or_insert(text);
+            self.violation.get_or_insert(text);
         }
         self.pending.clear();
         self.pending.push_back((Change::Found(found.clone()), Some(op)));
-        self.tell();
+        self.notify();
     }
 
-    /// The log with all changes, durable or not.
+    /// Returns the log with all changes applied, durable or not.
     pub fn written(&self) -> DiskLog {
         let mut log = self.durable.clone();
-        self.pending.iter().for_each(|(change, _)| change.carry_out(&mut log));
+        self.pending.iter().for_each(|(change, _)| change.apply(&mut log));
         log
     }
 
-    /// Whether a crash could leave this log: some of the pending changes are there, the last of them perhaps in part.
-    fn could_be_left(&self, found: &DiskLog) -> bool {
+    /// Returns whether `found` results from a prefix of the pending changes, the last of which may
+    /// be partial.
+    fn is_valid_after_crash(&self, found: &DiskLog) -> bool {
         let mut log = self.durable.clone();
         for (change, _) in &self.pending {
             if log == *found {
                 return true;
             }
             let before = log.part().last();
-            change.carry_out(&mut log);
+            change.apply(&mut log);
             let last = found.part().last();
             let part = matches!(change, Change::Append(_))
                 && (before..log.part().last()).contains(&last)
@@ -335,12 +344,12 @@ impl Record {
         log == *found
     }
 
-    /// Term and vote are about to be saved.
+    /// Records that the term and vote are about to be saved.
     pub fn meta_saving(&mut self, meta: &RaftMeta) {
         self.meta_pending.push_back((meta.clone(), None));
     }
 
-    /// They are saved, as the storage says; `op` is the last operation of the disk.
+    /// Records the result of saving the term and vote. `op` is the last disk operation.
     pub fn meta_saved(&mut self, op: u64, result: &Result<(), StorageError>) {
         match result {
             Ok(()) => {
@@ -351,46 +360,46 @@ impl Record {
             Err(error) if error.is_full() => drop(self.meta_pending.pop_back()),
             Err(_) => self.failed = true,
         }
-        self.tell();
+        self.notify();
     }
 
-    /// A node found these on its disk.
+    /// Records the recovered term and vote and checks them (I-15).
     pub fn meta_loaded(&mut self, found: Option<&RaftMeta>, op: u64) {
-        self.settle();
+        self.advance_durable();
         self.found_term = found.map(|meta| meta.term).unwrap_or_default();
         let known = self.meta.as_ref() == found
             || self.meta_pending.iter().any(|(pending, _)| Some(pending) == found);
         if !known {
-            let text = format!("I-15: found {found:?}, durable was {:?}", self.meta);
-            self.trouble.get_or_insert(text);
+            let text = format!("I-15: recovered {found:?}, but {:?} was durable", self.meta);
+            self.violation.get_or_insert(text);
         }
         self.meta_pending.clear();
         if let Some(found) = found {
             self.meta_pending.push_back((found.clone(), Some(op)));
         }
-        self.tell();
+        self.notify();
     }
 
-    /// The term that the node read at its last start.
+    /// Returns the term that the node read at its last start.
     pub const fn found_term(&self) -> Term {
         self.found_term
     }
 
-    /// Moves pending changes that are durable by now to the durable state.
-    fn settle(&mut self) {
+    /// Moves pending changes that have become durable into the durable state.
+    fn advance_durable(&mut self) {
         while let Some((change, Some(op))) = self.pending.front() {
-            if !self.kills_only && !self.disk.keeps(&log_dir(), *op) {
+            if !self.kills_only && !self.disk.is_durable(&log_dir(), *op) {
                 break;
             }
             if let Some(listener) = &mut self.listener {
-                change.tell(&self.durable, listener);
+                change.notify(&self.durable, listener);
             }
-            change.carry_out(&mut self.durable);
+            change.apply(&mut self.durable);
             self.pending.pop_front();
         }
-        self.settle_snapshots();
+        self.advance_durable_snapshots();
         while let Some((meta, Some(op))) = self.meta_pending.front() {
-            if !self.disk.keeps(&meta_dir(), *op) {
+            if !self.disk.is_durable(&meta_dir(), *op) {
                 break;
             }
             if self.meta.as_ref() != Some(meta) {
@@ -404,61 +413,65 @@ impl Record {
         }
     }
 
-    /// The term of the durable entry at `index`, or of the last entry of the durable snapshot; `Term::ZERO` at index 0.
+    /// Returns the term at `index` in the durable log or at the end of the durable snapshot. Index
+    /// 0 has `Term::ZERO`.
     pub fn durable_term(&mut self, index: LogIndex) -> Option<Term> {
         if index == LogIndex::ZERO {
             return Some(Term::ZERO);
         }
-        let entry = self.durable_log().get(index).map(|mark| mark.id);
+        let entry = self.durable_log().get(index).map(|fingerprint| fingerprint.id);
         let end = Some(self.snapshot).filter(|end| end.index == index);
         entry.or(end).map(|id| id.term)
     }
 
-    /// The durable log, without entries that a pending change may remove.
-    pub fn durable_log(&mut self) -> Part<'_> {
-        self.settle();
+    /// Returns the durable log, excluding entries that a pending change may remove.
+    pub fn durable_log(&mut self) -> LogSlice<'_> {
+        self.advance_durable();
         self.pending.iter().fold(self.durable.part(), |log, (change, _)| change.keeps(log))
     }
 
-    /// A snapshot that ends at `last` is complete. It may be published from now on.
+    /// Records that a snapshot up to `last` is complete and may be published.
     pub fn snapshot_sealed(&mut self, last: LogId) {
         self.snapshots_pending.push_back((last, None));
     }
 
-    /// It is published, as the storage says; `op` is the last operation of the disk.
+    /// Records that the storage published the snapshot. `op` is the last disk operation.
     pub fn snapshot_published(&mut self, op: u64) {
         if let Some((_, complete)) = self.snapshots_pending.back_mut() {
             *complete = Some(op);
         }
-        self.tell();
+        self.notify();
     }
 
-    /// The disk is damaged.
-    pub const fn damaged(&mut self) {
-        self.damaged = true;
+    /// Records that the disk was corrupted.
+    pub const fn corrupt(&mut self) {
+        self.corrupt = true;
     }
 
-    /// A node found on its disk that its newest snapshot ends here.
+    /// Records the last entry of the recovered snapshot and checks it (I-15).
     pub fn snapshot_opened(&mut self, found: LogId, op: u64) {
-        self.settle();
+        self.advance_durable();
         let pending = self.snapshots_pending.iter().any(|(pending, _)| *pending == found);
-        let is_older = found.index < self.snapshot.index && std::mem::take(&mut self.damaged);
+        let is_older = found.index < self.snapshot.index && std::mem::take(&mut self.corrupt);
         if found != self.snapshot && !pending && !is_older {
-            let text =
-                format!("I-15: found a snapshot up to {found}, durable was {}", self.snapshot);
-            self.trouble.get_or_insert(text);
+            let text = format!(
+                "I-15: recovered a snapshot up to {found}, but one up to {} was durable",
+                self.snapshot
+            );
+            self.violation.get_or_insert(text);
         }
         self.snapshots_pending.clear();
         self.snapshots_pending.push_back((found, Some(op)));
-        self.tell();
+        self.notify();
     }
 
-    fn settle_snapshots(&mut self) {
-        let is_durable =
-            |(_, op): &Pending<LogId>| op.is_some_and(|op| self.disk.keeps(&snapshot_dir(), op));
+    fn advance_durable_snapshots(&mut self) {
+        let is_durable = |(_, op): &Pending<LogId>| {
+            op.is_some_and(|op| self.disk.is_durable(&snapshot_dir(), op))
+        };
         let Some(newest) = self.snapshots_pending.iter().rposition(is_durable) else { return };
         let (last, _) = self.snapshots_pending[newest];
-        // Those before it were not completed, or it replaces them.
+        // Earlier snapshots were either incomplete or are superseded.
         self.snapshots_pending.drain(..=newest);
         if let Some(listener) = self.listener.as_mut().filter(|_| last != self.snapshot) {
             listener(Durable::Snapshot(last));
@@ -466,33 +479,34 @@ impl Record {
         self.snapshot = last;
     }
 
-    /// The last entry of the newest durable snapshot.
+    /// Returns the last entry of the newest durable snapshot.
     pub fn durable_snapshot(&mut self) -> LogId {
-        self.settle();
+        self.advance_durable();
         self.snapshot
     }
 
-    /// The last entry that is durable, in the log or in the snapshot.
+    /// Returns the last index that is durable in the log or the snapshot.
     pub fn durable_last(&mut self) -> LogIndex {
         let snapshot = self.durable_snapshot().index;
         self.durable_log().last().max(snapshot)
     }
 
-    /// The durable term and vote.
+    /// Returns the durable term and vote.
     pub fn durable_meta(&mut self) -> RaftMeta {
-        self.settle();
+        self.advance_durable();
         self.meta.clone().unwrap_or_default()
     }
 
-    /// The durable term.
+    /// Returns the durable term.
     pub fn durable_meta_term(&mut self) -> Term {
-        self.settle();
+        self.advance_durable();
         self.meta.as_ref().map(|meta| meta.term).unwrap_or_default()
     }
 
-    /// Whether this vote is durable, or was until a newer term replaced it or the disk was lost: what it has decided then stays so.
+    /// Returns whether this vote was ever durable, even if a newer term replaced it or the disk was
+    /// lost. An election that it decided remains valid.
     pub fn was_durable(&mut self, term: Term, vote: &PeerId) -> bool {
-        self.settle();
+        self.advance_durable();
         self.metas.iter().any(|meta| meta.term == term && meta.voted_for.as_ref() == Some(vote))
     }
 }

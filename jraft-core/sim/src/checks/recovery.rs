@@ -1,35 +1,36 @@
-//! I-15 and I-16: a node finds on its disk what a crash can leave there, byte for byte. The [`Record`](super::record::Record)
-//! compares; here it is asked.
+//! I-15 and I-16: a node recovers exactly a state that a crash could have left on its disk.
+//!
+//! [`Record`](super::record::Record) does the comparison; this check collects its result.
 
 use super::facts::Facts;
-use super::{Check, Seen, Verdict};
+use super::{Check, Observation, Verdict};
 
-/// For each node, whether it was looked at in this life.
+/// Checks I-15 and I-16. Holds whether each node's current process has been inspected.
 pub struct Recovery(Vec<bool>);
 
 impl Recovery {
-    /// For so many nodes.
+    /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
         Self(vec![false; nodes])
     }
 }
 
 impl Check for Recovery {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        let node = match seen {
-            Seen::Started { node, .. } | Seen::Died { node } => {
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        let node = match observation {
+            Observation::Started { node, .. } | Observation::Exited { node } => {
                 self.0[*node] = false;
                 *node
             }
-            // Disks are read before the first look.
-            Seen::Looked { node, .. } if !self.0[*node] => {
+            // Recovery finishes before the first inspection.
+            Observation::Inspected { node, .. } if !self.0[*node] => {
                 self.0[*node] = true;
                 *node
             }
             _ => return Ok(()),
         };
-        let trouble = facts.nodes[node].record.lock().take_trouble();
-        trouble.map_or(Ok(()), |trouble| Err(format!("{trouble} (node {node})")))
+        let violation = facts.nodes[node].record.lock().take_violation();
+        violation.map_or(Ok(()), |violation| Err(format!("{violation} (node {node})")))
     }
 }
 
@@ -39,42 +40,43 @@ mod tests {
     use jraft_core::storage::LogIndex;
 
     use super::super::disk_log::DiskLog;
-    use super::super::support::{Fake, World, assert_breaks, mark};
+    use super::super::support::{Fake, World, assert_violates, fingerprint};
     use super::*;
 
-    fn opens(world: &World<Recovery>, found: &[super::super::record::Mark]) {
+    fn opens(world: &World<Recovery>, found: &[super::super::record::Fingerprint]) {
         let found = DiskLog::new(LogIndex(1), found.to_vec());
         world.facts.nodes[0].record.lock().log_opened(&found, 9);
     }
 
     #[test]
-    fn a_log_that_lost_nothing_is_well() {
+    fn allows_intact_log() {
         let mut world = World::new(Recovery::new(3));
         world.durable(0, &[1, 1]);
         world.start(0).unwrap();
-        opens(&world, &[mark(1, 1, "x"), mark(2, 1, "x")]);
-        world.look(0, &Fake::new(Role::Follower, 1, &[1, 1])).unwrap();
-        world.see(&Seen::Died { node: 0 }).unwrap();
+        opens(&world, &[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]);
+        world.inspect(0, &Fake::new(Role::Follower, 1, &[1, 1])).unwrap();
+        world.observe(&Observation::Exited { node: 0 }).unwrap();
     }
 
     #[test]
-    fn lost_and_changed_entries_are_found() {
-        let logs = [vec![mark(1, 1, "x")], vec![mark(1, 1, "x"), mark(2, 1, "y")]];
+    fn detects_lost_and_changed_entries() {
+        let logs =
+            [vec![fingerprint(1, 1, "x")], vec![fingerprint(1, 1, "x"), fingerprint(2, 1, "y")]];
         for found in logs {
             let mut world = World::new(Recovery::new(3));
             world.durable(0, &[1, 1]);
             world.start(0).unwrap();
             opens(&world, &found);
-            assert_breaks(&world.look(0, &Fake::new(Role::Follower, 1, &[1])), "I-15");
+            assert_violates(&world.inspect(0, &Fake::new(Role::Follower, 1, &[1])), "I-15");
         }
     }
 
     #[test]
-    fn a_node_that_dies_at_once_is_asked_too() {
+    fn checks_node_that_exits_immediately() {
         let mut world = World::new(Recovery::new(3));
         world.durable(0, &[1]);
         world.start(0).unwrap();
         opens(&world, &[]);
-        assert_breaks(&world.see(&Seen::Died { node: 0 }), "I-15");
+        assert_violates(&world.observe(&Observation::Exited { node: 0 }), "I-15");
     }
 }

@@ -1,4 +1,4 @@
-//! Made-up nodes, disks and messages, to test the checks with.
+//! Fake nodes, disks and messages for testing the checks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use jraft_core::{NodeOptions, PeerId};
 use parking_lot::Mutex;
 
 use super::facts::Facts;
-use super::look::Look;
-use super::record::{Floor, Mark, Record};
-use super::{Check, Seen, Verdict};
+use super::node_view::NodeView;
+use super::record::{Durability, Fingerprint, Record};
+use super::{Check, Observation, Verdict};
 
-/// A disk that is told what it has not synced.
+/// A disk whose fsync position is set by the test.
 #[derive(Clone)]
 pub(super) struct FakeDisk(Arc<AtomicU64>);
 
 impl FakeDisk {
-    /// All is synced before operation `floor`.
+    /// Marks all operations before `floor` as durable.
     pub(super) fn set(&self, floor: u64) {
         self.0.store(floor, Ordering::Relaxed);
     }
@@ -40,13 +40,13 @@ impl Default for FakeDisk {
     }
 }
 
-impl Floor for FakeDisk {
-    fn keeps(&self, _: &Path, op: u64) -> bool {
+impl Durability for FakeDisk {
+    fn is_durable(&self, _: &Path, op: u64) -> bool {
         op < self.0.load(Ordering::Relaxed)
     }
 }
 
-/// A node that is what a test says.
+/// A node whose state is set by the test.
 #[derive(Clone)]
 pub(super) struct Fake {
     pub(super) role: Role,
@@ -57,9 +57,9 @@ pub(super) struct Fake {
     pub(super) committed: u64,
     pub(super) first: u64,
     pub(super) snapshot: LogId,
-    pub(super) held: usize,
+    pub(super) deferred: usize,
     pub(super) bytes: usize,
-    /// Peer, matched, next, outstanding.
+    /// Peer, match index, next index, and requests in flight.
     pub(super) peers: Vec<(PeerId, u64, u64, usize)>,
     pub(super) conf: ConfigurationEntry,
 }
@@ -76,7 +76,7 @@ impl Fake {
             committed: 0,
             first: 1,
             snapshot: LogId::NONE,
-            held: 0,
+            deferred: 0,
             bytes: 0,
             peers: Vec::new(),
             conf: ConfigurationEntry::new(LogId::NONE, conf, Configuration::default()),
@@ -93,7 +93,7 @@ impl Fake {
     }
 }
 
-impl Look for Fake {
+impl NodeView for Fake {
     fn role(&self) -> Role {
         self.role
     }
@@ -122,7 +122,7 @@ impl Look for Fake {
     fn term_of(&self, index: LogIndex) -> Option<Term> {
         match index.0.checked_sub(1) {
             None => Some(Term::ZERO),
-            Some(place) => self.log.get(place as usize).map(|&term| Term(term)),
+            Some(position) => self.log.get(position as usize).map(|&term| Term(term)),
         }
     }
 
@@ -143,7 +143,7 @@ impl Look for Fake {
     }
 
     fn deferred_messages(&self) -> usize {
-        self.held
+        self.deferred
     }
 
     fn each_peer(&self, show: &mut dyn FnMut(PeerProgress<'_>)) {
@@ -154,13 +154,13 @@ impl Look for Fake {
     }
 }
 
-/// Three nodes, one check, and what it knows.
+/// Three nodes, one check and the facts.
 pub(super) struct World<C> {
     pub(super) check: C,
     pub(super) facts: Facts,
     pub(super) disks: Vec<FakeDisk>,
-    /// When a request came the last time.
-    heard: u64,
+    /// When the last request arrived.
+    received_at: u64,
 }
 
 impl<C: Check> World<C> {
@@ -169,44 +169,49 @@ impl<C: Check> World<C> {
         let record = |disk: &FakeDisk| Arc::new(Mutex::new(Record::new(disk.clone())));
         let records = disks.iter().map(record).collect();
         let facts = Facts::new(NodeOptions::default(), (0..3).map(peer).collect(), records);
-        Self { check, facts, disks, heard: 0 }
+        Self { check, facts, disks, received_at: 0 }
     }
 
-    pub(super) fn see(&mut self, seen: &Seen<'_>) -> Verdict {
-        self.check.see(seen, &self.facts)?;
-        self.facts.take_over(seen);
+    pub(super) fn observe(&mut self, observation: &Observation<'_>) -> Verdict {
+        self.check.observe(observation, &self.facts)?;
+        self.facts.update(observation);
         Ok(())
     }
 
-    pub(super) fn look(&mut self, node: usize, inside: &Fake) -> Verdict {
-        self.see(&Seen::Looked { node, inside })
+    pub(super) fn inspect(&mut self, node: usize, view: &Fake) -> Verdict {
+        self.observe(&Observation::Inspected { node, view })
     }
 
     pub(super) fn start(&mut self, node: usize) -> Verdict {
         let epoch = self.facts.nodes[node].epoch + 1;
-        self.see(&Seen::Started { node, epoch })
+        self.observe(&Observation::Started { node, epoch })
     }
 
-    pub(super) fn hears(&mut self, node: usize, request: &RaftRequest) -> Verdict {
-        self.heard = self.facts.now;
-        self.see(&Seen::Hears { node, request })
+    pub(super) fn receives(&mut self, node: usize, request: &RaftRequest) -> Verdict {
+        self.received_at = self.facts.now;
+        self.observe(&Observation::Receives { node, request })
     }
 
     pub(super) fn sends(&mut self, node: usize, request: &RaftRequest) -> Verdict {
-        self.see(&Seen::Sends { node, request })
+        self.observe(&Observation::Sends { node, request })
     }
 
-    /// It answers a request that came when one came the last time.
-    pub(super) fn answers(
+    /// Sends a response, timed as if to the request that arrived last.
+    pub(super) fn responds(
         &mut self,
         node: usize,
         request: &RaftRequest,
-        answer: &RaftResponse,
+        response: &RaftResponse,
     ) -> Verdict {
-        self.see(&Seen::Answers { node, request, heard: self.heard, answer })
+        self.observe(&Observation::Responds {
+            node,
+            request,
+            received_at: self.received_at,
+            response,
+        })
     }
 
-    /// Lets so many milliseconds pass.
+    /// Advances the time by `millis` milliseconds.
     pub(super) fn wait(&mut self, millis: u64) {
         self.facts.now += millis * 1_000_000;
     }
@@ -219,7 +224,7 @@ impl<C: Check> World<C> {
         record.log_synced(1, &Ok(()));
     }
 
-    /// Saves term and vote of a node, durably.
+    /// Durably saves a node's term and vote.
     pub(super) fn meta(&self, node: usize, term: u64, vote: Option<usize>) {
         let mut record = self.facts.nodes[node].record.lock();
         record.meta_saving(&RaftMeta::new(Term(term), vote.map(peer)));
@@ -227,10 +232,10 @@ impl<C: Check> World<C> {
     }
 }
 
-/// Fails unless the verdict is a violation of this invariant.
+/// Asserts that `verdict` is a violation of `invariant`.
 #[track_caller]
-pub(super) fn assert_breaks(verdict: &Verdict, invariant: &str) {
-    let text = verdict.as_ref().expect_err("nothing was found");
+pub(super) fn assert_violates(verdict: &Verdict, invariant: &str) {
+    let text = verdict.as_ref().expect_err("expected a violation");
     assert!(text.starts_with(&format!("{invariant}: ")), "{text}");
 }
 
@@ -238,7 +243,7 @@ pub(super) fn peer(node: usize) -> PeerId {
     format!("n{node}:1").parse().unwrap()
 }
 
-/// The configuration of the entry `term@index`; `old` votes too during a joint change.
+/// Returns the configuration in entry `index@term`. It is joint if `old` is not empty.
 pub(super) fn conf(index: u64, term: u64, voters: &[usize], old: &[usize]) -> ConfigurationEntry {
     let of = |nodes: &[usize]| {
         Configuration::new(nodes.iter().map(|&node| peer(node)).collect(), Vec::new())
@@ -254,21 +259,22 @@ pub(super) fn entry(index: u64, term: u64, data: &'static str) -> LogEntry {
     LogEntry::data(id(index, term), Bytes::from_static(data.as_bytes()))
 }
 
-/// Entries behind index `from`, of these terms.
+/// Returns entries of the given terms after index `from`.
 pub(super) fn entries(from: u64, terms: &[u64]) -> Vec<LogEntry> {
     let entry = |(index, &term)| entry(index, term, "x");
     (from + 1..).zip(terms).map(entry).collect()
 }
 
-pub(super) fn mark(index: u64, term: u64, data: &'static str) -> Mark {
-    Mark::of(&entry(index, term, data))
+pub(super) fn fingerprint(index: u64, term: u64, data: &'static str) -> Fingerprint {
+    Fingerprint::of(&entry(index, term, data))
 }
 
 fn group() -> GroupId {
     "g".parse().unwrap()
 }
 
-/// Entries of these terms behind `prev`; a heartbeat if there are none.
+/// Returns a request with entries of the given terms after `prev`, or a heartbeat if there are
+/// none.
 pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) -> RaftRequest {
     RaftRequest::AppendEntries(AppendEntriesRequest {
         cluster_id: Default::default(),
@@ -286,7 +292,7 @@ pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) 
 }
 
 pub(super) fn accepted(term: u64) -> RaftResponse {
-    let answer = AppendEntriesResponse {
+    let response = AppendEntriesResponse {
         term: Term(term),
         success: true,
         last_log_index: None,
@@ -294,10 +300,10 @@ pub(super) fn accepted(term: u64) -> RaftResponse {
         lease: 0,
         report: Default::default(),
     };
-    RaftResponse::AppendEntries(answer)
+    RaftResponse::AppendEntries(response)
 }
 
-/// A leader sends a snapshot that ends at `last`.
+/// Returns a request to install a snapshot up to `last`.
 pub(super) fn install(leader: usize, term: u64, last: (u64, u64)) -> RaftRequest {
     let at = peer(leader).endpoint().clone();
     RaftRequest::InstallSnapshot(InstallSnapshotRequest {
@@ -312,8 +318,8 @@ pub(super) fn install(leader: usize, term: u64, last: (u64, u64)) -> RaftRequest
 }
 
 pub(super) fn installed(term: u64) -> RaftResponse {
-    let answer = InstallSnapshotResponse { term: Term(term), success: true };
-    RaftResponse::InstallSnapshot(answer)
+    let response = InstallSnapshotResponse { term: Term(term), success: true };
+    RaftResponse::InstallSnapshot(response)
 }
 
 pub(super) fn vote(candidate: usize, term: u64, last: (u64, u64), pre_vote: bool) -> RaftRequest {

@@ -1,36 +1,36 @@
-//! I-15, as far as a node can see to it: its log on the disk is never newer than its term there. A crash between the two would
-//! leave a log that no history explains.
+//! I-15, write ordering: a node persists a term before it writes entries of that term. Otherwise a
+//! crash could leave a log that is newer than the stored term.
 
 use super::facts::Facts;
-use super::{Check, Seen, Verdict};
+use super::{Check, Observation, Verdict};
 
-/// See the [module](self).
+/// Checks the write order that I-15 requires.
 pub struct WriteOrder;
 
 impl Check for WriteOrder {
-    fn see(&mut self, seen: &Seen<'_>, facts: &Facts) -> Verdict {
-        let Seen::Appends { node, entries, .. } = seen else { return Ok(()) };
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        let Observation::Appends { node, entries, .. } = observation else { return Ok(()) };
         let Some(last) = entries.last() else { return Ok(()) };
         let (id, durable) = (last.id, facts.durable_meta_term(*node));
         if id.term <= durable {
             return Ok(());
         }
-        Err(format!("I-15: node {node} writes {id} when only term {durable} is durable"))
+        Err(format!("I-15: node {node} wrote {id}, but its durable term is {durable}"))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::support::{World, assert_breaks, entries};
+    use super::super::support::{World, assert_violates, entries};
     use super::*;
 
     #[test]
-    fn entries_come_after_their_term() {
+    fn term_must_be_durable_before_entries() {
         let mut world = World::new(WriteOrder);
         world.meta(0, 3, None);
         let (good, bad) = (entries(0, &[2, 3]), entries(2, &[3, 4]));
-        world.see(&Seen::Appends { node: 0, before: None, entries: &good }).unwrap();
-        let bad = Seen::Appends { node: 0, before: None, entries: &bad };
-        assert_breaks(&world.see(&bad), "I-15");
+        world.observe(&Observation::Appends { node: 0, before: None, entries: &good }).unwrap();
+        let bad = Observation::Appends { node: 0, before: None, entries: &bad };
+        assert_violates(&world.observe(&bad), "I-15");
     }
 }

@@ -1,9 +1,10 @@
-//! A tripwire: while it is armed, a thread that asks the operating system for the time, for entropy or for the environment
-//! is caught. Simulated code has to ask its seams, or two runs of one seed are not the same run.
+//! Detects access to the system clock, entropy or environment from simulated code.
 //!
-//! It stands in for three functions of the C library, which the standard library calls for `Instant::now`,
-//! `SystemTime::now`, `RandomState::new` and `env::var`. They do their work as ever. On Linux only; elsewhere nobody is ever
-//! caught.
+//! Simulated code must get these from the simulator; otherwise a seed does not reproduce its run.
+//!
+//! This crate overrides the three C library functions behind `Instant::now`, `SystemTime::now`,
+//! `RandomState::new` and `env::var`. The overrides return the usual results and record the access
+//! if the thread is armed. Detection works on Linux only.
 
 use std::cell::Cell;
 
@@ -14,7 +15,9 @@ thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Draws the keys of this thread's hash maps from a seed. The standard library draws them once for each thread, so this comes first in a new one.
+/// Derives the keys of this thread's hash maps from `seed`.
+///
+/// The standard library generates the keys once per thread, so call this first on a new thread.
 pub fn seed_hash_maps(seed: u64) {
     #[cfg(target_os = "linux")]
     SEED.set(Some(seed));
@@ -24,56 +27,58 @@ pub fn seed_hash_maps(seed: u64) {
     _ = seed;
 }
 
-/// From now on, or no longer, this thread is watched.
+/// Enables or disables detection on this thread.
 pub fn arm(armed: bool) {
     ARMED.set(armed);
 }
 
-/// What this thread asked for since this was called last, if it was watched.
+/// Returns and clears the last resource that this thread accessed while armed.
 pub fn caught() -> Option<&'static str> {
     CAUGHT.take()
 }
 
 #[cfg(target_os = "linux")]
-fn step(what: &'static str) {
+fn trip(resource: &'static str) {
     if ARMED.get() {
-        CAUGHT.set(Some(what));
+        CAUGHT.set(Some(resource));
     }
 }
 
 #[cfg(target_os = "linux")]
-mod stand_ins {
+mod overrides {
     use std::ffi::{c_char, c_int, c_uint, c_void};
 
-    use super::{SEED, step};
+    use super::{SEED, trip};
 
-    /// The clock.
+    /// Overrides `clock_gettime(2)`.
     ///
     /// # Safety
-    /// As that of the C library: `time` points to a `timespec`.
+    ///
+    /// `time` must point to a writable `timespec`.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
-        step("the clock of the operating system");
-        // SAFETY: the arguments are the caller's, who promises what the call needs.
+        trip("the clock of the operating system");
+        // SAFETY: the caller guarantees that the arguments are valid for the system call.
         unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as c_int }
     }
 
-    /// Entropy.
+    /// Overrides `getrandom(2)`.
     ///
     /// # Safety
-    /// As that of the C library: `into` points to `length` bytes.
+    ///
+    /// `into` must point to `length` writable bytes.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn getrandom(into: *mut c_void, length: usize, flags: c_uint) -> isize {
         if let Some(seed) = SEED.get() {
-            // SAFETY: the caller promises that there are so many bytes.
+            // SAFETY: the caller guarantees that `into` points to `length` writable bytes.
             let into = unsafe { std::slice::from_raw_parts_mut(into.cast::<u8>(), length) };
             into.iter_mut()
                 .zip(seed.to_le_bytes().iter().cycle())
                 .for_each(|(to, from)| *to = *from);
             return length as isize;
         }
-        step("the entropy of the operating system");
-        // SAFETY: the arguments are the caller's, who promises what the call needs.
+        trip("the entropy of the operating system");
+        // SAFETY: the caller guarantees that the arguments are valid for the system call.
         unsafe { libc::syscall(libc::SYS_getrandom, into, length, flags) as isize }
     }
 
@@ -81,14 +86,16 @@ mod stand_ins {
         static environ: *const *const c_char;
     }
 
-    /// A variable of the environment.
+    /// Overrides `getenv(3)`.
     ///
     /// # Safety
-    /// As that of the C library: `name` ends with a zero, and nobody changes the environment meanwhile.
+    ///
+    /// `name` must be NUL-terminated, and the environment must not be modified concurrently.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn getenv(name: *const c_char) -> *mut c_char {
-        step("the environment of the process");
-        // SAFETY: `environ` is a list of strings that ends with a null, and so is what the caller promises of `name`.
+        trip("the environment of the process");
+        // SAFETY: `environ` is a null-terminated array of C strings, and the caller guarantees that
+        // `name` is a C string.
         unsafe {
             let length = libc::strlen(name);
             let mut place = environ;
@@ -105,7 +112,7 @@ mod stand_ins {
 }
 
 #[cfg(all(test, target_os = "linux"))]
-#[expect(clippy::disallowed_methods, reason = "what is banned elsewhere is what must be caught")]
+#[expect(clippy::disallowed_methods, reason = "tests that the banned calls are detected")]
 mod tests {
     use std::time::{Duration, Instant, SystemTime};
 
@@ -119,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn code_that_asks_the_operating_system_is_caught() {
+    fn detects_system_access() {
         let clock = Some("the clock of the operating system");
         assert_eq!(caught_at(|| _ = Instant::now()), clock);
         assert_eq!(caught_at(|| _ = SystemTime::now()), clock);
@@ -127,13 +134,13 @@ mod tests {
             caught_at(|| drop(std::env::var("HOME"))),
             Some("the environment of the process")
         );
-        // The keys of hash maps are drawn once a thread.
+        // Hash map keys are generated once per thread.
         let fresh = std::thread::spawn(|| caught_at(|| drop(std::hash::RandomState::new())));
         assert_eq!(fresh.join().expect("no panic"), Some("the entropy of the operating system"));
     }
 
     #[test]
-    fn the_order_of_a_hash_map_follows_from_a_seed() {
+    fn seed_determines_hash_map_order() {
         use std::hash::BuildHasher;
         let hash = |seed| {
             let thread = std::thread::spawn(move || {
@@ -149,14 +156,14 @@ mod tests {
     }
 
     #[test]
-    fn nobody_else_is_caught() {
+    fn ignores_disarmed_thread_and_other_calls() {
         _ = Instant::now();
         assert_eq!(caught(), None);
         assert_eq!(caught_at(|| drop(Box::new([0; 1000]))), None);
     }
 
     #[test]
-    fn the_answers_are_those_of_the_operating_system() {
+    fn overrides_return_real_results() {
         let start = Instant::now();
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
         assert!(

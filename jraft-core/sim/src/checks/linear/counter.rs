@@ -1,17 +1,17 @@
-//! A number that only grows, and answers each addition with the new total.
+//! The counter model: a monotonic number whose additions return the new total.
 
-use super::{Budget, End, Model, Operation, Verdict, check, story};
+use super::{Budget, End, Model, Operation, Verdict, check, describe};
 
-/// Zero at first.
+/// A counter that starts at zero.
 #[derive(Clone, Copy, Debug)]
 pub struct Counter;
 
-/// What a client asks of a counter. The answer is the total.
+/// A counter operation. Each returns the total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CounterCall {
-    /// As many more.
+    /// Adds this amount.
     Add(u64),
-    /// The total.
+    /// Reads the total.
     Read,
 }
 
@@ -41,19 +41,19 @@ impl Model for Counter {
 
 type Op = Operation<CounterCall, u64>;
 
-/// Adds up what the clients were told, and then searches.
+/// Checks a counter history, first arithmetically and then by search.
 ///
 /// # Panics
 ///
-/// If an operation ends before it is invoked: then the recorder is wrong.
+/// Panics if an operation ends before it is invoked, which is a bug in the recorder.
 pub fn check_counter(history: &[Op], budget: Budget) -> Verdict {
     match add_up(history) {
         Ok(()) => check(&Counter, history, budget),
-        Err(story) => Verdict::Violation { story },
+        Err(explanation) => Verdict::Violation { explanation },
     }
 }
 
-/// An operation with an answer: from which total to which.
+/// A completed operation, with the totals before and after it.
 #[derive(Clone, Copy)]
 struct Move<'a> {
     from: u64,
@@ -62,28 +62,32 @@ struct Move<'a> {
     operation: &'a Op,
 }
 
-/// Finds contradictions without a search: every answer says between which totals its operation stands.
+/// Finds contradictions without a search, since each result fixes the totals before and after its
+/// operation.
 ///
-/// If all add one, it finds every violation, so it is a second opinion on the search: in the order of totals, each
-/// answered operation has its place, and each gap is filled by the unknown additions that were invoked first.
+/// If every addition is 1, this finds all violations and so cross-checks the search: sorting by
+/// total orders the completed operations, and the earliest unknown additions fill the gaps.
 pub(super) fn add_up(history: &[Op]) -> Result<(), Vec<String>> {
     let mut moves = Vec::new();
     for operation in history {
         let End::Answered { at, answer: to } = operation.ended else { continue };
         let more = operation.call.adds();
         let Some(from) = to.checked_sub(more) else {
-            return Err(vec![format!("less than it added: {}", story::line(operation))]);
+            return Err(vec![format!(
+                "the total is less than the amount added: {}",
+                describe::line(operation)
+            )]);
         };
         moves.push(Move { from, to, at, operation });
     }
     in_real_time(&moves)?;
-    // A read of a total after the addition that has led to it.
+    // Sort a read after the addition that produced its total.
     moves.sort_by_key(|step| (step.to, step.from));
     without_overlap(&moves)?;
     gaps_are_covered(&moves, history)
 }
 
-/// Nobody begins at a smaller total than one that was answered before.
+/// Checks that no operation starts from a lower total than one returned before its invocation.
 fn in_real_time(moves: &[Move<'_>]) -> Result<(), Vec<String>> {
     let mut calls: Vec<&Move<'_>> = moves.iter().collect();
     calls.sort_by_key(|step| step.operation.invoked);
@@ -98,13 +102,13 @@ fn in_real_time(moves: &[Move<'_>]) -> Result<(), Vec<String>> {
             }
         }
         if let Some(before) = highest.filter(|before| call.from < before.to) {
-            return Err(both("a total of the past", before, call));
+            return Err(both("stale total", before, call));
         }
     }
     Ok(())
 }
 
-/// No unit is added twice, and no total lies within an addition. `moves` are sorted.
+/// Checks that additions do not overlap and that no total falls inside one. `moves` must be sorted.
 fn without_overlap(moves: &[Move<'_>]) -> Result<(), Vec<String>> {
     let mut highest: Option<&Move<'_>> = None;
     for step in moves {
@@ -116,8 +120,8 @@ fn without_overlap(moves: &[Move<'_>]) -> Result<(), Vec<String>> {
     Ok(())
 }
 
-/// What nobody was told to have added was added by those who were told nothing, and were there in time. `moves` are
-/// sorted.
+/// Checks that additions with unknown outcome, invoked early enough, account for every gap. `moves`
+/// must be sorted.
 fn gaps_are_covered(moves: &[Move<'_>], history: &[Op]) -> Result<(), Vec<String>> {
     let mut unknown: Vec<(u64, u64)> = history
         .iter()
@@ -138,9 +142,10 @@ fn gaps_are_covered(moves: &[Move<'_>], history: &[Op]) -> Result<(), Vec<String
         if missing > covered {
             return Err(vec![
                 format!(
-                    "{missing} more than was added, of which unknown additions explain {covered}"
+                    "the total exceeds the acknowledged additions by {missing}, but unknown \
+                     additions explain only {covered}"
                 ),
-                story::line(step.operation),
+                describe::line(step.operation),
             ]);
         }
         known += step.to - step.from;
@@ -148,6 +153,6 @@ fn gaps_are_covered(moves: &[Move<'_>], history: &[Op]) -> Result<(), Vec<String
     Ok(())
 }
 
-fn both(what: &str, one: &Move<'_>, other: &Move<'_>) -> Vec<String> {
-    vec![what.to_owned(), story::line(one.operation), story::line(other.operation)]
+fn both(kind: &str, one: &Move<'_>, other: &Move<'_>) -> Vec<String> {
+    vec![kind.to_owned(), describe::line(one.operation), describe::line(other.operation)]
 }

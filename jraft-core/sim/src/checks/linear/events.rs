@@ -1,14 +1,14 @@
-//! The calls and returns of a history in the order of time, as a list from which operations are lifted and into which
-//! they are put back; and the set of those that are lifted.
+//! The search's data structures: a time-ordered list of calls and returns from which operations can
+//! be removed and restored, and a bit set of the removed operations.
 
-/// The place of the list's end, which is also its beginning.
+/// The position of the sentinel, which is both the start and the end of the list.
 const END: usize = 0;
 
-/// What happens at one place of the list. Operations are numbered in the order in which they were given.
+/// A list element. Operations are numbered in input order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
     Call(usize),
-    /// With its time.
+    /// A return, with its time.
     Return(u64),
 }
 
@@ -18,86 +18,89 @@ struct Node {
     next: usize,
 }
 
-/// A doubly linked list in a vector. Places stay what they are while operations come and go.
+/// A doubly linked list in a vector. Positions are stable across removals.
 pub(super) struct Events {
     nodes: Vec<Node>,
-    /// Of each operation, the places of its call and its return.
-    places: Vec<(usize, usize)>,
+    /// The positions of each operation's call and return.
+    positions: Vec<(usize, usize)>,
 }
 
 impl Events {
-    /// Of operations that are known by when they were invoked and when they returned.
+    /// Builds the list from each operation's invocation and return times.
     pub(super) fn new(spans: &[(u64, u64)]) -> Self {
         let mut order = Vec::with_capacity(2 * spans.len());
         for (operation, &(invoked, at)) in spans.iter().enumerate() {
-            assert!(invoked <= at, "invoked at {invoked}, and answered before that, at {at}");
-            // Calls before returns of the same time: nobody knows that the one was over when the other began.
+            assert!(
+                invoked <= at,
+                "operation returned at {at}, before its invocation at {invoked}"
+            );
+            // At equal times calls sort before returns, so that the operations count as concurrent.
             order.push((invoked, false, operation));
             order.push((at, true, operation));
         }
         order.sort_unstable();
         let length = order.len();
-        let mut places = vec![(END, END); spans.len()];
+        let mut positions = vec![(END, END); spans.len()];
         let mut nodes = vec![Node { event: Event::Return(u64::MAX), previous: length, next: 1 }];
         for (index, (time, is_return, operation)) in order.into_iter().enumerate() {
-            let place = index + 1;
+            let position = index + 1;
             let event = if is_return {
-                places[operation].1 = place;
+                positions[operation].1 = position;
                 Event::Return(time)
             } else {
-                places[operation].0 = place;
+                positions[operation].0 = position;
                 Event::Call(operation)
             };
-            nodes.push(Node { event, previous: index, next: (place + 1) % (length + 1) });
+            nodes.push(Node { event, previous: index, next: (position + 1) % (length + 1) });
         }
         nodes[END].next %= length + 1;
-        Self { nodes, places }
+        Self { nodes, positions }
     }
 
-    /// The place of the first event that is left.
+    /// Returns the position of the first remaining event.
     pub(super) fn first(&self) -> usize {
         self.next(END)
     }
 
-    /// The place after `place`.
-    pub(super) fn next(&self, place: usize) -> usize {
-        self.nodes[place].next
+    /// Returns the position after `position`.
+    pub(super) fn next(&self, position: usize) -> usize {
+        self.nodes[position].next
     }
 
-    /// What is at `place`; at the end of the list a return that never comes.
-    pub(super) fn at(&self, place: usize) -> Event {
-        self.nodes[place].event
+    /// Returns the event at `position`. The sentinel is a return at time `u64::MAX`.
+    pub(super) fn at(&self, position: usize) -> Event {
+        self.nodes[position].event
     }
 
-    /// The place of the call of `operation`.
+    /// Returns the position of the call of `operation`.
     pub(super) fn call_of(&self, operation: usize) -> usize {
-        self.places[operation].0
+        self.positions[operation].0
     }
 
-    /// Takes the call and the return of `operation` out of the list.
+    /// Removes the call and return of `operation`.
     pub(super) fn lift(&mut self, operation: usize) {
-        let (call, answer) = self.places[operation];
+        let (call, answer) = self.positions[operation];
         self.unlink(call);
         self.unlink(answer);
     }
 
-    /// Puts them back, if it is what was lifted last of all that is still lifted.
+    /// Restores `operation`. Operations must be restored in reverse order of removal.
     pub(super) fn put_back(&mut self, operation: usize) {
-        let (call, answer) = self.places[operation];
+        let (call, answer) = self.positions[operation];
         self.link(answer);
         self.link(call);
     }
 
-    fn unlink(&mut self, place: usize) {
-        let Node { previous, next, .. } = self.nodes[place];
+    fn unlink(&mut self, position: usize) {
+        let Node { previous, next, .. } = self.nodes[position];
         self.nodes[previous].next = next;
         self.nodes[next].previous = previous;
     }
 
-    fn link(&mut self, place: usize) {
-        let Node { previous, next, .. } = self.nodes[place];
-        self.nodes[previous].next = place;
-        self.nodes[next].previous = place;
+    fn link(&mut self, position: usize) {
+        let Node { previous, next, .. } = self.nodes[position];
+        self.nodes[previous].next = position;
+        self.nodes[next].previous = position;
     }
 }
 
@@ -105,26 +108,28 @@ impl Events {
 #[derive(Clone)]
 pub(super) struct Bits(Vec<u64>);
 
-/// Exactly the set, in few words: how many full words it begins with, and then those up to the last that is not empty.
+/// A lossless compact form of a set: the number of leading full words, then the rest up to the last
+/// non-empty word.
 pub(super) type Packed = (usize, Box<[u64]>);
 
 impl Bits {
-    /// For numbers below `length`.
+    /// Creates an empty set for numbers below `length`.
     pub(super) fn new(length: usize) -> Self {
         Self(vec![0; length.div_ceil(64)])
     }
 
-    /// Puts `number` in if it is out, and the other way round.
+    /// Toggles `number`.
     pub(super) fn flip(&mut self, number: usize) {
         self.0[number / 64] ^= 1 << (number % 64);
     }
 
-    /// Whether all of it is in the other, made for the same numbers.
+    /// Returns whether this is a subset of `of`, which must have the same capacity.
     pub(super) fn is_subset(&self, of: &Self) -> bool {
         self.0.iter().zip(&of.0).all(|(one, other)| one & !other == 0)
     }
 
-    /// The set as a key. Operations are lifted nearly in order, so all but a few words are full or empty.
+    /// Returns the set as a map key. Operations are removed nearly in order, so most words are full
+    /// or empty.
     pub(super) fn packed(&self) -> Packed {
         let full = self.0.iter().take_while(|word| **word == u64::MAX).count();
         let end = self.0.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1);

@@ -1,16 +1,17 @@
-//! Whether a history of concurrent operations is linearizable: whether there is one order of them, as if each had
-//! happened at one moment between its call and its answer, in which an object without any concurrency gives the same
-//! answers.
+//! A linearizability checker.
 //!
-//! The search is that of Wing and Gong, with the memory of Lowe ("Testing for linearizability", 2016). It is
-//! exponential in the operations that overlap, so keep histories within what was measured: at most 8 clients and 2,000
-//! operations of a key, unique values, many keys.
+//! A history is linearizable if each operation can be assigned an instant between its invocation
+//! and its response such that a sequential object gives the same results.
+//!
+//! The search is Wing and Gong's, with Lowe's memoization ("Testing for linearizability", 2016). It
+//! is exponential in the number of concurrent operations, so keep histories within the measured
+//! limits: at most 8 clients and 2,000 operations per key, unique values, and many keys.
 
 mod counter;
+mod describe;
 mod events;
 mod register;
 mod search;
-mod story;
 #[cfg(test)]
 mod tests;
 mod unique;
@@ -21,20 +22,20 @@ use std::fmt::Debug;
 pub use counter::{Counter, CounterCall, check_counter};
 pub use register::{Register, RegisterAnswer, RegisterCall, check_registers};
 
-/// An object without concurrency: what it answers, and what becomes of it.
+/// The sequential specification of an object.
 pub trait Model {
-    /// All that the object remembers.
+    /// The object's state.
     type State: Clone + Ord + Debug;
-    /// What a client asks. Two equal calls do the same.
+    /// An operation. Equal calls have the same effect.
     type Call: Ord + Debug;
-    /// What a client is told.
+    /// The result of an operation.
     type Answer: Debug;
 
-    /// The object before the first operation.
+    /// Returns the initial state.
     fn initial(&self) -> Self::State;
 
-    /// The state after `call`, or nothing if it would not be answered with `answer` in this state. Without an answer
-    /// it is as if the client had not listened.
+    /// Returns the state after `call`, or `None` if `call` cannot return `answer` in `state`. If
+    /// `answer` is `None`, any result is accepted.
     fn step(
         &self,
         state: &Self::State,
@@ -43,19 +44,20 @@ pub trait Model {
     ) -> Option<Self::State>;
 }
 
-/// What one client asked once, and how it ended.
+/// One client operation and its outcome.
 ///
-/// Times are of one clock for all clients: numbers of events, or virtual time. What ends at the moment at which
-/// another begins counts as concurrent with it, so numbers of events find more.
+/// All clients share one clock, either event numbers or simulated time. An operation that ends at
+/// the instant another begins counts as concurrent with it, so event numbers detect more
+/// violations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation<C, A> {
-    /// Who asked; for the story only.
+    /// The client. Used only in explanations.
     pub client: u32,
-    /// What was asked.
+    /// The call.
     pub call: C,
-    /// When.
+    /// The invocation time.
     pub invoked: u64,
-    /// How it ended.
+    /// The outcome.
     pub ended: End<A>,
 }
 
@@ -63,7 +65,7 @@ pub struct Operation<C, A> {
 type OpOf<M> = Operation<<M as Model>::Call, <M as Model>::Answer>;
 
 impl<C, A> Operation<C, A> {
-    /// What the client was told, if it was.
+    /// Returns the result, if the client received one.
     pub fn answer(&self) -> Option<&A> {
         match &self.ended {
             End::Answered { answer, .. } => Some(answer),
@@ -71,7 +73,7 @@ impl<C, A> Operation<C, A> {
         }
     }
 
-    /// When the client was told.
+    /// Returns when the client received the result.
     pub fn answered_at(&self) -> Option<u64> {
         match self.ended {
             End::Answered { at, .. } => Some(at),
@@ -83,46 +85,46 @@ impl<C, A> Operation<C, A> {
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End<A> {
-    /// The client was told.
+    /// The client received a result.
     Answered {
-        /// When.
+        /// The response time.
         at: u64,
-        /// What.
+        /// The result.
         answer: A,
     },
-    /// Nobody can tell: it takes effect once, at any time after it was invoked, or never.
+    /// The operation takes effect at most once, at any time after its invocation.
     Unknown,
-    /// The client was told that it had and will have no effect. It has no place in the order; who sees its effect
-    /// sees something that nobody did.
+    /// The operation was rejected and never takes effect. Observing its effect is a violation.
     Failed,
 }
 
-/// How long to search.
+/// The limit on search effort.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// Steps of the model.
+    /// Maximum number of model steps.
     pub steps: u64,
 }
 
 impl Default for Budget {
-    /// One to three seconds of a debug build at worst, and some 100 MiB.
+    /// At worst one to three seconds in a debug build, and about 100 MiB.
     fn default() -> Self {
         Self { steps: 2_000_000 }
     }
 }
 
-/// What was found.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Verdict {
-    /// There is an order.
+    /// A linearization exists.
     Linearizable,
-    /// There is none.
+    /// No linearization exists.
     Violation {
-        /// For people: how far the best order came, and what has no place in it.
-        story: Vec<String>,
+        /// Readable lines that show the longest valid order and the operations that cannot follow
+        /// it.
+        explanation: Vec<String>,
     },
-    /// The budget was too small. Not a success.
+    /// The budget was exhausted. This is not a success.
     Inconclusive {
         /// The steps taken.
         steps: u64,
@@ -130,22 +132,22 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Whether an order was found; false if the search has given up.
+    /// Returns whether a linearization was found; false if the search was inconclusive.
     pub fn is_linearizable(&self) -> bool {
         *self == Self::Linearizable
     }
 
-    /// Whether it is certain that there is no order.
+    /// Returns whether the history is definitely not linearizable.
     pub fn is_violation(&self) -> bool {
         matches!(self, Self::Violation { .. })
     }
 }
 
-/// Searches for an order of `operations`.
+/// Searches for a linearization of `operations`.
 ///
 /// # Panics
 ///
-/// If an operation ends before it is invoked: then the recorder is wrong, and no verdict is worth anything.
+/// Panics if an operation ends before it is invoked, which is a bug in the recorder.
 pub fn check<M: Model>(
     model: &M,
     operations: &[Operation<M::Call, M::Answer>],

@@ -1,33 +1,33 @@
-//! A key with one value: read, write, compare and set.
+//! The register model: a single value with read, write and compare-and-set.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use super::{Budget, Model, Operation, Verdict, check, unique, zones};
 
-/// A key, absent at first.
+/// A register that is initially empty.
 #[derive(Clone, Copy, Debug)]
 pub struct Register;
 
-/// What a client asks of a key.
+/// A register operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RegisterCall {
-    /// The value.
+    /// Reads the value.
     Read,
-    /// A new value.
+    /// Writes a value.
     Write(u64),
-    /// A new value, if the old one is the expected.
+    /// Writes `new` if the current value is `expected`.
     CompareAndSet {
-        /// The old one; absent if none.
+        /// The expected value, or `None` for an empty register.
         expected: Option<u64>,
-        /// The new one.
+        /// The value to write.
         new: u64,
     },
 }
 
 impl RegisterCall {
-    /// The value that the call brings.
-    pub(super) fn brings(&self) -> Option<u64> {
+    /// Returns the value that the call would write.
+    pub(super) fn written_value(&self) -> Option<u64> {
         match *self {
             Self::Read => None,
             Self::Write(value) | Self::CompareAndSet { new: value, .. } => Some(value),
@@ -35,14 +35,14 @@ impl RegisterCall {
     }
 }
 
-/// What a client is told of a key.
+/// The result of a register operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegisterAnswer {
-    /// To a read.
+    /// The value read.
     Value(Option<u64>),
-    /// To a write.
+    /// The write completed.
     Written,
-    /// To a compare and set: whether the value was the expected one, and is the new one now.
+    /// Whether the compare-and-set succeeded.
     Swapped(bool),
 }
 
@@ -73,14 +73,16 @@ impl Model for Register {
     }
 }
 
-/// Checks each key by itself, with the whole budget for each: a history is linearizable if that of every key is.
+/// Checks each key independently, with the full budget. A history is linearizable if every key's
+/// history is.
 ///
-/// Values are unique: no two writes or compare-and-sets of a key, failed ones included, bring the same. That is what
-/// makes reads tell which write they saw, and long histories cheap.
+/// Values must be unique per key across all writes and compare-and-sets, including failed ones.
+/// Each read then identifies its write, which keeps long histories cheap to check.
 ///
 /// # Panics
 ///
-/// If values are not unique, or an operation ends before it is invoked: then the workload or the recorder is wrong.
+/// Panics if values are not unique or an operation ends before it is invoked, which is a bug in the
+/// workload or the recorder.
 pub fn check_registers<K: Ord + Debug>(
     history: impl IntoIterator<Item = (K, Operation<RegisterCall, RegisterAnswer>)>,
     budget: Budget,
@@ -89,23 +91,27 @@ pub fn check_registers<K: Ord + Debug>(
     for (key, operation) in history {
         keys.entry(key).or_default().push(operation);
     }
-    let mut unsure = None;
+    let mut inconclusive = None;
     for (key, operations) in &keys {
-        let story = match unique::settle(operations).and_then(zones::narrow) {
-            Err(story) => story,
+        let explanation = match unique::resolve_unknown(operations).and_then(zones::narrow) {
+            Err(explanation) => explanation,
             Ok(narrowed) => match check(&Register, &narrowed, budget) {
                 Verdict::Linearizable => continue,
                 Verdict::Inconclusive { steps } => {
-                    unsure = Some(steps);
+                    inconclusive = Some(steps);
                     continue;
                 }
-                Verdict::Violation { mut story } => {
-                    story.push("(times and unknown outcomes as other answers narrow them)".into());
-                    story
+                Verdict::Violation { mut explanation } => {
+                    explanation.push(
+                        "(times and unknown outcomes were narrowed using other results)".into(),
+                    );
+                    explanation
                 }
             },
         };
-        return Verdict::Violation { story: [vec![format!("key {key:?}")], story].concat() };
+        return Verdict::Violation {
+            explanation: [vec![format!("key {key:?}")], explanation].concat(),
+        };
     }
-    unsure.map_or(Verdict::Linearizable, |steps| Verdict::Inconclusive { steps })
+    inconclusive.map_or(Verdict::Linearizable, |steps| Verdict::Inconclusive { steps })
 }

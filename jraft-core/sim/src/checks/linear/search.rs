@@ -1,60 +1,61 @@
-//! The search for an order: take what may come next, remember where one has been, take back what leads nowhere.
+//! The backtracking search for a linearization, with memoization of visited configurations.
 
 use std::collections::BTreeMap;
 
 use super::events::{Bits, Event, Events, Packed};
-use super::{Budget, End, Model, OpOf, Verdict, story};
+use super::{Budget, End, Model, OpOf, Verdict, describe};
 
-/// Operations of unknown outcome whose calls are equal, by when they were invoked.
+/// Operations with unknown outcome and equal calls, sorted by invocation time.
 ///
-/// They are interchangeable, so it is enough to take them in this order: if some order takes `n` of them, then the
-/// `n` that were invoked first may stand in their places, for of the first `k` that it takes one was invoked no
-/// earlier than the `k`th of all. Without this, `n` lost increments would be `2^n` sets that all mean the same.
-struct Alike {
-    /// Their places in the history.
+/// They are interchangeable, so trying them in this order suffices. If a linearization uses `n` of
+/// them, the first `n` invoked can replace those, because among the first `k` that it uses, one was
+/// invoked no earlier than the `k`th overall. Without this, `n` lost increments would give `2^n`
+/// equivalent sets.
+struct UnknownGroup {
+    /// Their positions in the history.
     operations: Vec<usize>,
-    /// How many of them are taken.
+    /// How many of them are linearized.
     taken: usize,
-    /// The number of the first of them in the set of all that are unknown.
+    /// The offset of this group in the bit set of unknown operations.
     first: usize,
 }
 
-/// What may come next.
+/// A candidate for the next operation.
 #[derive(Clone, Copy)]
 enum Choice {
-    /// One with an answer, by its number among these.
+    /// A completed operation, by its number among the completed ones.
     Answered(usize),
-    /// The next one of the kind with this number. It must have been invoked by the time.
+    /// The next operation of this group. It must have been invoked by the given time.
     Unknown(usize, u64),
 }
 
-/// Where to go on looking for what may come next.
+/// Where to resume looking for a candidate.
 #[derive(Clone, Copy)]
 enum Cursor {
-    /// From this place in the list of events.
+    /// At this position in the event list.
     Answered(usize),
-    /// From this kind on, among those invoked by the time.
+    /// At this group, among operations invoked by the given time.
     Unknown(usize, u64),
 }
 
-/// A search, at one point of its way.
+/// The state of a search.
 pub(super) struct Search<'a, M: Model> {
     model: &'a M,
     history: &'a [OpOf<M>],
-    /// The places in the history of those with an answer, by when they were invoked.
+    /// History positions of the completed operations, sorted by invocation time.
     answered: Vec<usize>,
     events: Events,
-    kinds: Vec<Alike>,
-    /// Which of the answered and which of the unknown are taken.
+    kinds: Vec<UnknownGroup>,
+    /// The linearized completed operations and the linearized unknown operations.
     taken: (Bits, Bits),
-    /// Where the search has been: which answered ones were taken, the state, and for each which unknown ones were taken.
-    /// Who comes to the same point with the same unknown ones, or with more, can do nothing that cannot be done from
-    /// there. Kept whole and not as a hash, or two points that share a hash would hide an order.
-    seen: BTreeMap<(Packed, M::State), Vec<Bits>>,
-    /// What was taken in this order, and the state before it.
+    /// Visited configurations: maps the linearized completed operations and the state to the sets
+    /// of unknown operations used. A visit that uses a superset of one of those sets cannot find
+    /// anything new. Keys are stored in full, since a hash collision could hide a linearization.
+    visited: BTreeMap<(Packed, M::State), Vec<Bits>>,
+    /// The choices so far, each with the state before it.
     trail: Vec<(Choice, M::State)>,
     state: M::State,
-    /// The longest order so far, and how many of the answered it has left.
+    /// The longest order so far. `fewest_left` is the number of completed operations that it omits.
     longest: Vec<usize>,
     fewest_left: usize,
     left: usize,
@@ -64,22 +65,22 @@ impl<'a, M: Model> Search<'a, M> {
     pub(super) fn new(model: &'a M, history: &'a [OpOf<M>]) -> Self {
         let mut spans = Vec::new();
         let mut unknown: BTreeMap<&M::Call, Vec<usize>> = BTreeMap::new();
-        for (place, operation) in history.iter().enumerate() {
+        for (position, operation) in history.iter().enumerate() {
             match operation.ended {
-                End::Answered { at, .. } => spans.push((operation.invoked, at, place)),
-                End::Unknown => unknown.entry(&operation.call).or_default().push(place),
+                End::Answered { at, .. } => spans.push((operation.invoked, at, position)),
+                End::Unknown => unknown.entry(&operation.call).or_default().push(position),
                 End::Failed => {}
             }
         }
         spans.sort_unstable();
-        let answered: Vec<usize> = spans.iter().map(|&(_, _, place)| place).collect();
+        let answered: Vec<usize> = spans.iter().map(|&(_, _, position)| position).collect();
         let spans: Vec<(u64, u64)> =
             spans.into_iter().map(|(invoked, at, _)| (invoked, at)).collect();
         let (mut kinds, mut first) = (Vec::new(), 0);
         for mut operations in unknown.into_values() {
-            operations.sort_by_key(|&place| history[place].invoked);
+            operations.sort_by_key(|&position| history[position].invoked);
             let length = operations.len();
-            kinds.push(Alike { operations, taken: 0, first });
+            kinds.push(UnknownGroup { operations, taken: 0, first });
             first += length;
         }
         let left = answered.len();
@@ -89,7 +90,7 @@ impl<'a, M: Model> Search<'a, M> {
             events: Events::new(&spans),
             kinds,
             taken: (Bits::new(left), Bits::new(first)),
-            seen: BTreeMap::new(),
+            visited: BTreeMap::new(),
             trail: Vec::new(),
             state: model.initial(),
             longest: Vec::new(),
@@ -99,17 +100,17 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// The verdict.
+    /// Runs the search.
     pub(super) fn run(mut self, budget: Budget) -> Verdict {
         let mut steps = 0;
         let mut cursor = Cursor::Answered(self.events.first());
-        // Who has no answer may stay out of the order.
+        // Operations with unknown outcome need not be linearized.
         while self.left > 0 {
             let Some(choice) = self.next_choice(&mut cursor) else {
                 self.keep_longest();
-                let Some(back) = self.take_back() else {
+                let Some(back) = self.backtrack() else {
                     return Verdict::Violation {
-                        story: story::tell(self.model, self.history, &self.longest),
+                        explanation: describe::explain(self.model, self.history, &self.longest),
                     };
                 };
                 cursor = back;
@@ -126,46 +127,46 @@ impl<'a, M: Model> Search<'a, M> {
         Verdict::Linearizable
     }
 
-    /// The next that may come: invoked before the first return, or it would come after one that was over before it
-    /// began. Those of unknown outcome come last: most of them are not needed, and those that are can wait until they
-    /// are.
+    /// Returns the next candidate. It must be invoked before the earliest remaining return, to
+    /// respect real-time order. Unknown operations are tried last: most are not needed, and the
+    /// rest can wait until they are.
     fn next_choice(&self, cursor: &mut Cursor) -> Option<Choice> {
-        if let Cursor::Answered(place) = *cursor {
-            match self.events.at(place) {
+        if let Cursor::Answered(position) = *cursor {
+            match self.events.at(position) {
                 Event::Call(operation) => {
-                    *cursor = Cursor::Answered(self.events.next(place));
+                    *cursor = Cursor::Answered(self.events.next(position));
                     return Some(Choice::Answered(operation));
                 }
                 Event::Return(at) => *cursor = Cursor::Unknown(0, at),
             }
         }
         let Cursor::Unknown(from, deadline) = *cursor else { return None };
-        let invoked = |kind: &Alike| {
+        let invoked = |kind: &UnknownGroup| {
             let next = kind.operations.get(kind.taken);
-            next.is_some_and(|&place| self.history[place].invoked <= deadline)
+            next.is_some_and(|&position| self.history[position].invoked <= deadline)
         };
         let kind = from + self.kinds[from..].iter().position(invoked)?;
         *cursor = Cursor::Unknown(kind + 1, deadline);
         Some(Choice::Unknown(kind, deadline))
     }
 
-    /// Goes one operation further, if the model allows it and it leads to where the search has not been.
+    /// Linearizes `choice` if the model allows it and the resulting configuration is new.
     fn take(&mut self, choice: Choice) -> bool {
         let history = self.history;
         let operation = &history[self.place_of(choice)];
         let Some(after) = self.step(&self.state, operation) else { return false };
         let unknown = operation.answer().is_none();
-        // If it changes nothing, then all that it could do is done by leaving it out.
-        if unknown && after == self.state || !self.needs_the_one_before(operation, &after) {
+        // An unknown operation that changes nothing can be omitted.
+        if unknown && after == self.state || !self.depends_on_previous(operation, &after) {
             return false;
         }
         self.flip(choice);
-        let been = self.seen.entry((self.taken.0.packed(), after.clone())).or_default();
-        if been.iter().any(|fewer| fewer.is_subset(&self.taken.1)) {
+        let visits = self.visited.entry((self.taken.0.packed(), after.clone())).or_default();
+        if visits.iter().any(|fewer| fewer.is_subset(&self.taken.1)) {
             self.flip(choice);
             return false;
         }
-        been.push(self.taken.1.clone());
+        visits.push(self.taken.1.clone());
         match choice {
             Choice::Answered(number) => {
                 self.events.lift(number);
@@ -177,12 +178,12 @@ impl<'a, M: Model> Search<'a, M> {
         true
     }
 
-    /// Whether `operation`, which leads to `after`, could not as well have come without the unknown one right before it
-    /// (if there is one), or before that one.
+    /// Returns false if the previous operation has an unknown outcome and `operation` could reach
+    /// `after` without it or ahead of it.
     ///
-    /// If it could, nothing is lost by refusing it here: the search takes it from before the unknown one as well, and
-    /// that one can still follow where it is needed, since it has no return.
-    fn needs_the_one_before(&self, operation: &OpOf<M>, after: &M::State) -> bool {
+    /// Pruning that case loses nothing. The search also tries `operation` before the unknown one,
+    /// which has no return and so can still follow where it is needed.
+    fn depends_on_previous(&self, operation: &OpOf<M>, after: &M::State) -> bool {
         let Some((Choice::Unknown(kind, _), before)) = self.trail.last() else { return true };
         let kind = &self.kinds[*kind];
         let unknown = &self.history[kind.operations[kind.taken - 1]];
@@ -196,8 +197,8 @@ impl<'a, M: Model> Search<'a, M> {
         self.model.step(state, &operation.call, operation.answer())
     }
 
-    /// Goes back by one operation. Says where to go on, or nothing at the beginning.
-    fn take_back(&mut self) -> Option<Cursor> {
+    /// Undoes the last choice. Returns where to resume, or `None` if there is nothing to undo.
+    fn backtrack(&mut self) -> Option<Cursor> {
         let (choice, before) = self.trail.pop()?;
         self.state = before;
         let cursor = match choice {
@@ -215,7 +216,7 @@ impl<'a, M: Model> Search<'a, M> {
         Some(cursor)
     }
 
-    /// The place in the history of what is next for `choice`.
+    /// Returns the history position of the operation that `choice` selects.
     fn place_of(&self, choice: Choice) -> usize {
         match choice {
             Choice::Answered(number) => self.answered[number],
@@ -223,7 +224,7 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Takes the next of `choice` into the set, or the same one out of it.
+    /// Toggles the operation that `choice` selects in the linearized sets.
     fn flip(&mut self, choice: Choice) {
         match choice {
             Choice::Answered(number) => self.taken.0.flip(number),
@@ -233,7 +234,7 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Remembers the order that has come so far, if none has come further.
+    /// Saves the current order if it is the longest so far.
     fn keep_longest(&mut self) {
         if self.left >= self.fewest_left {
             return;

@@ -1,135 +1,140 @@
-//! What unique values tell about operations of unknown outcome, before any search.
+//! Uses unique values to resolve operations with unknown outcome before the search.
 //!
-//! An operation of unknown outcome never ends, so it overlaps with all that follows; a hundred of them are too many for
-//! any search. With unique values each of them turns into something that the search can bear, because a value that
-//! somebody saw was brought by one operation only.
+//! Such an operation never returns, so it is concurrent with everything after it, and a hundred of
+//! them make any search infeasible. With unique values, an observed value identifies its one
+//! writer, which lets most of them be completed, dropped or merged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::register::{RegisterAnswer, RegisterCall};
-use super::{End, Operation, story};
+use super::{End, Operation, describe};
 
-/// An operation of a register.
+/// A register operation.
 pub(super) type Op = Operation<RegisterCall, RegisterAnswer>;
 
-/// A value, and the operation that brings it.
+/// Maps each value to the operation that writes it.
 type Sources<'a> = BTreeMap<u64, &'a Op>;
 
-/// A value, and a time by which it had been there.
-type Seen = BTreeMap<u64, u64>;
+/// Maps each observed value to a time by which it had been written.
+type Observed = BTreeMap<u64, u64>;
 
-/// What refused compare-and-sets did not find, each with the end of the last that did not.
-type Refusals = BTreeMap<Option<u64>, u64>;
+/// Maps the expected value of failed compare-and-sets to the latest return time among them.
+type Rejections = BTreeMap<Option<u64>, u64>;
 
-/// A history with the same verdict and with few unknown outcomes, or why there is no order.
+/// Returns an equivalent history with few unknown outcomes, or an explanation of a violation.
 ///
-/// * A read of unknown outcome tells nothing and changes nothing: it goes.
-/// * If the value was seen, then the operation has taken effect before the operation that saw it first was done: it is answered
-///   by then.
-/// * If it was not seen, then nobody needs what it brings, and all that it may be good for is what it takes away: a
-///   compare-and-set that does not find it is refused. If there is no such refusal that it could explain, it goes.
-/// * Of those that stay, if no refusal that may come later expects what they bring, then nothing tells one of these
-///   values from another: all bring the same one, and the search takes equal calls in the order in which they were
-///   invoked.
+/// 1. A read with unknown outcome has no effect and is dropped.
+/// 2. If an operation's value was observed, it took effect before the first observer returned, and
+///    is completed at that time.
+/// 3. If its value was not observed, it can matter only by overwriting a value and thereby making a
+///    compare-and-set fail. It is dropped unless it could explain such a failure.
+/// 4. The remaining operations whose value no later failed compare-and-set expects are
+///    indistinguishable. They are given one shared value, so the search tries them in invocation
+///    order.
 ///
-/// Why the third is sound: of all orders with the fewest such unseen operations, take one in which they come as late as
-/// can be. Look at some that follow each other, at the value `e` before them, and at what comes next. It is no read and
-/// no compare-and-set that was done, for these would have seen a value of theirs. It is no write, and not the end, for
-/// then they could all be left out. So it is a refusal. It expects `e`, or it could come before them. And it comes right
-/// after the first of them, which is enough for it. So each of them is followed by a refusal that expects what it has
-/// taken away.
-pub(super) fn settle(history: &[Op]) -> Result<Vec<Op>, Vec<String>> {
-    let seen = seen(history, &sources(history))?;
-    let refusals = refusals(history);
-    let mut settled = Vec::with_capacity(history.len());
+/// Rule 3 is sound. Among the linearizations with the fewest unobserved operations, take one in
+/// which they occur as late as possible. Consider a consecutive run of them, the value `e` before
+/// it, and the operation after it. That operation is not a read or a successful compare-and-set,
+/// which would have observed one of their values. It is not a write or the end of the history, or
+/// the run could be omitted. So it is a failed compare-and-set. It expects `e`, or it could precede
+/// the run. And it directly follows the run's first operation, which suffices to make it fail. So
+/// each unobserved operation is followed by a failed compare-and-set that expects the value it
+/// overwrote.
+pub(super) fn resolve_unknown(history: &[Op]) -> Result<Vec<Op>, Vec<String>> {
+    let observed = observed(history, &sources(history))?;
+    let rejections = rejections(history);
+    let mut resolved = Vec::with_capacity(history.len());
     for operation in history {
-        let seen_at = operation.call.brings().and_then(|value| seen.get(&value).copied());
-        let ended = match (operation.ended, seen_at) {
-            (End::Answered { at, answer }, Some(seen_at)) => {
-                End::Answered { at: at.min(seen_at), answer }
+        let observed_at =
+            operation.call.written_value().and_then(|value| observed.get(&value).copied());
+        let ended = match (operation.ended, observed_at) {
+            (End::Answered { at, answer }, Some(observed_at)) => {
+                End::Answered { at: at.min(observed_at), answer }
             }
             (End::Unknown, Some(at)) => End::Answered { at, answer: effect(&operation.call) },
-            (End::Unknown, None) if !may_explain(operation, &refusals) => continue,
+            (End::Unknown, None) if !may_explain(operation, &rejections) => continue,
             (as_it_is, _) => as_it_is,
         };
-        settled.push(Op { ended, ..*operation });
+        resolved.push(Op { ended, ..*operation });
     }
-    is_taken_once(&settled)?;
-    make_alike(&mut settled, &refusals);
-    Ok(settled)
+    is_taken_once(&resolved)?;
+    merge_unobserved(&mut resolved, &rejections);
+    Ok(resolved)
 }
 
-fn refusals(history: &[Op]) -> Refusals {
-    let mut refusals = Refusals::new();
+fn rejections(history: &[Op]) -> Rejections {
+    let mut rejections = Rejections::new();
     for operation in history {
         if let RegisterCall::CompareAndSet { expected, .. } = operation.call
             && let End::Answered { at, answer: RegisterAnswer::Swapped(false) } = operation.ended
         {
-            let last = refusals.entry(expected).or_insert(at);
+            let last = rejections.entry(expected).or_insert(at);
             *last = at.max(*last);
         }
     }
-    refusals
+    rejections
 }
 
-/// Whether one of them may be due to `operation`.
-fn may_explain(operation: &Op, refusals: &Refusals) -> bool {
+/// Returns whether `operation` could have caused one of the failed compare-and-sets.
+fn may_explain(operation: &Op, rejections: &Rejections) -> bool {
     let in_time = |at: &u64| operation.invoked <= *at;
     match operation.call {
         RegisterCall::Read => false,
-        RegisterCall::Write(_) => refusals.values().any(in_time),
+        RegisterCall::Write(_) => rejections.values().any(in_time),
         RegisterCall::CompareAndSet { expected, .. } => {
-            refusals.get(&expected).is_some_and(in_time)
+            rejections.get(&expected).is_some_and(in_time)
         }
     }
 }
 
-/// What was there is replaced once, and does not come back: no two compare-and-sets find the same.
-fn is_taken_once(settled: &[Op]) -> Result<(), Vec<String>> {
+/// Checks that no two successful compare-and-sets expect the same value, since a replaced value
+/// never returns.
+fn is_taken_once(resolved: &[Op]) -> Result<(), Vec<String>> {
     let mut winners = BTreeMap::new();
-    for operation in settled {
+    for operation in resolved {
         if let RegisterCall::CompareAndSet { expected, .. } = operation.call
             && operation.answer() == Some(&RegisterAnswer::Swapped(true))
             && let Some(other) = winners.insert(expected, operation)
         {
-            let told = format!("{expected:?} was replaced twice");
-            return Err(vec![told, story::line(other), story::line(operation)]);
+            let message = format!("{expected:?} was replaced twice");
+            return Err(vec![message, describe::line(other), describe::line(operation)]);
         }
     }
     Ok(())
 }
 
-/// Lets those that are still unknown, and whose value no refusal expects from then on, all bring the same new value.
-fn make_alike(settled: &mut [Op], refusals: &Refusals) {
-    let named: BTreeSet<u64> = settled
+/// Gives one shared, unused value to the remaining unknown operations whose value no later failed
+/// compare-and-set expects.
+fn merge_unobserved(resolved: &mut [Op], rejections: &Rejections) {
+    let named: BTreeSet<u64> = resolved
         .iter()
-        .flat_map(|operation| [operation.call.brings(), expects(&operation.call)])
+        .flat_map(|operation| [operation.call.written_value(), expects(&operation.call)])
         .flatten()
         .collect();
     let Some(shared) = (0..).find(|value| !named.contains(value)) else { return };
-    for operation in settled.iter_mut().filter(|operation| operation.ended == End::Unknown) {
-        let refused = refusals.get(&operation.call.brings());
-        if refused.is_none_or(|last| *last < operation.invoked) {
-            operation.call = bringing(operation.call, shared);
+    for operation in resolved.iter_mut().filter(|operation| operation.ended == End::Unknown) {
+        let rejected = rejections.get(&operation.call.written_value());
+        if rejected.is_none_or(|last| *last < operation.invoked) {
+            operation.call = with_value(operation.call, shared);
         }
     }
 }
 
-/// Which operation brings which value.
+/// Maps each value to its writer. Panics on a duplicate value.
 fn sources(history: &[Op]) -> Sources<'_> {
     let mut sources = Sources::new();
     for operation in history {
-        let Some(value) = operation.call.brings() else { continue };
+        let Some(value) = operation.call.written_value() else { continue };
         if let Some(other) = sources.insert(value, operation) {
-            panic!("{value} twice: {} and {}", story::line(other), story::line(operation));
+            panic!("{value} twice: {} and {}", describe::line(other), describe::line(operation));
         }
     }
     sources
 }
 
-/// The values that were certainly there, each with a time by which it was.
-fn seen(history: &[Op], sources: &Sources<'_>) -> Result<Seen, Vec<String>> {
-    let mut seen = Seen::new();
+/// Returns the observed values, each with a time by which it had been written.
+fn observed(history: &[Op], sources: &Sources<'_>) -> Result<Observed, Vec<String>> {
+    let mut observed = Observed::new();
     let mut open = Vec::new();
     for operation in history {
         let End::Answered { at, answer } = operation.ended else { continue };
@@ -141,23 +146,26 @@ fn seen(history: &[Op], sources: &Sources<'_>) -> Result<Seen, Vec<String>> {
         open.extend(value.map(|value| (value, at, operation)));
     }
     while let Some((value, at, by)) = open.pop() {
-        if seen.get(&value).is_some_and(|earlier| *earlier <= at) {
+        if observed.get(&value).is_some_and(|earlier| *earlier <= at) {
             continue;
         }
-        seen.insert(value, at);
+        observed.insert(value, at);
         let source = sources.get(&value).copied();
         let came_from = source.filter(|source| may_have_effect(source) && source.invoked <= at);
         let Some(came_from) = came_from else {
-            let source = source.map_or_else(|| "nobody asked for it".to_owned(), story::line);
-            return Err(vec![format!("{value} was there by {at}: {}", story::line(by)), source]);
+            let source = source.map_or_else(|| "no operation wrote it".to_owned(), describe::line);
+            return Err(vec![
+                format!("{value} was observed by {at}: {}", describe::line(by)),
+                source,
+            ]);
         };
-        // If it was a compare-and-set, then it has found what it expected, by the same time.
+        // If the writer was a compare-and-set, it observed its expected value by the same time.
         open.extend(expects(&came_from.call).map(|expected| (expected, at, came_from)));
     }
-    Ok(seen)
+    Ok(observed)
 }
 
-/// Whether it was not answered that it has none.
+/// Returns false if the operation is known to have had no effect.
 fn may_have_effect(operation: &Op) -> bool {
     !matches!(
         operation.ended,
@@ -165,7 +173,7 @@ fn may_have_effect(operation: &Op) -> bool {
     )
 }
 
-/// The value without which the call does nothing.
+/// Returns the value that a compare-and-set expects.
 fn expects(call: &RegisterCall) -> Option<u64> {
     match *call {
         RegisterCall::CompareAndSet { expected, .. } => expected,
@@ -173,7 +181,7 @@ fn expects(call: &RegisterCall) -> Option<u64> {
     }
 }
 
-/// The answer to a call that has taken effect.
+/// Returns the result of a call that took effect.
 fn effect(call: &RegisterCall) -> RegisterAnswer {
     match call {
         RegisterCall::CompareAndSet { .. } => RegisterAnswer::Swapped(true),
@@ -181,8 +189,8 @@ fn effect(call: &RegisterCall) -> RegisterAnswer {
     }
 }
 
-/// The same call with another value.
-fn bringing(call: RegisterCall, value: u64) -> RegisterCall {
+/// Returns the same call with a different written value.
+fn with_value(call: RegisterCall, value: u64) -> RegisterCall {
     match call {
         RegisterCall::Read => call,
         RegisterCall::Write(_) => RegisterCall::Write(value),

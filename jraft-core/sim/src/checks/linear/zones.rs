@@ -1,37 +1,39 @@
-//! What the order of values tells about the time of operations: the zones of Gibbons and Korach.
+//! Narrows operation intervals using the order of values: the zones of Gibbons and Korach.
 //!
-//! If values are unique, then all that brings or reads a value stands together in every order, and nothing that brings
-//! or reads another stands between. So if one operation of value `a` was over before one of value `b` began, all those
-//! of `a` come before all those of `b`. If the same is true the other way round, there is no order; of reads and writes
-//! alone, there is one otherwise. And where one value comes before another, operations that took long are known to have
-//! taken effect in a shorter time, which leaves less to the search.
+//! With unique values, the operations that write or read one value are contiguous in every
+//! linearization. So if an operation on value `a` returned before one on value `b` was invoked, all
+//! operations on `a` precede all on `b`. If the reverse also holds, the history is not
+//! linearizable. For histories of only reads and writes, that is the only kind of violation.
+//! Otherwise, the order of values shortens the intervals of long operations, which reduces the
+//! search.
 
 use std::collections::BTreeMap;
 
 use super::register::{RegisterAnswer, RegisterCall};
 use super::unique::Op;
-use super::{End, story};
+use super::{End, describe};
 
-/// What brings or reads one value.
+/// The operations that write or read one value.
 struct Zone {
     value: Option<u64>,
-    /// The first of them that was over, and when; the last that began, and when.
+    /// Time and position of the earliest return and of the latest invocation.
     first_over: (u64, usize),
     last_begun: (u64, usize),
-    /// When all of them may take effect, with regard to the other values.
+    /// The interval in which they can take effect, given the other values.
     from: u64,
     to: u64,
 }
 
 impl Zone {
-    /// Whether all of this value comes before all of the other. Before all others comes that nothing is there.
+    /// Returns whether all operations of this zone precede those of `other`. The empty register
+    /// precedes every value.
     fn is_before(&self, other: &Self) -> bool {
         self.value.is_none() || self.first_over.0 < other.last_begun.0
     }
 }
 
-/// Lets each operation of a value begin as late and end as early as it can have taken effect, or says why there is no
-/// order.
+/// Shrinks each operation's interval to the times at which it can have taken effect, or explains a
+/// violation.
 pub(super) fn narrow(mut history: Vec<Op>) -> Result<Vec<Op>, Vec<String>> {
     let mut zones: Vec<Zone> = zones(&history).into_values().collect();
     for one in 0..zones.len() {
@@ -61,11 +63,11 @@ pub(super) fn narrow(mut history: Vec<Op>) -> Result<Vec<Op>, Vec<String>> {
 
 fn zones(history: &[Op]) -> BTreeMap<Option<u64>, Zone> {
     let mut zones = BTreeMap::new();
-    for (place, operation) in history.iter().enumerate() {
+    for (position, operation) in history.iter().enumerate() {
         let (Some(value), Some(at)) = (value_of(operation), operation.answered_at()) else {
             continue;
         };
-        let (over, begun) = ((at, place), (operation.invoked, place));
+        let (over, begun) = ((at, position), (operation.invoked, position));
         let zone = zones.entry(value).or_insert(Zone {
             value,
             first_over: over,
@@ -79,25 +81,23 @@ fn zones(history: &[Op]) -> BTreeMap<Option<u64>, Zone> {
     zones
 }
 
-/// The value that was there right after the operation, if its answer tells.
+/// Returns the register's value right after the operation, if its result determines it.
 fn value_of(operation: &Op) -> Option<Option<u64>> {
     match (operation.call, operation.answer()?) {
         (RegisterCall::Read, RegisterAnswer::Value(value)) => Some(*value),
         (RegisterCall::CompareAndSet { .. }, RegisterAnswer::Swapped(false)) => None,
-        (call, _) => Some(call.brings()),
+        (call, _) => Some(call.written_value()),
     }
 }
 
 fn divergence(history: &[Op], one: &Zone, other: &Zone) -> Vec<String> {
-    let mut told = vec![format!(
-        "{:?} and {:?} would each have to be there before the other",
-        one.value, other.value
-    )];
-    for place in [one.first_over, other.last_begun, other.first_over, one.last_begun] {
-        let line = story::line(&history[place.1]);
-        if !told.contains(&line) {
-            told.push(line);
+    let mut lines =
+        vec![format!("{:?} and {:?} would each have to precede the other", one.value, other.value)];
+    for position in [one.first_over, other.last_begun, other.first_over, one.last_begun] {
+        let line = describe::line(&history[position.1]);
+        if !lines.contains(&line) {
+            lines.push(line);
         }
     }
-    told
+    lines
 }

@@ -1,6 +1,6 @@
-//! Tests of the record of a disk.
+//! Tests of [`Record`].
 
-use crate::checks::support::{FakeDisk, entries, mark, peer};
+use crate::checks::support::{FakeDisk, entries, fingerprint, peer};
 
 use super::*;
 
@@ -10,15 +10,15 @@ fn record() -> (Record, FakeDisk) {
 }
 
 fn terms(record: &mut Record) -> Vec<u64> {
-    record.durable_log().marks.iter().map(|mark| mark.id.term.0).collect()
+    record.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0).collect()
 }
 
-fn found(marks: &[Mark]) -> DiskLog {
-    DiskLog::new(LogIndex(1), marks.to_vec())
+fn found(fingerprints: &[Fingerprint]) -> DiskLog {
+    DiskLog::new(LogIndex(1), fingerprints.to_vec())
 }
 
 #[test]
-fn where_nobody_loses_power_what_is_flushed_is_safe() {
+fn flushed_entries_are_durable_without_power_loss() {
     let (mut record, disk) = record();
     disk.set(0);
     record.log_appends(&entries(0, &[1, 1]));
@@ -32,7 +32,7 @@ fn where_nobody_loses_power_what_is_flushed_is_safe() {
 }
 
 #[test]
-fn an_entry_is_durable_when_its_last_operation_is_synced() {
+fn entry_is_durable_after_fsync() {
     let (mut record, disk) = record();
     disk.set(5);
     record.log_appends(&entries(0, &[1, 1]));
@@ -45,7 +45,7 @@ fn an_entry_is_durable_when_its_last_operation_is_synced() {
 }
 
 #[test]
-fn what_a_change_on_its_way_may_take_is_not_durable() {
+fn entries_under_pending_truncation_are_not_durable() {
     let (mut record, disk) = record();
     record.log_appends(&entries(0, &[1, 1, 1]));
     record.log_synced(1, &Ok(()));
@@ -53,7 +53,7 @@ fn what_a_change_on_its_way_may_take_is_not_durable() {
     record.log_appends(&entries(1, &[2]));
     assert_eq!(terms(&mut record), [1]);
     disk.set(0);
-    record.log_opened(&found(&[mark(1, 1, "x"), mark(2, 2, "x")]), 7);
+    record.log_opened(&found(&[fingerprint(1, 1, "x"), fingerprint(2, 2, "x")]), 7);
     assert!(!record.torn());
     assert_eq!(terms(&mut record), [1]);
     disk.set(u64::MAX);
@@ -61,20 +61,20 @@ fn what_a_change_on_its_way_may_take_is_not_durable() {
 }
 
 #[test]
-fn a_torn_end_is_no_trouble_and_a_hole_is() {
+fn allows_torn_tail_but_not_lost_entries() {
     let (mut record, disk) = record();
     record.log_appends(&entries(0, &[1]));
     record.log_synced(1, &Ok(()));
     disk.set(2);
     record.log_appends(&entries(1, &[1, 1]));
-    record.log_opened(&found(&[mark(1, 1, "x"), mark(2, 1, "x")]), 2);
-    assert!(record.torn() && record.take_trouble().is_none());
+    record.log_opened(&found(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 2);
+    assert!(record.torn() && record.take_violation().is_none());
     record.log_opened(&found(&[]), 3);
-    assert!(record.take_trouble().unwrap().starts_with("I-15: "));
+    assert!(record.take_violation().unwrap().starts_with("I-15: "));
 }
 
 #[test]
-fn a_crash_may_undo_that_a_log_was_compacted_or_began_anew() {
+fn crash_may_undo_unsynced_compaction_or_reset() {
     for (change, first) in
         [(Record::log_compacts as fn(&mut Record, LogIndex), 2), (Record::log_resets, 9)]
     {
@@ -85,18 +85,18 @@ fn a_crash_may_undo_that_a_log_was_compacted_or_began_anew() {
         change(&mut record, LogIndex(first));
         record.log_synced(2, &Ok(()));
         assert_eq!(record.durable_log().first, LogIndex(first));
-        record.log_opened(&found(&[mark(1, 1, "x"), mark(2, 1, "x")]), 3);
-        assert!(record.torn() && record.take_trouble().is_none());
+        record.log_opened(&found(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 3);
+        assert!(record.torn() && record.take_violation().is_none());
         disk.set(u64::MAX);
         change(&mut record, LogIndex(first));
         record.log_synced(4, &Ok(()));
-        record.log_opened(&found(&[mark(1, 1, "x"), mark(2, 1, "x")]), 5);
-        assert!(record.take_trouble().unwrap().starts_with("I-15: "));
+        record.log_opened(&found(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 5);
+        assert!(record.take_violation().unwrap().starts_with("I-15: "));
     }
 }
 
 #[test]
-fn a_snapshot_holds_what_comes_before_its_end() {
+fn tracks_durable_snapshot() {
     let (mut record, disk) = record();
     let end = |index| LogId::new(LogIndex(index), Term(1));
     disk.set(3);
@@ -104,16 +104,16 @@ fn a_snapshot_holds_what_comes_before_its_end() {
     record.snapshot_published(3);
     assert_eq!((record.durable_snapshot(), record.durable_last()), (LogId::NONE, LogIndex(0)));
     record.snapshot_opened(end(4), 3);
-    assert!(record.take_trouble().is_none());
+    assert!(record.take_violation().is_none());
     disk.set(4);
     assert_eq!((record.durable_snapshot(), record.durable_last()), (end(4), LogIndex(4)));
     assert_eq!(record.durable_term(LogIndex(4)), Some(Term(1)));
     record.snapshot_opened(LogId::NONE, 5);
-    assert!(record.take_trouble().unwrap().starts_with("I-15: "));
+    assert!(record.take_violation().unwrap().starts_with("I-15: "));
 }
 
 #[test]
-fn votes_stay_known_when_a_newer_term_takes_their_place() {
+fn remembers_votes_of_older_terms() {
     let (mut record, disk) = record();
     let meta = |term, vote: Option<usize>| RaftMeta::new(Term(term), vote.map(peer));
     record.meta_saving(&meta(3, Some(1)));
@@ -130,12 +130,12 @@ fn votes_stay_known_when_a_newer_term_takes_their_place() {
 }
 
 #[test]
-fn members_are_part_of_a_mark() {
+fn fingerprint_covers_members() {
     let of = |node| {
         let peers = jraft_core::members::Configuration::new(vec![peer(node)], Vec::new());
         let conf =
             jraft_core::members::ConfigurationEntry::new(LogId::NONE, peers, Default::default());
-        Mark::of(&LogEntry::configuration(LogId::NONE, conf.to_peers()))
+        Fingerprint::of(&LogEntry::configuration(LogId::NONE, conf.to_peers()))
     };
     assert_eq!(of(1), of(1));
     assert_ne!(of(1), of(2));

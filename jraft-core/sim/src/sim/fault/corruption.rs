@@ -51,9 +51,9 @@ impl World {
 
     fn mark_damaged(&self, node: usize, kind: &'static str) {
         *self.nodes[node].damaged.lock() = true;
-        self.nodes[node].record.lock().damaged();
+        self.nodes[node].record.lock().corrupt();
         // The durability record does not model corruption.
-        self.observer.checker.lock().facts.nodes[node].forgetful = true;
+        self.observer.checker.lock().facts.nodes[node].lost_data = true;
         self.faults.lock().count(kind);
     }
 

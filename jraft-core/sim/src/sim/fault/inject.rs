@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_core::GroupTime;
 
-use crate::checks::Seen;
+use crate::checks::Observation;
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 use crate::sim::plan::Action;
@@ -54,7 +54,7 @@ impl World {
             }
             Action::ClockJump(node, micros) => {
                 self.executor.clock(Some(*node), |clock, now| clock.jump(now, micros * 1000));
-                self.observer.see(&Seen::Jumps { node: *node });
+                self.observer.observe(&Observation::ClockJumps { node: *node });
                 self.faults.lock().count("clock jump");
             }
             Action::SkewWallClock(node, millis) => {
@@ -194,7 +194,7 @@ impl World {
         self.note(None, || "all faults healed".to_owned());
         self.heal_network();
         (0..self.nodes.len()).for_each(|node| self.heal_node(node));
-        self.observer.see(&Seen::Healed);
+        self.observer.observe(&Observation::Healed);
     }
 
     /// Restores all links and the default network profile, and switches to fair scheduling.

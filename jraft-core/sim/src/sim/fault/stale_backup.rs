@@ -11,16 +11,16 @@ use jraft_core::members::ConfigurationEntry;
 use jraft_core::storage::LogIndex;
 use jraft_storage::sim_disk::{Crash, SimDisk};
 
-use crate::checks::Seen;
+use crate::checks::Observation;
 use crate::checks::confs::is_same;
-use crate::checks::record::Copied;
+use crate::checks::record::DiskCopy;
 use crate::sim::plan::CrashMode;
 use crate::sim::world::World;
 
 /// A copy of a node's disk.
 pub(crate) struct Backup {
     disk: SimDisk,
-    copied: Copied,
+    copied: DiskCopy,
     members: ConfigurationEntry,
 }
 
@@ -59,7 +59,7 @@ impl World {
         *self.wiped.lock() = Some((node, incarnation));
         self.crash(node, CrashMode::Power);
         self.nodes[node].disk.clear();
-        self.observer.see(&Seen::Emptied { node });
+        self.observer.observe(&Observation::Wiped { node });
     }
 
     /// Returns whether the backup of `node` lacks entries that it acknowledged to a stable leader.

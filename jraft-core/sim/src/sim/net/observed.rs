@@ -13,7 +13,7 @@ use jraft_core::rpc::{
 use parking_lot::Mutex;
 
 use super::sofajraft::{strip_inbound_request, strip_request, strip_response};
-use crate::checks::Seen;
+use crate::checks::Observation;
 use crate::sim::executor::ProcessId;
 use crate::sim::fault::foreign_group::ServerRef;
 use crate::sim::observer::Observer;
@@ -106,7 +106,7 @@ impl RaftClientService for Client {
         Box::pin(async move {
             let refused = refusal.await.or_else(|| false_positive.chance(100).then_some(tried));
             if refused.is_some() {
-                observer.see(&Seen::Refused { node });
+                observer.observe(&Observation::ConnectionRefused { node });
             }
             refused
         })

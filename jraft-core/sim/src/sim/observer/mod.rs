@@ -16,14 +16,14 @@ use super::observer::timeline::Timeline;
 use super::trace::Trace;
 use super::workload::machine::Table;
 use super::workload::requests::Requests;
-use crate::checks::{Judge, Seen};
+use crate::checks::{Checker, Observation};
 
 /// Dispatches events, and tracks the running nodes.
 pub struct Observer {
     /// The executor.
     pub executor: Arc<Executor>,
     /// The invariant checks.
-    pub checker: Mutex<Judge>,
+    pub checker: Mutex<Checker>,
     /// The human-readable events.
     pub timeline: Timeline,
     /// The machine-readable events.
@@ -51,7 +51,7 @@ impl Observer {
     /// Creates the observer of a world.
     pub fn new(
         executor: Arc<Executor>,
-        checker: Judge,
+        checker: Checker,
         timeline: Timeline,
         trace: Trace,
         requests: Option<Requests>,
@@ -112,11 +112,11 @@ impl Observer {
     }
 
     /// Passes an event to the trace and the checks. A violation ends the run.
-    pub fn see(&self, seen: &Seen<'_>) {
+    pub fn observe(&self, seen: &Observation<'_>) {
         self.trace.observe(self.executor.now(), seen);
         let mut checker = self.checker.lock();
         checker.facts.now = self.executor.now();
-        if let Err(error) = checker.see(seen) {
+        if let Err(error) = checker.observe(seen) {
             self.executor.fail(error);
         }
     }
@@ -134,9 +134,9 @@ impl Observer {
     /// that node, which holds its lock.
     pub fn check_node(&self, node: usize) {
         let Some(handle) = self.changed_node(node) else { return };
-        handle.inspect(|inside| {
-            self.timeline.role(self.executor.now(), node, inside);
-            self.see(&Seen::Looked { node, inside });
+        handle.inspect(|view| {
+            self.timeline.role(self.executor.now(), node, view);
+            self.observe(&Observation::Inspected { node, view });
         });
     }
 
@@ -145,14 +145,14 @@ impl Observer {
         if self.executor.is_alive(pid) {
             self.check_node(pid.node);
             self.timeline.request_sent(self.executor.now(), pid.node, request);
-            self.see(&Seen::Sends { node: pid.node, request });
+            self.observe(&Observation::Sends { node: pid.node, request });
         }
     }
 
     /// Reports that a node received a request.
     pub fn request_received(&self, pid: ProcessId, request: &RaftRequest) {
         if self.executor.is_alive(pid) {
-            self.see(&Seen::Hears { node: pid.node, request });
+            self.observe(&Observation::Receives { node: pid.node, request });
         }
     }
 
@@ -161,20 +161,25 @@ impl Observer {
         &self,
         pid: ProcessId,
         request: &RaftRequest,
-        heard: u64,
-        answer: &RaftResponse,
+        received_at: u64,
+        response: &RaftResponse,
     ) {
         if self.executor.is_alive(pid) {
             self.check_node(pid.node);
-            self.timeline.response_sent(self.executor.now(), pid.node, request, answer);
-            self.see(&Seen::Answers { node: pid.node, request, heard, answer });
+            self.timeline.response_sent(self.executor.now(), pid.node, request, response);
+            self.observe(&Observation::Responds { node: pid.node, request, received_at, response });
         }
     }
 
     /// Reports that a node received a response.
-    pub fn response_received(&self, pid: ProcessId, request: &RaftRequest, answer: &RaftResponse) {
+    pub fn response_received(
+        &self,
+        pid: ProcessId,
+        request: &RaftRequest,
+        response: &RaftResponse,
+    ) {
         if self.executor.is_alive(pid) {
-            self.see(&Seen::Answered { node: pid.node, request, answer });
+            self.observe(&Observation::ResponseReceived { node: pid.node, request, response });
         }
     }
 }

@@ -14,7 +14,7 @@ use jraft_core::status::Role;
 use jraft_core::storage::{LogIndex, Term};
 
 use super::{await_or_fail, describe, is_converged};
-use crate::checks::Seen;
+use crate::checks::Observation;
 use crate::sim::plan::Load;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
@@ -98,7 +98,7 @@ pub(crate) fn run(world: &Arc<World>, load: Load) {
         return;
     }
     // Without a committed entry the group has not bootstrapped, and bootstrap needs all members.
-    if world.observer.checker.lock().facts.truth(LogIndex(1)).is_none() {
+    if world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_none() {
         return;
     }
     let idle =
@@ -270,13 +270,13 @@ impl Core {
 
     /// Waits for a stable leader, and for all requests from before the phase to time out.
     fn await_stable_leader(&self, world: &Arc<World>) -> bool {
-        world.observer.see(&Seen::Core { members: &self.members });
+        world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
         let keeps_leading = Self::leader(world).is_some_and(|(leader, _)| {
             self.members.contains(&leader) && !world.may_transfer(leader)
         });
         if self.idle && keeps_leading {
             // The group was healthy before, so this leader must not change from now on.
-            world.observer.see(&Seen::Calm);
+            world.observer.observe(&Observation::StableLeader);
         }
         let longest = world.election_timeout().as_nanos() as u64;
         let rpc_timeout = if self.idle { 0 } else { rpc_timeout(world) };
@@ -308,7 +308,7 @@ impl Core {
     fn check_leader_serves(&self, world: &Arc<World>, load: Load) -> bool {
         let may_transfer = Self::leader(world).is_none_or(|(leader, _)| world.may_transfer(leader));
         if !may_transfer {
-            world.observer.see(&Seen::Calm);
+            world.observer.observe(&Observation::StableLeader);
         }
         let timeout = world.election_timeout().as_nanos() as u64;
         let observed = OBSERVED_TIMEOUTS * timeout;
@@ -348,7 +348,7 @@ impl Core {
             self.members.push(node);
             self.cut_links(world);
             world.heal_node(node);
-            world.observer.see(&Seen::Core { members: &self.members });
+            world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
             let wait = self.rng.within(0, 2 * longest);
             world.run_until(world.executor.now() + wait, |world| {
                 self.restart_down_nodes(world);

@@ -30,7 +30,7 @@ use super::workload::requests::Requests;
 use super::world::World;
 use crate::checks::coverage::Coverage;
 use crate::checks::disk_log::DiskLog;
-use crate::checks::progress::settled;
+use crate::checks::progress::check_converged;
 
 /// How long an application's clients keep running after the faults end.
 const APP_RECOVERY_NANOS: u64 = 500_000_000;
@@ -92,7 +92,7 @@ pub fn run_app(plan: &Plan, with_timeline: bool, spec: &Arc<AppSpec>) -> Result<
 fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
     let _guard = Hooks::set(&world);
     if plan.kills_only() {
-        world.observer.checker.lock().facts.only_kills();
+        world.observer.checker.lock().facts.assume_no_power_loss();
     }
     fault_phase(&world, plan);
     if plan.changes_members() && world.executor.violation().is_none() {
@@ -128,11 +128,11 @@ fn report(world: &World) -> Report {
     }
     world.nodes.iter().for_each(|node| faults.add(&node.armed.lock().injected));
     let operations = world.history.counts();
-    let mut coverage = world.observer.checker.lock().scout.coverage.clone();
+    let mut coverage = world.observer.checker.lock().tracker.coverage.clone();
     let closures = world.history.closures();
     coverage.committed += operations.answered;
     coverage.unknown += closures.unknown;
-    coverage.refused += closures.refused;
+    coverage.rejected += closures.refused;
     Report {
         violation: world.executor.violation(),
         digest: world.executor.digest(),
@@ -233,7 +233,7 @@ fn heal(world: &Arc<World>) {
 
 /// Runs the final checks on a converged group, and shuts it down.
 pub(crate) fn conclude(world: &Arc<World>) {
-    let settled = settled(&world.observer.checker.lock().facts);
+    let settled = check_converged(&world.observer.checker.lock().facts);
     if let Err(error) = settled.and_then(|()| check_same_state(world)) {
         return world.executor.fail(error);
     }
@@ -296,7 +296,7 @@ fn has_open_requests(world: &World) -> bool {
 /// Returns whether too few voters have intact disks: no quorum, or not all voters before bootstrap.
 fn has_lost_quorum(world: &World) -> bool {
     let voters = world.voters();
-    let is_bootstrapped = world.observer.checker.lock().facts.truth(LogIndex(1)).is_some();
+    let is_bootstrapped = world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_some();
     let needed = if is_bootstrapped { voters / 2 + 1 } else { voters };
     up(world).filter(|&node| node < voters).count() < needed
 }
@@ -377,10 +377,10 @@ fn check_same_state(world: &World) -> Result<(), String> {
     for node in up(world) {
         let table = world.nodes[node].table.lock().clone();
         let mut record = world.nodes[node].record.lock();
-        let answerable = world.observer.checker.lock().facts.is_answerable();
+        let answerable = world.observer.checker.lock().facts.guarantees_durability();
         let log = if answerable {
             let log = record.durable_log();
-            DiskLog::new(log.first, log.marks.to_vec())
+            DiskLog::new(log.first, log.fingerprints.to_vec())
         } else {
             record.written()
         };

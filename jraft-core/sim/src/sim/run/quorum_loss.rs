@@ -11,7 +11,7 @@ use jraft_core::status::Role;
 use jraft_core::storage::Term;
 
 use super::{await_or_fail, describe};
-use crate::checks::Seen;
+use crate::checks::Observation;
 use crate::sim::plan::CrashMode;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
@@ -34,7 +34,7 @@ pub(crate) fn run(world: &Arc<World>) {
     let others = (0..world.nodes.len()).filter(|node| !survivors.contains(node));
     others.for_each(|node| world.crash(node, CrashMode::Kill));
     wait(world, WAIT_TIMEOUTS);
-    world.observer.see(&Seen::GoesOn);
+    world.observer.observe(&Observation::ForcedConfiguration);
     survivors.iter().for_each(|&node| world.force_configuration(node, survivors));
     world.run_until(world.executor.now() + PERSIST_NANOS, |_| false);
     // The forced configuration must survive a restart.

@@ -105,7 +105,8 @@ impl Scenario {
                 .voted_for
                 .and_then(|peer| self.world.peers().iter().position(|known| *known == peer));
             let vote = vote.map_or_else(|| "none".to_owned(), |node| self.name_of(node));
-            let log = format_terms(record.durable_log().marks.iter().map(|mark| mark.id.term.0));
+            let log =
+                format_terms(record.durable_log().fingerprints.iter().map(|mark| mark.id.term.0));
             format!("{name}: term {} vote for {vote}, log {log}", meta.term)
         };
         Ok(nodes.iter().map(line).collect::<Vec<_>>().join("\n"))

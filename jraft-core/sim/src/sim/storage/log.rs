@@ -19,9 +19,9 @@ use jraft_storage::sim_disk::SimDisk;
 use jraft_storage::{DataDir, DataDirEngine, FileMetaStorage, WalOptions};
 use parking_lot::Mutex;
 
-use crate::checks::Seen;
+use crate::checks::Observation;
 use crate::checks::disk_log::DiskLog;
-use crate::checks::record::{Mark, Record};
+use crate::checks::record::{Fingerprint, Record};
 use crate::sim::executor::env::{Sleep, env_of};
 use crate::sim::executor::{Executor, ProcessId};
 use crate::sim::fault::armed::ArmedFaults;
@@ -163,7 +163,7 @@ async fn run_syncs(
         }
         context.record.lock().log_synced(op, &result);
         context.wait(0x10a, number, latency).await;
-        context.record.lock().tells(&result);
+        context.record.lock().report_result(&result);
         for done in waiting {
             done.finish(result.clone());
         }
@@ -233,17 +233,17 @@ fn read_all(
     reader: &dyn LogReader,
     first: LogIndex,
     last: LogIndex,
-) -> Result<Vec<Mark>, StorageError> {
+) -> Result<Vec<Fingerprint>, StorageError> {
     const ALL: ReadLimit = ReadLimit { entries: 4096, bytes: 1 << 22 };
-    let (mut marks, mut next, mut some) = (Vec::new(), first, Vec::new());
+    let (mut fingerprints, mut next, mut some) = (Vec::new(), first, Vec::new());
     while next <= last {
         some.clear();
         reader.read(next, ALL, &mut some)?;
         let Some(newest) = some.last() else { break };
         next = newest.id.index.next();
-        marks.extend(some.iter().map(Mark::of));
+        fingerprints.extend(some.iter().map(Fingerprint::of));
     }
-    Ok(marks)
+    Ok(fingerprints)
 }
 
 struct SimLog {
@@ -264,10 +264,10 @@ impl SimLog {
         }
         let mut record = self.context.record.lock();
         if let StorageError::Full { appended: taken, .. } = error {
-            record.log_refused(*taken);
+            record.log_disk_full(*taken);
         } else {
             record.log_failed();
-            record.tells(&result);
+            record.report_result(&result);
             self.has_failed.store(true, Ordering::Relaxed);
         }
         drop(record);
@@ -281,7 +281,7 @@ impl LogStorage for SimLog {
             self.context.executor.fail("I-14: the log was used after a failure");
         }
         let (node, before) = (self.context.pid.node, self.newest);
-        self.context.observer.see(&Seen::Appends { node, before, entries });
+        self.context.observer.observe(&Observation::Appends { node, before, entries });
         self.context.record.lock().log_appends(entries);
         let result = self.inner.append(entries);
         let taken = if let Err(StorageError::Full { appended: taken, .. }) = &result {
@@ -295,7 +295,7 @@ impl LogStorage for SimLog {
 
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
         let node = self.context.pid.node;
-        self.context.observer.see(&Seen::Compacts { node, first_kept });
+        self.context.observer.observe(&Observation::Compacts { node, first_kept });
         self.context.record.lock().log_compacts(first_kept);
         let result = self.inner.truncate_prefix(first_kept);
         self.record_failure(result)
@@ -303,7 +303,7 @@ impl LogStorage for SimLog {
 
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
         let node = self.context.pid.node;
-        self.context.observer.see(&Seen::Truncates { node, last_kept });
+        self.context.observer.observe(&Observation::Truncates { node, last_kept });
         self.newest = None;
         self.context.record.lock().log_truncates(last_kept);
         let result = self.inner.truncate_suffix(last_kept);
@@ -312,7 +312,7 @@ impl LogStorage for SimLog {
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
         let node = self.context.pid.node;
-        self.context.observer.see(&Seen::Resets { node, next });
+        self.context.observer.observe(&Observation::Resets { node, next });
         self.newest = None;
         self.context.record.lock().log_resets(next);
         let result = self.inner.reset(next);
@@ -357,7 +357,7 @@ async fn run_saves(
             }
             context.record.lock().meta_saved(op, &result);
             context.wait(0x3e7b, number, latency).await;
-            context.record.lock().tells(&result);
+            context.record.lock().report_result(&result);
             done.finish(result);
         }
     }

@@ -13,7 +13,7 @@ use jraft_storage::{DataDir, FileSnapshotStorage};
 use parking_lot::Mutex;
 
 use super::log::{DATA, StorageContext};
-use crate::checks::Seen;
+use crate::checks::Observation;
 use crate::checks::record::Record;
 use crate::sim::workload::machine::Table;
 
@@ -44,7 +44,12 @@ impl SimSnapshots {
         match Table::load(|name| read(files, name)) {
             Ok(table) => {
                 let state = table.hash();
-                self.context.observer.see(&Seen::Publishes { node, last, state, installed });
+                self.context.observer.observe(&Observation::Publishes {
+                    node,
+                    last,
+                    state,
+                    installed,
+                });
             }
             // The injected read error hit this check itself.
             Err(_) if self.context.armed.lock().has_failed() => {}

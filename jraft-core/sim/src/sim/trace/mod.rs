@@ -17,10 +17,10 @@ use parking_lot::Mutex;
 use self::event::{Event, Line, Message, Response, State};
 use super::executor::Executor;
 use super::plan::Plan;
-use crate::checks::Seen;
-use crate::checks::disk_log::Part;
-use crate::checks::look::Look;
-use crate::checks::record::{Durable, Mark, Record};
+use crate::checks::Observation;
+use crate::checks::disk_log::LogSlice;
+use crate::checks::node_view::NodeView;
+use crate::checks::record::{Durable, Fingerprint, Record};
 
 /// A trace writer, which may be disabled. Clones write to the same output.
 #[derive(Clone, Default)]
@@ -109,39 +109,39 @@ impl Trace {
     }
 
     /// Writes an event that the checks also receive.
-    pub(super) fn observe(&self, now: u64, seen: &Seen<'_>) {
+    pub(super) fn observe(&self, now: u64, seen: &Observation<'_>) {
         let Some(writer) = &self.0 else { return };
         let mut writer = writer.lock();
         let (node, event) = match seen {
-            Seen::Looked { node, inside } => return writer.state(now, *node, *inside),
-            Seen::Started { node, epoch } => {
+            Observation::Inspected { node, view } => return writer.state(now, *node, *view),
+            Observation::Started { node, epoch } => {
                 writer.nodes[*node].state = None;
                 (*node, Event::Boot { pid: *epoch })
             }
-            Seen::Died { node } => (*node, Event::Exit),
-            Seen::Applies { node, mark, .. } => {
-                let (index, term) = (mark.id.index.0, mark.id.term.0);
+            Observation::Exited { node } => (*node, Event::Exit),
+            Observation::Applies { node, fingerprint, .. } => {
+                let (index, term) = (fingerprint.id.index.0, fingerprint.id.term.0);
                 (*node, Event::Applied { index, term })
             }
-            Seen::Sends { node, request } => {
+            Observation::Sends { node, request } => {
                 let Some(Message { to, request, .. }) = Message::of(request) else { return };
                 (*node, Event::RequestSent { to, request })
             }
-            Seen::Hears { node, request } => {
+            Observation::Receives { node, request } => {
                 let Some(Message { from, request, .. }) = Message::of(request) else { return };
                 (*node, Event::RequestReceived { from, request })
             }
-            Seen::Answers { node, request, answer, .. } => {
-                let converted = Message::of(request).zip(Response::of(answer));
-                let Some((Message { from, request, .. }, answer)) = converted else { return };
-                (*node, Event::ResponseSent { to: from, request, response: answer })
+            Observation::Responds { node, request, response, .. } => {
+                let converted = Message::of(request).zip(Response::of(response));
+                let Some((Message { from, request, .. }, response)) = converted else { return };
+                (*node, Event::ResponseSent { to: from, request, response })
             }
-            Seen::Answered { node, request, answer } => {
-                let converted = Message::of(request).zip(Response::of(answer));
-                let Some((Message { to, request, .. }, answer)) = converted else { return };
-                (*node, Event::ResponseReceived { from: to, request, response: answer })
+            Observation::ResponseReceived { node, request, response } => {
+                let converted = Message::of(request).zip(Response::of(response));
+                let Some((Message { to, request, .. }, response)) = converted else { return };
+                (*node, Event::ResponseReceived { from: to, request, response })
             }
-            Seen::Loads { node, last, .. } => {
+            Observation::Loads { node, last, .. } => {
                 (*node, Event::SnapshotLoaded { index: last.index.0, term: last.term.0 })
             }
             // Disk changes are written by `durable`. The other events concern no single node.
@@ -165,9 +165,9 @@ impl Trace {
 
     fn durable(&self, now: u64, node: usize, change: Durable<'_>) {
         self.write(now, Some(node), || match change {
-            Durable::LogAdded(marks) => {
-                let first = marks.first().map_or(0, |mark| mark.id.index.0);
-                Event::LogAppended { first, terms: terms(marks) }
+            Durable::LogAdded(fingerprints) => {
+                let first = fingerprints.first().map_or(0, |fingerprint| fingerprint.id.index.0);
+                Event::LogAppended { first, terms: terms(fingerprints) }
             }
             Durable::LogCut(last) => Event::LogTruncated { last: last.0 },
             Durable::LogCompacted(first) => Event::LogCompacted { first: first.0 },
@@ -183,8 +183,8 @@ impl Trace {
     }
 
     /// Writes the log that a node recovered.
-    pub(super) fn log_read(&self, now: u64, node: usize, found: Part<'_>) {
-        let (first, terms) = (found.first.0, terms(found.marks));
+    pub(super) fn log_read(&self, now: u64, node: usize, found: LogSlice<'_>) {
+        let (first, terms) = (found.first.0, terms(found.fingerprints));
         self.write(now, Some(node), || Event::LogRead { first, terms });
     }
 
@@ -197,8 +197,8 @@ impl Trace {
     }
 }
 
-fn terms(marks: &[Mark]) -> Vec<u64> {
-    marks.iter().map(|mark| mark.id.term.0).collect()
+fn terms(fingerprints: &[Fingerprint]) -> Vec<u64> {
+    fingerprints.iter().map(|fingerprint| fingerprint.id.term.0).collect()
 }
 
 fn term_and_vote(meta: Option<&RaftMeta>) -> (u64, String) {
@@ -223,15 +223,15 @@ impl Writer {
     }
 
     /// Writes the state of a node if it has changed, which most inspections do not find.
-    fn state(&mut self, now: u64, node: usize, inside: &dyn Look) {
-        let last = inside.last_log();
+    fn state(&mut self, now: u64, node: usize, view: &dyn NodeView) {
+        let last = view.last_log();
         let state = State {
-            role: inside.role().to_string(),
-            term: inside.term().0,
-            vote: name(inside.voted_for()),
+            role: view.role().to_string(),
+            term: view.term().0,
+            vote: name(view.voted_for()),
             last_index: last.index.0,
             last_term: last.term.0,
-            committed: inside.committed().0,
+            committed: view.committed().0,
         };
         if self.nodes[node].state.as_ref() != Some(&state) {
             self.nodes[node].state = Some(state.clone());

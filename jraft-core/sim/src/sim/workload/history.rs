@@ -251,7 +251,7 @@ impl History {
             let of_key = ops.iter().filter(|op| op.key == key);
             let history: Vec<_> = of_key.filter_map(Op::on_counter).collect();
             Self::verdict_to_result(check_counter(&history, Budget::default()))
-                .map_err(|story| format!("{story} (counter {key})"))?;
+                .map_err(|explanation| format!("{explanation} (counter {key})"))?;
         }
         let log_position = |(number, op): (u64, &Op)| op.log_position(number, requests?);
         check_order((0..).zip(&ops).filter_map(log_position).collect())
@@ -260,7 +260,7 @@ impl History {
     fn verdict_to_result(verdict: Verdict) -> Result<(), String> {
         match verdict {
             Verdict::Linearizable => Ok(()),
-            Verdict::Violation { story } => Err(format!("I-22: {}", story.join("; "))),
+            Verdict::Violation { explanation } => Err(format!("I-22: {}", explanation.join("; "))),
             Verdict::Inconclusive { steps } => {
                 Err(format!("inconclusive: no linearization found in {steps} steps"))
             }

@@ -14,8 +14,8 @@ use jraft_core::{
 };
 
 use super::command::{COMMAND_BYTES, Call, Command, Output, words};
-use crate::checks::Seen;
-use crate::checks::record::Mark;
+use crate::checks::Observation;
+use crate::checks::record::Fingerprint;
 use crate::sim::app::checker::{AppChecker, AppState, AppUnderTest, Step, hash_of};
 use crate::sim::app::sessions::Session;
 use crate::sim::executor::ProcessId;
@@ -284,7 +284,7 @@ impl Machine {
         if self.observer.executor.is_alive(self.pid) {
             let latest = self.observer.executor.latest_wall_time().unwrap_or(u64::MAX) / 1_000_000;
             let (node, latest) = (self.pid.node, GroupTime(latest));
-            self.observer.see(&Seen::Tells { node, at, time, latest });
+            self.observer.observe(&Observation::TimeDelivered { node, at, time, latest });
         }
     }
 }
@@ -298,7 +298,7 @@ impl StateMachine for Machine {
             None => {}
         }
         for entry in entries {
-            let mark = Mark::of(&LogEntry::data(entry.id(), entry.data().clone()));
+            let fingerprint = Fingerprint::of(&LogEntry::data(entry.id(), entry.data().clone()));
             let command = Command::decode(entry.data())
                 .ok_or_else(|| ApplyError::new("the entry is not a proposed command"))?;
             let app_reply = if command.call == Call::App {
@@ -311,10 +311,10 @@ impl StateMachine for Machine {
             };
             let app_part = app_reply.as_ref().map(|app_reply| Output::App(hash_of(app_reply)));
             let output = app_part.unwrap_or_else(|| self.table.execute(&command));
-            self.table.history = self.table.history.rotate_left(7) ^ mark.hash;
+            self.table.history = self.table.history.rotate_left(7) ^ fingerprint.hash;
             if self.observer.executor.is_alive(self.pid) {
                 let (node, state) = (self.pid.node, self.table.hash());
-                self.observer.see(&Seen::Applies { node, mark, state });
+                self.observer.observe(&Observation::Applies { node, fingerprint, state });
             }
             if self.observer.requests.is_none() {
                 entry.reply((command.number, output));
@@ -358,7 +358,7 @@ impl StateMachine for Machine {
         }
         if self.observer.executor.is_alive(self.pid) {
             let (node, last, state) = (self.pid.node, snapshot.last(), self.table.hash());
-            self.observer.see(&Seen::Loads { node, last, state });
+            self.observer.observe(&Observation::Loads { node, last, state });
             if let Some(requests) = &self.observer.requests {
                 requests.loaded(node, self.observer.executor.now());
             }

@@ -13,7 +13,7 @@ use jraft_storage::sim_disk::Crash;
 
 use super::service::{NoopProcessor, Service};
 use super::{GROUP, World, initial_conf};
-use crate::checks::Seen;
+use crate::checks::Observation;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::env::env_of;
 use crate::sim::net::observed::ObservedTransport;
@@ -50,7 +50,7 @@ impl World {
         let pid = self.executor.start(node);
         self.nodes[node].armed.lock().restarted();
         self.note(Some(node), || format!("starts, process {}", pid.epoch));
-        self.observer.see(&Seen::Started { node, epoch: pid.epoch });
+        self.observer.observe(&Observation::Started { node, epoch: pid.epoch });
         let world = Arc::clone(self);
         let task = async move { world.start(pid).await };
         self.executor.spawn(Some(pid), "boot", Box::pin(task));
@@ -138,7 +138,7 @@ impl World {
         let damaged = *sim_node.damaged.lock();
         if damaged {
             // What the node recovered does not matter, since it did not start.
-            sim_node.record.lock().take_trouble();
+            sim_node.record.lock().take_violation();
             self.faults.lock().count("start refused");
             *sim_node.start_error.lock() = Some(why.to_owned());
         } else if !sim_node.armed.lock().may_not_start() {
@@ -192,7 +192,7 @@ impl World {
         };
         let disk = sim_node.disk.crash(how);
         sim_node.record.lock().died(disk);
-        self.observer.see(&Seen::Died { node });
+        self.observer.observe(&Observation::Exited { node });
         self.observer.unregister_node(node);
         self.dead_services.lock().extend(sim_node.service.lock().take());
         *self.has_dead_process.lock() = true;

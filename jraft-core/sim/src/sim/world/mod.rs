@@ -36,7 +36,7 @@ use super::workload::forwarding::START_WALL_NANOS;
 use super::workload::history::History;
 use super::workload::machine::Table;
 use super::workload::requests::Requests;
-use crate::checks::Judge;
+use crate::checks::Checker;
 use crate::checks::confs::Confs;
 use crate::checks::facts::Facts;
 use crate::checks::progress::timeouts;
@@ -180,7 +180,7 @@ impl World {
         trace.write_header(plan, &peers);
         let requests = plan.forwarding.then(Requests::default);
         let observer =
-            Observer::new(Arc::clone(&executor), Judge::new(facts), timeline, trace, requests);
+            Observer::new(Arc::clone(&executor), Checker::new(facts), timeline, trace, requests);
         let links = Arc::new(Mutex::new(Links::new(plan.seed, plan.nodes, plan.net)));
         let net = MessageNet::new(&executor, peers.clone(), links);
         let bytes = ByteNet::new(&executor, peers.clone(), &net);
@@ -215,7 +215,7 @@ impl World {
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
                 let fails = armed.lock().on_read();
                 // An unreadable sector counts as corruption.
-                fails.then(|| record.lock().damaged());
+                fails.then(|| record.lock().corrupt());
                 fails.then_some(ErrorKind::Other)
             })));
             self.observer.trace.subscribe_to_disk(&sim_node.record, node, &self.executor);
@@ -279,7 +279,7 @@ impl World {
             let sim_node = &self.nodes[pid.node];
             // What a node recovers from a corrupt disk matters only if it then starts.
             let is_damaged = *sim_node.damaged.lock();
-            let trouble = if is_damaged { None } else { sim_node.record.lock().take_trouble() };
+            let trouble = if is_damaged { None } else { sim_node.record.lock().take_violation() };
             if let Some(trouble) = trouble {
                 self.executor.fail(format!("{trouble} (node {})", pid.node));
             }

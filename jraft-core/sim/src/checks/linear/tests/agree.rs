@@ -1,5 +1,5 @@
-//! The ways to a verdict agree: on short histories with a search that tries every order and remembers nothing, on
-//! longer ones with each other.
+//! Cross-checks the algorithms: against brute force on short histories, and against each other on
+//! longer ones.
 
 use super::support::{CounterOp, Load, RegisterOp, SimRng, counter, register};
 use crate::checks::linear::counter::add_up;
@@ -10,18 +10,20 @@ use crate::checks::linear::{
 
 const ROUNDS: u64 = 8_000;
 
-/// Whether an order of some of the operations that are not `placed` goes on from `state`.
+/// Returns whether some order of the operations not yet `placed` is valid from `state`.
 fn any_order<M: Model>(
     model: &M,
     history: &[OpOf<M>],
     placed: &mut [bool],
     state: &M::State,
 ) -> bool {
-    let is_left = |place: usize, placed: &[bool]| !placed[place];
-    if (0..history.len()).all(|place| placed[place] || history[place].answered_at().is_none()) {
+    let is_left = |position: usize, placed: &[bool]| !placed[position];
+    if (0..history.len())
+        .all(|position| placed[position] || history[position].answered_at().is_none())
+    {
         return true;
     }
-    for (place, operation) in history.iter().enumerate() {
+    for (position, operation) in history.iter().enumerate() {
         if matches!(operation.ended, End::Failed) {
             continue;
         }
@@ -29,13 +31,13 @@ fn any_order<M: Model>(
             is_left(other, placed)
                 && history[other].answered_at().is_some_and(|at| at < operation.invoked)
         };
-        if !is_left(place, placed) || (0..history.len()).any(too_late) {
+        if !is_left(position, placed) || (0..history.len()).any(too_late) {
             continue;
         }
         if let Some(after) = model.step(state, &operation.call, operation.answer()) {
-            placed[place] = true;
+            placed[position] = true;
             let found = any_order(model, history, placed, &after);
-            placed[place] = false;
+            placed[position] = false;
             if found {
                 return true;
             }
@@ -53,21 +55,21 @@ pub(super) fn load(rng: &mut SimRng) -> Load {
     Load { clients: 2 + rng.index(3), operations, unknown: 30, failed: 8 }
 }
 
-/// Makes other times, with many that are equal, or another end. Values stay unique.
-pub(super) fn spoil<C, A: Clone>(
+/// Randomly changes outcomes and times, producing many equal times. Values stay unique.
+pub(super) fn mutate<C, A: Clone>(
     history: &mut [Operation<C, A>],
     rng: &mut SimRng,
-    lie: impl Fn(&mut SimRng, &C) -> A,
+    wrong_answer: impl Fn(&mut SimRng, &C) -> A,
 ) {
     let latest = 2 * history.len() as u64;
     for _ in 0..rng.below(4) {
-        let place = rng.index(history.len());
-        let operation = &mut history[place];
+        let position = rng.index(history.len());
+        let operation = &mut history[position];
         match rng.below(4) {
             0 => operation.ended = End::Failed,
             1 => operation.ended = End::Unknown,
             2 => {
-                let answer = lie(rng, &operation.call);
+                let answer = wrong_answer(rng, &operation.call);
                 operation.ended =
                     End::Answered { at: operation.invoked + rng.below(latest), answer };
             }
@@ -81,10 +83,10 @@ pub(super) fn spoil<C, A: Clone>(
     }
 }
 
-fn spoiled_register(load: Load, swaps: u64, rng: &mut SimRng) -> Vec<RegisterOp> {
+fn mutated_register(load: Load, swaps: u64, rng: &mut SimRng) -> Vec<RegisterOp> {
     let mut history = register(load, swaps, rng);
     let highest = history.len() as u64 + 1;
-    spoil(&mut history, rng, |rng, call| match call {
+    mutate(&mut history, rng, |rng, call| match call {
         RegisterCall::Read => {
             let value = rng.below(highest + 1);
             RegisterAnswer::Value((value > 0).then_some(value))
@@ -95,49 +97,49 @@ fn spoiled_register(load: Load, swaps: u64, rng: &mut SimRng) -> Vec<RegisterOp>
     history
 }
 
-fn spoiled_counter(most: u64, rng: &mut SimRng) -> Vec<CounterOp> {
+fn mutated_counter(max: u64, rng: &mut SimRng) -> Vec<CounterOp> {
     let load = load(rng);
-    let mut history = counter(load, most, rng);
-    let highest = history.len() as u64 * most;
-    spoil(&mut history, rng, |rng, _| rng.below(highest + 1));
+    let mut history = counter(load, max, rng);
+    let highest = history.len() as u64 * max;
+    mutate(&mut history, rng, |rng, _| rng.below(highest + 1));
     history
 }
 
-/// What unique values and zones make of it, if they find nothing wrong.
+/// Preprocesses the history with unique values and zones.
 fn narrowed(history: &[RegisterOp]) -> Result<Vec<RegisterOp>, Vec<String>> {
-    unique::settle(history).and_then(zones::narrow)
+    unique::resolve_unknown(history).and_then(zones::narrow)
 }
 
-/// Both verdicts must come often, or the agreement says little.
+/// Asserts that both verdicts are frequent, since otherwise agreement proves little.
 pub(super) fn assert_mixed(right: u64, rounds: u64) {
     let share = right * 100 / rounds;
-    assert!((15..=85).contains(&share), "{share} % of the histories are right");
+    assert!((15..=85).contains(&share), "{share} % of the histories are linearizable");
 }
 
 #[test]
-fn the_register_agrees_with_all_orders() {
+fn register_matches_brute_force() {
     let mut right = 0;
     for seed in 0..ROUNDS {
         let rng = &mut SimRng::new(seed);
-        let history = spoiled_register(load(rng), [0, 30, 60][rng.index(3)], rng);
+        let history = mutated_register(load(rng), [0, 30, 60][rng.index(3)], rng);
         let expected = brute(&Register, &history);
         right += u64::from(expected);
         let searched = check(&Register, &history, Budget::default());
         assert_eq!(searched.is_linearizable(), expected, "{seed}: {searched:?}\n{history:#?}");
         assert_eq!(searched.is_violation(), !expected, "{seed}: {searched:?}\n{history:#?}");
         let keyed = history.iter().cloned().map(|operation| ('k', operation));
-        let settled = check_registers(keyed, Budget::default());
-        assert_eq!(settled.is_linearizable(), expected, "{seed}: {settled:?}\n{history:#?}");
-        assert_eq!(settled.is_violation(), !expected, "{seed}: {settled:?}\n{history:#?}");
+        let resolved = check_registers(keyed, Budget::default());
+        assert_eq!(resolved.is_linearizable(), expected, "{seed}: {resolved:?}\n{history:#?}");
+        assert_eq!(resolved.is_violation(), !expected, "{seed}: {resolved:?}\n{history:#?}");
     }
     assert_mixed(right, ROUNDS);
 }
 
 #[test]
-fn the_counter_agrees_with_all_orders() {
+fn counter_matches_brute_force() {
     let mut right = 0;
     for seed in 0..ROUNDS {
-        let history = spoiled_counter(3, &mut SimRng::new(seed));
+        let history = mutated_counter(3, &mut SimRng::new(seed));
         let expected = brute(&Counter, &history);
         right += u64::from(expected);
         let searched = check(&Counter, &history, Budget::default());
@@ -149,10 +151,10 @@ fn the_counter_agrees_with_all_orders() {
 }
 
 #[test]
-fn adding_up_ones_finds_what_all_orders_find() {
+fn sum_check_of_increments_matches_brute_force() {
     let mut right = 0;
     for seed in 0..ROUNDS {
-        let history = spoiled_counter(1, &mut SimRng::new(seed));
+        let history = mutated_counter(1, &mut SimRng::new(seed));
         let expected = brute(&Counter, &history);
         right += u64::from(expected);
         let sums = add_up(&history);
@@ -162,11 +164,11 @@ fn adding_up_ones_finds_what_all_orders_find() {
 }
 
 #[test]
-fn zones_of_reads_and_writes_find_what_all_orders_find() {
+fn zones_match_brute_force() {
     let mut right = 0;
     for seed in 0..ROUNDS {
         let rng = &mut SimRng::new(seed);
-        let history = spoiled_register(load(rng), 0, rng);
+        let history = mutated_register(load(rng), 0, rng);
         let expected = brute(&Register, &history);
         right += u64::from(expected);
         let zones = narrowed(&history);
@@ -176,13 +178,13 @@ fn zones_of_reads_and_writes_find_what_all_orders_find() {
 }
 
 #[test]
-fn search_and_zones_agree_on_longer_histories() {
+fn search_matches_zones_on_longer_histories() {
     let rounds = 200;
     let mut right = 0;
     for seed in 0..rounds {
         let rng = &mut SimRng::new(seed);
         let load = Load { clients: 3, operations: 60 + rng.index(100), unknown: 2, failed: 5 };
-        let history = spoiled_register(load, 0, rng);
+        let history = mutated_register(load, 0, rng);
         let expected = narrowed(&history).is_ok();
         right += u64::from(expected);
         let searched = check(&Register, &history, Budget::default());

@@ -1,16 +1,16 @@
-//! A model whose few states come back again and again by many ways: what the search remembers is put to the test.
+//! Tests the search's memoization with a model whose few states recur along many paths.
 
-use super::agree::{assert_mixed, brute, load, spoil};
+use super::agree::{assert_mixed, brute, load, mutate};
 use super::support::{Load, Object, SimRng, play};
 use crate::checks::linear::{Budget, Model, OpOf, Verdict, check};
 
-/// A number below three.
+/// A number modulo 3.
 struct Dial;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum DialCall {
     Read,
-    /// Answered, but the answer does not tell where the dial stood.
+    /// Adds to the number without returning it.
     Turn(u64),
     Set(u64),
 }
@@ -18,7 +18,7 @@ enum DialCall {
 impl Model for Dial {
     type State = u64;
     type Call = DialCall;
-    /// Of reads.
+    /// The value, for reads.
     type Answer = Option<u64>;
 
     fn initial(&self) -> u64 {
@@ -50,14 +50,14 @@ fn dial(load: Load, rng: &mut SimRng) -> Vec<OpOf<Dial>> {
 }
 
 #[test]
-fn the_search_agrees_with_all_orders_where_states_come_back() {
+fn search_matches_brute_force_with_recurring_states() {
     let (rounds, mut right) = (20_000, 0);
     for seed in 0..rounds {
         let rng = &mut SimRng::new(seed);
         let mut history = dial(Load { unknown: 15, ..load(rng) }, rng);
-        // One lie of three is true.
+        // One in three random results happens to be correct.
         for _ in 0..3 {
-            spoil(&mut history, rng, |rng, call| match call {
+            mutate(&mut history, rng, |rng, call| match call {
                 DialCall::Read => Some(rng.below(3)),
                 DialCall::Turn(_) | DialCall::Set(_) => None,
             });
@@ -71,7 +71,7 @@ fn the_search_agrees_with_all_orders_where_states_come_back() {
 }
 
 #[test]
-fn a_long_history_is_right_though_it_was_in_each_state_before() {
+fn accepts_long_history_with_recurring_states() {
     for seed in 0..20 {
         let load = Load { clients: 3, operations: 400, unknown: 0, failed: 0 };
         let history = dial(load, &mut SimRng::new(seed));

@@ -1,7 +1,8 @@
-//! The checker checked: against all orders of short histories, and by long ones that are known to be right or wrong.
+//! Tests of the checker: against brute force on short histories, and on long histories with known
+//! verdicts.
 
 mod agree;
 mod dial;
+mod examples;
 mod long;
 mod support;
-mod told;

@@ -1,4 +1,4 @@
-//! Histories as a correct object gives them to clients that overlap, lose answers and fail.
+//! Generates linearizable histories with concurrent clients, lost responses and rejections.
 
 use jraft_core::env::{Rng as _, SeededRng};
 
@@ -9,7 +9,7 @@ use crate::checks::linear::{
 pub(super) type RegisterOp = OpOf<Register>;
 pub(super) type CounterOp = OpOf<Counter>;
 
-/// Numbers that are the same in every run.
+/// A seeded random generator.
 pub(super) struct SimRng(Box<dyn FnMut() -> u64 + Send>);
 
 impl SimRng {
@@ -30,7 +30,7 @@ impl SimRng {
     }
 }
 
-/// A model that also says what is answered.
+/// A model that also computes results.
 pub(super) trait Object: Model {
     fn act(&self, state: &Self::State, call: &Self::Call) -> (Self::State, Self::Answer);
 }
@@ -58,42 +58,42 @@ impl Object for Counter {
     }
 }
 
-/// What to ask for.
+/// Workload parameters.
 #[derive(Clone, Copy)]
 pub(super) struct Load {
     pub(super) clients: usize,
     pub(super) operations: usize,
-    /// In a hundred: without an answer, and refused.
+    /// Percentages of operations with unknown outcome and of rejected operations.
     pub(super) unknown: u64,
     pub(super) failed: u64,
 }
 
-/// A history that is right. `ask` gets the state and a number that grows.
+/// Generates a linearizable history. `next_call` receives the state and an increasing number.
 pub(super) fn play<M: Object>(
     model: &M,
     load: Load,
     rng: &mut SimRng,
-    mut ask: impl FnMut(&mut SimRng, &M::State, u64) -> M::Call,
+    mut next_call: impl FnMut(&mut SimRng, &M::State, u64) -> M::Call,
 ) -> Vec<OpOf<M>> {
     let mut history: Vec<OpOf<M>> = Vec::new();
     let mut state = model.initial();
-    // Of each client the operation that it waits for, and its answer on the way.
+    // Each client's pending operation, and its response if that is in flight.
     let mut clients: Vec<Option<(usize, Option<M::Answer>)>> = Vec::new();
     clients.resize_with(load.clients, || None);
-    // Given up by their clients, and still on their way.
-    let mut adrift: Vec<usize> = Vec::new();
+    // Operations that their clients abandoned but that may still take effect.
+    let mut abandoned: Vec<usize> = Vec::new();
     let mut now = 0;
     while history.len() < load.operations || clients.iter().any(Option::is_some) {
         now += 1;
-        if !adrift.is_empty() && rng.percent(5) {
-            let operation = adrift.swap_remove(rng.index(adrift.len()));
+        if !abandoned.is_empty() && rng.percent(5) {
+            let operation = abandoned.swap_remove(rng.index(abandoned.len()));
             state = model.act(&state, &history[operation].call).0;
         }
         let client = rng.index(load.clients);
         clients[client] = match clients[client].take() {
             None if history.len() == load.operations => None,
             None => {
-                let call = ask(rng, &state, history.len() as u64 + 1);
+                let call = next_call(rng, &state, history.len() as u64 + 1);
                 let client = u32::try_from(client).unwrap();
                 history.push(Operation { client, call, invoked: now, ended: End::Unknown });
                 Some((history.len() - 1, None))
@@ -103,7 +103,7 @@ pub(super) fn play<M: Object>(
                 None
             }
             Some((operation, None)) if rng.percent(load.unknown.div_ceil(2)) => {
-                adrift.push(operation);
+                abandoned.push(operation);
                 None
             }
             Some((operation, None)) => {
@@ -121,7 +121,7 @@ pub(super) fn play<M: Object>(
     history
 }
 
-/// Reads and writes, and of a hundred so many compare-and-sets.
+/// Generates reads, writes, and `swaps` percent compare-and-sets.
 pub(super) fn register(load: Load, swaps: u64, rng: &mut SimRng) -> Vec<RegisterOp> {
     play(&Register, load, rng, |rng, state, fresh| {
         if rng.percent(swaps) {
@@ -136,10 +136,10 @@ pub(super) fn register(load: Load, swaps: u64, rng: &mut SimRng) -> Vec<Register
     })
 }
 
-/// Additions of one up to `most`, and reads.
-pub(super) fn counter(load: Load, most: u64, rng: &mut SimRng) -> Vec<CounterOp> {
+/// Generates reads and additions of 1 to `max`.
+pub(super) fn counter(load: Load, max: u64, rng: &mut SimRng) -> Vec<CounterOp> {
     play(&Counter, load, rng, |rng, _, _| match rng.percent(30) {
         true => CounterCall::Read,
-        false => CounterCall::Add(1 + rng.below(most)),
+        false => CounterCall::Add(1 + rng.below(max)),
     })
 }

@@ -1,4 +1,4 @@
-//! The state machines of applications as guests of the simulator: an `App`, or a `StateMachine`.
+//! Adapts an `App` or a `StateMachine` to the simulator's `AppUnderTest`.
 
 use std::sync::Arc;
 
@@ -12,48 +12,48 @@ use crate::sim::app::sessions::Session;
 use crate::sim::rng::SimRng;
 use crate::value::Value;
 
-/// Something that must hold in each state, and its name.
-pub(crate) type Rule<S> = (&'static str, Box<dyn Fn(&S) -> bool + Send + Sync>);
+/// A named predicate that must hold in every state.
+pub(crate) type Invariant<S> = (&'static str, Box<dyn Fn(&S) -> bool + Send + Sync>);
 
-fn broken<S>(rules: &[Rule<S>], state: &S) -> Result<(), String> {
-    let broken = rules.iter().find(|(_, holds)| !holds(state));
-    broken.map_or(Ok(()), |(name, _)| Err((*name).to_owned()))
+fn violation<S>(invariants: &[Invariant<S>], state: &S) -> Result<(), String> {
+    let violation = invariants.iter().find(|(_, holds)| !holds(state));
+    violation.map_or(Ok(()), |(name, _)| Err((*name).to_owned()))
 }
 
-/// What a client of an `App` does.
+/// The body of an `App` client.
 type Run<A> = dyn Fn(AppHandle<A>, SimRng) -> BoxFuture<'static, ()> + Send + Sync;
 
-/// Draws a command of an `App`.
-type DrawCmd<A> = Box<dyn Fn(&mut SimRng) -> <A as App>::Cmd + Send + Sync>;
+/// Generates an `App` command.
+type GenerateCmd<A> = Box<dyn Fn(&mut SimRng) -> <A as App>::Cmd + Send + Sync>;
 
-/// The clients of an `App`.
+/// The workload of an `App`.
 pub(crate) enum Clients<A: App> {
-    /// They send what this draws.
-    Draw(DrawCmd<A>),
-    /// They do this.
+    /// Clients propose generated commands.
+    Generate(GenerateCmd<A>),
+    /// Clients run application code.
     Run(Arc<Run<A>>),
 }
 
-/// What a simulation needs of an `App`.
-pub(crate) fn program_of_app<A: App>(
+/// Builds the simulator's description of an `App`.
+pub(crate) fn app_spec<A: App>(
     fresh: impl Fn() -> A + Send + Sync + 'static,
     clients: Clients<A>,
-    rules: Vec<Rule<A>>,
+    invariants: Vec<Invariant<A>>,
 ) -> AppSpec {
-    let rules = Arc::new(rules);
-    let (draw, run) = match clients {
-        Clients::Draw(draw) => (Some(draw), None),
+    let invariants = Arc::new(invariants);
+    let (generate, run) = match clients {
+        Clients::Generate(generate) => (Some(generate), None),
         Clients::Run(run) => (None, Some(run)),
     };
     AppSpec {
         fresh: Box::new(move || {
-            let (app, rules) = (StandaloneApp::new(fresh()), Arc::clone(&rules));
-            Box::new(AppGuest { app, rules, run: run.clone(), has_sets: false })
+            let (app, invariants) = (StandaloneApp::new(fresh()), Arc::clone(&invariants));
+            Box::new(AppAdapter { app, invariants, run: run.clone(), has_sets: false })
         }),
-        command: draw.map(|draw| -> CommandGenerator {
-            Box::new(move |rng| match encode_command::<A>(&draw(rng)) {
+        command: generate.map(|generate| -> CommandGenerator {
+            Box::new(move |rng| match encode_command::<A>(&generate(rng)) {
                 Ok(bytes) => bytes.into(),
-                Err(why) => panic!("a command of the test has no encoding: {why}"),
+                Err(error) => panic!("cannot encode a generated command: {error}"),
             })
         }),
         display: |bytes| match Value::read(bytes) {
@@ -64,24 +64,25 @@ pub(crate) fn program_of_app<A: App>(
     }
 }
 
-struct AppGuest<A: App> {
+struct AppAdapter<A: App> {
     app: StandaloneApp<A>,
-    rules: Arc<Vec<Rule<A>>>,
+    invariants: Arc<Vec<Invariant<A>>>,
     run: Option<Arc<Run<A>>>,
     has_sets: bool,
 }
 
-impl<A: App> AppGuest<A> {
-    /// The state as bytes, whether or not the rules hold.
+impl<A: App> AppAdapter<A> {
+    /// Encodes the state without checking the invariants.
     fn encode(&self) -> Result<Vec<u8>, String> {
         let encode = |app: &A| {
-            rmp_serde::to_vec_named(app).map_err(|why| format!("the state has an encoding ({why})"))
+            rmp_serde::to_vec_named(app)
+                .map_err(|error| format!("the state can be encoded ({error})"))
         };
-        self.app.read(encode).map_err(|why| why.to_string())?
+        self.app.read(encode).map_err(|error| error.to_string())?
     }
 }
 
-impl<A: App> AppUnderTest for AppGuest<A> {
+impl<A: App> AppUnderTest for AppAdapter<A> {
     fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
         self.app.machine()
     }
@@ -96,7 +97,9 @@ impl<A: App> AppUnderTest for AppGuest<A> {
     }
 
     fn check_state(&mut self) -> Result<AppHash, String> {
-        self.app.read(|app| broken(&self.rules, app)).map_err(|why| why.to_string())??;
+        self.app
+            .read(|app| violation(&self.invariants, app))
+            .map_err(|error| error.to_string())??;
         let value = Value::read(&self.encode()?)?;
         Ok(AppHash { exact: value.digest(), without_order: value.without_order().digest() })
     }
@@ -105,7 +108,7 @@ impl<A: App> AppUnderTest for AppGuest<A> {
         Value::read(&self.encode().ok()?).ok()
     }
 
-    /// The same state is read back some times: each copy of a set has an order of its own.
+    /// Decodes the same state repeatedly. Each copy of a hash set iterates in a different order.
     fn has_sets(&mut self) -> bool {
         const COPIES: usize = 200;
         if self.has_sets {
@@ -123,16 +126,16 @@ impl<A: App> AppUnderTest for AppGuest<A> {
     }
 }
 
-/// What a simulation needs of a `StateMachine`.
-pub(crate) fn program_of_machine<M: ForwardingStateMachine>(
+/// Builds the simulator's description of a `StateMachine`.
+pub(crate) fn machine_spec<M: ForwardingStateMachine>(
     fresh: impl Fn() -> M + Send + Sync + 'static,
     command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
-    rules: Vec<Rule<M>>,
+    invariants: Vec<Invariant<M>>,
 ) -> AppSpec {
-    let rules = Arc::new(rules);
+    let invariants = Arc::new(invariants);
     AppSpec {
         fresh: Box::new(move || {
-            Box::new(MachineGuest { machine: fresh(), rules: Arc::clone(&rules) })
+            Box::new(MachineAdapter { machine: fresh(), invariants: Arc::clone(&invariants) })
         }),
         command: Some(Box::new(move |rng| command(rng).into())),
         display: |bytes| format!("\"{}\"", bytes.escape_ascii()),
@@ -140,12 +143,12 @@ pub(crate) fn program_of_machine<M: ForwardingStateMachine>(
     }
 }
 
-struct MachineGuest<M> {
+struct MachineAdapter<M> {
     machine: M,
-    rules: Arc<Vec<Rule<M>>>,
+    invariants: Arc<Vec<Invariant<M>>>,
 }
 
-impl<M: ForwardingStateMachine> AppUnderTest for MachineGuest<M> {
+impl<M: ForwardingStateMachine> AppUnderTest for MachineAdapter<M> {
     fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
         &mut self.machine
     }
@@ -155,11 +158,11 @@ impl<M: ForwardingStateMachine> AppUnderTest for MachineGuest<M> {
     }
 
     fn check_state(&mut self) -> Result<AppHash, String> {
-        broken(&self.rules, &self.machine)?;
+        violation(&self.invariants, &self.machine)?;
         let hash = match state_hash(&mut self.machine) {
             Some(StateHash::Computed { hash, .. }) => hash_of(hash.as_bytes()),
-            Some(StateHash::Unavailable(why)) => {
-                return Err(format!("the state can be saved ({why})"));
+            Some(StateHash::Unavailable(error)) => {
+                return Err(format!("the state can be saved ({error})"));
             }
             Some(StateHash::Pending) | None => 0,
         };

@@ -1,48 +1,48 @@
-//! The story of a run: its events in the words of people, in rows that members share.
+//! Converts timeline lines into readable rows, merging identical events of different members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sim::observer::columns::Line;
 use crate::sim::plan::Action;
 
-/// What an event is to people.
+/// The category of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A message, or a line of the log.
+    /// A network message or a line of log output.
     Detail,
-    /// A member starts, or has another role.
+    /// A member starts or changes role.
     Event,
     /// A member applies a command.
     Command,
-    /// A new leader, for example: people look for such events first.
-    Turn,
-    /// A fault, or its end.
+    /// An important event, such as a new leader.
+    Milestone,
+    /// A fault begins or ends.
     Fault,
-    /// Where the rule breaks.
-    Broken,
+    /// The invariant violation.
+    Violation,
 }
 
-/// One or more events that belong together.
+/// One event, or the same event on several members.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
-    /// Nanoseconds of the first event.
+    /// Time of the first event, in nanoseconds.
     pub(crate) at: u64,
     pub(crate) kind: Kind,
-    /// What concerns all members.
-    pub(crate) whole: Option<String>,
-    /// What each member does.
+    /// The text of an event that concerns the whole group.
+    pub(crate) global: Option<String>,
+    /// The text for each member.
     pub(crate) cells: Vec<Option<String>>,
-    /// How each member is: empty for a follower, or `leads`, `stands`, `down`.
+    /// The CSS class of each member: `leader`, `candidate`, `down`, or empty for a follower.
     pub(crate) roles: Vec<&'static str>,
 }
 
 impl Row {
-    /// What happened, in one line: `node 1: becomes leader of term 3`.
+    /// Returns a one-line summary, such as `node 1: becomes leader of term 3`.
     pub(crate) fn headline(&self) -> String {
-        if let Some(whole) = &self.whole {
-            // The whole rule stands above all headlines.
-            let is_broken = self.kind == Kind::Broken;
-            return if is_broken { "the rule is broken".to_owned() } else { whole.clone() };
+        if let Some(global) = &self.global {
+            // The full violation is printed above the headlines.
+            let is_violation = self.kind == Kind::Violation;
+            return if is_violation { "invariant violated".to_owned() } else { global.clone() };
         }
         let nodes = || {
             (0..)
@@ -59,55 +59,58 @@ impl Row {
     }
 }
 
-/// The rows of a run with so many members.
-pub(crate) fn tell(lines: &[Line], members: usize) -> Vec<Row> {
-    let mut teller = Teller {
+/// Builds the rows for a group of `members` nodes.
+pub(crate) fn build_rows(lines: &[Line], members: usize) -> Vec<Row> {
+    let mut builder = RowBuilder {
         rows: Vec::new(),
         roles: vec!["down"; members],
         open: BTreeMap::new(),
         applied: BTreeSet::new(),
         catches_up: None,
     };
-    lines.iter().for_each(|line| teller.take(line));
-    teller.rows
+    lines.iter().for_each(|line| builder.take(line));
+    builder.rows
 }
 
-/// The last rows that people look for first: leaders, faults, and which member broke the rule.
+/// Returns the latest important rows with their positions: leader changes, faults and the
+/// violation.
 pub(crate) fn headlines(rows: &[Row]) -> Vec<(usize, &Row)> {
-    let has_culprit = rows.iter().any(|row| row.kind == Kind::Broken && row.whole.is_none());
+    let has_culprit = rows.iter().any(|row| row.kind == Kind::Violation && row.global.is_none());
     let is_one = |row: &Row| match row.kind {
-        Kind::Turn | Kind::Fault => true,
-        Kind::Broken => row.whole.is_none() || !has_culprit,
+        Kind::Milestone | Kind::Fault => true,
+        Kind::Violation => row.global.is_none() || !has_culprit,
         Kind::Detail | Kind::Event | Kind::Command => false,
     };
     let all: Vec<_> = rows.iter().enumerate().filter(|(_, row)| is_one(row)).collect();
-    all[all.len().saturating_sub(HEADLINES)..].to_vec()
+    all[all.len().saturating_sub(MAX_HEADLINES)..].to_vec()
 }
 
-/// So many headlines are shown. The rows below them have everything.
-const HEADLINES: usize = 20;
+/// Maximum number of headlines. The table shows the remaining events.
+const MAX_HEADLINES: usize = 20;
 
-struct Teller<'a> {
+struct RowBuilder<'a> {
     rows: Vec<Row>,
     roles: Vec<&'static str>,
-    /// Rows that other members may share, by what they say. An event of another kind closes them: it came between.
+    /// Rows that other members can still join, keyed by text. An intervening event of another kind
+    /// closes them.
     open: BTreeMap<&'a str, usize>,
     applied: BTreeSet<&'a str>,
-    /// The row of a member that applies what others have applied before, and the first such entry.
+    /// The row of a member that is applying entries others have already applied, and its first
+    /// entry.
     catches_up: Option<(usize, String)>,
 }
 
-impl<'a> Teller<'a> {
+impl<'a> RowBuilder<'a> {
     fn take(&mut self, line: &'a Line) {
         let Some(node) = line.node else {
-            let (mut kind, text) = told_of_all(&line.text);
-            // A group without faults need not hear that they end.
+            let (mut kind, text) = describe_global(&line.text);
+            // Hide the end of the faults if there were none.
             if line.text == HEALED && self.rows.iter().all(|row| row.kind != Kind::Fault) {
                 kind = Kind::Detail;
             }
             return self.push(line.at, kind, Err(text));
         };
-        let (kind, text, role) = told_of_one(&line.text, self.roles[node]);
+        let (kind, text, role) = describe_node(&line.text, self.roles[node]);
         if let Some(role) = role {
             self.roles[node] = role;
         }
@@ -126,7 +129,7 @@ impl<'a> Teller<'a> {
         if kind != Kind::Command {
             self.open.clear();
         }
-        // A restarted member applies again what the others have applied before.
+        // A restarted member reapplies entries that are already shown.
         let is_known = kind == Kind::Command && !self.applied.insert(&line.text);
         let entry = text.split(':').next().filter(|_| is_known);
         match entry {
@@ -139,7 +142,7 @@ impl<'a> Teller<'a> {
         }
     }
 
-    /// One row tells all entries that a member applies in a row.
+    /// Collapses consecutive reapplied entries into one row.
     fn catch_up(&mut self, at: u64, node: usize, entry: &str) {
         if let Some((row, first)) = &self.catches_up
             && let Some(cell) = &mut self.rows[*row].cells[node]
@@ -155,75 +158,77 @@ impl<'a> Teller<'a> {
 
     fn push(&mut self, at: u64, kind: Kind, text: Result<(usize, String), String>) {
         let mut cells = vec![None; self.roles.len()];
-        let whole = match text {
+        let global = match text {
             Ok((node, text)) => {
                 cells[node] = Some(text);
                 None
             }
-            Err(whole) => Some(whole),
+            Err(global) => Some(global),
         };
-        if whole.is_some() && kind != Kind::Detail {
+        if global.is_some() && kind != Kind::Detail {
             self.open.clear();
             self.catches_up = None;
         }
-        self.rows.push(Row { at, kind, whole, cells, roles: self.roles.clone() });
+        self.rows.push(Row { at, kind, global, cells, roles: self.roles.clone() });
     }
 }
 
-/// From here on all is well.
+/// The timeline line that marks the end of all faults.
 const HEALED: &str = "all faults healed";
 
-/// Actions of the plan, and how the run ends.
-fn told_of_all(text: &str) -> (Kind, String) {
+/// Describes a group-wide line: a plan action or the end of the run.
+fn describe_global(text: &str) -> (Kind, String) {
     let Ok(action) = text.parse::<Action>() else {
         return match text {
-            HEALED => (Kind::Turn, "all faults end, and all nodes run".to_owned()),
-            _ => (Kind::Broken, text.to_owned()),
+            HEALED => (Kind::Milestone, "all faults end, and all nodes run".to_owned()),
+            _ => (Kind::Violation, text.to_owned()),
         };
     };
     match action {
-        // The column of the node tells when it dies or starts.
+        // The node's own column shows when it exits or starts.
         Action::Crash(..)
         | Action::CrashAt(..)
         | Action::CrashAtOp(..)
         | Action::Boot(_)
         | Action::Stop(_)
         | Action::Blackout(_) => (Kind::Detail, text.to_owned()),
-        Action::Isolate(node) => (Kind::Fault, format!("node {node} is cut off from the others")),
-        Action::Heal => (Kind::Fault, "the network is whole again".to_owned()),
+        Action::Isolate(node) => (Kind::Fault, format!("node {node} is isolated")),
+        Action::Heal => (Kind::Fault, "all partitions are healed".to_owned()),
         Action::Pause(node, micros) => {
             (Kind::Fault, format!("the process of node {node} is paused for {} ms", micros / 1000))
         }
         Action::Transfer(node) => {
-            (Kind::Turn, format!("the leader is asked to hand over to node {node}"))
+            (Kind::Milestone, format!("leadership transfer to node {node} is requested"))
         }
         Action::AdvanceToWakeup => {
-            (Kind::Turn, "all clocks jump to the next `wake_at`, if there is one".to_owned())
+            (Kind::Milestone, "all clocks jump to the next `wake_at`, if there is one".to_owned())
         }
         _ => (Kind::Fault, format!("fault: {text}")),
     }
 }
 
-/// How the events begin that only few people want to see.
+/// Prefixes of events that are hidden by default.
 const DETAILS: [&str; 10] = [
     "\"", "-> ", "ack ", "nack ", "vote ", "prevote ", "install ", "index ", "responds", "members ",
 ];
 
-/// What a member does, and its role from now on if it is another one.
-fn told_of_one(text: &str, role: &str) -> (Kind, String, Option<&'static str>) {
+/// Describes one member's line. Also returns its new role, if that changed.
+fn describe_node(text: &str, role: &str) -> (Kind, String, Option<&'static str>) {
     let same = text.to_owned();
     if let Some(new) = text.strip_prefix("= ") {
-        return told_of_role(new, role);
+        return describe_role(new, role);
     }
     match text.split([' ', ':', ',']).next().unwrap_or_default() {
         "entry" => (Kind::Command, same, None),
-        "violation" => (Kind::Broken, same, None),
-        "loads" => (Kind::Turn, text.replacen("loads the snapshot", "snapshot loaded,", 1), None),
+        "violation" => (Kind::Violation, same, None),
+        "loads" => {
+            (Kind::Milestone, text.replacen("loads the snapshot", "snapshot loaded,", 1), None)
+        }
         "cannot" => (Kind::Fault, same, Some("down")),
         // The simulator ends a process that cannot start.
         "crashes" if role == "down" => (Kind::Detail, same, None),
         "starts" if text.ends_with(" process 1") => (Kind::Event, "started".to_owned(), Some("")),
-        "starts" => (Kind::Turn, "started again".to_owned(), Some("")),
+        "starts" => (Kind::Milestone, "restarted".to_owned(), Some("")),
         "shuts" => (Kind::Event, same, Some("down")),
         "crashes" => {
             let text = match text {
@@ -238,21 +243,25 @@ fn told_of_one(text: &str, role: &str) -> (Kind, String, Option<&'static str>) {
     }
 }
 
-/// `LEADER t3`.
-fn told_of_role(new: &str, before: &str) -> (Kind, String, Option<&'static str>) {
+/// Describes a role change such as `LEADER t3`.
+fn describe_role(new: &str, before: &str) -> (Kind, String, Option<&'static str>) {
     let (name, term) = new.rsplit_once(" t").unwrap_or((new, "0"));
     let name = name.to_lowercase();
     match &name[..] {
-        "leader" => (Kind::Turn, format!("becomes leader of term {term}"), Some("leads")),
-        "transferring leader" => (Kind::Event, "hands over".to_owned(), Some("leads")),
-        "candidate" => (Kind::Event, format!("becomes candidate of term {term}"), Some("stands")),
-        "follower" if before == "leads" => {
-            (Kind::Turn, format!("leads no more; follower of term {term}"), Some(""))
+        "leader" => (Kind::Milestone, format!("becomes leader of term {term}"), Some("leader")),
+        "transferring leader" => {
+            (Kind::Event, "starts a leadership transfer".to_owned(), Some("leader"))
         }
-        "follower" if before == "stands" => {
+        "candidate" => {
+            (Kind::Event, format!("becomes candidate of term {term}"), Some("candidate"))
+        }
+        "follower" if before == "leader" => {
+            (Kind::Milestone, format!("steps down; follower of term {term}"), Some(""))
+        }
+        "follower" if before == "candidate" => {
             (Kind::Event, format!("follower of term {term}"), Some(""))
         }
-        // The term of a follower follows from that of its leader.
+        // A follower's term is implied by its leader's.
         "follower" => (Kind::Detail, format!("{name} of term {term}"), Some("")),
         "not started" => (Kind::Detail, "reads its disk".to_owned(), Some("")),
         _ => (Kind::Event, name, None),
@@ -263,7 +272,7 @@ fn told_of_role(new: &str, before: &str) -> (Kind, String, Option<&'static str>)
 mod tests {
     use super::*;
 
-    fn told(lines: &[(u64, Option<usize>, &str)]) -> Vec<String> {
+    fn render(lines: &[(u64, Option<usize>, &str)]) -> Vec<String> {
         let line = |&(ms, node, text): &(u64, Option<usize>, &str)| Line {
             at: ms * 1_000_000,
             node,
@@ -273,15 +282,15 @@ mod tests {
         let row = |row: &Row| {
             let cells: Vec<&str> =
                 row.cells.iter().map(|cell| cell.as_deref().unwrap_or("")).collect();
-            format!("{:?} {}", row.kind, row.whole.clone().unwrap_or_else(|| cells.join("|")))
+            format!("{:?} {}", row.kind, row.global.clone().unwrap_or_else(|| cells.join("|")))
         };
-        tell(&lines, 2).iter().map(row).collect()
+        build_rows(&lines, 2).iter().map(row).collect()
     }
 
     #[test]
-    fn members_that_do_the_same_share_a_row_unless_something_else_came_between() {
+    fn merges_consecutive_identical_events() {
         let (first, second) = ("entry 2: 7 → true", "entry 3: 8 → true");
-        let rows = told(&[
+        let rows = render(&[
             (0, Some(0), "starts, process 1"),
             (0, Some(1), "starts, process 1"),
             (5, Some(0), first),
@@ -294,14 +303,14 @@ mod tests {
             "Event started|started",
             "Command entry 2: 7 → true|+2.0 ms",
             "Command entry 3: 8 → true|",
-            "Fault node 1 is cut off from the others",
+            "Fault node 1 is isolated",
             "Event |applies entry 3",
         ];
         assert_eq!(rows, wanted);
     }
 
     #[test]
-    fn a_crash_stands_in_the_column_of_its_node_and_colours_it() {
+    fn shows_crash_in_node_column() {
         let lines = [
             (Some(0), "starts, process 1"),
             (Some(1), "starts, process 1"),
@@ -311,22 +320,22 @@ mod tests {
             (Some(1), "starts, process 2"),
         ];
         let lines = lines.map(|(node, text)| Line { at: 0, node, text: text.to_owned() });
-        let rows = tell(&lines, 2);
+        let rows = build_rows(&lines, 2);
         let headlines: Vec<String> =
             headlines(&rows).iter().map(|(_, row)| row.headline()).collect();
-        assert_eq!(headlines, ["all nodes: killed", "node 1: started again"]);
+        assert_eq!(headlines, ["all nodes: killed", "node 1: restarted"]);
         assert_eq!(rows[3].roles, ["down", ""]);
     }
 
     #[test]
-    fn an_old_leader_is_told_from_other_followers() {
-        let rows = told(&[
+    fn distinguishes_step_down_from_term_change() {
+        let rows = render(&[
             (0, Some(0), "= LEADER t2"),
             (1, Some(0), "= FOLLOWER t3"),
             (2, Some(0), "= FOLLOWER t4"),
         ]);
-        assert_eq!(rows[0], "Turn becomes leader of term 2|");
-        assert_eq!(rows[1], "Turn leads no more; follower of term 3|");
+        assert_eq!(rows[0], "Milestone becomes leader of term 2|");
+        assert_eq!(rows[1], "Milestone steps down; follower of term 3|");
         assert_eq!(rows[2], "Detail follower of term 4|");
     }
 }

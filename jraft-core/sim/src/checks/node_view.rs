@@ -1,5 +1,5 @@
-//! What a check sees of a node between two steps. A trait, so that tests of the checks can show them nodes that never
-//! were.
+//! The view of a node that the checks receive between two steps. It is a trait so that their tests
+//! can supply fake nodes.
 
 use jraft_core::PeerId;
 use jraft_core::members::ConfigurationEntry;
@@ -7,15 +7,15 @@ use jraft_core::sim::{Inspector, PeerProgress};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogId, LogIndex, Term};
 
-/// The inside of a node.
-pub trait Look {
+/// Read access to a node's in-memory state.
+pub trait NodeView {
     /// The role.
     fn role(&self) -> Role;
     /// The current term.
     fn term(&self) -> Term;
-    /// Whom it voted for in this term.
+    /// The vote in the current term.
     fn voted_for(&self) -> Option<&PeerId>;
-    /// The leader that it knows.
+    /// The known leader.
     fn leader(&self) -> Option<&PeerId>;
     /// The first index of the log.
     fn first_log(&self) -> LogIndex;
@@ -25,19 +25,19 @@ pub trait Look {
     fn term_of(&self, index: LogIndex) -> Option<Term>;
     /// The commit index.
     fn committed(&self) -> LogIndex;
-    /// The last entry of the newest snapshot that it knows.
+    /// The last entry included in the newest snapshot.
     fn snapshot(&self) -> LogId;
-    /// The configuration in force.
+    /// The configuration in effect.
     fn conf(&self) -> &ConfigurationEntry;
     /// Estimated bytes of entries in memory.
     fn bytes_in_memory(&self) -> usize;
-    /// Promises that wait for a disk.
+    /// The number of messages waiting for an fsync.
     fn deferred_messages(&self) -> usize;
-    /// Shows each peer that a leader replicates to, always in the same order.
+    /// Calls `show` for each peer that a leader replicates to, in a stable order.
     fn each_peer(&self, show: &mut dyn FnMut(PeerProgress<'_>));
 }
 
-impl Look for Inspector<'_> {
+impl NodeView for Inspector<'_> {
     fn role(&self) -> Role {
         Inspector::role(self)
     }

@@ -1,0 +1,70 @@
+//! I-37: a leader sends TimeoutNow only when all its entries are committed and durable on the
+//! target.
+//!
+//! Otherwise the target might lose the election, or clients might never learn the outcome of their
+//! operations. A leader that is stepping down anyway is exempt.
+
+use jraft_core::rpc::message::RaftRequest;
+use jraft_core::status::Role;
+
+use super::facts::Facts;
+use super::{Check, Observation, Verdict};
+
+/// Checks I-37.
+pub struct Transfer;
+
+impl Check for Transfer {
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        let Observation::Sends { node, request: RaftRequest::TimeoutNow(request) } = observation
+        else {
+            return Ok(());
+        };
+        let leader = &facts.nodes[*node];
+        if leader.role != Role::Transferring {
+            return Ok(());
+        }
+        let (last, committed) = (leader.last, leader.committed);
+        if committed < last.index {
+            return Err(format!("I-37: node {node} sent TimeoutNow before committing {last}"));
+        }
+        match facts.node_of(&request.peer) {
+            Some(target) if !facts.nodes[target].lost_data && !facts.holds(target, last) => Err(
+                format!("I-37: node {node} sent TimeoutNow to node {target}, which lacks {last}"),
+            ),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_core::rpc::message::TimeoutNowRequest;
+    use jraft_core::storage::Term;
+
+    use super::super::support::{Fake, World, assert_violates, peer};
+    use super::*;
+
+    fn transfer(role: Role, committed: u64, target_log: &[u64]) -> Verdict {
+        let mut world = World::new(Transfer);
+        world.start(0)?;
+        world.durable(1, target_log);
+        world.inspect(0, &Fake::new(role, 2, &[1, 2]).committed(committed))?;
+        let (group, server, term) = ("g".parse().unwrap(), peer(0), Term(2));
+        let (cluster_id, cause) = (Default::default(), Default::default());
+        let peer = peer(1);
+        let request = TimeoutNowRequest { group, server, peer, term, cluster_id, cause };
+        world.sends(0, &RaftRequest::TimeoutNow(request))
+    }
+
+    #[test]
+    fn allows_transfer_to_caught_up_member() {
+        transfer(Role::Transferring, 2, &[1, 2]).unwrap();
+        transfer(Role::Follower, 1, &[1]).unwrap();
+    }
+
+    #[test]
+    fn detects_premature_transfer() {
+        assert_violates(&transfer(Role::Transferring, 1, &[1, 2]), "I-37");
+        assert_violates(&transfer(Role::Transferring, 2, &[1]), "I-37");
+    }
+}
