@@ -1,4 +1,4 @@
-//! Three nodes of one group in this process, with files and the bolt transport.
+//! An in-process three-node group with file storage and the Bolt transport.
 
 use std::fs;
 use std::net::TcpStream;
@@ -15,21 +15,21 @@ use jraft_core::{
 
 use crate::world::World;
 
-/// What a node has applied, in order.
+/// The numbers that a node has applied, in order.
 #[derive(Clone, Default)]
 pub struct History(Arc<Mutex<Vec<i64>>>);
 
 impl History {
-    /// A copy.
+    /// Returns a copy of the applied numbers.
     pub fn numbers(&self) -> Vec<i64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// Keeps the numbers, and replies with how many there are.
+/// A state machine that records each number and replies with the count.
 struct Keep {
     history: History,
-    /// Not if the options want no snapshots.
+    /// False if the options disable snapshots.
     has_snapshots: bool,
 }
 
@@ -65,7 +65,7 @@ pub fn silent_runtime() -> RuntimeBuilder {
     Runtime::builder().logger(slog::Logger::root(slog::Discard, slog::o!()))
 }
 
-/// Starts a node with its folder. Without peers it waits to be added.
+/// Starts a node in the given data directory. Without peers, it waits to be added to a group.
 pub fn start(
     world: &World,
     group: &str,
@@ -77,7 +77,7 @@ pub fn start(
     start_on(world, &world.runtime().build()?, group, (me, peers), data, options)
 }
 
-/// The same on a runtime that the caller has made.
+/// Like [`start`], but on the given runtime.
 pub fn start_on(
     world: &World,
     runtime: &Runtime,
@@ -95,40 +95,40 @@ pub fn start_on(
     Ok((world.block_on(builder.start(machine))?, history))
 }
 
-/// Default options with this election timeout.
+/// Returns the default options with the given election timeout.
 pub fn options(election_timeout_ms: u64) -> NodeOptions {
     let mut options = NodeOptions::default();
     options.election_timeout_ms = election_timeout_ms;
     options.raft.max_election_delay_ms = 200;
-    // A node fills the first segment of its log before it starts.
+    // A node preallocates its first log segment before it starts.
     options.raft.wal_segment_bytes = 1 << 20;
     options
 }
 
-/// A place in the group, whether or not a node runs there.
+/// A member of the group, whose node may be stopped.
 struct Member {
     address: String,
     data: PathBuf,
     running: Option<(RaftGroupService, History)>,
 }
 
-/// The group.
+/// A test group of three members, addressed by index.
 pub struct TestCluster {
     group: &'static str,
     members: Vec<Member>,
-    /// Everything that was acknowledged, in order.
+    /// All acknowledged numbers, in order.
     added: Vec<i64>,
     world: World,
     _folder: tempfile::TempDir,
 }
 
 impl TestCluster {
-    /// Three places with TCP addresses, and nobody there yet.
+    /// Creates three members with TCP addresses, without starting their nodes.
     pub fn empty(group: &'static str) -> Self {
         Self::empty_in(&World::with_tcp(), group)
     }
 
-    /// The same in any world.
+    /// Like [`Self::empty`], but in the given world.
     pub fn empty_in(world: &World, group: &'static str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let member = |(at, address): (usize, String)| Member {
@@ -140,12 +140,12 @@ impl TestCluster {
         Self { group, members, added: Vec::new(), world: world.clone(), _folder: folder }
     }
 
-    /// Three nodes over TCP with these options, one of which leads.
+    /// Starts three nodes over TCP and waits for a leader.
     pub fn start(group: &'static str, options: &NodeOptions) -> Self {
         Self::start_in(&World::with_tcp(), group, options)
     }
 
-    /// The same in any world.
+    /// Like [`Self::start`], but in the given world.
     pub fn start_in(world: &World, group: &'static str, options: &NodeOptions) -> Self {
         let mut cluster = Self::empty_in(world, group);
         (0..3).for_each(|at| cluster.start_one(at, options));
@@ -153,12 +153,12 @@ impl TestCluster {
         cluster
     }
 
-    /// Starts the node of a place.
+    /// Starts the node of member `at`.
     pub fn start_one(&mut self, at: usize, options: &NodeOptions) {
         self.start_one_on(&self.world.runtime().build().unwrap(), at, options);
     }
 
-    /// The same on a runtime that the caller has made.
+    /// Like [`Self::start_one`], but on the given runtime.
     pub fn start_one_on(&mut self, runtime: &Runtime, at: usize, options: &NodeOptions) {
         let addresses: Vec<&str> = self.members.iter().map(|one| one.address.as_str()).collect();
         let peers = addresses.join(",");
@@ -168,7 +168,7 @@ impl TestCluster {
         member.running = Some(started.unwrap());
     }
 
-    /// Stops the node of a place.
+    /// Stops the node of member `at`.
     pub fn stop(&mut self, at: usize) {
         let (service, _) = self.members[at].running.take().unwrap();
         self.world.block_on(service.shutdown());
@@ -179,45 +179,45 @@ impl TestCluster {
         }
     }
 
-    /// Removes what the stopped node of a place had on its disk.
+    /// Deletes the data of member `at`, which must be stopped.
     pub fn wipe(&mut self, at: usize) {
-        assert!(self.members[at].running.is_none(), "a running node needs its disk");
+        assert!(self.members[at].running.is_none(), "cannot wipe a running node");
         fs::remove_dir_all(&self.members[at].data).unwrap();
     }
 
-    /// The leader takes the node of a place out of the group and in again, as it must if the node has lost its data.
+    /// Removes member `at` from the group and adds it again, to readmit it after data loss.
     pub fn admit_again(&self, at: usize) {
         let (leader, peer) = (self.await_leader(), self.address(at).parse::<PeerId>().unwrap());
         self.world.block_on(self.node(leader).remove_peer(peer.clone())).unwrap();
         self.world.block_on(self.node(leader).add_peer(peer)).unwrap();
     }
 
-    /// The clock and the network of the nodes.
+    /// Returns the clock and network of the nodes.
     pub const fn world(&self) -> &World {
         &self.world
     }
 
-    /// The name of the group.
+    /// Returns the group name.
     pub const fn group(&self) -> &'static str {
         self.group
     }
 
-    /// Where the node of a place listens.
+    /// Returns the listen address of member `at`.
     pub fn address(&self, at: usize) -> &str {
         &self.members[at].address
     }
 
-    /// The data directory of a place.
+    /// Returns the data directory of member `at`.
     pub fn data(&self, at: usize) -> &Path {
         &self.members[at].data
     }
 
-    /// The node of a place, which must run.
+    /// Returns the node of member `at`, which must be running.
     pub fn node(&self, at: usize) -> &Node {
         self.members[at].running.as_ref().unwrap().0.node()
     }
 
-    /// Which node leads, if one does.
+    /// Returns the index of the leader, if there is one.
     pub fn leader(&self) -> Option<usize> {
         let leads = |member: &Member| {
             member.running.as_ref().is_some_and(|(service, _)| service.node().is_leader())
@@ -225,12 +225,12 @@ impl TestCluster {
         self.members.iter().position(leads)
     }
 
-    /// Waits until one leads.
+    /// Waits for a leader and returns its index.
     pub fn await_leader(&self) -> usize {
         self.world.until_some("a leader", || self.leader())
     }
 
-    /// What the running nodes say of themselves.
+    /// Returns the status of each running node.
     pub fn status(&self) -> Vec<NodeStatus> {
         self.running().map(|(service, _)| service.node().status()).collect()
     }
@@ -239,7 +239,8 @@ impl TestCluster {
         self.members.iter().filter_map(|member| member.running.as_ref())
     }
 
-    /// Adds a number through the leader; the reply must count exactly what was added before.
+    /// Proposes a number to the leader, and asserts that the reply matches the count of
+    /// acknowledged numbers.
     pub fn add(&mut self, number: i64) {
         self.added.push(number);
         let count = self.world.until_some("a leader commits the proposal", || {
@@ -253,10 +254,10 @@ impl TestCluster {
                 Err(error) => panic!("{error}"),
             }
         });
-        assert_eq!(count, self.added.len(), "something is lost, or twice");
+        assert_eq!(count, self.added.len(), "a command was lost or applied twice");
     }
 
-    /// How many numbers are committed, according to a linearizable read at the leader.
+    /// Returns the count of committed numbers, using a linearizable read on the leader.
     fn committed_count(&self) -> usize {
         self.world.until_some("a leader serves a read", || {
             let (service, history) = self.members[self.leader()?].running.as_ref()?;
@@ -265,20 +266,20 @@ impl TestCluster {
         })
     }
 
-    /// Proposes to the node of a place.
+    /// Proposes a number to member `at`.
     pub fn propose(&self, at: usize, number: i64) -> Result<usize, ProposeError> {
         self.world.block_on(self.node(at).propose::<usize>(number.to_be_bytes().to_vec()))
     }
 
-    /// All running nodes have applied all that was acknowledged, in its order, and nothing else.
+    /// Waits until every running node has applied exactly the acknowledged numbers, in order.
     pub fn agree(&self) {
-        self.world.until("all have applied the same", || {
+        self.world.until("all nodes apply the acknowledged numbers", || {
             self.running().all(|(_, history)| history.numbers() == self.added)
         });
     }
 
-    /// The three indexes of every running node become the same, and at least this. A leader may add an entry that names the incarnations
-    /// of the members.
+    /// Waits until the last log, commit and applied indexes of all running nodes are equal and at
+    /// least `least`. The leader may append an extra entry that records the members' incarnations.
     pub fn reach(&self, least: u64) {
         self.world.until("all indexes are equal", || {
             let all = self.status();
@@ -289,7 +290,7 @@ impl TestCluster {
         });
     }
 
-    /// Ends it.
+    /// Shuts down all running nodes.
     pub fn shutdown(mut self) {
         for at in 0..3 {
             if self.members[at].running.is_some() {

@@ -1,4 +1,4 @@
-//! The kit of the suites: three nodes in this process, raw connections to them, programs as processes.
+//! Shared test support: an in-process cluster, raw connections to its nodes, and child processes.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 #[path = "../../jraft-rpc/tests/support/certificates.rs"]
@@ -15,35 +15,36 @@ pub use jraft_sim::{checks, sim};
 use std::io::Write;
 use std::time::Duration;
 
-/// A setting of a suite, from the environment.
-#[expect(clippy::disallowed_methods, reason = "suites are told how long to run; nodes are not")]
+/// Returns a test setting from the environment.
+#[expect(clippy::disallowed_methods, reason = "tests, unlike nodes, are configured by the environment")]
 pub fn setting(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Writes into the log of the run, also if the test passes: what `println!` writes is shown for failed tests only.
+/// Prints `text` even if the test passes. The harness shows `println!` output only for failed
+/// tests.
 pub fn record(text: &str) {
     let mut out = std::io::stderr().lock();
     let told = writeln!(out, "{text}");
     told.expect("standard error is open");
 }
 
-/// Waits in real time. Tests of nodes in this process wait on the clock of their [`world::World`].
+/// Sleeps in real time. Tests of in-process nodes use the clock of their [`world::World`] instead.
 #[expect(
     clippy::disallowed_methods,
-    reason = "a test that uses sockets and processes lives in real time"
+    reason = "tests with sockets and processes use real time"
 )]
 pub fn wait(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// Waits until `done`, and fails with `what` after `limit`.
+/// Waits until `done` returns true. Panics with `what` after `limit`.
 pub fn until(what: &str, limit: Duration, mut done: impl FnMut() -> bool) {
     until_some(what, limit, || done().then_some(()));
 }
 
-/// Waits until there is a value, and returns it. Asking for it again could find that it has gone: a leader may step
-/// down at any time.
+/// Waits until `find` returns a value, and returns that value. A second lookup could fail, because
+/// a leader may step down at any time.
 pub fn until_some<T>(what: &str, limit: Duration, mut find: impl FnMut() -> Option<T>) -> T {
     let step = Duration::from_millis(20);
     let mut waited = Duration::ZERO;

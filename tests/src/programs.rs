@@ -1,4 +1,5 @@
-//! Cargo, the programs of `jraft-example` and `jraft-bench`, and the simulator, built and started as processes.
+//! Builds and runs child processes: Cargo, the `jraft-example` and `jraft-bench` programs, and the
+//! simulator.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -10,13 +11,13 @@ use jraft_example::cluster::free_ports;
 
 use crate::until;
 
-/// How long anything may take before a test fails.
+/// Timeout for any wait on a process.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// The path of a program, as new as its source, and as its users build it.
+/// Builds a program as its users would, and returns its path.
 ///
-/// `cargo test --workspace` has left another one beside this test: with the hooks of the simulator, which a product never
-/// has. So it is built anew, alone.
+/// The binary from `cargo test --workspace` has the simulator hooks enabled by feature unification,
+/// so the program is rebuilt separately.
 pub fn program(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     let folder = FOLDER.get_or_init(|| {
@@ -27,7 +28,7 @@ pub fn program(name: &str) -> PathBuf {
     folder.join(name)
 }
 
-/// The path of `jraft-admin`, as new as its source.
+/// Builds `jraft-admin` and returns its path.
 pub fn admin() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let built = BUILT.get_or_init(|| {
@@ -38,36 +39,36 @@ pub fn admin() -> PathBuf {
     built.clone()
 }
 
-/// Where a test of this repository lies: target/PROFILE/deps/TEST.
+/// Returns the profile directory of a test binary at `target/PROFILE/deps/TEST`.
 fn profile_of(test: &Path) -> &Path {
     test.ancestors().nth(2).unwrap()
 }
 
-/// Runs a command of cargo on this repository, with the profile and the target directory of this test.
+/// Runs Cargo on this repository, with the profile and target directory of this test.
 pub fn cargo(arguments: &[&str]) -> Output {
     cargo_in(&root(), &target(), arguments)
 }
 
-/// The same on the workspace in another folder, with a target directory of its own.
+/// Like [`cargo`], but for another workspace and target directory.
 pub fn cargo_in(workspace: &Path, target: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO"));
     let (name, rest) = arguments.split_first().unwrap();
-    // With the lock file nothing is asked of the network, unless a package was never built here.
+    // With the lock file, Cargo needs the network only for packages that are not cached.
     command.args([name, "--locked", "--target-dir"]).arg(target);
     if profile_of(&std::env::current_exe().unwrap()).ends_with("release") {
         command.arg("--release");
     }
-    // Packages of others are built once, for all workspaces.
+    // Third-party packages are built once and shared by all workspaces.
     command.env("CARGO_BUILD_BUILD_DIR", self::target());
     command.args(rest).current_dir(workspace).stdin(Stdio::null()).output().unwrap()
 }
 
-/// The target directory of this test.
+/// Returns the target directory of this test.
 pub fn target() -> PathBuf {
     profile_of(&std::env::current_exe().unwrap()).parent().unwrap().to_owned()
 }
 
-/// The path of the simulator, as new as its source, and fast: built in release, whatever this test is.
+/// Builds the simulator in release mode, regardless of the test profile, and returns its path.
 pub fn simulator() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let built = BUILT.get_or_init(|| {
@@ -83,17 +84,17 @@ pub fn simulator() -> PathBuf {
     built.clone()
 }
 
-/// The folder of the repository.
+/// Returns the repository root.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// Runs a program to its end.
+/// Runs a program to completion.
 pub fn run(name: &str, arguments: &[&str]) -> Output {
     Command::new(program(name)).args(arguments).stdin(Stdio::null()).output().unwrap()
 }
 
-/// `127.0.0.1:PORT` of ports that are reserved for this process.
+/// Returns `127.0.0.1:PORT` addresses whose ports are reserved for this process.
 pub fn free_addresses<const N: usize>() -> [String; N] {
     let ports: [u16; N] = free_ports(N).unwrap().try_into().unwrap();
     ports.map(|port| format!("127.0.0.1:{port}"))
@@ -106,7 +107,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server, in a folder of its own.
+    /// Starts a server with its own data directory.
     pub fn start(data: &Path, me: &str, peers: &str, set: &[&str]) -> Self {
         let quick = ["election_timeout_ms=300", "max_election_delay_ms=200"];
         let set = quick.iter().chain(set).flat_map(|pair| ["--set", pair]);
@@ -123,26 +124,27 @@ impl Server {
         Self { child, out }
     }
 
-    /// Waits for the line that says it can be asked.
+    /// Waits until the server prints that it is ready.
     pub fn ready(mut self) -> Self {
         let mut line = String::new();
         while !line.starts_with("ready ") {
             line.clear();
             let read = self.out.read_line(&mut line).unwrap();
-            assert!(read > 0, "it ended before it was ready:\n{}", self.end().1);
+            assert!(read > 0, "the server exited before it was ready:\n{}", self.end().1);
         }
         self
     }
 
-    /// Sends a signal, as a shell would: this package has no unsafe code.
+    /// Sends a signal through a command, because this package forbids unsafe code.
     pub fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();
         assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
     }
 
-    /// Waits for its end: the exit status (none after a signal), and what it said on standard output and error.
+    /// Waits for the process to exit. Returns its exit code (`None` if killed by a signal) and its
+    /// standard output and error.
     pub fn end(&mut self) -> (Option<i32>, String) {
-        until("the process ends", LONGEST, || self.child.try_wait().unwrap().is_some());
+        until("the process exits", LONGEST, || self.child.try_wait().unwrap().is_some());
         let mut said = String::new();
         self.out.read_to_string(&mut said).unwrap();
         if let Some(mut err) = self.child.stderr.take() {
@@ -151,7 +153,7 @@ impl Server {
         (self.child.wait().unwrap().code(), said)
     }
 
-    /// Kills it, and waits until it is gone.
+    /// Kills the process and waits for it to exit.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -160,7 +162,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }

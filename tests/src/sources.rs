@@ -1,9 +1,9 @@
-//! The files of the repository that people write.
+//! Lists the source files of the repository.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// All files below `root` that are neither hidden, nor built, nor data of a node that was run here. Paths begin at `root`.
+/// Returns all files below `root`, relative to it, except hidden files, build output and node data.
 pub fn files(root: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     collect(root, Path::new(""), &mut found);
@@ -20,7 +20,7 @@ fn collect(root: &Path, folder: &Path, found: &mut Vec<PathBuf>) {
             continue;
         }
         let place = root.join(&path);
-        // Cargo marks the folders that it builds in, whatever their names are.
+        // Cargo tags every target directory, regardless of its name.
         let is_built = name == "target" || place.join("CACHEDIR.TAG").exists();
         if !place.is_dir() {
             found.push(path);

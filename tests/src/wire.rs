@@ -1,4 +1,4 @@
-//! Raw connections to a node, frames to send through them, and frames that were recorded from Java nodes.
+//! Raw connections to a node, frame builders, and frames recorded from SOFAJRaft nodes.
 
 use std::fs;
 use std::path::Path;
@@ -14,29 +14,29 @@ use tokio_util::codec::{Decoder, Encoder};
 
 use crate::world::World;
 
-/// How long an answer may take.
+/// Timeout for a response.
 const LONGEST: Duration = Duration::from_secs(10);
-/// How long silence must last to count as such.
+/// How long to wait before concluding that there is no response.
 const SILENCE: Duration = Duration::from_millis(300);
 
-/// What came back.
+/// The result of reading from a connection.
 #[derive(Debug)]
 pub enum Answer {
     /// A frame.
     Frame(Frame),
     /// The node closed the connection.
     Closed,
-    /// Nothing, and the connection is still open.
+    /// Nothing arrived, and the connection is still open.
     Nothing,
 }
 
-/// A connection without a client behind it.
+/// A connection that sends arbitrary bytes, without an RPC client.
 pub struct Raw {
     stream: Box<dyn Stream>,
     world: World,
-    /// What came and was not taken yet.
+    /// Received bytes that have not been decoded yet.
     buffer: BytesMut,
-    /// Every byte that came.
+    /// All received bytes.
     pub received: Vec<u8>,
 }
 
@@ -47,18 +47,18 @@ impl Raw {
         Self { stream, world: world.clone(), buffer: BytesMut::new(), received: Vec::new() }
     }
 
-    /// Sends, as far as the node lets it.
+    /// Sends `bytes`, ignoring write errors.
     pub fn send(&mut self, bytes: &[u8]) {
-        // A node that has had enough closes in the middle; that shows in what comes back.
+        // The node may close the connection during the write. The next read reports that.
         drop(self.world.block_on(self.stream.write_all(bytes)));
     }
 
-    /// Waits for a frame or the end.
+    /// Waits for a frame or for the connection to close.
     pub fn answer(&mut self) -> Answer {
         self.answer_within(LONGEST)
     }
 
-    /// Waits a little: nothing should come.
+    /// Waits briefly, for cases in which no response is expected.
     pub fn silence(&mut self) -> Answer {
         self.answer_within(SILENCE)
     }
@@ -88,19 +88,19 @@ impl Raw {
         }
     }
 
-    /// The node still answers here.
+    /// Asserts that the node still responds on this connection.
     pub fn assert_alive(&mut self) {
         self.send(&request_frame(&RaftRequest::Ping, 4711));
         assert_eq!(self.response().id, 4711);
     }
 }
 
-/// A request as its frame.
+/// Encodes a request as a frame.
 pub fn request_frame(request: &RaftRequest, id: i32) -> Vec<u8> {
     encode_request(request, 1).to_frame(id, 5000).to_vec()
 }
 
-/// A frame with these parts.
+/// Builds a frame from its class name, header and content.
 pub fn frame(class: &[u8], header: &[u8], content: &[u8]) -> Vec<u8> {
     let [class, header, content] = [class, header, content].map(Bytes::copy_from_slice);
     let (id, one_way, serializer, timeout_ms) = (7, false, 1, 5000);
@@ -115,12 +115,12 @@ const fn codec() -> BoltCodec {
     BoltCodec::new(Accepts::Responses, 64 << 20)
 }
 
-/// The name of a message on the wire.
+/// Returns the wire name of a message class.
 pub fn class(class: Class) -> &'static [u8] {
     class.name().as_bytes()
 }
 
-/// The bytes of a frame that was recorded: `recorded("1.4.1/ping.request")`.
+/// Returns a recorded frame, for example `recorded("1.4.1/ping.request")`.
 pub fn recorded(name: &str) -> Vec<u8> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../jraft-rpc/tests/vectors");
     let text = fs::read_to_string(folder.join(format!("{name}.txt"))).unwrap();

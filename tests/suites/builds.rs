@@ -1,5 +1,6 @@
-//! Several builds of the example `locks` in one group, as processes: one member after the other is upgraded, or one has a mistake.
-#![allow(clippy::disallowed_methods, reason = "processes live in real time")]
+//! Runs different builds of the `locks` example in one group: a rolling upgrade, and a member with
+//! a nondeterministic state machine.
+#![allow(clippy::disallowed_methods, reason = "child processes use real time")]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +18,7 @@ use tempfile::TempDir;
 
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// What the new program has more: a command that takes a lock away from its owner.
+/// The source edits of the new version, which adds a command that seizes a lock from its owner.
 const UPGRADE: [(&str, &str); 5] = [
     ("enum Command {", "enum Command { Seize { name: String, owner: String },"),
     (
@@ -52,13 +53,13 @@ const UPGRADE: [(&str, &str); 5] = [
     (".route(\"/free/", ".route(\"/seize/{name}/{owner}\", routing::put(seize)).route(\"/free/"),
 ];
 
-/// The mistake of which everybody is warned.
+/// A source edit that makes `apply` nondeterministic by reading the system clock.
 const CLOCK: [(&str, &str); 1] = [(
     "let new = Lock { owner: owner.clone(), token: self.index,",
     "let new = Lock { owner: owner.clone(), token: std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64,",
 )];
 
-/// Builds the example, and once more with changes in its source.
+/// Builds the example twice: unmodified, and with `changes` applied to its source.
 fn build(folder: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
     let built =
         cargo(&["build", "-p", "jraft-example", "--example", "locks", "--message-format=json"]);
@@ -93,7 +94,7 @@ fn build(folder: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
     [example.unwrap(), program]
 }
 
-/// Three members, each a process with a door to its HTTP API.
+/// Three member processes, each with an HTTP API.
 struct Members {
     processes: [Child; 3],
     doors: [String; 3],
@@ -110,7 +111,7 @@ impl Members {
         members
     }
 
-    /// Ends a member as systemd does, and starts another program in its place.
+    /// Stops a member as systemd would, and restarts it with another program.
     fn replace(&mut self, at: usize, program: &Path) {
         let pid = self.processes[at].id().to_string();
         assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
@@ -119,13 +120,13 @@ impl Members {
         self.answers(at);
     }
 
-    /// Waits until a member does.
+    /// Waits until member `at` responds.
     fn answers(&self, at: usize) {
         let is_free = Some((200, "free".to_owned()));
         until("it answers", LONGEST, || ask(&self.doors[at], "GET /free/nothing", "") == is_free);
     }
 
-    /// Whether `jraft-admin` succeeds, and what it prints.
+    /// Runs `jraft-admin` and returns whether it succeeded, and its output.
     fn admin(&self, command: &[&str]) -> (bool, String) {
         let group = ["locks", &self.peers.join(",")];
         let ended = Command::new(admin()).args(group).args(command).output().unwrap();
@@ -148,7 +149,7 @@ fn run(program: &Path, at: usize, doors: &[String; 3], peers: &[String; 3], data
     command.stdout(Stdio::null()).spawn().unwrap()
 }
 
-/// The status and the body, if somebody answers.
+/// Sends an HTTP request and returns the status and body, or `None` if there is no response.
 fn ask(door: &str, request: &str, key: &str) -> Option<(u16, String)> {
     let mut socket = TcpStream::connect(door).ok()?;
     let head = format!("{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{key}\r\n");
@@ -159,7 +160,7 @@ fn ask(door: &str, request: &str, key: &str) -> Option<(u16, String)> {
     Some((head.get(9..12)?.parse().ok()?, body.trim_end().to_owned()))
 }
 
-/// Ends the clients, also if the test fails: it waits for them.
+/// Stops the clients on drop, so that a failing test can still join them.
 struct End<'a>(&'a AtomicBool);
 
 impl Drop for End<'_> {
@@ -168,17 +169,18 @@ impl Drop for End<'_> {
     }
 }
 
-/// What a client has seen.
+/// The statistics of one client.
 #[derive(Default)]
 struct Seen {
     answered: usize,
     slowest: Duration,
-    /// How often a member did not answer, so that the client asked the next one.
+    /// How often a member did not respond and the client tried the next one.
     unanswered: usize,
     errors: BTreeMap<String, usize>,
 }
 
-/// Takes a lock again and again, at one member after the other. Each time its token must be the same: nobody else wants this lock.
+/// Acquires one lock repeatedly, rotating through the members. The lock is uncontended, so its
+/// token must not change.
 fn client(number: usize, doors: &[String; 3], stop: &AtomicBool, served: &AtomicUsize) -> Seen {
     let (mut seen, mut token) = (Seen::default(), None);
     let mut at = number;
@@ -206,7 +208,7 @@ fn client(number: usize, doors: &[String; 3], stop: &AtomicBool, served: &Atomic
     seen
 }
 
-/// A line with a UUID of version 7.
+/// Returns a header line with a new UUIDv7.
 fn new_key(client: usize, number: usize) -> String {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     let millis = now.as_millis();
@@ -214,7 +216,8 @@ fn new_key(client: usize, number: usize) -> String {
     format!("Idempotency-Key: {high:08x}-{low:04x}-7000-8{client:03x}-{number:012x}\r\n")
 }
 
-/// Replaces one member after the other. An upgraded member leads then, and does not take the new command before all can read it.
+/// Upgrades the members one at a time. An upgraded leader rejects the new command until all members
+/// can decode it.
 fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
     let serve_more = || {
         let goal = served.load(Ordering::Relaxed) + 100;
@@ -263,7 +266,7 @@ fn a_service_gets_a_new_command_under_load_and_its_clients_notice_nothing() {
     let errors: BTreeMap<_, _> = seen.iter().flat_map(|seen| &seen.errors).collect();
     assert!(errors.is_empty(), "{errors:?}");
     for process in &mut members.processes {
-        assert!(process.try_wait().unwrap().is_none(), "no member ends");
+        assert!(process.try_wait().unwrap().is_none(), "a member exited");
     }
     until("`status` finds no trouble", LONGEST, || members.admin(&["status"]).0);
 }
@@ -273,7 +276,7 @@ fn a_service_gets_a_new_command_under_load_and_its_clients_notice_nothing() {
 fn a_member_whose_apply_reads_the_clock_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let [right, wrong] = build(folder.path(), &CLOCK);
-    // Building the tool does not count.
+    // Exclude the build time of the tool from the measurement.
     admin();
     let members = Members::start(folder, [&right, &wrong, &right]);
     let compare = || {

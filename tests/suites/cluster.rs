@@ -1,5 +1,5 @@
-//! Nodes with files and the bolt transport on virtual time,
-//! through the API that users have: the reference's scenarios that need no more.
+//! SOFAJRaft's node scenarios through the public API, with file storage and the Bolt transport, on
+//! virtual time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -117,7 +117,7 @@ fn t_node_7_vote_timedout_step_down() {
     // Time for two more elections.
     world.wait(Duration::from_millis(2500));
     let status = cluster.node(leader).status();
-    assert_eq!((status.role, status.term), (Role::Follower, term), "alone, it raises no term");
+    assert_eq!((status.role, status.term), (Role::Follower, term), "an isolated node must not increase its term");
     followers.iter().for_each(|&at| cluster.start_one(at, &quick()));
     cluster.await_leader();
     cluster.add(2);
@@ -135,7 +135,7 @@ fn t_node_9_triple_nodes() {
     }
     cluster.reach(11);
     cluster.agree();
-    // A task that nobody waits for, and one with a closure.
+    // One task without a callback, and one with a callback.
     let leader = cluster.await_leader();
     let (told, heard) = std::sync::mpsc::channel();
     let with_closure = Task::new(vec![0; 8]).done(move |outcome| told.send(outcome).unwrap());
@@ -143,7 +143,7 @@ fn t_node_9_triple_nodes() {
     cluster.node(leader).apply(with_closure).unwrap();
     let outcome = world.until_some("an outcome", || heard.try_recv().ok());
     let Outcome::Committed(committed) = outcome else { panic!("{outcome:?}") };
-    // The leader may have named the members in one more entry.
+    // The leader may have appended an entry that records the members' incarnations.
     assert!(committed.id.index >= LogIndex(13), "{committed:?}");
     cluster.reach(committed.id.index.0);
     cluster.shutdown();
@@ -222,7 +222,8 @@ fn t_node_46_recover_follower() {
     cluster.shutdown();
 }
 
-/// Commands go on while each member in turn is stopped and started again. The one that leads hands over first.
+/// Proposals continue while each member restarts in turn. The leader transfers leadership before it
+/// stops.
 #[test]
 fn t_node_51_a_rolling_restart_refuses_nothing_for_long() {
     let world = World::with_virtual_time();
@@ -320,7 +321,7 @@ fn t_node_47_leadership_moves_to_whom_it_is_asked_for() {
     cluster.shutdown();
 }
 
-/// Whoever looks for the reason later finds a file, though the process may have ended since.
+/// The records are written to a file, so the cause can be diagnosed after the process exits.
 #[test]
 fn a_leader_that_falls_keeps_what_it_remembers() {
     let world = World::with_virtual_time();
@@ -332,7 +333,7 @@ fn a_leader_that_falls_keeps_what_it_remembers() {
         let file = std::fs::read_dir(&folder).ok()?.next()?.unwrap().path();
         assert!(file.to_str().unwrap().ends_with("-quorum_lost.jsonl"), "{}", file.display());
         let text = std::fs::read_to_string(file).unwrap();
-        // It may be half written.
+        // The file may be partially written.
         text.lines().map(serde_json::from_str).collect::<Result<Vec<_>, _>>().ok()
     });
     assert!(records[0].text.starts_with("jraft "), "{}", records[0]);

@@ -1,4 +1,4 @@
-//! Data of the counter from before it was an `App` are refused, and not read as another number.
+//! Data written before the counter was an `App` must be rejected, not misread as another value.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use jraft_tests::world::World;
 const ADDITION: [u8; 25] =
     [1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 5];
 
-/// `version, value`, and then the clients.
+/// Encodes an old snapshot: `version, value`, followed by the clients.
 fn state(value: i64) -> Vec<u8> {
     [&[1][..], &value.to_be_bytes(), &[0, 0, 0, 0, 0, 0, 0, 3]].concat()
 }
 
-/// What the old program left on the disk, without its sums.
+/// A state machine that writes the old on-disk format, without computing sums.
 struct Old(i64);
 
 impl StateMachine for Old {
@@ -34,7 +34,7 @@ impl StateMachine for Old {
     }
 }
 
-/// A member without others.
+/// Returns the builder of a single-node group.
 fn builder(world: &World, folder: &Path) -> RaftGroupBuilder {
     let folder = folder.to_str().unwrap();
     let args = ServerArgs::parse_from(["counter-server", folder, "counter", "a:1", "a:1"]);
@@ -72,7 +72,7 @@ fn an_old_snapshot_is_refused_at_the_start() {
         let (world, folder) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
         world.block_on(leave(&world, folder.path(), value, true));
         let started = world.block_on(builder(&world, folder.path()).start_app(Counter::default()));
-        let why = started.expect_err("it cannot be read").to_string();
+        let why = started.expect_err("the old snapshot must be rejected").to_string();
         assert!(why.contains("cannot load the snapshot"), "{value}: {why}");
     }
 }

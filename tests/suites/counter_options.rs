@@ -1,4 +1,4 @@
-//! `--set step_down_when_vote_timedout=false` changes what `counter-server` does, and not only what it prints.
+//! Checks that `--set step_down_when_vote_timedout=false` changes the behavior of `counter-server`.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use jraft_example::counter::Counter;
 use jraft_example::server::{self, ServerArgs};
 use jraft_tests::world::World;
 
-/// A network whose other members grant every pre-vote and refuse every vote.
+/// A network whose other members grant every pre-vote and reject every vote.
 #[derive(Default)]
 struct Tease {
     asked: Mutex<Vec<Asked>>,
@@ -70,7 +70,7 @@ impl RaftClientService for Tease {
             RaftRequest::RequestVote(vote) => {
                 let what = if vote.pre_vote { Asked::Whether } else { Asked::ToVote(vote.term) };
                 let mut asked = self.asked.lock().unwrap();
-                // Both others are asked the same; one of them is enough to know it.
+                // Both peers receive the same requests, so recording one of them is enough.
                 if to.port() == 2 {
                     asked.push(what);
                 }
@@ -101,7 +101,7 @@ impl RaftClientService for Tease {
     }
 }
 
-/// What a server asks for, from its start until it has asked for three votes.
+/// Returns the requests that a server sends, up to its third vote request.
 fn asked_by_a_server(set: &[&str]) -> Vec<Asked> {
     let world = World::with_virtual_time();
     let folder = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
-//! Processes with real files and real sockets, killed with SIGKILL.
+//! Durability tests that kill processes with SIGKILL, using real files and sockets.
 //!
-//! What the programs print, and how they end when told to, is tested beside them; here is what must hold of the data.
+//! The programs' own tests cover their output and graceful shutdown.
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -16,10 +16,10 @@ use std::time::Duration;
 use jraft_tests::programs::{Server, cargo, free_addresses, run, target};
 use jraft_tests::{record, setting, until_some};
 
-/// `kill-loop`, which ends badly if anything acknowledged is missing, or there twice.
+/// Runs `kill-loop`, which fails if an acknowledged command is lost or duplicated.
 fn check_kill_loop(victim: &str, rounds: &str) {
     let set = ["--set", "election_timeout_ms=300", "--set", "max_election_delay_ms=200"];
-    // Fail-overs are slow on a busy machine; how long they take is not the question here.
+    // Failover is slow on a loaded machine, and its duration is not under test.
     let patient = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
     let arguments = [&["--rounds", rounds, victim], &set[..], &patient[..]].concat();
     let output = run("kill-loop", &arguments);
@@ -41,9 +41,10 @@ fn kills_lose_nothing_and_double_nothing() {
     check_kill_loop("--random", &rounds);
 }
 
-/// Callers on the other members add and read all the time. They notice a pause, and neither an error nor an unknown outcome.
+/// Clients on the other members write and read continuously. They may see a pause, but no error or
+/// unknown outcome.
 ///
-/// The scripts check the length of a fail-over, on simulated time.
+/// The simulator scripts check the failover duration.
 #[test]
 #[ignore = "kills processes for half a minute"]
 fn callers_notice_no_error_when_the_leader_dies_or_hangs() {
@@ -56,7 +57,7 @@ fn callers_notice_no_error_when_the_leader_dies_or_hangs() {
     }
 }
 
-/// Asks a group of one.
+/// Runs `counter-client` against a single-node group.
 fn ask(me: &str, command: &[&str]) -> String {
     let output =
         run("counter-client", &[&["counter", me, "--timeout-ms", "20000"], command].concat());
@@ -113,15 +114,15 @@ fn a_data_directory_has_one_owner() {
     let (status, said) = Server::start(folder.path(), &other, &other, &[]).end();
     assert_eq!(status, Some(1), "{said}");
     let says_why = said.contains("lock") && said.contains(&*folder.path().to_string_lossy());
-    assert!(says_why, "the reason and the place are not in:\n{said}");
-    // The first one has not noticed, and gives the directory back when it ends.
+    assert!(says_why, "the output lacks the reason or the path:\n{said}");
+    // The first server is unaffected, and releases the directory when it exits.
     assert_eq!(ask(&me, &["add", "1"]), "2");
     server.kill();
     let _server = Server::start(folder.path(), &me, &me, &[]).ready();
     assert_eq!(ask(&me, &["get"]), "2");
 }
 
-/// Starts a server, has it count to three, kills it: where its metadata is.
+/// Starts a server, counts to three, kills it, and returns the path of its metadata file.
 fn killed_with_three(start: impl Fn() -> Server, me: &str, folder: &Path) -> std::path::PathBuf {
     let server = start().ready();
     assert_eq!(ask(me, &["add", "3"]), "3");
@@ -141,7 +142,7 @@ fn a_log_without_its_metadata_is_refused() {
     let (status, said) = start().end();
     assert_eq!(status, Some(1), "{said}");
     assert!(said.contains("could vote twice"), "{said}");
-    // Nothing was repaired behind our back: with the file put back, all is as it was.
+    // The failed start modified nothing: restoring the file restores the node.
     assert!(!meta.exists());
     fs::write(&meta, bytes).unwrap();
     let _server = start().ready();
@@ -164,7 +165,7 @@ fn damaged_metadata_is_refused() {
     assert!(said.contains("raft_meta"), "{said}");
 }
 
-/// The file with this name, wherever it is below `folder`.
+/// Returns the only file named `name` below `folder`.
 fn only_file_named(folder: &Path, name: &str) -> std::path::PathBuf {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
@@ -182,7 +183,7 @@ fn only_file_named(folder: &Path, name: &str) -> std::path::PathBuf {
     found.remove(0)
 }
 
-/// Answers a request of an exporter, and returns its body.
+/// Responds to one exporter request and returns its body.
 fn collected(listener: &TcpListener) -> String {
     let limit = Duration::from_secs(60);
     let (mut socket, _) = until_some("a request", limit, || listener.accept().ok());
@@ -191,7 +192,7 @@ fn collected(listener: &TcpListener) -> String {
     let body = loop {
         let mut part = [0; 4096];
         let read = socket.read(&mut part).unwrap();
-        assert!(read > 0, "half a request");
+        assert!(read > 0, "truncated request");
         request.extend_from_slice(&part[..read]);
         let text = String::from_utf8_lossy(&request).to_lowercase();
         let Some((head, _)) = text.split_once("\r\n\r\n") else { continue };
@@ -227,7 +228,7 @@ fn an_opentelemetry_collector_gets_the_lines_of_a_node_and_of_its_program() {
     while !(lines.contains("leader of term 1") && lines.contains("counted")) {
         lines += &collected(&listener);
     }
-    // It may have more to send before it ends.
+    // The process may send more before it exits.
     drop(program.kill());
     program.wait().unwrap();
 }

@@ -1,4 +1,4 @@
-//! Members that come and go, with files and on virtual time, through the API that users have.
+//! Membership changes through the public API, with file storage, on virtual time.
 
 use std::fs;
 use std::sync::Arc;
@@ -12,19 +12,20 @@ use jraft_core::{AdminError, Node, NodeOptions, PeerId, RaftGroupService, Reject
 use jraft_tests::cluster::{self, History, TestCluster};
 use jraft_tests::world::World;
 
-/// Places for nodes, some of which run.
+/// `N` members, whose nodes may be stopped.
 struct Crowd<const N: usize> {
     addresses: [String; N],
     running: Vec<Option<(RaftGroupService, History)>>,
     options: NodeOptions,
     world: World,
     folder: tempfile::TempDir,
-    /// Everything that was acknowledged, in order.
+    /// All acknowledged numbers, in order.
     added: Vec<i64>,
 }
 
 impl<const N: usize> Crowd<N> {
-    /// A group of one node. The others run without a group, and wait.
+    /// Starts a single-node group. The other nodes start without a configuration and wait to be
+    /// added.
     fn start() -> Self {
         let mut crowd = Self::empty(cluster::options(1000));
         let first = crowd.addresses[0].clone();
@@ -63,18 +64,19 @@ impl<const N: usize> Crowd<N> {
         Configuration::new(members.iter().map(|&at| self.peer(at)).collect(), Vec::new())
     }
 
-    /// What a node has applied since it started.
+    /// Returns the numbers that a node has applied since it started.
     fn numbers(&self, at: usize) -> Vec<i64> {
         self.running[at].as_ref().unwrap().1.numbers()
     }
 
-    /// How many voters and learners have answered the leader lately; nobody if there is no leader for a moment.
+    /// Returns how many voters and learners recently responded to the leader, or zeros if there is
+    /// no leader.
     fn alive(&self) -> [usize; 2] {
         let alive = self.leader().list_members(true).unwrap_or_default();
         [alive.peers().len(), alive.learners().len()]
     }
 
-    /// The place of the leader, once there is one.
+    /// Waits for a leader and returns its index.
     fn leading(&self) -> usize {
         let leads =
             |at: &usize| self.running[*at].as_ref().is_some_and(|(s, _)| s.node().is_leader());
@@ -85,7 +87,7 @@ impl<const N: usize> Crowd<N> {
         self.node(self.leading())
     }
 
-    /// Changes the members through whoever leads.
+    /// Applies a membership change through the current leader.
     fn change(&self, change: &ConfigurationChange) {
         self.world.until("the change is made", || {
             match self.world.block_on(self.leader().change_members(change.clone())) {
@@ -117,7 +119,7 @@ impl<const N: usize> Crowd<N> {
     }
 }
 
-/// The reference shows it by the events of its replicators. Here they are no objects that somebody could listen to.
+/// SOFAJRaft tests this with replicator listeners, which have no equivalent here.
 #[test]
 fn the_leader_alone_replicates_to_both_others() {
     let crowd = Crowd::<3>::start();
@@ -176,12 +178,13 @@ fn t_node_14_triple_nodes_with_learners() {
     let leader = crowd.leading();
     (0..3).filter(|&at| at != leader).for_each(|at| crowd.stop(at));
     let committed = crowd.node(leader).status().committed;
-    // Queued already. Its answer would take some seconds, in which the node waits for a new leader.
+    // The proposal is already queued. Its response would take seconds, while the node waits for a
+    // new leader.
     drop(crowd.node(leader).propose::<usize>(vec![0; 8]));
     crowd.world.until("nobody leads", || !crowd.node(leader).is_leader());
     let status = crowd.node(leader).status();
     assert!(status.last_log.index > committed, "it is in the log");
-    assert_eq!(status.committed, committed, "learners are no majority");
+    assert_eq!(status.committed, committed, "learners do not count toward the quorum");
     crowd.agree(&[leader, 3, 4]);
 }
 
@@ -309,7 +312,8 @@ fn a_node_outside_of_its_own_group_does_not_start() {
     assert!(error.to_string().contains("localhost is not 127.0.0.1"), "{error}");
 }
 
-/// A rolling restart without volumes, or a supervisor that starts each member with an empty disk.
+/// Models a rolling restart without persistent volumes, in which each member starts with an empty
+/// disk.
 #[test]
 fn three_members_lose_their_disks_one_after_the_other_and_nothing_is_lost() {
     let world = World::with_virtual_time();
@@ -328,8 +332,8 @@ fn three_members_lose_their_disks_one_after_the_other_and_nothing_is_lost() {
                 .find(leads)
                 .is_some_and(|one| one.awaiting_readmission.is_empty() != wanted)
         };
-        world.until("the leader restores it", || restores(true));
-        world.until("it counts again", || restores(false));
+        world.until("the leader starts to readmit the member", || restores(true));
+        world.until("the member is readmitted", || restores(false));
     }
     cluster.agree();
     cluster.shutdown();

@@ -1,7 +1,8 @@
-//! The gate of planted bugs: each is found by all that shall find it, every time, and nothing is found where none is switched
-//! on. A bug that survives is a hole in the checks.
+//! Mutation tests: every mutant must be detected by all of its detectors, and no detector may fail
+//! without a mutant. A surviving mutant indicates a gap in the checks.
 //!
-//! `tests/sim/mutants.txt` describes the bugs. They are planted in a copy of the sources only, which is built here.
+//! `tests/sim/mutants.txt` defines the mutants. They are applied only to a copy of the sources,
+//! which this suite builds.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use jraft_tests::mutants::{BUGS, Bug, Finder, Kind, parse};
 use jraft_tests::programs::root;
 use jraft_tests::record;
 
-/// The random schedules of the decisions, and how many of them must meet a bug.
+/// The randomized schedule test of the Raft core, and the number of seeds to run.
 const SCHEDULES: &str = "raft::tests::random::random_schedules_preserve_invariants";
 const SEEDS: &str = "4000";
 
@@ -26,14 +27,14 @@ fn bugs() -> Vec<Bug> {
     parse(&fs::read_to_string(root().join(BUGS)).unwrap()).unwrap_or_else(|wrong| panic!("{wrong}"))
 }
 
-/// Built once. What is wrong is told once, too.
+/// Builds the mutated programs once, and prints any build error once.
 fn programs() -> &'static Programs {
     static BUILT: OnceLock<Option<Programs>> = OnceLock::new();
     let built = BUILT.get_or_init(|| build(&bugs()).map_err(|wrong| record(&wrong)).ok());
-    built.as_ref().unwrap_or_else(|| panic!("the copy of the sources is not built: see above"))
+    built.as_ref().unwrap_or_else(|| panic!("the mutated sources failed to build: see above"))
 }
 
-/// Runs a program in the copy, with a bug switched on, or with none.
+/// Runs a program in the copy with the given mutant active, if any.
 fn start(mut program: Command, bug: Option<&str>) -> Output {
     program.env_remove(SWITCH).envs(bug.map(|bug| (SWITCH, bug)));
     program.current_dir(folder()).stdin(Stdio::null()).output().unwrap()
@@ -44,7 +45,7 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(out), String::from_utf8_lossy(err))
 }
 
-/// What a finder complains of, if it does.
+/// Returns the failure message of a detector, or `None` if it passes.
 fn complaint(programs: &Programs, finder: &Finder, bug: Option<&str>) -> Option<String> {
     let Programs { sim, scripts, core } = programs;
     match finder.kind {
@@ -55,13 +56,14 @@ fn complaint(programs: &Programs, finder: &Finder, bug: Option<&str>) -> Option<
     }
 }
 
-/// The tests of the decisions are named by their file, all others by their whole path.
+/// Returns the full path of a test. Raft core tests are named by their file, others by their full
+/// path.
 fn test_path(name: &str) -> String {
     let is_whole = name.matches("::").count() > 1;
     if is_whole { name.to_owned() } else { format!("raft::tests::{name}") }
 }
 
-/// The rule that breaks while the simulator replays a plan.
+/// Replays a plan in the simulator and returns the violated invariant, if any.
 fn broken(sim: &Path, plan: &str, bug: Option<&str>) -> Option<String> {
     let mut replay = Command::new(sim);
     replay.args(["replay", plan]);
@@ -72,7 +74,7 @@ fn broken(sim: &Path, plan: &str, bug: Option<&str>) -> Option<String> {
     broken.map(str::to_owned)
 }
 
-/// How a test fails.
+/// Runs a test and returns its panic message, if it fails.
 fn panic_of(program: &Path, test: &str, bug: Option<&str>) -> Option<String> {
     let mut tests = Command::new(program);
     tests.args([test, "--exact", "--include-ignored"]).env("JRAFT_DECISION_SEEDS", SEEDS);
@@ -82,14 +84,14 @@ fn panic_of(program: &Path, test: &str, bug: Option<&str>) -> Option<String> {
     if output.status.success() {
         return None;
     }
-    // The first line names the place.
+    // The first line has only the location.
     let panic = said.lines().skip_while(|line| !line.contains("panicked at ")).nth(1);
-    let panic = panic.unwrap_or_else(|| panic!("{test} ends without a panic:\n{said}"));
+    let panic = panic.unwrap_or_else(|| panic!("{test} failed without a panic:\n{said}"));
     let panic = panic.strip_prefix(&format!("{test}: ")).unwrap_or(panic);
     Some(panic.strip_prefix("assertion `left == right` failed: ").unwrap_or(panic).to_owned())
 }
 
-/// What `run` returns for each job, in their order. As many run at the same time as there are cores.
+/// Runs the jobs with one thread per core and returns their results in order.
 fn side_by_side<T: Sync, R: Send>(jobs: &[T], run: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let (next, done) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     std::thread::scope(|scope| {
@@ -108,7 +110,7 @@ fn side_by_side<T: Sync, R: Send>(jobs: &[T], run: impl Fn(&T) -> R + Sync) -> V
 }
 
 #[test]
-#[ignore = "builds the workspace again, with bugs"]
+#[ignore = "rebuilds the workspace with mutants"]
 fn every_planted_bug_is_found() {
     let (bugs, programs) = (bugs(), programs());
     let trials = bugs.iter().flat_map(|bug| bug.found_by.iter().map(move |finder| (bug, finder)));
@@ -120,17 +122,17 @@ fn every_planted_bug_is_found() {
         let by = finder.to_string();
         writeln!(table, "{name:<4} {what:<48} {by:<42} {text}").unwrap();
         if !said.is_some_and(|said| said.starts_with(&finder.says)) {
-            survivors.push(format!("{name} by {by}, which must say {:?}: {text}", finder.says));
+            survivors.push(format!("{name} by {by}: expected {:?}, got: {text}", finder.says));
         }
     }
     record(&table);
     assert!(survivors.is_empty(), "planted bugs survive:\n{}", survivors.join("\n"));
-    assert!(bugs.iter().all(|bug| !bug.found_by.is_empty()), "nothing looks for a bug");
+    assert!(bugs.iter().all(|bug| !bug.found_by.is_empty()), "a mutant has no detector");
 }
 
-/// The schedules run without any bug as a test of `jraft-core`.
+/// The schedule test already runs without mutants as part of `jraft-core`.
 #[test]
-#[ignore = "builds the workspace again, with bugs"]
+#[ignore = "rebuilds the workspace with mutants"]
 fn nothing_is_found_where_nothing_is_planted() {
     let programs = programs();
     let all = bugs().into_iter().flat_map(|bug| bug.found_by);
@@ -142,9 +144,9 @@ fn nothing_is_found_where_nothing_is_planted() {
     assert_eq!(wrong.collect::<Vec<_>>(), [""; 0]);
 }
 
-/// From a planted bug to a small plan, by the lines that are printed on the way.
+/// Follows the simulator's printed instructions from a failure to a minimized plan.
 #[test]
-#[ignore = "builds the workspace again, with bugs"]
+#[ignore = "rebuilds the workspace with mutants"]
 fn a_planted_bug_is_found_replayed_and_made_small() {
     let programs = programs();
     let sim = |arguments: &[&str]| {

@@ -1,4 +1,4 @@
-//! The status port as browsers, Prometheus and Kubernetes see it.
+//! Tests the status port as browsers, Prometheus and Kubernetes use it.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -17,17 +17,17 @@ use jraft_tests::{record, until, until_some};
 
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// Sends a request and reads all that comes back.
+/// Sends a request and returns the whole response.
 fn send(port: &StatusPort, request: &str) -> String {
     let mut stream = TcpStream::connect(port.address().to_string()).unwrap();
-    // The port may answer, and close, before it has read everything.
+    // The server may respond and close before it has read the whole request.
     let _ = stream.write_all(request.as_bytes());
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer);
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-/// The status and the body.
+/// Sends a GET request and returns the status and body.
 fn get(port: &StatusPort, path: &str) -> (u16, String) {
     let answer = send(port, &format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", port.address()));
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
@@ -51,7 +51,7 @@ impl App for Counter {
     }
 }
 
-/// Counters of Prometheus, by their line.
+/// Returns the name and value of each Prometheus counter.
 fn counters(metrics: &str) -> Vec<(&str, f64)> {
     let lines = metrics.lines().filter(|line| !line.starts_with('#'));
     let pairs = lines.map(|line| line.rsplit_once(' ').expect("a name and a value"));
@@ -82,7 +82,7 @@ fn a_process_is_ready_while_it_has_a_leader_and_live_without_one() {
     let (_, early) = get(&port, "/metrics");
     assert!(early.contains("jraft_committed_index{group=\"unit\",node=\"a:1\"}"), "{early}");
     block_on(services[1].handle().propose(1)).unwrap();
-    // Within a tenth of a second, the answer is the same.
+    // The response is cached for 100 ms.
     let late = until_some("new metrics", LONGEST, || {
         Some(get(&port, "/metrics").1).filter(|late| *late != early)
     });
@@ -130,7 +130,7 @@ fn strangers_get_nothing_from_the_status_port() {
     until("the port is closed", LONGEST, || TcpStream::connect(&address).is_err());
 }
 
-/// What a browser shows after a while: the page as its scripts have changed it.
+/// Loads a page in a browser and returns the DOM after its scripts have run.
 fn browse(url: &str) -> Option<String> {
     let folder = tempfile::tempdir().unwrap();
     let mut browser = Command::new("chromium");
@@ -146,7 +146,8 @@ fn browse(url: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Stands between a browser and the port: says on `loaded` when the browser has the page with its scripts, and answers nothing more before `go`.
+/// Proxies the browser's requests to the port. Signals `loaded` once the page and its scripts are
+/// served, then blocks until `go`.
 fn relay(from: &TcpListener, to: &str, loaded: &Sender<()>, go: &Receiver<()>) {
     let mut has_scripts = false;
     for stream in from.incoming() {
@@ -154,12 +155,12 @@ fn relay(from: &TcpListener, to: &str, loaded: &Sender<()>, go: &Receiver<()>) {
         let mut request = [0; 8192];
         let length = browser.read(&mut request).unwrap_or(0);
         if has_scripts && request.starts_with(b"GET / ") {
-            // An error means that the test has let it go for good.
+            // An error means that the test has released the proxy permanently.
             let _ = go.recv();
         }
         let mut port = TcpStream::connect(to).unwrap();
         port.write_all(&request[..length]).unwrap();
-        // The browser may have gone.
+        // The browser may have disconnected.
         let _ = std::io::copy(&mut port, &mut browser);
         if request.starts_with(b"GET /page.js") {
             has_scripts = true;
@@ -168,10 +169,10 @@ fn relay(from: &TcpListener, to: &str, loaded: &Sender<()>, go: &Receiver<()>) {
     }
 }
 
-/// The port watches a group that runs elsewhere.
+/// The status port monitors a remote group.
 #[test]
 #[ignore = "takes some seconds"]
-#[expect(clippy::disallowed_methods, reason = "a browser and a relay live in real time")]
+#[expect(clippy::disallowed_methods, reason = "the browser and the proxy use real time")]
 fn a_browser_sees_the_next_leader_without_loading_the_page_again() {
     if Command::new("chromium").arg("--version").stdout(Stdio::null()).status().is_err() {
         return record("NOT TESTED: the scripts of the status page, since there is no `chromium`");

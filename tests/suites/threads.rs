@@ -1,15 +1,14 @@
-//! What threads outside a loop touch of `jraft-core`, under schedules that `shuttle` chooses.
+//! Runs the `shuttle` concurrency tests of `jraft-core`.
 //!
-//! The feature takes the real threads away, so these tests cannot stand in one build with all others: cargo builds and
-//! runs them apart.
+//! Their feature replaces real threads, so they need a separate Cargo build.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use jraft_tests::programs::cargo;
 
-/// Fewer tests mean a filter that does not find them.
+/// The minimum number of tests. Fewer indicate that the filter no longer matches.
 const AT_LEAST: usize = 16;
 
-/// `12` of `test result: ok. 12 passed; ..`.
+/// Parses the count from `test result: ok. 12 passed; ..`.
 fn passed(out: &str) -> Option<usize> {
     let result = out.split("test result: ok. ").nth(1)?;
     result.split(" passed").next()?.parse().ok()
@@ -24,7 +23,7 @@ fn threads_of_the_core_keep_their_promises_in_many_schedules() {
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{out}\n{err}");
     let passed = passed(&out).unwrap_or_default();
-    assert!(passed >= AT_LEAST, "{passed} tests are not all:\n{out}\n{err}");
+    assert!(passed >= AT_LEAST, "only {passed} tests ran:\n{out}\n{err}");
 }
 
 #[test]

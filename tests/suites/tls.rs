@@ -1,6 +1,6 @@
-//! Groups that speak TLS: their members, their tools, and how they come to it.
+//! Tests groups that use TLS: members, tools, certificate rotation and migration from plaintext.
 //!
-//! What a single connection does is tested in `jraft-rpc/tests/tls`.
+//! `jraft-rpc/tests/tls` tests individual connections.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::io::{Read, Write};
@@ -34,10 +34,10 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 const LONGEST: Duration = Duration::from_secs(30);
-/// Where all members listen.
+/// The host on which all members listen.
 const HOST: &str = "127.0.0.1";
 
-/// Folders with the files of each member.
+/// A certificate directory for each member.
 struct Certificates {
     authority: Authority,
     folder: TempDir,
@@ -67,12 +67,12 @@ fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
     world.runtime().tls(files).build().unwrap()
 }
 
-/// Three members with TLS on production threads and the real clock, and their runtimes.
+/// Starts three TLS members on production threads and the real clock. Also returns their runtimes.
 fn group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (TestCluster, [Runtime; 3]) {
     start_all(TestCluster::empty(name), |at| runtime(files(at)))
 }
 
-/// The same in a world, where the load of the machine causes no elections.
+/// Like [`group`], but in a world, where machine load cannot cause elections.
 fn group_in(
     world: &World,
     name: &'static str,
@@ -94,7 +94,8 @@ fn start_all(
     (cluster, runtimes)
 }
 
-/// New certificates, and a new authority in three steps. All connections end on the way, and no caller notices.
+/// Rotates the certificates, then the CA in three steps. Every connection is replaced, and no
+/// proposal fails.
 #[test]
 #[ignore = "takes some seconds"]
 fn certificates_and_authorities_change_under_load() {
@@ -123,7 +124,7 @@ fn certificates_and_authorities_change_under_load() {
         for (at, runtime) in runtimes.iter().enumerate() {
             let pair = signs.sign(&request(&[HOST, &name(at)]));
             let files = write(&certificates.path(&name(at)), &pair, &trusted);
-            // The runtime would see it within 10 s.
+            // The runtime would reload the files within 10 s.
             runtime.change_tls(files).unwrap();
             for _ in 0..5 {
                 propose();
@@ -160,7 +161,7 @@ fn a_group_moves_from_plain_to_tls_while_it_works() {
             cluster.start_one_on(&runtime_in(&world, files), at, &cluster::options(1000));
             number += 2;
             cluster.add(number);
-            // The next one may stop when this one follows again.
+            // Wait for this member to catch up before stopping the next one.
             let last = cluster.node(cluster.await_leader()).status().last_log.index;
             world.until("it has caught up", || cluster.node(at).status().applied >= last);
         }
@@ -171,7 +172,7 @@ fn a_group_moves_from_plain_to_tls_while_it_works() {
         plain.write_all(&request_frame(&RaftRequest::Ping, 1)).await.unwrap();
         plain.read_to_end(&mut answer).await.unwrap();
     });
-    assert_eq!(answer[..2], [0x15, 3], "it says no in the words of TLS");
+    assert_eq!(answer[..2], [0x15, 3], "expected a TLS alert");
     cluster.shutdown();
 }
 
@@ -246,17 +247,17 @@ fn a_group_commits_during_a_flood_of_handshakes() {
     cluster.shutdown();
 }
 
-/// Attacks each member from `env`: 300 clients stall in their handshake, and 20 repeat one with a
-/// certificate of a foreign authority after each `pause`. Returns the count of those attempts.
+/// Floods each member from `env`: 300 clients stall in the handshake, and 20 retry after each
+/// `pause` with a certificate from an untrusted CA. Returns the count of those attempts.
 fn flood(
     cluster: &TestCluster,
     certificates: &Certificates,
     env: &Env,
     pause: Duration,
 ) -> Arc<AtomicU64> {
-    let stranger = Authority::new("stranger");
+    let stranger = Authority::new("untrusted");
     let both = stranger.pem() + &certificates.authority.pem();
-    let files = write(&certificates.path("stranger"), &stranger.sign(&request(&["x"])), &both);
+    let files = write(&certificates.path("untrusted"), &stranger.sign(&request(&["x"])), &both);
     let net = TlsNet::new(env, cluster.world().net(), files).unwrap();
     let handshakes = Arc::new(AtomicU64::new(0));
     for (at, client) in (0..3).flat_map(|at| (0..320).map(move |client| (at, client))) {

@@ -1,7 +1,7 @@
-//! A live group of three gets bytes from strangers: their own connection suffers, nothing else does.
+//! Sends malformed input to a running group. Only the offending connection may be affected.
 //!
-//! What the transport alone does with hostile bytes is tested in `jraft-rpc/tests/malformed_input.rs`; here a node is behind it.
-//! That suite also covers TCP. These tests run on virtual time.
+//! `jraft-rpc/tests/malformed_input.rs` tests the transport without a node, and also covers TCP.
+//! These tests run on virtual time.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -21,23 +21,23 @@ use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::wire::{Answer, Raw, class, frame, recorded, request_frame};
 use jraft_tests::world::World;
 
-/// How long a proposal may take. On virtual time it takes none unless it waits for a timer.
+/// Maximum proposal latency. On virtual time, a proposal takes no time unless it waits for a timer.
 const HEALTHY: Duration = Duration::from_millis(100);
-/// How much memory a stranger may cost, in KiB.
+/// Maximum memory growth that malformed input may cause, in KiB.
 const MEMORY: u64 = 64 << 10;
 
-/// What the node does with bytes that it should not have got.
+/// The expected reaction to invalid input.
 #[derive(Debug)]
 enum Expect {
-    /// Closes the connection, without a word.
+    /// Closes the connection without a response.
     Closed,
-    /// Answers with a status of the transport and nothing else; the connection lives on.
+    /// Responds with only a transport status, and keeps the connection open.
     Bare(ResponseStatus),
-    /// Answers with this error, the text of which contains this; the connection lives on.
+    /// Responds with this error code and message substring, and keeps the connection open.
     Error(RaftError, &'static str),
-    /// Says nothing; the connection lives on.
+    /// Does not respond, and keeps the connection open.
     Ignored,
-    /// Says nothing and waits for the rest.
+    /// Does not respond, and waits for the rest of the frame.
     Waits,
 }
 
@@ -72,7 +72,7 @@ impl Check {
         }
     }
 
-    /// The group works, in time, and has not grown.
+    /// Asserts that the group still commits promptly and that memory use is bounded.
     fn healthy(&mut self, what: &str) {
         let began = self.cluster.world().now();
         self.cluster.add(3);
@@ -82,7 +82,7 @@ impl Check {
         assert!(grown < MEMORY, "{what}: {grown} KiB more");
     }
 
-    /// Nobody lost the leadership, and all nodes are equal.
+    /// Asserts that there was no election and that all nodes have the same state.
     fn end(self) {
         self.cluster.agree();
         let terms: Vec<Term> = self.cluster.status().iter().map(|status| status.term).collect();
@@ -125,7 +125,7 @@ fn check_answer(what: &str, raw: &mut Raw, expect: &Expect) {
     }
 }
 
-/// An ErrorResponse: its code, a varint of field 1, and its text, field 2.
+/// Decodes an `ErrorResponse`: the code (field 1, a varint) and the message (field 2).
 fn error_of(content: &[u8]) -> (i32, String) {
     assert_eq!(content[0], 8, "{content:?}");
     let (mut code, mut at) = (0_i64, 1);
@@ -145,7 +145,7 @@ fn memory_kib() -> u64 {
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// Entries from a stranger who knows the names.
+/// Builds an AppendEntries request from an outsider that knows the group and peer IDs.
 fn append(group: &str, from: &str, to: &str, payloads: &[&'static [u8]]) -> RaftRequest {
     let entry = |(at, data): (usize, &&'static [u8])| {
         let id = LogId::new(LogIndex(1001 + at as u64), Term(1));
@@ -252,7 +252,7 @@ fn t_rpc_15_frames_that_make_no_sense_are_answered_and_change_nothing() {
     );
     let mut damaged = request_frame(&append(group, &other, &me, &[b"0123456789"]), 7);
     *damaged.last_mut().unwrap() ^= 1;
-    // Only the node that it is addressed to looks at checksums; the other one does not know the name.
+    // Only the addressee verifies checksums. The other node rejects the peer ID first.
     for at in 0..3 {
         let mut raw = check.connect(at);
         raw.send(&damaged);
@@ -327,7 +327,7 @@ fn strangers_are_told_that_they_have_the_wrong_door() {
 fn half_frames_and_crowds_of_connections_disturb_nobody() {
     let mut check = Check::new("crowd");
     let start = frame(b"x", b"", b"");
-    // A frame of 64 MiB, of which nothing but the head ever comes: it must not be reserved.
+    // Only the header of this 64 MiB frame arrives. The node must not allocate the full size.
     let half = [&start[..18], &(64_i32 << 20).to_be_bytes(), &start[22..]].concat();
     let mut held = Vec::new();
     for _ in 0..50 {
@@ -350,22 +350,23 @@ fn half_frames_and_crowds_of_connections_disturb_nobody() {
         raw.send(&[*byte]);
         check.cluster.world().wait(Duration::from_millis(1));
     }
-    assert_eq!(raw.response().id, 9, "a frame in pieces is a frame");
+    assert_eq!(raw.response().id, 9, "a fragmented frame is reassembled");
     check.end();
 }
 
-/// A node with the name that the recorded frames are addressed to. It never stands for election itself.
+/// Starts a node with the ID that the recorded frames address. It never campaigns.
 fn addressee(world: &World, folder: &std::path::Path) -> RaftGroupService {
     let (me, peers) = ("127.0.0.1:18182", "127.0.0.1:18181,127.0.0.1:18182,127.0.0.1:18183");
     cluster::start(world, "vec", me, peers, folder, &cluster::options(3_600_000)).unwrap().0
 }
 
-/// Where a response frame has the length of its content.
+/// The position of the content length in a response frame.
 const CONTENT_LEN: std::ops::Range<usize> = 16..20;
-/// The field 100, with the incarnation of the node: ours, and ignored by Java.
+/// The key of field 100, the node's incarnation. SOFAJRaft ignores this extension.
 const INCARNATION_KEY: [u8; 2] = [0xa0, 0x06];
 
-/// Sends a recorded request: the answer is the recorded one, byte for byte, perhaps with the incarnation behind it.
+/// Sends a recorded request and asserts that the response matches the recording byte for byte,
+/// apart from an optional trailing incarnation.
 fn check_recorded(raw: &mut Raw, name: &str) {
     raw.send(&recorded(&format!("{name}.request")));
     raw.received.clear();
@@ -387,11 +388,13 @@ fn recorded_frames_of_java_nodes_are_answered_as_java_nodes_did() {
         check_recorded(&mut raw, &format!("{version}/ping"));
         check_recorded(&mut raw, &format!("{version}/bolt.heartbeat"));
         check_recorded(&mut raw, &format!("{version}/error.unknown_group_vote"));
-        // A Java node would agree. One of ours helps to found a group only if all are asked.
+        // SOFAJRaft would grant this. Our nodes bootstrap a group only with all members taking
+        // part.
         raw.send(&recorded(&format!("{version}/request_vote.prevote_granted.request")));
         assert!(raw.response().content.starts_with(b"\x08\x00\x10\x00"), "{version}");
         check_recorded(&mut raw, &format!("{version}/append_entries.probe"));
-        // The first entry of the recorded leader, which was recorded on its way to another follower only.
+        // The recorded leader's first entry. It was captured only on the connection to another
+        // follower.
         raw.send(&request_frame(&first_entry(), 1));
         assert!(raw.response().content.starts_with(b"\x08\x01\x10\x01"), "{version}");
         check_recorded(&mut raw, &format!("{version}/append_entries.heartbeat"));

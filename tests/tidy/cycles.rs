@@ -1,14 +1,15 @@
-//! No two files of a package import each other, directly or through others.
+//! Checks that there are no import cycles between the files of a package.
 //!
-//! `mod.rs` may import its children. A child may import from `mod.rs` what that defines, unless `mod.rs` imports the child.
-//! What `mod.rs` only passes on with `pub use` is an import from the file that defines it.
+//! `mod.rs` may import its children. A child may import items defined in `mod.rs`, unless `mod.rs`
+//! imports that child. An item that `mod.rs` re-exports counts as an import from the file that
+//! defines it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::source::{Source, words};
 use super::{assert_clean, repository};
 
-/// Who imports whom, by the paths of modules: `crate::server::places`.
+/// Maps each module path, such as `crate::server::slots`, to the modules that it imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
 fn files_import_each_other(files: &[Source]) -> Vec<String> {
@@ -25,7 +26,7 @@ fn imports(files: &[Source], folder: &str) -> Imports {
     let files = files.filter_map(|file| Some((file.path.strip_prefix(folder)?, file)));
     let modules: BTreeMap<String, &Source> =
         files.map(|(name, file)| (module_of(name), file)).collect();
-    // Where a name comes from that a module passes on.
+    // The origin of each re-exported name.
     let mut passed_on = BTreeMap::new();
     for (module, file) in &modules {
         for (path, is_public) in file.imports() {
@@ -48,14 +49,15 @@ fn imports(files: &[Source], folder: &str) -> Imports {
     found
 }
 
-/// `server/slots.rs` is `crate::server::places`, and `server/mod.rs` is `crate::server`.
+/// Maps `server/slots.rs` to `crate::server::slots`, and `server/mod.rs` to `crate::server`.
 fn module_of(name: &str) -> String {
     let names = name.trim_end_matches(".rs").split('/');
     let names = names.filter(|name| !["mod", "lib", "main"].contains(name));
     names.fold("crate".to_owned(), |all, name| format!("{all}::{name}"))
 }
 
-/// A path as it is written in `module`, from `crate` on. Those of other packages stay as they are.
+/// Resolves a path used in `module` to one that starts at `crate`. Paths into other packages are
+/// unchanged.
 fn resolve(module: &str, path: &str, modules: &BTreeMap<String, &Source>) -> String {
     let (mut from, mut rest) = (module, path);
     while let Some(above) = rest.strip_prefix("super::") {
@@ -69,7 +71,7 @@ fn resolve(module: &str, path: &str, modules: &BTreeMap<String, &Source>) -> Str
     path.to_owned()
 }
 
-/// The module in which a path ends.
+/// Returns the innermost module of `path`.
 fn owner(path: &str, modules: &BTreeMap<String, &Source>) -> Option<String> {
     let mut path = path;
     while !modules.contains_key(path) {
@@ -78,7 +80,8 @@ fn owner(path: &str, modules: &BTreeMap<String, &Source>) -> Option<String> {
     Some(path.to_owned())
 }
 
-/// The paths outside of `use` lines that begin at a module: `super::engine::WeakEngine`.
+/// Returns the module-qualified paths outside `use` declarations, such as
+/// `super::engine::WeakEngine`.
 fn inline_paths(file: &Source) -> Vec<String> {
     let code = file.product_code();
     let starts = words(code).filter(|(at, word)| {
@@ -86,11 +89,11 @@ fn inline_paths(file: &Source) -> Vec<String> {
     });
     let in_path = |char: char| char.is_alphanumeric() || char == '_' || char == ':';
     let paths = starts.map(|(at, _)| code[at..].split(|char| !in_path(char)).next().unwrap_or(""));
-    // `use a::{..}` is looked at by its names.
+    // The names in `use a::{..}` are handled as imports.
     paths.filter(|path| path.contains("::") && !path.ends_with("::")).map(str::to_owned).collect()
 }
 
-/// For each module that imports itself through others, the shortest way.
+/// Returns the shortest cycle through each module that is part of one.
 fn cycles(imports: &Imports) -> Vec<String> {
     let mut found = BTreeMap::new();
     for start in imports.keys() {

@@ -1,4 +1,5 @@
-//! What the documents promise: a short README with a short counter and two commands, links that lead somewhere, options that do something.
+//! Checks the documentation: the size, example and quick start of the README, links and paths, and
+//! that every option has an effect.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +9,16 @@ use super::source::{Source, has_word, root};
 use super::{assert_clean, assert_finds, repository};
 
 const EXAMPLE: &str = "jraft-example/examples/counter.rs";
-/// Lines of the whole program: a durable, replicated counter.
+/// Maximum lines of the complete example, a durable replicated counter.
 const LONGEST_EXAMPLE: usize = 35;
-/// Bytes of the first page. Everything else has a page of its own in `docs`.
+/// Maximum bytes of the README. Details belong in `docs`.
 const LONGEST_README: usize = 9000;
 
 pub(super) fn get<'a>(files: &'a [Source], path: &str) -> &'a Source {
-    files.iter().find(|file| file.path == path).unwrap_or_else(|| panic!("{path} is gone"))
+    files.iter().find(|file| file.path == path).unwrap_or_else(|| panic!("{path} does not exist"))
 }
 
-/// The lines of each block of code of a document.
+/// Returns the lines of each code block in a document.
 pub(super) fn blocks(text: &str) -> Vec<Vec<&str>> {
     let mut blocks = Vec::new();
     let mut lines = text.lines();
@@ -29,7 +30,7 @@ pub(super) fn blocks(text: &str) -> Vec<Vec<&str>> {
     blocks
 }
 
-/// The commands that a newcomer types stand alone in one block.
+/// Checks that the quick start is one code block with exactly two commands.
 fn quickstart_has_two_commands(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.path == "README.md") {
@@ -38,7 +39,7 @@ fn quickstart_has_two_commands(files: &[Source]) -> Vec<String> {
         let good =
             matches!(first[..], ["cargo run --release", test] if test.starts_with("cargo test"));
         if !good {
-            found.push(format!("README has two commands, to run and to test; not {first:?}"));
+            found.push(format!("the README quick start must be one run and one test command, found {first:?}"));
         }
     }
     found
@@ -50,13 +51,13 @@ fn the_readme_is_short(files: &[Source]) -> Vec<String> {
     too_long.map(|file| format!("README has {} bytes", file.text.len())).collect()
 }
 
-/// `[text](target)` leads to a file of the repository and to a heading in it, or outside.
+/// Reports relative links whose target file or heading does not exist.
 fn links_lead_somewhere(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with(".md")) {
         for (at, _) in file.text.match_indices("](") {
             let link = file.text[at + 2..].split(')').next().unwrap_or_default();
-            // Links to items are those of rustdoc, which checks them itself.
+            // Rustdoc checks intra-doc links.
             if link.contains("::") || link.contains("://") {
                 continue;
             }
@@ -73,14 +74,14 @@ fn links_lead_somewhere(files: &[Source]) -> Vec<String> {
                 heading.is_empty() || !is_page || text.lines().any(|line| anchor(line) == heading)
             };
             if !text.is_some_and(has_heading) {
-                found.push(format!("{}: {link} leads nowhere", file.path));
+                found.push(format!("{}: broken link {link}", file.path));
             }
         }
     }
     found
 }
 
-/// What GitHub calls the place of a heading in its links; nothing for other lines.
+/// Returns the GitHub anchor of a heading, or an empty string for any other line.
 fn anchor(line: &str) -> String {
     let Some((signs, heading)) = line.split_once(' ') else { return String::new() };
     if signs.is_empty() || signs.contains(|sign| sign != '#') {
@@ -90,7 +91,7 @@ fn anchor(line: &str) -> String {
     heading.to_lowercase().chars().filter(kept).collect::<String>().replace(' ', "-")
 }
 
-/// A document that names a file of ours by its path names one that exists.
+/// Reports repository paths in documents that do not exist.
 fn named_files_exist(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     let folders =
@@ -102,14 +103,14 @@ fn named_files_exist(files: &[Source]) -> Vec<String> {
             let is_path = folders.iter().any(|folder| piece.starts_with(folder))
                 && !piece.contains([' ', '*', '{', '<']);
             if is_path && !root().join(piece).exists() {
-                found.push(format!("{}: there is no {piece}", file.path));
+                found.push(format!("{}: {piece} does not exist", file.path));
             }
         }
     }
     found
 }
 
-/// An option that nobody reads says so (`no_effect`), or a user would turn a screw that holds nothing.
+/// Reports options that are never read and are not marked `no_effect`.
 fn options_do_something(files: &[Source]) -> Vec<String> {
     let is_product = |file: &&Source| {
         let packages = ["jraft-core/src/", "jraft-rpc/src/", "jraft-storage/src/"];
@@ -131,7 +132,7 @@ fn options_do_something(files: &[Source]) -> Vec<String> {
             let name = name.0;
             let certain = row.contains("AlwaysTrue") || has_word(row, "no_effect");
             if !certain && !read.contains(name) {
-                found.push(format!("{}: nothing reads the option {name}", file.path));
+                found.push(format!("{}: option {name} is never read", file.path));
             }
         }
     }
@@ -156,10 +157,10 @@ fn the_counter_is_as_short_as_promised_and_printed_as_it_is() {
     let example = get(files, EXAMPLE);
     let lines: Vec<&str> = example.text.lines().collect();
     assert!(lines.len() <= LONGEST_EXAMPLE, "{EXAMPLE} has {} lines", lines.len());
-    // The first line silences lints of this workspace, which a user does not have.
+    // The first line suppresses workspace lints, which users do not have.
     assert!(lines[0].starts_with("#![allow("), "{}", lines[0]);
     let printed = blocks(&get(files, "README.md").text);
-    assert!(printed.contains(&lines[1..].to_vec()), "README prints another program than {EXAMPLE}");
+    assert!(printed.contains(&lines[1..].to_vec()), "the README example differs from {EXAMPLE}");
 }
 
 #[test]
@@ -191,10 +192,10 @@ fn every_option_does_something_or_says_that_it_does_not() {
     assert_finds(1, "jraft-core/spi/src/option/x.rs", table, options_do_something);
 }
 
-/// Causes of a change of leaders without a paragraph that says what to do, and paragraphs without a cause.
+/// Reports leader change causes without a runbook section, and sections without a cause.
 fn causes_have_advice(files: &[Source]) -> Vec<String> {
     let known: BTreeSet<&str> = Cause::ALL.iter().map(|cause| cause.as_str()).collect();
-    // Other headings begin with a capital.
+    // Other headings are capitalized.
     let is_word = |heading: &&str| heading.starts_with(|first: char| first.is_ascii_lowercase());
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.path == "docs/operations.md") {
@@ -204,9 +205,9 @@ fn causes_have_advice(files: &[Source]) -> Vec<String> {
             .filter_map(|line| line.strip_prefix("### "))
             .filter(is_word)
             .collect();
-        // Nobody can say what to do about it.
+        // This cause has no remedy to document.
         told.insert(Cause::Unknown.as_str());
-        found.extend(told.symmetric_difference(&known).map(|word| format!("{word}: what to do?")));
+        found.extend(told.symmetric_difference(&known).map(|word| format!("{word}: needs both a cause and a runbook section")));
     }
     found
 }

@@ -1,4 +1,4 @@
-//! The page of invariants names each one that the sources speak of.
+//! Checks that `INVARIANTS.md` lists every invariant that the sources reference.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::{assert_clean, assert_finds, repository};
 
 const PAGE: &str = "tests/sim/INVARIANTS.md";
 
-/// The numbers of all `I-7` in a text, with their lines.
+/// Returns the line and number of each invariant ID, such as `I-7`, in `text`.
 fn named(text: &str) -> Vec<(usize, u32)> {
     let mut found = Vec::new();
     for (line, text) in (1..).zip(text.lines()) {
@@ -24,7 +24,7 @@ fn named(text: &str) -> Vec<(usize, u32)> {
     found
 }
 
-/// Rows of the page begin with their invariant.
+/// Returns the documented invariants. Each table row starts with its ID.
 fn listed(page: &str) -> BTreeSet<u32> {
     let rows = page.lines().filter_map(|line| line.strip_prefix("| "));
     rows.filter_map(|row| named(row.split(" |").next()?).first().map(|&(_, number)| number))
@@ -33,7 +33,7 @@ fn listed(page: &str) -> BTreeSet<u32> {
 
 fn invariants_are_listed(files: &[Source]) -> Vec<String> {
     let all = repository();
-    let page = all.iter().find(|file| file.path == PAGE).expect("the page of invariants is gone");
+    let page = all.iter().find(|file| file.path == PAGE).expect("INVARIANTS.md exists");
     let listed = listed(&page.text);
     let mut found = Vec::new();
     for file in files {
@@ -46,7 +46,7 @@ fn invariants_are_listed(files: &[Source]) -> Vec<String> {
     found
 }
 
-/// That the files which the page names exist is checked for all documents.
+/// The `documents` module checks that the files which the page references exist.
 #[test]
 fn every_invariant_is_on_its_page() {
     assert_clean(&invariants_are_listed(repository()));

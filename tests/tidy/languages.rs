@@ -1,18 +1,19 @@
-//! Chinese pages have the same parts as the English ones, and the table of Java and Rust lines has lines that compile.
+//! Checks that the Chinese pages have the structure of the English ones, and that the Java/Rust
+//! comparison table contains only code that is compiled.
 
 use super::documents::{blocks, get};
 use super::{assert_clean, repository};
 
-/// English pages, and the same in Chinese.
+/// Each English page and its Chinese translation.
 const PAGES: [(&str, &str); 2] =
     [("README.md", "docs/README.zh.md"), ("docs/sofajraft.md", "docs/sofajraft.zh.md")];
-/// The table of Java lines beside Rust lines, and the programs that have them.
+/// The page with the Java/Rust comparison table. The two programs below contain its lines.
 const TABLE: &str = "docs/sofajraft.md";
 const JAVA: &str = include_str!("../interop/java/src/main/java/demo/Lines.java");
 const RUST: &str = "jraft-core/tests/beside_java.rs";
 const LEAST_LINES: usize = 12;
 
-/// How deep each heading is. A `#` within a block of code begins a comment.
+/// Returns the level of each heading. Inside a code block, `#` starts a comment.
 fn headings(text: &str) -> Vec<usize> {
     let mut in_code = false;
     let mut found = Vec::new();
@@ -26,7 +27,7 @@ fn headings(text: &str) -> Vec<usize> {
     found
 }
 
-/// Blocks of code without the comments of a shell, `# ..`: these may be translated.
+/// Returns the code blocks without shell comments, which may be translated.
 fn code(text: &str) -> Vec<Vec<&str>> {
     blocks(text).into_iter().map(|block| block.into_iter().map(without_comment).collect()).collect()
 }
@@ -36,36 +37,36 @@ fn without_comment(line: &str) -> &str {
     line[..begins.unwrap_or(line.len())].trim_end()
 }
 
-/// What the translation lacks, or has in another form.
+/// Reports the structural differences between a page and its translation.
 fn differences(english: &str, chinese: &str) -> Vec<String> {
     let mut found = Vec::new();
     let ours = headings(english);
     let theirs = headings(chinese);
     if ours != theirs {
-        found.push(format!("headings of the depths {theirs:?} instead of {ours:?}"));
+        found.push(format!("heading levels are {theirs:?}, expected {ours:?}"));
     }
     let ours = code(english);
     let theirs = code(chinese);
     if ours.len() != theirs.len() {
-        found.push(format!("{} blocks of code instead of {}", theirs.len(), ours.len()));
+        found.push(format!("found {} code blocks, expected {}", theirs.len(), ours.len()));
     }
     for (ours, theirs) in ours.iter().zip(&theirs).filter(|(ours, theirs)| ours != theirs) {
-        found.push(format!("this code differs: {theirs:#?} instead of {ours:#?}"));
+        found.push(format!("code block is {theirs:#?}, expected {ours:#?}"));
     }
     if !names_a_commit(chinese) {
-        found.push("the last line names the commit that the page follows".to_owned());
+        found.push("the last line must name the commit that was translated".to_owned());
     }
     found
 }
 
-/// `提交 ..` with the beginning of a hash.
+/// Returns whether the text has `提交` followed by an abbreviated commit hash.
 fn names_a_commit(text: &str) -> bool {
     let last = text.lines().last().unwrap_or_default();
     let hash = last.split("提交 `").nth(1).and_then(|rest| rest.split('`').next());
     hash.is_some_and(|hash| hash.len() >= 7 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// Lines of the table that no program has. `rustfmt` may have cut them into several.
+/// Reports table cells that neither program contains. `rustfmt` may have wrapped the lines.
 fn lines_that_nobody_compiles(table: &str, java: &str, rust: &str) -> Vec<String> {
     let dense = |text: &str| text.split_whitespace().collect::<String>();
     let java = dense(java);
@@ -75,13 +76,13 @@ fn lines_that_nobody_compiles(table: &str, java: &str, rust: &str) -> Vec<String
     let rows = table.lines().skip_while(|line| *line != "| Java | Rust |").skip(2);
     for row in rows.take_while(|line| line.starts_with('|')) {
         let cells: Vec<&str> = row.split('`').skip(1).step_by(2).collect();
-        let [ours, theirs] = cells[..] else { panic!("two lines of code, not {row}") };
+        let [ours, theirs] = cells[..] else { panic!("expected two code cells in {row}") };
         lines += 1;
         if !java.contains(&dense(ours)) {
-            found.push(format!("no Java program has: {ours}"));
+            found.push(format!("not in the Java program: {ours}"));
         }
         if !rust.contains(&dense(theirs)) {
-            found.push(format!("no Rust program has: {theirs}"));
+            found.push(format!("not in the Rust program: {theirs}"));
         }
     }
     if lines < LEAST_LINES {

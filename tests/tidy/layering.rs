@@ -1,12 +1,14 @@
-//! Who may know whom, read from `use` lines and paths (ARCHITECTURE.md, the code map).
+//! Checks the dependencies between modules and packages, based on imports and paths. See the code
+//! map in ARCHITECTURE.md.
 
 use super::source::{Source, has_word};
 use super::{assert_clean, assert_finds, repository};
 
-/// The folder in which a node decides: pure, same input, same output.
+/// The directory of the Raft core, which is deterministic and performs no I/O.
 const DECISIONS: &str = "jraft-core/src/raft/";
 
-/// What decisions may bring in: values. A name that ends in `::` stands for all below it.
+/// The value types that the Raft core may import. A path that ends in `::` matches everything below
+/// it.
 const VALUES: &[&str] = &[
     "std::collections::BTreeMap",
     "std::collections::BTreeSet",
@@ -18,9 +20,9 @@ const VALUES: &[&str] = &[
     "jraft_spi::message::",
     "crate::report::",
     "crate::node_status::",
-    // Time comes as a value; the clock does not.
+    // Time values, but not the clock.
     "jraft_spi::env::MonoTime",
-    // Of the ports, what they carry.
+    // The data that the SPI traits exchange.
     "jraft_spi::rpc::RpcError",
     "jraft_spi::storage::LogDivergence",
     "jraft_spi::storage::ForcedConfiguration",
@@ -31,15 +33,15 @@ const VALUES: &[&str] = &[
     "jraft_spi::snapshot::SnapshotUri",
     "crate::closure::",
     "crate::raft::",
-    // Other files of the folder.
+    // Other modules of the Raft core.
     "super::",
     "self::",
 ];
 
-/// What effects bring in besides: where answers go.
+/// The response channels, which effects may also import.
 const WAYS_OUT: [&str; 2] = ["tokio::sync::oneshot", "jraft_spi::rpc::Replier"];
 
-/// Words that mean waiting, threads, chance or the outside world.
+/// Identifiers that imply waiting, threads, randomness or I/O.
 const NOT_IN_DECISIONS: [&str; 14] = [
     "async",
     "await",
@@ -68,13 +70,13 @@ fn decisions_are_pure(files: &[Source]) -> Vec<String> {
         for path in file.uses() {
             let reply = is_effect && WAYS_OUT.contains(&path.as_str());
             if !reply && !is_value(&path) && !is_from_child_module(file, &path) {
-                found.push(format!("{} decides, and must not know {path}", file.path));
+                found.push(format!("{}: the Raft core must not import {path}", file.path));
             }
         }
         for word in NOT_IN_DECISIONS {
             let reply = is_effect && word == "tokio";
             if !reply && has_word(file.product_code(), word) {
-                found.push(format!("{} decides, and must not know `{word}`", file.path));
+                found.push(format!("{}: the Raft core must not use `{word}`", file.path));
             }
         }
     }
@@ -86,7 +88,7 @@ fn is_from_child_module(file: &Source, path: &str) -> bool {
 }
 
 fn is_value(path: &str) -> bool {
-    // Entities stand at the root of the vocabulary, and are types: their names begin with a capital.
+    // Entity types are exported from the SPI root, and their names are capitalized.
     let entity = path.strip_prefix("jraft_spi::").is_some_and(|name| {
         !name.contains("::") && name.starts_with(|first: char| first.is_ascii_uppercase())
     });
@@ -97,7 +99,7 @@ fn is_value(path: &str) -> bool {
         })
 }
 
-/// Where something may be named, and by whom only.
+/// Restricted names: the scope of each rule, and the only paths that may use the name.
 const OWNERS: &[(&str, &str, &[&str])] = &[
     // The two adapters.
     (
@@ -107,26 +109,27 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
         &["jraft-core/src/service/", "jraft-core/src/monitor/http/"],
     ),
     ("jraft_storage", "jraft-core/src/", &["jraft-core/src/service/"]),
-    // The state of a node, behind its door.
+    // The node state is encapsulated.
     ("NodeState", "jraft-core/src/", &["jraft-core/src/raft/", "jraft-core/src/node/"]),
-    // A part of it does not know the whole.
+    // Components of the node state do not depend on the whole.
     ("NodeState", "jraft-core/src/raft/state/", &["jraft-core/src/raft/state/node_state.rs"]),
     (
         "RwLock",
         "jraft-core/src/node/",
         &["jraft-core/src/node/node_impl.rs", "jraft-core/src/node/api/manager.rs"],
     ),
-    // The locks, which panic in a simulation instead of waiting, and what explores schedules of threads.
+    // The lock wrappers, which panic instead of blocking in a simulation, and the thread schedule
+    // explorer.
     ("parking_lot", "jraft-core/src/", &["jraft-core/src/sync/"]),
     ("shuttle", "jraft-core/src/", &["jraft-core/src/sync/"]),
-    // The disk's owner, the state machine's owner.
+    // The log storage and the state machine each have one owner.
     (
         "LogStorage",
         "jraft-core/src/",
         &["jraft-core/src/worker/log/writer.rs", "jraft-core/src/memory/"],
     ),
     ("RaftMetaStorage", "jraft-core/src/node/", &["jraft-core/src/node/lifecycle.rs"]),
-    // The wire's own types.
+    // The wire types.
     ("prost", "jraft-core/src/", &[]),
     ("pb", "jraft-core/src/", &[]),
 ];
@@ -141,13 +144,14 @@ fn things_have_owners(files: &[Source]) -> Vec<String> {
                 && !owners.iter().any(|owner| file.path.starts_with(owner))
         });
         for file in others.filter(|file| has_word(file.product_code(), word)) {
-            found.push(format!("{} names {word}, which belongs to {owners:?}", file.path));
+            found.push(format!("{} uses {word}, which is restricted to {owners:?}", file.path));
         }
     }
     found
 }
 
-/// Files of the programs are used through `fs_err`: its errors name the file.
+/// Reports uses of `std::fs` in the programs. They must use `fs_err`, whose errors include the
+/// path.
 fn errors_name_the_file(files: &[Source]) -> Vec<String> {
     let programs = files.iter().filter(|file| {
         file.is_rust() && !file.is_test() && file.path.starts_with("jraft-example/src/")
@@ -159,7 +163,7 @@ fn errors_name_the_file(files: &[Source]) -> Vec<String> {
     programs.filter(std_fs).map(|file| format!("{}: std::fs", file.path)).collect()
 }
 
-/// The folders of the core. Each may bring in those behind it, and none before it.
+/// The layers of `jraft-core`. Each may import only those that follow it in this list.
 const FOLDERS: [&str; 14] = [
     "app",
     "forwarding",
@@ -187,20 +191,20 @@ fn no_import_runs_upwards(files: &[Source]) -> Vec<String> {
             continue;
         };
         let Some(own) = place(folder) else {
-            found.push(format!("{}: where does {folder} stand among the folders?", file.path));
+            found.push(format!("{}: {folder} is missing from the list of layers", file.path));
             continue;
         };
         for path in file.uses() {
             let other = path.strip_prefix("crate::").and_then(|path| path.split("::").next());
             if other.and_then(place).is_some_and(|other| other < own) {
-                found.push(format!("{} must not know {path}, which is above it", file.path));
+                found.push(format!("{} must not import {path}, which is in a higher layer", file.path));
             }
         }
     }
     found
 }
 
-/// A package, and the packages that it names nowhere: not in its code, its tests or its manifest.
+/// Each package, and the packages that its code, tests and manifest must not reference.
 const PACKAGES: &[(&str, &[&str])] = &[
     (
         "jraft-core/spi/",
@@ -210,7 +214,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("jraft-storage/", &["jraft_core", "jraft_rpc", "jraft_example", "jraft_tests"]),
     ("jraft-core/", &["jraft_example", "jraft_tests"]),
     ("jraft-example/", &["jraft_rpc", "jraft_storage", "jraft_spi", "jraft_tests"]),
-    // With `jraft_tests` the hooks of the simulator would be measured, too.
+    // Depending on `jraft_tests` would enable the simulator hooks in benchmarks.
     ("tests/bench/", &["jraft_rpc", "jraft_storage", "jraft_spi", "jraft_tests"]),
 ];
 
@@ -238,7 +242,7 @@ fn without_hash_comments(toml: &str) -> String {
         .join("\n")
 }
 
-/// `select!` looks at its branches in order, or a run cannot be repeated.
+/// Reports each `select!` without `biased;`. Random polling order makes runs irreproducible.
 fn selects_are_biased(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in

@@ -1,14 +1,14 @@
-//! Fields of log lines keep their names: people search for them, and programs read them.
+//! Checks that log field names are stable, because operators and tools depend on them.
 
 use std::collections::BTreeSet;
 
 use super::source::{Source, words};
 use super::{assert_finds, repository};
 
-/// All fields that the library writes. Who renames or removes one says so in the changelog.
+/// All fields that the library logs. Record any rename or removal in the changelog.
 const FIELDS: &str = "at bytes cause detail dir end error file for from kept_as lane name node offset on panic segment segments suppressed task to what why with";
 
-/// The fields in calls of slog's macros.
+/// Returns the field names used in slog macro calls.
 fn fields(files: &[Source]) -> Vec<String> {
     let packages = ["jraft-core/src/", "jraft-rpc/src/", "jraft-storage/src/"];
     let is_product = |file: &&Source| {
@@ -21,7 +21,7 @@ fn fields(files: &[Source]) -> Vec<String> {
             let is_macro = ["o", "debug", "info", "warn", "error", "crit"].contains(&word);
             let call = &code[at + word.len()..];
             if is_macro && call.starts_with("!(") {
-                // Quoted text is blank in the code, and stands at the same place in the file.
+                // Literals are blanked in `code`, but have the same offsets in the original text.
                 let call = &file.text[at..at + word.len() + end_of_call(call)];
                 let names = call.match_indices("\" =>").map(|(end, _)| call[..end].rsplit('"'));
                 found.extend(names.filter_map(|mut name| name.next()).map(str::to_owned));
@@ -42,7 +42,7 @@ fn end_of_call(call: &str) -> usize {
 
 #[test]
 fn fields_of_log_lines_keep_their_names() {
-    assert_eq!(fields(repository()).join(" "), FIELDS, "a new field belongs into the list");
+    assert_eq!(fields(repository()).join(" "), FIELDS, "update FIELDS to match the logged fields");
     let lines = "fn f() {\n info!(log, \"(a => {}\", g(1); \"b\" => 2, \"c\" => %d);\n match e { \"f\" => 3 }\n}\n";
     assert_finds(2, "jraft-core/src/x.rs", lines, fields);
 }

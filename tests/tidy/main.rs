@@ -1,4 +1,5 @@
-//! The rules of this repository that no compiler checks. Each check is shown, by a planted mistake, to find it.
+//! Checks the repository rules that the compiler cannot. Most checks are also run on a sample that
+//! violates the rule.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod cycles;
@@ -16,12 +17,12 @@ mod source;
 
 use source::{Source, repository};
 
-/// Fails with all findings at once.
+/// Fails the test and lists all findings, if there are any.
 fn assert_clean(findings: &[String]) {
     assert!(findings.is_empty(), "{} findings:\n{}", findings.len(), findings.join("\n"));
 }
 
-/// A check must find exactly `expected` mistakes in a planted file.
+/// Asserts that `check` reports exactly `expected` findings for a sample file.
 fn assert_finds(expected: usize, path: &str, text: &str, check: fn(&[Source]) -> Vec<String>) {
     let findings = check(&[Source::new(path, text)]);
     assert_eq!(findings.len(), expected, "in {path}: {findings:?}\n{text}");

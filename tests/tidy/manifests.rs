@@ -1,4 +1,4 @@
-//! The manifests: which features are on, why each dependency is there, which lints hold.
+//! Checks the Cargo manifests: enabled features, justified dependencies and inherited lints.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -6,7 +6,8 @@ use std::process::Command;
 use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
 
-/// `tokio feature "net"` and its like, as `cargo tree -e features` prints them.
+/// Returns the socket and file features, such as `tokio feature "net"`, in the output of
+/// `cargo tree -e features`.
 fn sockets_and_files(tree: &str) -> Vec<String> {
     let bad = ["net", "fs", "process", "full", "io-std", "signal"];
     let is_bad = |line: &&str| {
@@ -16,7 +17,7 @@ fn sockets_and_files(tree: &str) -> Vec<String> {
     tree.lines().filter(is_bad).map(str::to_owned).collect()
 }
 
-/// A dependency says what it is for.
+/// Reports third-party dependencies without a comment that states their purpose.
 fn dependencies_have_reasons(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.path == "Cargo.toml") {
@@ -26,12 +27,12 @@ fn dependencies_have_reasons(files: &[Source]) -> Vec<String> {
         let silent = table
             .lines()
             .filter(|line| line.contains(" = ") && !ours(line) && !line.contains("# "));
-        found.extend(silent.map(|line| format!("what is it for? {line}")));
+        found.extend(silent.map(|line| format!("dependency has no comment that states its purpose: {line}")));
     }
     found
 }
 
-/// Every package takes the lints and the versions of the workspace.
+/// Reports packages that do not inherit their lints and dependency versions from the workspace.
 fn packages_follow_the_workspace(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with("/Cargo.toml")) {
@@ -39,10 +40,10 @@ fn packages_follow_the_workspace(files: &[Source]) -> Vec<String> {
         if file.path == "tests/fuzz/Cargo.toml" {
             continue;
         }
-        // The tripwire stands in for functions of the C library, which takes `unsafe`; nobody else may.
+        // Only the tripwire is exempt: it interposes libc functions, which requires `unsafe`.
         let own_lints = file.path == "jraft-core/sim/tripwire/Cargo.toml";
         if !own_lints && !file.text.contains("[lints]\nworkspace = true") {
-            found.push(format!("{}: lints of its own", file.path));
+            found.push(format!("{}: does not inherit the workspace lints", file.path));
         }
         for section in file.text.split("\n[").filter(|section| {
             section.lines().next().is_some_and(|name| name.ends_with("dependencies]"))
@@ -51,19 +52,19 @@ fn packages_follow_the_workspace(files: &[Source]) -> Vec<String> {
                 line.contains(" = ") && !line.starts_with('#') && !line.contains("workspace = true")
             });
             let own = own.filter(|line| !line.ends_with(".workspace = true"));
-            found.extend(own.map(|line| format!("{}: a version of its own: {line}", file.path)));
+            found.extend(own.map(|line| format!("{}: does not inherit the workspace version: {line}", file.path)));
         }
     }
     found
 }
 
-/// The hooks of the simulator, and the bugs that can be planted, are for the tests: no product turns them on.
+/// Reports production packages that enable the simulator hooks, which are for tests only.
 fn products_have_no_planted_bugs(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with("Cargo.toml")) {
         let is_simulator =
             ["jraft-core/sim/Cargo.toml", "tests/fuzz/Cargo.toml"].contains(&file.path.as_str());
-        // Examples are built with the packages that tests need.
+        // Examples are built with the dev-dependencies.
         let has_examples = file.path == "jraft-example/Cargo.toml";
         let turns_on = |line: &&str| {
             let uses = line.contains("features") && line.contains("\"sim\"");
@@ -76,8 +77,8 @@ fn products_have_no_planted_bugs(files: &[Source]) -> Vec<String> {
     found
 }
 
-/// Where no example stands in the documentation, `cargo test` need not look for one: that takes as long as compiling the package. An
-/// example that is added there would never run.
+/// Reports doc examples in packages with `doctest = false`, where they would never run. Packages
+/// without examples disable doctests to save build time.
 fn examples_run(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.text.contains("\ndoctest = false")) {
@@ -117,7 +118,7 @@ fn only_the_simulator_turns_its_hooks_on() {
     assert_finds(0, "jraft-core/sim/Cargo.toml", &kit, products_have_no_planted_bugs);
 }
 
-/// What `cargo tree` prints of `jraft-core`.
+/// Returns the output of `cargo tree` for `jraft-core`.
 fn tree(arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO"));
     let command = command.args(["tree", "--offline", "--locked", "-p", "jraft-core"]);
@@ -129,7 +130,7 @@ fn tree(arguments: &[&str]) -> String {
 #[test]
 fn the_core_alone_has_no_sockets_and_no_files() {
     let tree = tree(&["--no-default-features", "-e", "features,no-dev"]);
-    assert!(tree.contains("tokio feature \"rt\""), "this is no tree of features:\n{tree}");
+    assert!(tree.contains("tokio feature \"rt\""), "expected a feature tree:\n{tree}");
     assert!(!tree.contains("jraft-rpc") && !tree.contains("jraft-storage"), "{tree}");
     assert_clean(&sockets_and_files(&tree));
     assert_eq!(
@@ -147,7 +148,7 @@ fn tls_needs_few_packages_and_no_c_compiler() {
     let (without, with_tls) = (packages(""), packages("tls"));
     let new: Vec<&String> = with_tls.difference(&without).collect();
     assert!((5..=11).contains(&new.len()), "{new:?}");
-    // What compiles C depends on one of these.
+    // Crates that compile C code depend on one of these.
     let needs_c = |all: &BTreeSet<String>| all.contains("cc") || all.contains("cmake");
     assert!(!needs_c(&with_tls) && needs_c(&packages("tls-ring")), "{new:?}");
 }

@@ -1,4 +1,5 @@
-//! What operators copy from `docs/monitoring`: it names metrics that exist, each alert fires when it should, and a table tells what each metric is.
+//! Checks `docs/monitoring`: every referenced metric exists, the alert rules pass their tests, and
+//! the metrics table is current.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -11,7 +12,7 @@ use super::assert_clean;
 use super::source::{root, words};
 
 const FOLDER: &str = "docs/monitoring";
-/// The table stands behind this line, at the end of the page.
+/// The heading that precedes the table, at the end of the page.
 const BEFORE_TABLE: &str = "## All metrics\n";
 
 /// A metric as `/metrics` describes it.
@@ -21,7 +22,7 @@ struct Metric {
     help: String,
 }
 
-/// All that a process serves, also without a node.
+/// Returns all metrics that a process exports, even without a node.
 fn metrics() -> Vec<Metric> {
     let log = slog::Logger::root(slog::Discard, slog::o!());
     let text = Runtime::builder().logger(log).build().unwrap().prometheus_text();
@@ -39,7 +40,7 @@ fn read(file: &str) -> String {
     fs::read_to_string(root().join(FOLDER).join(file)).unwrap()
 }
 
-/// Names of metrics in a text that no process serves.
+/// Reports the metric names in `text` that are not exported.
 fn unknown(text: &str, metrics: &[Metric]) -> Vec<String> {
     let is_known = |word: &str| {
         metrics.iter().any(|metric| match word.strip_prefix(metric.name.as_str()) {
@@ -50,7 +51,7 @@ fn unknown(text: &str, metrics: &[Metric]) -> Vec<String> {
     };
     let named = words(text).map(|(_, word)| word);
     let named = named.filter(|word| word.starts_with("jraft_") || word.starts_with("process_"));
-    named.filter(|word| !is_known(word)).map(|word| format!("no metric is {word}")).collect()
+    named.filter(|word| !is_known(word)).map(|word| format!("unknown metric {word}")).collect()
 }
 
 #[test]
@@ -71,11 +72,11 @@ fn alerts_and_dashboard_name_metrics_that_exist() {
     );
 }
 
-/// With `JRAFT_WRITE_TABLES=1` the table is written anew.
+/// Set `JRAFT_WRITE_TABLES=1` to regenerate the table.
 #[test]
 fn the_table_of_metrics_is_that_of_the_program() {
     let page = read("README.md");
-    let (text, _) = page.split_once(BEFORE_TABLE).expect("the page has a place for the table");
+    let (text, _) = page.split_once(BEFORE_TABLE).expect("the page has the heading of the metrics table");
     let mut wanted = format!("{text}{BEFORE_TABLE}\n| metric | type | meaning |\n| - | - | - |\n");
     for Metric { name, kind, help } in metrics().iter().filter(|metric| !metric.help.is_empty()) {
         wanted.push_str(&format!("| `{name}` | {kind} | {help} |\n"));
@@ -83,22 +84,22 @@ fn the_table_of_metrics_is_that_of_the_program() {
     if setting("JRAFT_WRITE_TABLES").is_some() {
         fs::write(root().join(FOLDER).join("README.md"), &wanted).unwrap();
     } else {
-        assert!(page == wanted, "{FOLDER}/README.md is old: run this with JRAFT_WRITE_TABLES=1");
+        assert!(page == wanted, "{FOLDER}/README.md is out of date: rerun with JRAFT_WRITE_TABLES=1");
     }
 }
 
-/// Who is woken up finds the alert at the top of the page.
+/// On-call operators must find every paging alert at the top of the page.
 #[test]
 fn each_alert_that_wakes_somebody_up_has_a_line_that_says_what_to_do() {
     let page = fs::read_to_string(root().join("docs/operations.md")).unwrap();
-    let (top, _) = page.split_once("## The recipes\n").expect("the table stands before them");
+    let (top, _) = page.split_once("## The recipes\n").expect("the alert table precedes this heading");
     let alerts = read("alerts.yml");
     let alerts = alerts.split("- alert: ").skip(1);
     let pages = alerts.filter(|alert| alert.contains("severity: page"));
     let names: Vec<&str> = pages.filter_map(|alert| alert.lines().next()).collect();
     assert!(names.len() > 5, "{names:?}");
     let silent = names.iter().filter(|name| !top.contains(&format!("`{name}`")));
-    assert_clean(&silent.map(|name| format!("{name}: what to do?")).collect::<Vec<_>>());
+    assert_clean(&silent.map(|name| format!("{name}: no runbook entry")).collect::<Vec<_>>());
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn each_alert_fires_when_it_should() {
     let alerts = read("alerts.yml");
     let names = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let is_tested = |name: &&str| tests.contains(&format!("alertname=\"{name}\""));
-    let untested = names.filter(|name| !is_tested(name)).map(|name| format!("no test of {name}"));
+    let untested = names.filter(|name| !is_tested(name)).map(|name| format!("alert {name} has no test"));
     assert_clean(&untested.collect::<Vec<_>>());
     let tool = Command::new("promtool")
         .args(["test", "rules", "alerts_test.yml"])

@@ -1,4 +1,4 @@
-//! What is published: packages that introduce themselves, need each other only, and contain what their users build.
+//! Checks the published packages: their metadata, dependencies and contents.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,11 +7,11 @@ use std::process::Command;
 use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
 
-/// What crates.io shows of a package, and what it is found by.
+/// The manifest keys that crates.io needs to display and index a package.
 const INTRODUCTION: [&str; 6] =
     ["description = ", "license.", "readme = ", "keywords", "categories = ", "include.workspace"];
 
-/// The manifests of the packages that a release publishes.
+/// Returns the manifests of the published packages.
 fn published(files: &[Source]) -> impl Iterator<Item = &Source> {
     files.iter().filter(|file| {
         file.path.ends_with("/Cargo.toml") && !file.text.contains("\npublish = false")
@@ -33,7 +33,8 @@ fn packages_introduce_themselves(files: &[Source]) -> Vec<String> {
     found
 }
 
-/// Users cannot build a package that needs one of ours without a version, or one that stays here.
+/// Reports dependencies on workspace packages that are unpublished or have no version. Users could
+/// not build them.
 fn packages_need_published_ones(files: &[Source]) -> Vec<String> {
     let names: BTreeSet<&str> = published(files).map(name).collect();
     let workspace = files.iter().find(|file| file.path == "Cargo.toml");
@@ -53,18 +54,18 @@ fn packages_need_published_ones(files: &[Source]) -> Vec<String> {
     found
 }
 
-/// The files that a package will contain.
+/// Returns the files that the published package will contain.
 fn contents(package: &str) -> BTreeSet<String> {
     let mut command = Command::new(env!("CARGO"));
     let command = command.args(["package", "--list", "--allow-dirty", "--offline", "-p", package]);
-    // To make one takes longer than all the rest.
+    // Generating one would take longer than the rest of the check.
     let command = command.arg("--exclude-lockfile");
     let output = command.current_dir(root()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
 }
 
-/// Files that the code of a package takes in, and that the package lacks.
+/// Reports files that the code includes but that are missing from the package.
 fn missing(path: &str, text: &str, contents: &BTreeSet<String>) -> Vec<String> {
     let folder = Path::new(path).parent().unwrap();
     let taken = ["include_str!(\"", "include_bytes!(\""]

@@ -1,17 +1,17 @@
-//! The shape of files, functions, attributes and public signatures.
+//! Checks file and function lengths, module docs, lint attributes and public signatures.
 
 use super::source::{Source, has_word};
 use super::{assert_clean, assert_finds, repository};
 
-/// Lines of a file, tests included.
+/// Maximum lines per file, including tests.
 const LONGEST_FILE: usize = 600;
-/// Lines of a function: a screen.
+/// Maximum lines per function.
 const LONGEST_FUNCTION: usize = 70;
-/// Lines of a function that is a test, or helps one: a story may be longer than a decision, but not without end.
+/// Maximum lines per test or test helper.
 const LONGEST_TEST: usize = 100;
 
 fn files_are_short(files: &[Source]) -> Vec<String> {
-    // Nobody reads what a program has written from the protos.
+    // Generated protobuf code is exempt.
     let long = files.iter().filter(|file| file.is_rust() && !is_generated(file));
     long.map(|file| (file, file.text.lines().count()))
         .filter(|(_, lines)| *lines > LONGEST_FILE)
@@ -39,18 +39,19 @@ fn functions_are_short(files: &[Source]) -> Vec<String> {
 
 fn files_say_what_they_own(files: &[Source]) -> Vec<String> {
     let silent = files.iter().filter(|file| {
-        // A listing in the README has no room for it.
+        // An example that the README prints is exempt, to keep it short.
         let listing = file.path == "jraft-example/examples/counter.rs";
         file.is_rust() && !listing && !file.text.starts_with("//! ") && !is_generated(file)
     });
-    silent.map(|file| format!("{}: the first line says what the file is for", file.path)).collect()
+    silent.map(|file| format!("{}: the first line must be a module doc comment", file.path)).collect()
 }
 
 fn is_generated(file: &Source) -> bool {
     file.text.starts_with("// This file is @generated")
 }
 
-/// A lint is silenced with a reason: in the attribute, or in a comment on its line or the one before.
+/// Reports suppressed lints without a reason. The reason may be in the attribute, or in a comment
+/// on the same or the preceding line.
 fn silenced_lints_have_reasons(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.is_rust()) {
@@ -63,7 +64,7 @@ fn silenced_lints_have_reasons(files: &[Source]) -> Vec<String> {
                 let comment = lines[last - 1].contains("// ")
                     || line >= 2 && lines[line - 2].trim_start().starts_with("//");
                 if !comment && !has_word(&file.code[attribute], "reason") {
-                    found.push(format!("{}:{line}: why is the lint silenced?", file.path));
+                    found.push(format!("{}:{line}: lint is suppressed without a reason", file.path));
                 }
             }
         }
@@ -71,7 +72,7 @@ fn silenced_lints_have_reasons(files: &[Source]) -> Vec<String> {
     found
 }
 
-/// The attribute in which the byte `at` stands.
+/// Returns the range of the attribute that contains byte `at`.
 fn attribute_around(code: &str, at: usize) -> Option<std::ops::Range<usize>> {
     let start = [code[..at].rfind("#["), code[..at].rfind("#![")].into_iter().flatten().max()?;
     let mut depth = 0;
@@ -91,7 +92,8 @@ fn attribute_around(code: &str, at: usize) -> Option<std::ops::Range<usize>> {
     None
 }
 
-/// Crates whose types a user of ours never meets: then a new version of them is no new version of ours.
+/// Crates whose types must not appear in the public API, so that upgrading them is not a breaking
+/// change.
 const HIDDEN: [&str; 7] =
     ["tokio", "prost", "parking_lot", "toml", "rand", "rand_xoshiro", "rmp_serde"];
 
@@ -100,7 +102,8 @@ fn signatures_are_our_own(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files {
         let seen = users.iter().any(|folder| file.path.starts_with(folder));
-        // The messages of the wire are public for the adapters, hidden, and not covered by any promise.
+        // The wire messages are public only for the adapters. They are hidden and have no stability
+        // guarantee.
         if !seen
             || !file.is_rust()
             || file.is_test()
@@ -112,7 +115,7 @@ fn signatures_are_our_own(files: &[Source]) -> Vec<String> {
         for (line, signature) in file.public_signatures() {
             for name in HIDDEN.iter().copied().chain(borrowed.iter().map(String::as_str)) {
                 if has_word(signature, name) {
-                    found.push(format!("{}:{line}: users would meet {name}", file.path));
+                    found.push(format!("{}:{line}: the public API exposes {name}", file.path));
                 }
             }
         }
@@ -120,9 +123,9 @@ fn signatures_are_our_own(files: &[Source]) -> Vec<String> {
     found
 }
 
-/// The names that a file has brought in from the hidden crates.
+/// Returns the names that a file imports from the [`HIDDEN`] crates.
 fn borrowed_names(file: &Source) -> Vec<String> {
-    // What a function brings in for itself stays in it.
+    // Imports inside a function cannot appear in a signature.
     let inside = |line: &&str| !line.starts_with(' ') || !line.trim_start().starts_with("use ");
     let outside: Vec<&str> = file.product_code().lines().filter(inside).collect();
     let uses = Source::new("x.rs", &outside.join("\n")).uses().into_iter();
@@ -134,10 +137,11 @@ fn borrowed_names(file: &Source) -> Vec<String> {
         .collect()
 }
 
-/// Markers of unfinished work, in pieces, so that this file is not found itself. Clippy finds the macros.
+/// Markers of unfinished work, split so that this file does not match. Clippy checks the macros.
 const MARKERS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
 
-/// Missing features belong into README and `docs/sofajraft.md`, where users see them.
+/// Reports markers of unfinished work. Missing features belong in the README and
+/// `docs/sofajraft.md`, where users see them.
 fn no_work_is_left_open(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files {

@@ -1,4 +1,5 @@
-//! Source files as the checks see them: without comments and texts, cut into uses, functions and signatures.
+//! A minimal Rust scanner for the checks. It blanks comments and literals, and extracts imports,
+//! functions and public signatures.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,23 +10,23 @@ use jraft_tests::sources;
 
 /// A file of the repository.
 pub(crate) struct Source {
-    /// From the root of the repository.
+    /// Relative to the repository root.
     pub(crate) path: String,
     pub(crate) text: String,
-    /// The text of a Rust file with blanks for comments and for what stands in quotes. Lines stay where they are.
+    /// The Rust source with comments and literals replaced by spaces. Line numbers are preserved.
     pub(crate) code: String,
-    /// Where lines begin.
+    /// The byte offset of each line.
     lines: Vec<usize>,
     functions: OnceLock<Vec<Function>>,
 }
 
-/// A function, with its line and the number of its lines.
+/// A function with its first line and its length in lines.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Function {
     pub(crate) name: String,
     pub(crate) line: usize,
     pub(crate) lines: usize,
-    /// Whether it carries `#[test]` or the like.
+    /// Whether it has `#[test]` or a similar attribute.
     pub(crate) is_test: bool,
 }
 
@@ -46,7 +47,7 @@ impl Source {
         self.path.ends_with(".rs")
     }
 
-    /// Whether it is compiled for tests and benchmarks only.
+    /// Returns whether the file is compiled only for tests and benchmarks.
     pub(crate) fn is_test(&self) -> bool {
         let folders = ["/tests/", "/benches/", "/suites/", "/testing/"];
         self.path.starts_with("tests/")
@@ -55,7 +56,7 @@ impl Source {
             || ["tests.rs", "testing.rs"].iter().any(|end| self.path.ends_with(end))
     }
 
-    /// The code before the tests at its end.
+    /// Returns the code that precedes the trailing test module.
     pub(crate) fn product_code(&self) -> &str {
         for (at, cfg) in self.code.match_indices("#[cfg(") {
             let condition = &self.code[at + cfg.len()..];
@@ -76,12 +77,12 @@ impl Source {
         &self.code
     }
 
-    /// Every path that the product code's `use` lines bring in, in full.
+    /// Returns the full path of every import in the non-test code.
     pub(crate) fn uses(&self) -> Vec<String> {
         self.imports().into_iter().map(|(path, _)| path).collect()
     }
 
-    /// The same, and whether others may import it from here.
+    /// Like [`Self::uses`], but also returns whether each path is re-exported.
     pub(crate) fn imports(&self) -> Vec<(String, bool)> {
         let mut all = Vec::new();
         for statement in self.product_code().split(';') {
@@ -94,7 +95,7 @@ impl Source {
         all
     }
 
-    /// The functions with a body.
+    /// Returns the functions that have a body.
     pub(crate) fn functions(&self) -> &[Function] {
         self.functions.get_or_init(|| self.find_functions())
     }
@@ -123,7 +124,7 @@ impl Source {
         found
     }
 
-    /// What users see: the text of each public signature with its line. Of traits and enums, all of it.
+    /// Returns each public signature with its line. Traits and enums include their bodies.
     pub(crate) fn public_signatures(&self) -> Vec<(usize, &str)> {
         let code = self.product_code();
         let mut found = Vec::new();
@@ -136,7 +137,7 @@ impl Source {
             let end = match kind {
                 "trait" | "enum" => body_of(code.as_bytes(), at).map(|end| end - at),
                 "use" => rest.find(';'),
-                // Fields in brackets are private unless they say otherwise, and then they are found by themselves.
+                // Tuple fields are private by default, and `pub` fields are matched separately.
                 "struct" => rest.find(['{', ';', '(']),
                 "fn" | "const" | "async" | "type" | "static" | "mod" => rest.find(['{', ';']),
                 _ => rest.find('\n'),
@@ -146,7 +147,7 @@ impl Source {
         found
     }
 
-    /// The number of the line in which the byte `at` stands, from 1.
+    /// Returns the 1-based number of the line that contains byte `at`.
     pub(crate) fn line_of(&self, at: usize) -> usize {
         self.lines.partition_point(|&begin| begin <= at)
     }
@@ -161,7 +162,7 @@ impl Source {
     }
 }
 
-/// The files of the repository that people write: Rust, Markdown, TOML and scripts. All checks share them.
+/// Returns the repository's Rust, Markdown, TOML and script files. All checks share one copy.
 pub(crate) fn repository() -> &'static [Source] {
     static FILES: LazyLock<Vec<Source>> = LazyLock::new(read_repository);
     &FILES
@@ -180,11 +181,11 @@ fn read_repository() -> Vec<Source> {
     let mut files: Vec<Source> =
         sources::files(&root).into_iter().filter(wanted).map(read).collect();
     files.sort_by(|a, b| a.path.cmp(&b.path));
-    assert!(files.len() > 100, "{} files are not this repository", files.len());
+    assert!(files.len() > 100, "found only {} files; the repository root is wrong", files.len());
     files
 }
 
-/// The identifiers of a text, with their places.
+/// Returns the identifiers in `text` with their byte offsets.
 pub(crate) fn words(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     let bytes = text.as_bytes();
@@ -206,17 +207,17 @@ pub(crate) fn has_word(text: &str, word: &str) -> bool {
 }
 
 fn use_tree(statement: &str) -> Option<(bool, &str)> {
-    // What stands before it in the same statement ends with a brace, an attribute or nothing.
+    // Any preceding text in the statement ends with a brace or an attribute.
     let at = words(statement).find(|(_, word)| *word == "use")?.0;
     let before = statement[..at].trim_end();
     let fresh =
         before.is_empty() || before.ends_with(['}', '{', ']', ')']) || before.ends_with("pub");
-    // `pub`, or `pub(crate)` and the like.
+    // `pub`, or a restricted visibility such as `pub(crate)`.
     let is_public = before.ends_with("pub") || before.ends_with(')');
     fresh.then(|| (is_public, statement[at + 3..].trim()))
 }
 
-/// `a::{b, c::{d, e}}` is `a::b`, `a::c::d`, `a::c::e`.
+/// Expands `a::{b, c::{d, e}}` to `a::b`, `a::c::d` and `a::c::e`.
 fn expand(prefix: &str, tree: &str, all: &mut Vec<String>) {
     let tree = tree.trim();
     let Some(open) = tree.find('{') else {
@@ -244,7 +245,7 @@ fn expand(prefix: &str, tree: &str, all: &mut Vec<String>) {
     expand(&prefix, &inside[from..], all);
 }
 
-/// The place of the brace that ends the body of the item at `from`; none if it has no body.
+/// Returns the offset of the closing brace of the item at `from`, or `None` if it has no body.
 fn body_of(code: &[u8], from: usize) -> Option<usize> {
     let (mut depth, mut around) = (0_usize, 0_isize);
     for (at, byte) in code.iter().enumerate().skip(from) {
@@ -261,7 +262,7 @@ fn body_of(code: &[u8], from: usize) -> Option<usize> {
     None
 }
 
-/// Blanks for comments and for what stands in quotes.
+/// Replaces comments and literals with spaces.
 fn blank(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
@@ -284,7 +285,7 @@ fn blank(text: &str) -> String {
             at = end;
         }
     }
-    String::from_utf8(out).expect("what is kept is cut at ASCII")
+    String::from_utf8(out).expect("blanked ranges start and end at ASCII characters")
 }
 
 fn end_of_line(bytes: &[u8], from: usize) -> usize {
@@ -331,7 +332,7 @@ fn end_of_raw(bytes: &[u8], from: usize) -> usize {
     at.map_or(bytes.len(), |at| inside + at + end.len())
 }
 
-/// A character in quotes; a lifetime ends where it begins.
+/// Returns the end of a character literal. A lifetime is not skipped.
 fn end_of_char(text: &str, from: usize) -> usize {
     let bytes = text.as_bytes();
     if bytes.get(from + 1) == Some(&b'\\') {

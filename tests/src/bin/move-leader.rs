@@ -1,6 +1,6 @@
-//! `move-leader GROUP PEERS TO`: asks the leader, over bolt, to hand over to a follower.
+//! `move-leader GROUP PEERS TO`: requests a leadership transfer over Bolt.
 
-#![allow(clippy::print_stderr, reason = "a program says what is wrong")]
+#![allow(clippy::print_stderr, reason = "a command-line tool reports errors on stderr")]
 
 use std::process::ExitCode;
 

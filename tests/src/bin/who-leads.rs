@@ -1,6 +1,7 @@
-//! `who-leads GROUP PEERS`: asks each peer, over bolt, and prints the leader that a majority names.
+//! `who-leads GROUP PEERS`: queries each peer over Bolt and prints the leader that a majority
+//! reports.
 
-#![allow(clippy::print_stdout, reason = "the answer of a command")]
+#![allow(clippy::print_stdout, reason = "a command-line tool prints its result")]
 
 use std::collections::BTreeMap;
 use std::error::Error;

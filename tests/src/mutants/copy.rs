@@ -1,4 +1,4 @@
-//! A copy of the sources with all bugs planted, each behind its switch, and the programs that are built from it.
+//! Builds a copy of the sources that contains all mutants, each behind a runtime switch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,36 +11,37 @@ use super::{BUGS, Bug, Edit};
 use crate::programs::{cargo_in, root, target};
 use crate::sources::files;
 
-/// The variable that names the bug to switch on, for every program and test of the copy.
+/// The environment variable that selects the active mutant in programs built from the copy.
 pub const SWITCH: &str = "JRAFT_MUTANT";
 
-/// Where the switch is: every package knows this one.
+/// The file that receives the switch function. Every package depends on its crate.
 const SWITCH_FILE: &str = "jraft-core/spi/src/lib.rs";
 
-/// Where warnings are switched off: code with switches has many, and they would hide an error.
+/// The manifest in which warnings are disabled. Mutated code has many, and they would obscure
+/// errors.
 const LINTS_FILE: &str = "Cargo.toml";
 const LINTS: &str = "[workspace.lints.rust]\n";
 
-/// What is built from the copy.
+/// The programs built from the copy.
 #[derive(Debug)]
 pub struct Programs {
     /// The simulator.
     pub sim: PathBuf,
-    /// The suite of the scripts.
+    /// The test binary that runs the simulator scripts.
     pub scripts: PathBuf,
-    /// The tests inside `jraft-core`.
+    /// The unit tests of `jraft-core`.
     pub core: PathBuf,
 }
 
-/// The folder of the copy, beside the folders of the profiles. Its own builds go to `target` in it.
+/// Returns the directory of the copy, next to the profile directories. It has its own `target`.
 pub fn folder() -> PathBuf {
-    target().join("planted")
+    target().join("mutants")
 }
 
-/// Brings the copy up to date and builds it. What has not changed is neither written nor built again.
+/// Updates and builds the copy. Unchanged files are neither rewritten nor recompiled.
 ///
 /// # Errors
-/// The edits that do not fit their files, or what the compiler says.
+/// Returns the edits that do not match their files, or the compiler output.
 pub fn build(bugs: &[Bug]) -> Result<Programs, String> {
     let planted = plant(&root(), bugs)?;
     let folder = folder();
@@ -51,7 +52,7 @@ pub fn build(bugs: &[Bug]) -> Result<Programs, String> {
     let output = cargo_in(&folder, &folder.join("target"), &arguments.concat());
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("the sources do not compile with the bugs of {BUGS}:\n{said}"));
+        return Err(format!("the sources do not compile with the mutants in {BUGS}:\n{said}"));
     }
     let built = String::from_utf8_lossy(&output.stdout);
     let program = |kind: &str, name: &str| {
@@ -65,7 +66,7 @@ pub fn build(bugs: &[Bug]) -> Result<Programs, String> {
     })
 }
 
-/// The program that a line of cargo's tells of, if it is this one.
+/// Returns the executable in a Cargo JSON message, if it matches `kind` and `name`.
 fn executable(line: &str, kind: &str, name: &str) -> Option<PathBuf> {
     let told: Value = serde_json::from_str(line).ok()?;
     let target = &told["target"];
@@ -73,7 +74,7 @@ fn executable(line: &str, kind: &str, name: &str) -> Option<PathBuf> {
     told["executable"].as_str().filter(|_| is_it).map(PathBuf::from)
 }
 
-/// All files below `root`, by their paths from there, with the bugs.
+/// Returns the mutated contents of all files below `root`, keyed by relative path.
 fn plant(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
     let mut edits: BTreeMap<&Path, Vec<(&str, &Edit)>> = BTreeMap::new();
     for bug in bugs {
@@ -109,15 +110,15 @@ fn plant(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<PathBuf, Vec<u8>>, String
     if wrong.is_empty() { Ok(planted) } else { Err(wrong.join("\n")) }
 }
 
-/// The function that every planted bug asks whether it is switched on.
+/// Returns the source of the function that tests whether a mutant is active.
 fn switch(bugs: &[Bug]) -> String {
     let names: Vec<&str> = bugs.iter().map(|bug| bug.name.as_str()).collect();
     format!(
         "
 extern crate self as jraft_spi;
 
-/// Whether this planted bug is switched on.
-pub fn planted(bug: &str) -> bool {{
+/// Returns whether this mutant is active.
+pub fn is_mutant_active(bug: &str) -> bool {{
     static NAME: std::sync::LazyLock<Option<String>> = std::sync::LazyLock::new(|| {{
         // Not `env::var`: the simulator catches nodes that ask for one.
         let (_, name) = std::env::vars().find(|(name, _)| name == {SWITCH:?})?;
@@ -133,7 +134,8 @@ pub fn planted(bug: &str) -> bool {{
     )
 }
 
-/// Writes what is new, and removes what is gone: cargo looks at the times of files.
+/// Writes changed files and removes obsolete ones. Others are untouched, because Cargo compares
+/// modification times.
 fn write(folder: &Path, planted: &BTreeMap<PathBuf, Vec<u8>>) -> std::io::Result<()> {
     fs::create_dir_all(folder)?;
     let old: BTreeSet<PathBuf> = files(folder).into_iter().collect();
@@ -157,7 +159,7 @@ fn write(folder: &Path, planted: &BTreeMap<PathBuf, Vec<u8>>) -> std::io::Result
 mod tests {
     use super::*;
 
-    /// Whether they are found takes minutes to tell. That a change has moved the code around one is told at once.
+    /// Detects stale mutant patterns immediately. Running the mutants takes minutes.
     #[test]
     fn each_bug_fits_the_sources() {
         let text = fs::read_to_string(root().join(BUGS)).unwrap();

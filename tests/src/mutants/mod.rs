@@ -1,37 +1,38 @@
-//! The planted bugs: what `tests/sim/mutants.txt` says of them, and how they get into a copy of the sources.
+//! Mutation testing: parses `tests/sim/mutants.txt` and applies the mutants to a copy of the
+//! sources.
 
 pub mod copy;
 mod weave;
 
 use std::fmt;
 
-/// Where the bugs are described. The file explains its notation.
+/// The file that defines the mutants. It documents its own syntax.
 pub const BUGS: &str = "tests/sim/mutants.txt";
 
-/// A bug that the tests must find.
+/// A mutant: a deliberate bug that the tests must detect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bug {
-    /// `M7`.
+    /// The mutant ID, such as `M7`.
     pub name: String,
-    /// What is wrong.
+    /// A description of the bug.
     pub what: String,
-    /// Each of them must find it.
+    /// The detectors, each of which must detect the mutant.
     pub found_by: Vec<Finder>,
     pub(crate) edits: Vec<Edit>,
 }
 
-/// Something that finds a bug.
+/// A plan, script or test that detects a mutant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finder {
-    /// What it is.
+    /// The kind of detector.
     pub kind: Kind,
-    /// Its name, without folder and ending.
+    /// The name, without directory or extension.
     pub name: String,
-    /// How its complaint begins: with the invariant that breaks.
+    /// The expected prefix of the failure message, usually the violated invariant.
     pub says: String,
 }
 
-/// What can find a bug.
+/// A kind of detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// A plan of `tests/sim/corpus`.
@@ -40,7 +41,7 @@ pub enum Kind {
     Script,
     /// A test of `jraft-core/src/raft/tests`.
     Test,
-    /// The random schedules there.
+    /// The randomized schedule test of the Raft core.
     Schedules,
 }
 
@@ -65,10 +66,10 @@ impl fmt::Display for Finder {
     }
 }
 
-/// Reads a description of bugs.
+/// Parses mutant definitions.
 ///
 /// # Errors
-/// The line that makes no sense.
+/// Returns the first invalid line.
 pub fn parse(text: &str) -> Result<Vec<Bug>, String> {
     let mut bugs: Vec<Bug> = Vec::new();
     for (at, line) in text.lines().enumerate() {
@@ -96,12 +97,12 @@ pub fn parse(text: &str) -> Result<Vec<Bug>, String> {
             }),
             _ => None,
         };
-        known.ok_or_else(|| format!("{BUGS}:{number} makes no sense: {line}"))?;
+        known.ok_or_else(|| format!("{BUGS}:{number}: invalid line: {line}"))?;
     }
     Ok(bugs)
 }
 
-/// `plan early-yes: I-12`.
+/// Parses a detector such as `plan early-vote: I-12`.
 fn parse_finder(text: &str) -> Option<Finder> {
     let (finder, says) = text.split_once(": ").unwrap_or((text, ""));
     let (kind, name) = finder.split_once(' ').unwrap_or((finder, ""));

@@ -1,21 +1,22 @@
-//! Puts planted bugs into the text of a source file, each behind its switch.
+//! Inserts mutants into the text of a source file, each behind a runtime switch.
 
 use std::cmp::Reverse;
 use std::ops::Range;
 
 use super::{BUGS, Edit};
 
-/// A piece of a file, and what a bug makes of it.
+/// A range of a file and the mutant's replacement for it.
 struct Change<'a> {
     place: Range<usize>,
     bug: &'a str,
     wrong: &'a str,
 }
 
-/// The file with a switch at each edit: `if jraft_spi::planted("M7") { wrong } else { right }`.
+/// Returns the source with `if jraft_spi::is_mutant_active("M7") { wrong } else { right }` at each
+/// edit.
 ///
 /// # Errors
-/// The edits that do not fit the file, each with the code that it looks for.
+/// Returns the edits that do not match the file, each with its pattern.
 pub(super) fn weave(source: &str, edits: &[(&str, &Edit)]) -> Result<String, String> {
     let code = dense(source);
     let (mut changes, mut misfits) = (Vec::new(), Vec::new());
@@ -31,17 +32,18 @@ pub(super) fn weave(source: &str, edits: &[(&str, &Edit)]) -> Result<String, Str
     if !misfits.is_empty() {
         return Err(misfits.join("\n"));
     }
-    // What lies inside another change comes behind it.
+    // A nested change sorts after the change that contains it.
     changes.sort_by_key(|change| (change.place.start, Reverse(change.place.end)));
     with_switches(source, 0..source.len(), &changes)
 }
 
-/// The bytes that are not white space, with their places.
+/// Returns the non-whitespace bytes with their offsets.
 fn dense(text: &str) -> Vec<(usize, u8)> {
     text.bytes().enumerate().filter(|(_, byte)| !byte.is_ascii_whitespace()).collect()
 }
 
-/// Finds the code that an edit changes. White space does not count, so that a line may be broken elsewhere.
+/// Locates the code that an edit changes. Whitespace is ignored, so reformatting does not break a
+/// pattern.
 fn locate<'a>(code: &[(usize, u8)], bug: &'a str, edit: &'a Edit) -> Result<Change<'a>, String> {
     let marked = parts(&edit.text);
     let [before, right, wrong, after] =
@@ -58,7 +60,8 @@ fn locate<'a>(code: &[(usize, u8)], bug: &'a str, edit: &'a Edit) -> Result<Chan
         [] => return Err("does not hold this code".to_owned()),
         _ => return Err(format!("holds this code {} times; name more of it", found.len())),
     };
-    // Code is added right behind what stands before it, or in front of the rest if nothing does.
+    // An insertion goes directly after its leading context, or before its trailing context if there
+    // is none.
     let start = match (length, first) {
         (0, 1..) => here[first - 1].0 + 1,
         _ => here[first].0,
@@ -67,7 +70,7 @@ fn locate<'a>(code: &[(usize, u8)], bug: &'a str, edit: &'a Edit) -> Result<Chan
     Ok(Change { place: start..end, bug, wrong: wrong.trim() })
 }
 
-/// The code before the change, the right code, the wrong code, and the code behind them.
+/// Splits an edit into leading context, original code, mutated code and trailing context.
 fn parts(text: &str) -> Option<[&str; 4]> {
     let (before, right, rest) = match text.split_once("[-") {
         Some((before, rest)) => {
@@ -87,7 +90,8 @@ fn parts(text: &str) -> Option<[&str; 4]> {
     is_one.then_some([before, right, wrong, after])
 }
 
-/// The text of `place` with its changes. Several bugs may change the same code, or one a part of what another changes.
+/// Returns the text of `place` with its changes applied. Changes may be identical in range or
+/// nested.
 fn with_switches(
     source: &str,
     place: Range<usize>,
@@ -111,13 +115,14 @@ fn with_switches(
     Ok(text)
 }
 
-/// The code that does one or the other. `right` is `original`, perhaps with the switches of other bugs.
+/// Returns code that selects `wrong` or `right`. `right` is `original` with any switches of other
+/// mutants.
 fn switch(bug: &str, original: &str, right: &str, wrong: &str) -> String {
     let is_preparation = ["let ", "pub"].iter().any(|word| wrong.starts_with(word));
     if original.is_empty() && is_preparation {
         return format!(" {wrong} ");
     }
-    let switch = format!("if jraft_spi::planted({bug:?}) {{ {wrong} }} else {{ {right} }}");
+    let switch = format!("if jraft_spi::is_mutant_active({bug:?}) {{ {wrong} }} else {{ {right} }}");
     let is_statement = original.is_empty() || original.ends_with([';', '}']);
     if is_statement { format!(" {switch} ") } else { format!("({switch})") }
 }
@@ -126,7 +131,7 @@ fn switch(bug: &str, original: &str, right: &str, wrong: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Plants a bug for each text: M1, M2 and so on.
+    /// Applies one mutant per text, named M1, M2 and so on.
     fn planted(source: &str, texts: &[&str]) -> Result<String, String> {
         let edit =
             |text: &&str| Edit { file: "a.rs".to_owned(), line: 7, text: (*text).to_owned() };
@@ -140,17 +145,17 @@ mod tests {
         for (edit, woven) in [
             (
                 "if [-a < b-]{+true+} {",
-                "if (if jraft_spi::planted(\"M1\") { true } else { a < b }) { c(); }",
+                "if (if jraft_spi::is_mutant_active(\"M1\") { true } else { a < b }) { c(); }",
             ),
-            ("[-c();-]", "if a < b {  if jraft_spi::planted(\"M1\") {  } else { c(); }  }"),
+            ("[-c();-]", "if a < b {  if jraft_spi::is_mutant_active(\"M1\") {  } else { c(); }  }"),
             (
                 "c(); {+d();+}",
-                "if a < b { c(); if jraft_spi::planted(\"M1\") { d(); } else {  }  }",
+                "if a < b { c(); if jraft_spi::is_mutant_active(\"M1\") { d(); } else {  }  }",
             ),
             ("{+let d = 1;+} c();", "if a < b {  let d = 1; c(); }"),
             (
                 "b\n  {[-c();-]{+d();+}}",
-                "if a < b {  if jraft_spi::planted(\"M1\") { d(); } else { c(); }  }",
+                "if a < b {  if jraft_spi::is_mutant_active(\"M1\") { d(); } else { c(); }  }",
             ),
         ] {
             assert_eq!(planted("if a < b { c(); }", &[edit]).as_deref(), Ok(woven), "{edit}");
@@ -160,9 +165,9 @@ mod tests {
     #[test]
     fn bugs_may_change_the_same_code_or_a_part_of_it() {
         let woven = planted("x = a + b;", &["[-a + b-]{+1+}", "[-a + b-]{+2+}", "[-a-]{+3+} + b"]);
-        let part = "(if jraft_spi::planted(\"M3\") { 3 } else { a }) + b";
-        let second = format!("(if jraft_spi::planted(\"M2\") {{ 2 }} else {{ {part} }})");
-        let all = format!("x = (if jraft_spi::planted(\"M1\") {{ 1 }} else {{ {second} }});");
+        let part = "(if jraft_spi::is_mutant_active(\"M3\") { 3 } else { a }) + b";
+        let second = format!("(if jraft_spi::is_mutant_active(\"M2\") {{ 2 }} else {{ {part} }})");
+        let all = format!("x = (if jraft_spi::is_mutant_active(\"M1\") {{ 1 }} else {{ {second} }});");
         assert_eq!(woven, Ok(all));
         let wrong = planted("a + b + c", &["[-a + b-]{+1+}", "[-b + c-]{+2+}"]).unwrap_err();
         assert_eq!(wrong, "M1 and M2 overlap: both must mark all of\na + b + c");
