@@ -1,4 +1,4 @@
-//! `jraft-admin` as its users run it, against nodes over TCP and on the disk.
+//! Runs the `jraft-admin` binary against nodes that use TCP and file storage.
 //!
 //! The nodes run in a [`World`], so leadership moves only when a test causes it.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
@@ -21,7 +21,7 @@ struct Admin {
 }
 
 impl Admin {
-    /// The exit status, and what it prints on standard output and error.
+    /// Runs a command and returns its exit code, standard output and standard error.
     fn run(&self, command: &[&str]) -> (i32, String, String) {
         let ended = Command::new(admin())
             .args(["unit", &self.peers])
@@ -33,14 +33,15 @@ impl Admin {
         (ended.status.code().unwrap(), text(ended.stdout), text(ended.stderr))
     }
 
-    /// The lines of a command that is done.
+    /// Runs a command that must succeed, and returns its output lines.
     fn done(&self, command: &[&str]) -> Vec<String> {
         let (exit, out, err) = self.run(command);
         assert_eq!((exit, &err[..]), (0, ""), "{command:?}");
         out.lines().map(str::to_owned).collect()
     }
 
-    /// The voters after a change. Start commands need them.
+    /// Runs a membership change and returns the new voters, which operators need for their start
+    /// commands.
     fn changed(&self, command: &[&str]) -> Vec<String> {
         let (exit, out, err) = self.run(command);
         let voters: Vec<String> = out.lines().map(str::to_owned).collect();
@@ -49,7 +50,7 @@ impl Admin {
         voters
     }
 
-    /// The object that a command prints with `--json`, and its exit status.
+    /// Runs a command with `--json` and returns its exit code and the parsed output.
     fn json(&self, command: &[&str]) -> (i32, Value) {
         let (exit, out, err) = self.run(&[command, &["--json"]].concat());
         assert_eq!(err, "", "{command:?}");
@@ -57,7 +58,7 @@ impl Admin {
     }
 }
 
-/// A node that waits to be added.
+/// Starts a node that waits to be added to a group.
 fn newcomer(world: &World, me: &str, folder: &tempfile::TempDir) -> RaftGroupService {
     cluster::start(world, "unit", me, "", &folder.path().join("new"), &cluster::options(1000))
         .unwrap()
@@ -96,7 +97,7 @@ fn members_and_leadership_are_administered_from_the_command_line() {
     assert!(exit == 1 && err.contains("lowers its failure tolerance from 1 to 0"), "{err}");
     assert_eq!(admin.done(&["peers"]), peers);
 
-    // One of the first three gives way to the new one, and once more after that is done.
+    // Replace one of the original members with the new one, then repeat the completed command.
     let old = cluster.await_leader();
     let others = || peers.iter().filter(|peer| *peer != cluster.address(old)).cloned();
     let after: Vec<String> = others().chain([new.clone()]).collect();
@@ -130,7 +131,7 @@ fn members_and_leadership_are_administered_from_the_command_line() {
 fn the_status_names_members_whose_state_machines_have_halted() {
     let cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
-    // No number.
+    // A command that does not decode as a number.
     let command = cluster.node(cluster.await_leader()).propose::<usize>(vec![7]);
     block_on(command).unwrap_err();
     let all = || cluster.status().iter().all(|status| status.halted.is_some());
@@ -145,7 +146,7 @@ fn the_status_names_members_whose_state_machines_have_halted() {
     cluster.shutdown();
 }
 
-/// A replicated number, in a program of this version.
+/// A replicated number with the given application version.
 #[derive(Default, Serialize, Deserialize)]
 struct Number<const VERSION: u32>(u64);
 
@@ -219,13 +220,14 @@ fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
         admin.run(&["promote", &nobody]).2.contains("must be running and following the leader")
     );
     admin.done(&["remove-learner", &nobody]);
-    // Its state machine has no snapshots.
+    // The state machine does not support snapshots.
     assert_eq!(admin.run(&["snapshot", cluster.address(0)]).0, 1);
-    // A change that waits for its new voter.
+    // This change blocks while it waits for the new voter.
     let (exit, _, err) = admin.run(&["add", &nobody, "--wait", "1"]);
     assert!(exit == 3 && err.starts_with("outcome unknown: "), "{exit} {err}");
 
-    // Two are lost for ever. The third goes on alone, if somebody confirms that, and if they are really lost.
+    // Two members are permanently lost. The third may continue alone, but only with confirmation
+    // and only if the group has no leader.
     let survivor = cluster.address(0).to_owned();
     let alone = Admin { peers: survivor.clone() };
     let (exit, _, err) = alone.run(&["reset-peers", &survivor, "--yes"]);
@@ -286,7 +288,7 @@ fn two_groups_of_one_name_are_told_apart() {
     let (exit, why, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
     assert_eq!((exit, why.matches(": it belongs to another group").count()), (1, 3), "{why}");
 
-    // One that has the address of a member, and no leader.
+    // A node of another group that has a member's address and no leader.
     let [cluster, mut other] = twins;
     other.stop(1);
     other.stop(2);
@@ -316,7 +318,7 @@ fn a_member_that_needs_help_is_named_and_tells_scripts() {
     cluster.shutdown();
 }
 
-/// A member that hangs: the kernel takes connections for it, and nobody answers.
+/// Simulates a hung member: the kernel accepts connections, but nothing responds.
 fn hang(cluster: &mut TestCluster, at: usize) -> TcpListener {
     cluster.stop(at);
     TcpListener::bind(cluster.address(at)).unwrap()
@@ -363,7 +365,7 @@ fn the_tool_tells_why_the_leader_changed() {
     assert!(exit == 0 && text.contains("127.0.0.1 requested a leadership transfer to"), "{text}");
     assert!(text.contains("What to do: see `transfer` in docs/operations.md"), "{text}");
 
-    // From files, of which one was written while the power went.
+    // Read the records from files, one of which was truncated by a power failure.
     let (_, all) = admin.json(&["why", "--timeline"]);
     let lines: Vec<String> =
         all["records"].as_array().unwrap().iter().map(Value::to_string).collect();
@@ -386,7 +388,7 @@ fn the_tool_tells_why_the_leader_changed() {
     assert!(exit == 3 && text.contains("the cause is unknown; b:1 provided no records"), "{text}");
     assert_eq!(why("").0, 1);
 
-    // The successor knows why the old leader has handed over, also when that is gone.
+    // The successor knows the reason for the transfer, even after the old leader has stopped.
     cluster.stop(old);
     let (exit, text, _) = admin.run(&["why"]);
     assert!(exit == 1 && text.contains("it was asked to transfer leadership to"), "{text}");

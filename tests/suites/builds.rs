@@ -268,7 +268,7 @@ fn a_service_gets_a_new_command_under_load_and_its_clients_notice_nothing() {
     for process in &mut members.processes {
         assert!(process.try_wait().unwrap().is_none(), "a member exited");
     }
-    until("`status` finds no trouble", LONGEST, || members.admin(&["status"]).0);
+    until("`status` reports a healthy group", LONGEST, || members.admin(&["status"]).0);
 }
 
 #[test]

@@ -126,7 +126,7 @@ fn every_planted_bug_is_found() {
         }
     }
     record(&table);
-    assert!(survivors.is_empty(), "planted bugs survive:\n{}", survivors.join("\n"));
+    assert!(survivors.is_empty(), "surviving mutants:\n{}", survivors.join("\n"));
     assert!(bugs.iter().all(|bug| !bug.found_by.is_empty()), "a mutant has no detector");
 }
 
