@@ -27,13 +27,13 @@ impl History {
 }
 
 /// A state machine that records each number and replies with the count.
-struct Keep {
+struct Recorder {
     history: History,
     /// False if the options disable snapshots.
     has_snapshots: bool,
 }
 
-impl StateMachine for Keep {
+impl StateMachine for Recorder {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
             let mut numbers = self.history.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -91,7 +91,7 @@ pub fn start_on(
     let builder = builder.options(options.clone());
     let builder = if peers.is_empty() { builder } else { builder.initial_conf(peers) };
     let has_snapshots = options.snapshot_interval_secs > 0;
-    let machine = Keep { history: history.clone(), has_snapshots };
+    let machine = Recorder { history: history.clone(), has_snapshots };
     Ok((world.block_on(builder.start(machine))?, history))
 }
 

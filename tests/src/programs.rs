@@ -12,7 +12,7 @@ use jraft_example::cluster::free_ports;
 use crate::until;
 
 /// Timeout for any wait on a process.
-const LONGEST: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Builds a program as its users would, and returns its path.
 ///
@@ -144,7 +144,7 @@ impl Server {
     /// Waits for the process to exit. Returns its exit code (`None` if killed by a signal) and its
     /// standard output and error.
     pub fn end(&mut self) -> (Option<i32>, String) {
-        until("the process exits", LONGEST, || self.child.try_wait().unwrap().is_some());
+        until("the process exits", TIMEOUT, || self.child.try_wait().unwrap().is_some());
         let mut said = String::new();
         self.out.read_to_string(&mut said).unwrap();
         if let Some(mut err) = self.child.stderr.take() {

@@ -15,7 +15,7 @@ use tokio_util::codec::{Decoder, Encoder};
 use crate::world::World;
 
 /// Timeout for a response.
-const LONGEST: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait before concluding that there is no response.
 const SILENCE: Duration = Duration::from_millis(300);
 
@@ -55,7 +55,7 @@ impl Raw {
 
     /// Waits for a frame or for the connection to close.
     pub fn answer(&mut self) -> Answer {
-        self.answer_within(LONGEST)
+        self.answer_within(TIMEOUT)
     }
 
     /// Waits briefly, for cases in which no response is expected.

@@ -30,7 +30,7 @@ const ADMIN: &str = "admin.corp.test";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[test]
-fn every_request_is_allowed_exactly_as_security_md_says() {
+fn access_control_matches_security_md() {
     run(|world| async move {
         let (_node, transport) = world.start(0, 1, &NAMES).await;
         let classes = Class::ALL.iter().filter(|class| class.name().ends_with("Request"));

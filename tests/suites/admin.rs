@@ -192,7 +192,7 @@ fn the_status_shows_the_versions_of_members_while_they_differ() {
 
 #[test]
 #[ignore = "builds the tool"]
-fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
+fn failed_commands_report_a_reason_and_distinct_exit_code() {
     let mut options = cluster::options(1000);
     options.snapshot_interval_secs = 0;
     let mut cluster = TestCluster::start("unit", &options);
@@ -264,7 +264,7 @@ fn what_is_not_done_ends_with_a_reason_and_a_status_of_its_own() {
 
 #[test]
 #[ignore = "builds the tool"]
-fn a_typo_in_the_name_of_a_group_is_told() {
+fn misspelled_group_name_is_reported() {
     let cluster = TestCluster::start("units", &cluster::options(1000));
     let admin = Admin { peers: cluster.address(0).to_owned() };
     let (exit, out, _) = admin.run(&["status"]);
@@ -275,7 +275,7 @@ fn a_typo_in_the_name_of_a_group_is_told() {
 
 #[test]
 #[ignore = "builds the tool"]
-fn two_groups_of_one_name_are_told_apart() {
+fn groups_with_the_same_name_are_distinguished() {
     let twins = [(); 2].map(|()| TestCluster::start("unit", &cluster::options(1000)));
     let peers = twins.each_ref().map(|cluster| {
         cluster.await_leader();
@@ -304,7 +304,7 @@ fn two_groups_of_one_name_are_told_apart() {
 
 #[test]
 #[ignore = "builds the tool"]
-fn a_member_that_needs_help_is_named_and_tells_scripts() {
+fn unhealthy_member_is_reported_in_output_and_exit_code() {
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
     let all_follow = || cluster.status().iter().all(|status| status.leader.is_some());
@@ -354,7 +354,7 @@ fn commands_work_while_members_hang_and_name_them() {
 
 #[test]
 #[ignore = "builds the tool"]
-fn the_tool_tells_why_the_leader_changed() {
+fn admin_tool_explains_leader_changes() {
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
     let old = cluster.await_leader();

@@ -16,7 +16,7 @@ use jraft_tests::{record, until, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
-const LONGEST: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The source edits of the new version, which adds a command that seizes a lock from its owner.
 const UPGRADE: [(&str, &str); 5] = [
@@ -123,7 +123,7 @@ impl Members {
     /// Waits until member `at` responds.
     fn answers(&self, at: usize) {
         let is_free = Some((200, "free".to_owned()));
-        until("it answers", LONGEST, || ask(&self.doors[at], "GET /free/nothing", "") == is_free);
+        until("it answers", TIMEOUT, || ask(&self.doors[at], "GET /free/nothing", "") == is_free);
     }
 
     /// Runs `jraft-admin` and returns whether it succeeded, and its output.
@@ -171,7 +171,7 @@ impl Drop for End<'_> {
 
 /// The statistics of one client.
 #[derive(Default)]
-struct Seen {
+struct ClientStats {
     answered: usize,
     slowest: Duration,
     /// How often a member did not respond and the client tried the next one.
@@ -181,8 +181,8 @@ struct Seen {
 
 /// Acquires one lock repeatedly, rotating through the members. The lock is uncontended, so its
 /// token must not change.
-fn client(number: usize, doors: &[String; 3], stop: &AtomicBool, served: &AtomicUsize) -> Seen {
-    let (mut seen, mut token) = (Seen::default(), None);
+fn client(number: usize, doors: &[String; 3], stop: &AtomicBool, served: &AtomicUsize) -> ClientStats {
+    let (mut seen, mut token) = (ClientStats::default(), None);
     let mut at = number;
     while !stop.load(Ordering::Relaxed) {
         let begun = Instant::now();
@@ -221,7 +221,7 @@ fn new_key(client: usize, number: usize) -> String {
 fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
     let serve_more = || {
         let goal = served.load(Ordering::Relaxed) + 100;
-        until("100 more requests are served", LONGEST, || served.load(Ordering::Relaxed) >= goal);
+        until("100 more requests are served", TIMEOUT, || served.load(Ordering::Relaxed) >= goal);
     };
     let seize = |members: &Members, at: usize| {
         ask(&members.doors[at], "PUT /seize/nothing/all", "").unwrap()
@@ -231,19 +231,19 @@ fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
         members.replace(at, new);
         if at < 2 {
             let me = members.peers[at].clone();
-            until("it leads", LONGEST, || members.admin(&["transfer", &me]).0);
+            until("it leads", TIMEOUT, || members.admin(&["transfer", &me]).0);
             let (code, why) = seize(members, at);
             let text = "the command needs version 2; 127.0.0.1:";
             assert!(code == 400 && why.contains(text) && why.contains(" first"), "{code} {why}");
         }
     }
-    until("it is taken", LONGEST, || seize(members, 0) == (200, "None".to_owned()));
+    until("it is taken", TIMEOUT, || seize(members, 0) == (200, "None".to_owned()));
     serve_more();
 }
 
 #[test]
 #[ignore = "builds an example twice, and runs it for some seconds"]
-fn a_service_gets_a_new_command_under_load_and_its_clients_notice_nothing() {
+fn rolling_upgrade_adds_a_command_without_client_errors() {
     let folder = tempfile::tempdir().unwrap();
     let [old, new] = build(folder.path(), &UPGRADE);
     let mut members = Members::start(folder, [&old; 3]);
@@ -268,12 +268,12 @@ fn a_service_gets_a_new_command_under_load_and_its_clients_notice_nothing() {
     for process in &mut members.processes {
         assert!(process.try_wait().unwrap().is_none(), "a member exited");
     }
-    until("`status` reports a healthy group", LONGEST, || members.admin(&["status"]).0);
+    until("`status` reports a healthy group", TIMEOUT, || members.admin(&["status"]).0);
 }
 
 #[test]
 #[ignore = "builds an example twice"]
-fn a_member_whose_apply_reads_the_clock_is_named() {
+fn nondeterministic_member_is_identified() {
     let folder = tempfile::tempdir().unwrap();
     let [right, wrong] = build(folder.path(), &CLOCK);
     // Exclude the build time of the tool from the measurement.

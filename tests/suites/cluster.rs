@@ -13,14 +13,14 @@ use jraft_core::{AdminError, NodeOptions, Outcome, ProposeError, Rejection, Task
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::world::World;
 
-const LONGEST: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn quick() -> NodeOptions {
     cluster::options(1000)
 }
 
 #[test]
-fn t_node_1_init_shutdown() {
+fn node_starts_and_shuts_down() {
     let world = World::with_virtual_time();
     let folder = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
@@ -38,7 +38,7 @@ fn t_node_1_init_shutdown() {
 }
 
 #[test]
-fn t_node_2_node_task_overload() {
+fn overloaded_node_completes_every_task() {
     let world = World::with_virtual_time();
     let folder = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
@@ -74,7 +74,7 @@ fn t_node_2_node_task_overload() {
 }
 
 #[test]
-fn t_node_4_and_58_single_node() {
+fn single_node_group_commits() {
     let world = World::with_virtual_time();
     let folder = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
@@ -90,7 +90,7 @@ fn t_node_4_and_58_single_node() {
 }
 
 #[test]
-fn t_node_5_no_leader() {
+fn node_without_quorum_has_no_leader() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::empty_in(&world, "unit");
     cluster.start_one(0, &quick());
@@ -105,7 +105,7 @@ fn t_node_5_no_leader() {
 }
 
 #[test]
-fn t_node_7_vote_timedout_step_down() {
+fn isolated_leader_steps_down_and_keeps_its_term() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &quick());
     cluster.add(1);
@@ -126,7 +126,7 @@ fn t_node_7_vote_timedout_step_down() {
 }
 
 #[test]
-fn t_node_9_triple_nodes() {
+fn three_nodes_replicate_tasks() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &quick());
     cluster.reach(1);
@@ -150,7 +150,7 @@ fn t_node_9_triple_nodes() {
 }
 
 #[test]
-fn t_node_11_triple_nodes_with_soft_mem_limit() {
+fn three_nodes_replicate_with_soft_memory_limit() {
     let world = World::with_virtual_time();
     let mut options = quick();
     options.raft.max_logs_in_memory_bytes = 100;
@@ -164,7 +164,7 @@ fn t_node_11_triple_nodes_with_soft_mem_limit() {
 }
 
 #[test]
-fn t_node_23_checksum() {
+fn group_replicates_with_checksums() {
     let world = World::with_virtual_time();
     let with = |on: bool| {
         let mut options = quick();
@@ -183,7 +183,7 @@ fn t_node_23_checksum() {
 }
 
 #[test]
-fn t_node_30_leader_fail() {
+fn group_survives_leader_failure() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &quick());
     (0..10).for_each(|number| cluster.add(number));
@@ -199,7 +199,7 @@ fn t_node_30_leader_fail() {
 }
 
 #[test]
-fn t_node_45_leader_should_not_change() {
+fn leader_remains_stable() {
     let world = World::with_virtual_time();
     let cluster = TestCluster::start_in(&world, "unit", &quick());
     cluster.reach(1);
@@ -211,7 +211,7 @@ fn t_node_45_leader_should_not_change() {
 }
 
 #[test]
-fn t_node_46_recover_follower() {
+fn restarted_follower_recovers() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &quick());
     let follower = (cluster.await_leader() + 1) % 3;
@@ -225,7 +225,7 @@ fn t_node_46_recover_follower() {
 /// Proposals continue while each member restarts in turn. The leader transfers leadership before it
 /// stops.
 #[test]
-fn t_node_51_a_rolling_restart_refuses_nothing_for_long() {
+fn group_stays_available_during_rolling_restart() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &quick());
     for round in 0..3_i64 {
@@ -259,7 +259,7 @@ fn a_member_that_has_just_restarted_takes_over_leadership() {
     cluster.start_one(next, &quick());
     cluster.add(1);
     let peer = cluster.node(next).id().clone();
-    let transfer = cluster.node(old).transfer_leadership(Some(peer.clone()), LONGEST);
+    let transfer = cluster.node(old).transfer_leadership(Some(peer.clone()), TIMEOUT);
     assert_eq!(world.block_on(transfer).unwrap(), peer);
     cluster.agree();
     cluster.shutdown();
@@ -299,7 +299,7 @@ fn members_that_hang_delay_an_admin_client_by_two_seconds_at_most() {
 }
 
 #[test]
-fn t_node_47_leadership_moves_to_whom_it_is_asked_for() {
+fn leadership_transfers_to_the_requested_peer() {
     let world = World::with_virtual_time();
     let cluster = TestCluster::start_in(&world, "unit", &quick());
     let group = cluster.group().parse().unwrap();
@@ -311,19 +311,19 @@ fn t_node_47_leadership_moves_to_whom_it_is_asked_for() {
         world.block_on(cli.transfer_leader(&group, &conf, Some(&peer))).unwrap();
         assert!(cluster.node(to).is_leader());
         let back = cluster.node(old).id().clone();
-        let asked = cluster.node(to).transfer_leadership(Some(back.clone()), LONGEST);
+        let asked = cluster.node(to).transfer_leadership(Some(back.clone()), TIMEOUT);
         assert_eq!(world.block_on(asked).unwrap(), back);
     }
-    let stranger = "127.0.0.1:1".parse().unwrap();
+    let outsider = "127.0.0.1:1".parse().unwrap();
     let leader = cluster.node(cluster.await_leader());
-    let refused = world.block_on(leader.transfer_leadership(Some(stranger), LONGEST)).unwrap_err();
+    let refused = world.block_on(leader.transfer_leadership(Some(outsider), TIMEOUT)).unwrap_err();
     assert!(matches!(refused, AdminError::Rejected(Rejection::Invalid(_))), "{refused}");
     cluster.shutdown();
 }
 
 /// The records are written to a file, so the cause can be diagnosed after the process exits.
 #[test]
-fn a_leader_that_falls_keeps_what_it_remembers() {
+fn leader_saves_its_records_on_step_down() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &quick());
     let leader = cluster.await_leader();

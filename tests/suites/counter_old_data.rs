@@ -67,7 +67,7 @@ fn an_old_addition_halts_the_counter() {
 
 #[test]
 #[ignore = "takes some seconds"]
-fn an_old_snapshot_is_refused_at_the_start() {
+fn old_snapshot_is_rejected_at_startup() {
     for value in [0, 5, 300, i64::MAX, -1, i64::MIN] {
         let (world, folder) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
         world.block_on(leave(&world, folder.path(), value, true));

@@ -19,17 +19,17 @@ use jraft_tests::world::World;
 
 /// A network whose other members grant every pre-vote and reject every vote.
 #[derive(Default)]
-struct Tease {
-    asked: Mutex<Vec<Asked>>,
+struct PreVoteOnlyPeers {
+    asked: Mutex<Vec<SentRequest>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
+enum SentRequest {
     Whether,
     ToVote(Term),
 }
 
-struct Factory(Arc<Tease>);
+struct Factory(Arc<PreVoteOnlyPeers>);
 
 impl RaftRpcFactory for Factory {
     fn client(&self) -> Arc<dyn RaftClientService> {
@@ -59,7 +59,7 @@ impl RpcListener for Port {
     }
 }
 
-impl RaftClientService for Tease {
+impl RaftClientService for PreVoteOnlyPeers {
     fn call(
         &self,
         to: &Endpoint,
@@ -68,7 +68,7 @@ impl RaftClientService for Tease {
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
         let answer = match request {
             RaftRequest::RequestVote(vote) => {
-                let what = if vote.pre_vote { Asked::Whether } else { Asked::ToVote(vote.term) };
+                let what = if vote.pre_vote { SentRequest::Whether } else { SentRequest::ToVote(vote.term) };
                 let mut asked = self.asked.lock().unwrap();
                 // Both peers receive the same requests, so recording one of them is enough.
                 if to.port() == 2 {
@@ -102,18 +102,18 @@ impl RaftClientService for Tease {
 }
 
 /// Returns the requests that a server sends, up to its third vote request.
-fn asked_by_a_server(set: &[&str]) -> Vec<Asked> {
+fn vote_requests_sent(set: &[&str]) -> Vec<SentRequest> {
     let world = World::with_virtual_time();
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().to_str().unwrap();
     let line = [&["counter-server", data, "counter", "a:1", "a:1,b:2,c:3"], set].concat();
     let args = ServerArgs::parse_from(line);
     let options = args.settings.apply_to(NodeOptions::default()).unwrap();
-    let tease = Arc::new(Tease::default());
+    let tease = Arc::new(PreVoteOnlyPeers::default());
     let builder = server::builder(&args, options, &world.runtime().build().unwrap())
         .rpc(Arc::new(Factory(Arc::clone(&tease))));
     let service = world.block_on(builder.start_app(Counter::default())).unwrap();
-    let votes = |asked: &[Asked]| asked.iter().filter(|asked| **asked != Asked::Whether).count();
+    let votes = |asked: &[SentRequest]| asked.iter().filter(|asked| **asked != SentRequest::Whether).count();
     world.until("three votes", || votes(&tease.asked.lock().unwrap()) >= 3);
     world.block_on(service.shutdown());
     tease.asked.lock().unwrap().clone()
@@ -122,18 +122,18 @@ fn asked_by_a_server(set: &[&str]) -> Vec<Asked> {
 const QUICK: [&str; 4] = ["--set", "election_timeout_ms=100", "--set", "max_election_delay_ms=50"];
 
 #[test]
-fn by_default_a_lost_vote_leads_back_to_asking_whether() {
-    let asked = asked_by_a_server(&QUICK);
-    let in_a_row = asked.windows(2).any(|two| !two.contains(&Asked::Whether));
+fn lost_election_returns_to_pre_vote_by_default() {
+    let asked = vote_requests_sent(&QUICK);
+    let in_a_row = asked.windows(2).any(|two| !two.contains(&SentRequest::Whether));
     assert!(!in_a_row, "{asked:?}");
 }
 
 #[test]
-fn told_not_to_step_down_it_votes_again_at_once_in_the_next_term() {
+fn lost_election_skips_pre_vote_if_step_down_is_disabled() {
     let set = [&QUICK[..], &["--set", "step_down_when_vote_timedout=false"]].concat();
-    let asked = asked_by_a_server(&set);
-    let first = asked.iter().position(|asked| *asked != Asked::Whether).unwrap();
-    let Asked::ToVote(term) = asked[first] else { unreachable!() };
-    let next = [Asked::ToVote(term), Asked::ToVote(term.next()), Asked::ToVote(term.next().next())];
+    let asked = vote_requests_sent(&set);
+    let first = asked.iter().position(|asked| *asked != SentRequest::Whether).unwrap();
+    let SentRequest::ToVote(term) = asked[first] else { unreachable!() };
+    let next = [SentRequest::ToVote(term), SentRequest::ToVote(term.next()), SentRequest::ToVote(term.next().next())];
     assert_eq!(asked[first..first + 3], next, "{asked:?}");
 }

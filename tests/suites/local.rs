@@ -35,7 +35,7 @@ fn check_kill_loop(victim: &str, rounds: &str) {
 
 #[test]
 #[ignore = "builds the programs again, and kills them for minutes"]
-fn kills_lose_nothing_and_double_nothing() {
+fn kills_neither_lose_nor_duplicate_commands() {
     let rounds = setting("JRAFT_KILL_ROUNDS").unwrap_or_else(|| "10".to_owned());
     check_kill_loop("--leader", &rounds);
     check_kill_loop("--random", &rounds);
@@ -47,7 +47,7 @@ fn kills_lose_nothing_and_double_nothing() {
 /// The simulator scripts check the failover duration.
 #[test]
 #[ignore = "kills processes for half a minute"]
-fn callers_notice_no_error_when_the_leader_dies_or_hangs() {
+fn clients_see_no_error_when_the_leader_crashes_or_hangs() {
     for arguments in [&["--rounds", "5"][..], &["--rounds", "2", "--stop-ms", "2500"]] {
         let output = run("fail-over", arguments);
         let (out, err) =
@@ -132,7 +132,7 @@ fn killed_with_three(start: impl Fn() -> Server, me: &str, folder: &Path) -> std
 
 #[test]
 #[ignore = "builds the programs again, and kills them for minutes"]
-fn a_log_without_its_metadata_is_refused() {
+fn log_without_metadata_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let [me] = free_addresses();
     let start = || Server::start(folder.path(), &me, &me, &[]);
@@ -151,7 +151,7 @@ fn a_log_without_its_metadata_is_refused() {
 
 #[test]
 #[ignore = "builds the programs again, and kills them for minutes"]
-fn damaged_metadata_is_refused() {
+fn corrupt_metadata_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let [me] = free_addresses();
     let start = || Server::start(folder.path(), &me, &me, &[]);
@@ -208,7 +208,7 @@ fn collected(listener: &TcpListener) -> String {
 
 #[test]
 #[ignore = "builds an example with packages that nothing else needs"]
-fn an_opentelemetry_collector_gets_the_lines_of_a_node_and_of_its_program() {
+fn opentelemetry_collector_receives_node_and_application_logs() {
     let built = cargo(&["build", "-p", "jraft-example", "--features", "otel", "--example", "otel"]);
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };

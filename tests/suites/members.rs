@@ -13,7 +13,7 @@ use jraft_tests::cluster::{self, History, TestCluster};
 use jraft_tests::world::World;
 
 /// `N` members, whose nodes may be stopped.
-struct Crowd<const N: usize> {
+struct TestGroup<const N: usize> {
     addresses: [String; N],
     running: Vec<Option<(RaftGroupService, History)>>,
     options: NodeOptions,
@@ -23,7 +23,7 @@ struct Crowd<const N: usize> {
     added: Vec<i64>,
 }
 
-impl<const N: usize> Crowd<N> {
+impl<const N: usize> TestGroup<N> {
     /// Starts a single-node group. The other nodes start without a configuration and wait to be
     /// added.
     fn start() -> Self {
@@ -122,7 +122,7 @@ impl<const N: usize> Crowd<N> {
 /// SOFAJRaft tests this with replicator listeners, which have no equivalent here.
 #[test]
 fn the_leader_alone_replicates_to_both_others() {
-    let crowd = Crowd::<3>::start();
+    let crowd = TestGroup::<3>::start();
     crowd.change(&ConfigurationChange::set_peers(crowd.conf(&[0, 1, 2]).peers().to_vec()));
     crowd.world.until("both others answer", || crowd.alive() == [3, 0]);
     let replicates = |at: &usize| crowd.node(*at).list_members(true).is_ok();
@@ -130,8 +130,8 @@ fn the_leader_alone_replicates_to_both_others() {
 }
 
 #[test]
-fn t_node_12_reset_learners() {
-    let mut crowd = Crowd::<6>::start();
+fn learners_can_be_reset() {
+    let mut crowd = TestGroup::<6>::start();
     let learners = crowd.conf(&[3, 4, 5]).peers().to_vec();
     crowd.change(&ConfigurationChange::set_peers(crowd.conf(&[0, 1, 2]).peers().to_vec()));
     crowd.change(&ConfigurationChange::set_learners(learners));
@@ -152,8 +152,8 @@ fn t_node_12_reset_learners() {
 }
 
 #[test]
-fn t_node_13_triple_nodes_with_static_learners() {
-    let mut crowd = Crowd::<4>::empty(cluster::options(1000));
+fn static_learner_joins_three_voters() {
+    let mut crowd = TestGroup::<4>::empty(cluster::options(1000));
     let conf = Configuration::new(crowd.conf(&[0, 1, 2]).peers().to_vec(), vec![crowd.peer(3)]);
     (0..3).for_each(|at| crowd.run(at, &conf.to_string()));
     crowd.add(0..10);
@@ -165,8 +165,8 @@ fn t_node_13_triple_nodes_with_static_learners() {
 }
 
 #[test]
-fn t_node_14_triple_nodes_with_learners() {
-    let mut crowd = Crowd::<5>::start();
+fn learners_replicate_but_do_not_form_a_quorum() {
+    let mut crowd = TestGroup::<5>::start();
     crowd.change(&ConfigurationChange::set_peers(crowd.conf(&[0, 1, 2]).peers().to_vec()));
     crowd.add(0..10);
     for learner in [3, 4] {
@@ -189,8 +189,8 @@ fn t_node_14_triple_nodes_with_learners() {
 }
 
 #[test]
-fn t_node_21_remove_leader_with_priority() {
-    let mut crowd = Crowd::<3>::empty(cluster::options(1000));
+fn removing_the_leader_lowers_the_target_priority() {
+    let mut crowd = TestGroup::<3>::empty(cluster::options(1000));
     let [a, b, c] = &crowd.addresses;
     let conf = format!("{a}::100,{b}::60,{c}::10");
     (0..3).for_each(|at| crowd.run(at, &conf));
@@ -204,8 +204,8 @@ fn t_node_21_remove_leader_with_priority() {
 }
 
 #[test]
-fn t_node_31_join_nodes_and_33_remove_leader() {
-    let mut crowd = Crowd::<3>::start();
+fn nodes_join_and_the_leader_is_removed() {
+    let mut crowd = TestGroup::<3>::start();
     crowd.add(0..10);
     crowd.change(&ConfigurationChange::add_peers([crowd.peer(1)]));
     crowd.change(&ConfigurationChange::add_peers([crowd.peer(2)]));
@@ -222,8 +222,8 @@ fn t_node_31_join_nodes_and_33_remove_leader() {
 }
 
 #[test]
-fn t_node_32_remove_follower_wipe_it_and_add_it_again() {
-    let mut crowd = Crowd::<3>::start();
+fn removed_follower_rejoins_after_wipe() {
+    let mut crowd = TestGroup::<3>::start();
     crowd.change(&ConfigurationChange::set_peers(crowd.conf(&[0, 1, 2]).peers().to_vec()));
     crowd.add(0..10);
     let lost = (0..3).find(|&at| !crowd.node(at).is_leader()).unwrap();
@@ -237,8 +237,8 @@ fn t_node_32_remove_follower_wipe_it_and_add_it_again() {
 }
 
 #[test]
-fn t_node_34_pre_vote_a_removed_member_raises_no_term() {
-    let crowd = Crowd::<3>::start();
+fn removed_member_does_not_increase_the_term() {
+    let crowd = TestGroup::<3>::start();
     crowd.change(&ConfigurationChange::set_peers(crowd.conf(&[0, 1, 2]).peers().to_vec()));
     let (leader, term) = (crowd.leader(), crowd.leader().status().term);
     let other = (0..3).map(|at| crowd.peer(at)).find(|peer| peer != leader.id()).unwrap();
@@ -249,8 +249,8 @@ fn t_node_34_pre_vote_a_removed_member_raises_no_term() {
 }
 
 #[test]
-fn t_node_35_set_peer_1() {
-    let mut crowd = Crowd::<1>::empty(cluster::options(1000));
+fn reset_peers_bootstraps_an_unconfigured_node() {
+    let mut crowd = TestGroup::<1>::empty(cluster::options(1000));
     crowd.run(0, "");
     crowd.world.wait(Duration::from_millis(1500));
     assert_eq!(crowd.node(0).status().role, Role::Follower, "it waits to be added");
@@ -259,8 +259,8 @@ fn t_node_35_set_peer_1() {
 }
 
 #[test]
-fn t_node_59_change_peers_hops_from_node_to_node() {
-    let mut crowd = Crowd::<4>::start();
+fn change_peers_moves_the_group_between_nodes() {
+    let mut crowd = TestGroup::<4>::start();
     for next in 1..4 {
         crowd.add(next..next + 1);
         let next = next as usize;
@@ -271,8 +271,8 @@ fn t_node_59_change_peers_hops_from_node_to_node() {
 }
 
 #[test]
-fn t_node_63_and_64_change_peers_at_random_under_load() {
-    let crowd = Crowd::<5>::start();
+fn random_membership_changes_under_load() {
+    let crowd = TestGroup::<5>::start();
     let acked = Arc::new(AtomicU64::new(0));
     let mut chance = SeededRng::new(7).stream("members");
     let random = (0..25).map(|_| (0..5).filter(|_| chance() % 6 > 1).collect::<Vec<usize>>());
@@ -304,7 +304,7 @@ fn t_node_63_and_64_change_peers_at_random_under_load() {
 
 #[test]
 fn a_node_outside_of_its_own_group_does_not_start() {
-    let crowd = Crowd::<2>::empty(NodeOptions::default());
+    let crowd = TestGroup::<2>::empty(NodeOptions::default());
     let [me, other] = &crowd.addresses;
     let started =
         cluster::start(&crowd.world, "crowd", me, other, crowd.folder.path(), &crowd.options);
@@ -315,7 +315,7 @@ fn a_node_outside_of_its_own_group_does_not_start() {
 /// Models a rolling restart without persistent volumes, in which each member starts with an empty
 /// disk.
 #[test]
-fn three_members_lose_their_disks_one_after_the_other_and_nothing_is_lost() {
+fn rolling_disk_loss_preserves_all_data() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &cluster::options(1000));
     for at in [0, 1, 2, 0] {

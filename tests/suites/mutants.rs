@@ -92,7 +92,7 @@ fn panic_of(program: &Path, test: &str, bug: Option<&str>) -> Option<String> {
 }
 
 /// Runs the jobs with one thread per core and returns their results in order.
-fn side_by_side<T: Sync, R: Send>(jobs: &[T], run: impl Fn(&T) -> R + Sync) -> Vec<R> {
+fn run_in_parallel<T: Sync, R: Send>(jobs: &[T], run: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let (next, done) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     std::thread::scope(|scope| {
         for _ in 0..available_parallelism().map_or(1, Into::into) {
@@ -111,11 +111,11 @@ fn side_by_side<T: Sync, R: Send>(jobs: &[T], run: impl Fn(&T) -> R + Sync) -> V
 
 #[test]
 #[ignore = "rebuilds the workspace with mutants"]
-fn every_planted_bug_is_found() {
+fn every_mutant_is_detected() {
     let (bugs, programs) = (bugs(), programs());
     let trials = bugs.iter().flat_map(|bug| bug.found_by.iter().map(move |finder| (bug, finder)));
     let trials: Vec<(&Bug, &Finder)> = trials.collect();
-    let said = side_by_side(&trials, |(bug, finder)| complaint(programs, finder, Some(&bug.name)));
+    let said = run_in_parallel(&trials, |(bug, finder)| complaint(programs, finder, Some(&bug.name)));
     let (mut survivors, mut table) = (Vec::new(), String::new());
     for ((Bug { name, what, .. }, finder), said) in trials.iter().zip(said) {
         let text: String = said.as_deref().unwrap_or("SURVIVES").chars().take(90).collect();
@@ -133,12 +133,12 @@ fn every_planted_bug_is_found() {
 /// The schedule test already runs without mutants as part of `jraft-core`.
 #[test]
 #[ignore = "rebuilds the workspace with mutants"]
-fn nothing_is_found_where_nothing_is_planted() {
+fn detectors_pass_without_a_mutant() {
     let programs = programs();
     let all = bugs().into_iter().flat_map(|bug| bug.found_by);
     let all: BTreeSet<Finder> = all.filter(|finder| finder.kind != Kind::Schedules).collect();
     let all: Vec<Finder> = all.into_iter().collect();
-    let said = side_by_side(&all, |finder| complaint(programs, finder, None));
+    let said = run_in_parallel(&all, |finder| complaint(programs, finder, None));
     let wrong =
         all.iter().zip(said).filter_map(|(finder, said)| Some(format!("{finder}: {}", said?)));
     assert_eq!(wrong.collect::<Vec<_>>(), [""; 0]);
@@ -147,7 +147,7 @@ fn nothing_is_found_where_nothing_is_planted() {
 /// Follows the simulator's printed instructions from a failure to a minimized plan.
 #[test]
 #[ignore = "rebuilds the workspace with mutants"]
-fn a_planted_bug_is_found_replayed_and_made_small() {
+fn mutant_failure_is_replayed_and_shrunk() {
     let programs = programs();
     let sim = |arguments: &[&str]| {
         let mut sim = Command::new(&programs.sim);

@@ -15,7 +15,7 @@ use jraft_tests::programs::free_addresses;
 use jraft_tests::world::World;
 use jraft_tests::{record, until, until_some};
 
-const LONGEST: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a request and returns the whole response.
 fn send(port: &StatusPort, request: &str) -> String {
@@ -75,7 +75,7 @@ fn a_process_is_ready_while_it_has_a_leader_and_live_without_one() {
             block_on(builder.start_app(Counter::default())).unwrap()
         })
         .collect();
-    until("ready", LONGEST, || get(&port, "/readyz?group=unit").0 == 200);
+    until("ready", TIMEOUT, || get(&port, "/readyz?group=unit").0 == 200);
     for _ in 0..10 {
         block_on(services[0].handle().propose(1)).unwrap();
     }
@@ -83,7 +83,7 @@ fn a_process_is_ready_while_it_has_a_leader_and_live_without_one() {
     assert!(early.contains("jraft_committed_index{group=\"unit\",node=\"a:1\"}"), "{early}");
     block_on(services[1].handle().propose(1)).unwrap();
     // The response is cached for 100 ms.
-    let late = until_some("new metrics", LONGEST, || {
+    let late = until_some("new metrics", TIMEOUT, || {
         Some(get(&port, "/metrics").1).filter(|late| *late != early)
     });
     let [early, late] = [&early, &late].map(|text| counters(text));
@@ -97,7 +97,7 @@ fn a_process_is_ready_while_it_has_a_leader_and_live_without_one() {
     for _ in 0..2 {
         block_on(services.remove(0).shutdown());
     }
-    until("not ready", LONGEST, || {
+    until("not ready", TIMEOUT, || {
         let (status, checks) = get(&port, "/readyz");
         status == 503 && checks.contains("[-]unit c:1 leader")
     });
@@ -106,7 +106,7 @@ fn a_process_is_ready_while_it_has_a_leader_and_live_without_one() {
 }
 
 #[test]
-fn strangers_get_nothing_from_the_status_port() {
+fn status_port_rejects_invalid_requests() {
     let runtime = Runtime::new().unwrap();
     // After an ephemeral port is closed, another process could open it.
     let [address] = free_addresses();
@@ -127,7 +127,7 @@ fn strangers_get_nothing_from_the_status_port() {
     let allowed = send(&port, "GET / HTTP/1.1\r\nHost: status.example:80\r\n\r\n");
     assert_eq!(status(&allowed), 200);
     drop(port);
-    until("the port is closed", LONGEST, || TcpStream::connect(&address).is_err());
+    until("the port is closed", TIMEOUT, || TcpStream::connect(&address).is_err());
 }
 
 /// Loads a page in a browser and returns the DOM after its scripts have run.
@@ -173,7 +173,7 @@ fn relay(from: &TcpListener, to: &str, loaded: &Sender<()>, go: &Receiver<()>) {
 #[test]
 #[ignore = "takes some seconds"]
 #[expect(clippy::disallowed_methods, reason = "the browser and the proxy use real time")]
-fn a_browser_sees_the_next_leader_without_loading_the_page_again() {
+fn page_shows_the_new_leader_without_reloading() {
     if Command::new("chromium").arg("--version").stdout(Stdio::null()).status().is_err() {
         return record("NOT TESTED: the scripts of the status page, since there is no `chromium`");
     }
@@ -189,11 +189,11 @@ fn a_browser_sees_the_next_leader_without_loading_the_page_again() {
     let (go, may_go) = channel();
     thread::spawn(move || relay(&listener, &address, &loaded, &may_go));
     let browser = thread::spawn(move || browse(&url));
-    has_loaded.recv_timeout(LONGEST).unwrap();
+    has_loaded.recv_timeout(TIMEOUT).unwrap();
     cluster.stop(cluster.await_leader());
     let next = cluster.address(cluster.await_leader()).to_owned();
     let knows = || get(&port, "/").1.contains(&format!("Leader is {next}"));
-    until("the port knows the next leader", LONGEST, knows);
+    until("the port knows the next leader", TIMEOUT, knows);
     drop(go);
     let page = browser.join().unwrap().unwrap();
     assert!(page.contains(&format!("Leader is {next}")), "{next} leads: {page}");

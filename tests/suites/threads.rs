@@ -6,7 +6,7 @@
 use jraft_tests::programs::cargo;
 
 /// The minimum number of tests. Fewer indicate that the filter no longer matches.
-const AT_LEAST: usize = 16;
+const MIN_TESTS: usize = 16;
 
 /// Parses the count from `test result: ok. 12 passed; ..`.
 fn passed(out: &str) -> Option<usize> {
@@ -16,18 +16,18 @@ fn passed(out: &str) -> Option<usize> {
 
 #[test]
 #[ignore = "builds the core again, and takes minutes"]
-fn threads_of_the_core_keep_their_promises_in_many_schedules() {
+fn core_concurrency_tests_pass_under_shuttle() {
     let package = ["-p", "jraft-core", "--features", "shuttle", "--lib"];
     let output = cargo(&[&["test"], &package[..], &["threads::"]].concat());
     let (out, err) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{out}\n{err}");
     let passed = passed(&out).unwrap_or_default();
-    assert!(passed >= AT_LEAST, "only {passed} tests ran:\n{out}\n{err}");
+    assert!(passed >= MIN_TESTS, "only {passed} tests ran:\n{out}\n{err}");
 }
 
 #[test]
-fn a_run_of_no_test_is_seen() {
+fn parses_the_count_of_passed_tests() {
     assert_eq!(passed("x\ntest result: ok. 12 passed; 0 failed"), Some(12));
     assert_eq!(passed("test result: ok. 0 passed; 0 failed"), Some(0));
     assert_eq!(passed("test result: FAILED. 12 passed; 1 failed"), None);

@@ -33,7 +33,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-const LONGEST: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The host on which all members listen.
 const HOST: &str = "127.0.0.1";
 
@@ -98,7 +98,7 @@ fn start_all(
 /// proposal fails.
 #[test]
 #[ignore = "takes some seconds"]
-fn certificates_and_authorities_change_under_load() {
+fn certificates_and_cas_rotate_under_load() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let name = |at: usize| format!("m{at}");
     let (mut cluster, runtimes) = group_in(&world, "reload", |at| certificates.files(&name(at)));
@@ -143,7 +143,7 @@ fn certificates_and_authorities_change_under_load() {
 
 #[test]
 #[ignore = "takes some seconds"]
-fn a_group_moves_from_plain_to_tls_while_it_works() {
+fn group_migrates_to_tls_without_downtime() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let mut cluster = TestCluster::start_in(&world, "moves", &cluster::options(1000));
     cluster.add(1);
@@ -212,7 +212,7 @@ fn only_admins_change_a_group() {
 /// Handshakes take no virtual time. The tests of `Gate` check their share of the CPU.
 #[test]
 #[ignore = "takes some seconds"]
-fn a_flood_of_handshakes_deposes_nobody() {
+fn handshake_flood_causes_no_election() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let (mut cluster, _runtimes) =
         group_in(&world, "flood", |at| certificates.files(&format!("m{at}")));
@@ -239,7 +239,7 @@ fn a_group_commits_during_a_flood_of_handshakes() {
     let (mut cluster, _runtimes) = group("flood", |at| certificates.files(&format!("m{at}")));
     let attacker = cluster::silent_runtime().build().unwrap();
     let handshakes = flood(&cluster, &certificates, &attacker.env(), Duration::ZERO);
-    until("the flood goes on for 200 handshakes", LONGEST, || {
+    until("the flood goes on for 200 handshakes", TIMEOUT, || {
         cluster.add(1);
         handshakes.load(Ordering::Relaxed) >= 200
     });
@@ -255,9 +255,9 @@ fn flood(
     env: &Env,
     pause: Duration,
 ) -> Arc<AtomicU64> {
-    let stranger = Authority::new("untrusted");
-    let both = stranger.pem() + &certificates.authority.pem();
-    let files = write(&certificates.path("untrusted"), &stranger.sign(&request(&["x"])), &both);
+    let untrusted = Authority::new("untrusted");
+    let both = untrusted.pem() + &certificates.authority.pem();
+    let files = write(&certificates.path("untrusted"), &untrusted.sign(&request(&["x"])), &both);
     let net = TlsNet::new(env, cluster.world().net(), files).unwrap();
     let handshakes = Arc::new(AtomicU64::new(0));
     for (at, client) in (0..3).flat_map(|at| (0..320).map(move |client| (at, client))) {
@@ -285,7 +285,7 @@ fn flood(
 
 #[test]
 #[ignore = "builds the tool"]
-fn the_tool_speaks_tls() {
+fn admin_tool_supports_tls() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let (mut cluster, _runtimes) =
         group_in(&world, "tool", |at| certificates.files(&format!("m{at}")));
@@ -348,7 +348,7 @@ fn get(files: TlsFiles, port: &StatusPort, path: &'static str) -> String {
         }
         sender.send(answer).unwrap();
     });
-    answer.recv_timeout(LONGEST).unwrap()
+    answer.recv_timeout(TIMEOUT).unwrap()
 }
 
 /// The same for a client that has no certificate, as Kubernetes when it looks whether a pod is well.
@@ -361,7 +361,7 @@ fn get_without_certificate(authority: &Authority, address: &str, path: &str) -> 
     let config = Arc::new(config.with_root_certificates(roots).with_no_client_auth());
     let session = ClientConnection::new(config, HOST.try_into().unwrap()).unwrap();
     let socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(LONGEST)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut stream = StreamOwned::new(session, socket);
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").unwrap();
     let mut answer = String::new();
@@ -370,7 +370,7 @@ fn get_without_certificate(authority: &Authority, address: &str, path: &str) -> 
 }
 
 #[test]
-fn the_status_port_shows_itself_to_members_and_admins() {
+fn status_port_requires_a_member_or_admin_certificate() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let runtime = runtime_in(&world, certificates.files("m0").members(["m0"]).admins(["boss"]));
     let port = block_on(runtime.serve_status_with_tls("127.0.0.1:0")).unwrap();
@@ -447,7 +447,7 @@ fn manifest(file: &str) -> Vec<Value> {
 /// There may be no containers here, but their commands run as processes.
 #[test]
 #[ignore = "builds the programs again"]
-fn kubernetes_sees_whether_a_pod_with_tls_is_well() {
+fn kubernetes_probes_work_with_tls() {
     let certificates = Certificates::new();
     drop(certificates.authority.issue_files(&certificates.path("tls"), &["orders", HOST]));
     let files = certificates.path("tls").display().to_string();
@@ -477,12 +477,12 @@ fn kubernetes_sees_whether_a_pod_with_tls_is_well() {
     let mut pod = Command::new("sh");
     let pod = pod.args(["-c", &script]).stdin(Stdio::piped()).stdout(Stdio::null());
     let mut pod = pod.spawn().unwrap();
-    until("the port is open", LONGEST, || TcpStream::connect(&status).is_ok());
+    until("the port is open", TIMEOUT, || TcpStream::connect(&status).is_ok());
     for probe in ["livenessProbe", "readinessProbe"] {
         let probe = &patch[probe]["httpGet"];
         assert_eq!(probe["scheme"], "HTTPS");
         let path = probe["path"].as_str().unwrap();
-        until(path, LONGEST, || {
+        until(path, TIMEOUT, || {
             get_without_certificate(&certificates.authority, &status, path)
                 .starts_with("HTTP/1.1 200")
         });

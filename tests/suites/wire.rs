@@ -22,9 +22,9 @@ use jraft_tests::wire::{Answer, Raw, class, frame, recorded, request_frame};
 use jraft_tests::world::World;
 
 /// Maximum proposal latency. On virtual time, a proposal takes no time unless it waits for a timer.
-const HEALTHY: Duration = Duration::from_millis(100);
+const MAX_PROPOSAL_LATENCY: Duration = Duration::from_millis(100);
 /// Maximum memory growth that malformed input may cause, in KiB.
-const MEMORY: u64 = 64 << 10;
+const MAX_MEMORY_GROWTH_KIB: u64 = 64 << 10;
 
 /// The expected reaction to invalid input.
 #[derive(Debug)]
@@ -77,9 +77,9 @@ impl Check {
         let began = self.cluster.world().now();
         self.cluster.add(3);
         let took = self.cluster.world().now().since(began);
-        assert!(took < HEALTHY, "{what}: a proposal took {took:?}");
+        assert!(took < MAX_PROPOSAL_LATENCY, "{what}: a proposal took {took:?}");
         let grown = memory_kib().saturating_sub(self.memory);
-        assert!(grown < MEMORY, "{what}: {grown} KiB more");
+        assert!(grown < MAX_MEMORY_GROWTH_KIB, "{what}: {grown} KiB more");
     }
 
     /// Asserts that there was no election and that all nodes have the same state.
@@ -180,7 +180,7 @@ fn vote(group: &str, from: &str, to: &str) -> RaftRequest {
 }
 
 #[test]
-fn bytes_that_are_no_frames_close_their_connection_only() {
+fn invalid_framing_closes_only_that_connection() {
     let mut check = Check::new("noise");
     let start = frame(b"x", b"", b"");
     let with_length = |length: i32| [&start[..18], &length.to_be_bytes()].concat();
@@ -208,7 +208,7 @@ fn bytes_that_are_no_frames_close_their_connection_only() {
 }
 
 #[test]
-fn t_rpc_15_frames_that_make_no_sense_are_answered_and_change_nothing() {
+fn invalid_requests_are_rejected_without_side_effects() {
     let mut check = Check::new("sense");
     let group = check.cluster.group();
     let me = check.cluster.address(0).to_owned();
@@ -282,19 +282,19 @@ fn t_rpc_15_frames_that_make_no_sense_are_answered_and_change_nothing() {
 }
 
 #[test]
-fn strangers_are_told_that_they_have_the_wrong_door() {
+fn requests_for_another_group_or_peer_are_rejected() {
     let mut check = Check::new("doors");
     let (group, me) = (check.cluster.group(), check.cluster.address(0).to_owned());
-    let stranger = "192.0.2.1:1";
+    let outsider = "192.0.2.1:1";
     let missing = || Expect::Error(RaftError::ENOENT, "Peer id not found");
     check.send(
         "a vote for another group",
-        &request_frame(&vote("other", stranger, &me), 7),
+        &request_frame(&vote("other", outsider, &me), 7),
         &missing(),
     );
     check.send(
         "a vote from another node",
-        &request_frame(&vote(group, &me, stranger), 7),
+        &request_frame(&vote(group, &me, outsider), 7),
         &missing(),
     );
     check.send(
@@ -304,14 +304,14 @@ fn strangers_are_told_that_they_have_the_wrong_door() {
     );
     check.send(
         "entries for another node",
-        &request_frame(&append(group, &me, stranger, &[b"x"]), 7),
+        &request_frame(&append(group, &me, outsider, &[b"x"]), 7),
         &missing(),
     );
     let now = RaftRequest::TimeoutNow(TimeoutNowRequest {
         cluster_id: Default::default(),
         cause: Default::default(),
         group: "other".parse().unwrap(),
-        server: stranger.parse().unwrap(),
+        server: outsider.parse().unwrap(),
         peer: me.parse().unwrap(),
         term: Term(1),
     });
@@ -324,7 +324,7 @@ fn strangers_are_told_that_they_have_the_wrong_door() {
 }
 
 #[test]
-fn half_frames_and_crowds_of_connections_disturb_nobody() {
+fn partial_frames_and_connection_floods_do_not_affect_the_group() {
     let mut check = Check::new("crowd");
     let start = frame(b"x", b"", b"");
     // Only the header of this 64 MiB frame arrives. The node must not allocate the full size.
@@ -379,7 +379,7 @@ fn check_recorded(raw: &mut Raw, name: &str) {
 }
 
 #[test]
-fn recorded_frames_of_java_nodes_are_answered_as_java_nodes_did() {
+fn responses_match_sofajraft_recordings() {
     for version in ["1.3.14", "1.4.1"] {
         let folder = tempfile::tempdir().unwrap();
         let world = World::with_virtual_time();

@@ -10,9 +10,9 @@ use super::{assert_clean, assert_finds, repository};
 
 const EXAMPLE: &str = "jraft-example/examples/counter.rs";
 /// Maximum lines of the complete example, a durable replicated counter.
-const LONGEST_EXAMPLE: usize = 35;
+const MAX_EXAMPLE_LINES: usize = 35;
 /// Maximum bytes of the README. Details belong in `docs`.
-const LONGEST_README: usize = 9000;
+const MAX_README_BYTES: usize = 9000;
 
 pub(super) fn get<'a>(files: &'a [Source], path: &str) -> &'a Source {
     files.iter().find(|file| file.path == path).unwrap_or_else(|| panic!("{path} does not exist"))
@@ -47,12 +47,12 @@ fn quickstart_has_two_commands(files: &[Source]) -> Vec<String> {
 
 fn the_readme_is_short(files: &[Source]) -> Vec<String> {
     let readme = files.iter().filter(|file| file.path == "README.md");
-    let too_long = readme.filter(|file| file.text.len() > LONGEST_README);
+    let too_long = readme.filter(|file| file.text.len() > MAX_README_BYTES);
     too_long.map(|file| format!("README has {} bytes", file.text.len())).collect()
 }
 
 /// Reports relative links whose target file or heading does not exist.
-fn links_lead_somewhere(files: &[Source]) -> Vec<String> {
+fn broken_links(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with(".md")) {
         for (at, _) in file.text.match_indices("](") {
@@ -111,7 +111,7 @@ fn named_files_exist(files: &[Source]) -> Vec<String> {
 }
 
 /// Reports options that are never read and are not marked `no_effect`.
-fn options_do_something(files: &[Source]) -> Vec<String> {
+fn unused_options(files: &[Source]) -> Vec<String> {
     let is_product = |file: &&Source| {
         let packages = ["jraft-core/src/", "jraft-rpc/src/", "jraft-storage/src/"];
         packages.iter().any(|folder| file.path.starts_with(folder)) && !file.is_test()
@@ -142,7 +142,7 @@ fn options_do_something(files: &[Source]) -> Vec<String> {
 #[test]
 fn the_readme_is_short_and_has_exactly_two_commands() {
     assert_clean(&the_readme_is_short(repository()));
-    assert_finds(1, "README.md", &"x".repeat(LONGEST_README + 1), the_readme_is_short);
+    assert_finds(1, "README.md", &"x".repeat(MAX_README_BYTES + 1), the_readme_is_short);
     assert_clean(&quickstart_has_two_commands(repository()));
     let with = |commands: &str| format!("# x\n\n```sh\n{commands}\n```\n");
     let check = quickstart_has_two_commands;
@@ -152,11 +152,11 @@ fn the_readme_is_short_and_has_exactly_two_commands() {
 }
 
 #[test]
-fn the_counter_is_as_short_as_promised_and_printed_as_it_is() {
+fn readme_counter_is_short_and_matches_the_example() {
     let files = repository();
     let example = get(files, EXAMPLE);
     let lines: Vec<&str> = example.text.lines().collect();
-    assert!(lines.len() <= LONGEST_EXAMPLE, "{EXAMPLE} has {} lines", lines.len());
+    assert!(lines.len() <= MAX_EXAMPLE_LINES, "{EXAMPLE} has {} lines", lines.len());
     // The first line suppresses workspace lints, which users do not have.
     assert!(lines[0].starts_with("#![allow("), "{}", lines[0]);
     let printed = blocks(&get(files, "README.md").text);
@@ -177,19 +177,19 @@ fn options_example_of_the_readme_is_a_doctest() {
 #[test]
 fn links_and_paths_in_documents_exist() {
     let files = repository();
-    assert_clean(&links_lead_somewhere(files));
+    assert_clean(&broken_links(files));
     assert_clean(&named_files_exist(files));
     let links = "# It\u{2019}s `here`\n[a](../README.md#quick-start) [b](nowhere.md) [c](https://d#e)\n\
         [d](#its-here) [e](#there) [f](../README.md#nowhere)";
-    assert_finds(3, "tests/x.md", links, links_lead_somewhere);
+    assert_finds(3, "tests/x.md", links, broken_links);
     assert_finds(1, "x.md", "`tests/Cargo.toml` and `tests/nothing.rs`", named_files_exist);
 }
 
 #[test]
-fn every_option_does_something_or_says_that_it_does_not() {
-    assert_clean(&options_do_something(repository()));
+fn every_option_is_read_or_marked_no_effect() {
+    assert_clean(&unused_options(repository()));
     let table = "\noptions! {\n pub struct O {\n /// A.\n idle: u32 = 1, Any;\n later: u32 = 1, Any, no_effect \"x\";\n }\n}";
-    assert_finds(1, "jraft-core/spi/src/option/x.rs", table, options_do_something);
+    assert_finds(1, "jraft-core/spi/src/option/x.rs", table, unused_options);
 }
 
 /// Reports leader change causes without a runbook section, and sections without a cause.
@@ -213,7 +213,7 @@ fn causes_have_advice(files: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn each_cause_of_a_change_of_leaders_has_advice() {
+fn every_leader_change_cause_has_a_runbook_section() {
     assert_clean(&causes_have_advice(repository()));
     let all = Cause::ALL.len() - 1;
     assert_finds(all, "docs/operations.md", "# x", causes_have_advice);

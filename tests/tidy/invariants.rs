@@ -48,7 +48,7 @@ fn invariants_are_listed(files: &[Source]) -> Vec<String> {
 
 /// The `documents` module checks that the files which the page references exist.
 #[test]
-fn every_invariant_is_on_its_page() {
+fn every_invariant_is_documented() {
     assert_clean(&invariants_are_listed(repository()));
     let unknown = concat!("// I-1, I-2 and I", "-999, but not API", "-999");
     assert_finds(1, "x.rs", unknown, invariants_are_listed);

@@ -11,7 +11,7 @@ const PAGES: [(&str, &str); 2] =
 const TABLE: &str = "docs/sofajraft.md";
 const JAVA: &str = include_str!("../interop/java/src/main/java/demo/Lines.java");
 const RUST: &str = "jraft-core/tests/beside_java.rs";
-const LEAST_LINES: usize = 12;
+const MIN_TABLE_ROWS: usize = 12;
 
 /// Returns the level of each heading. Inside a code block, `#` starts a comment.
 fn headings(text: &str) -> Vec<usize> {
@@ -67,7 +67,7 @@ fn names_a_commit(text: &str) -> bool {
 }
 
 /// Reports table cells that neither program contains. `rustfmt` may have wrapped the lines.
-fn lines_that_nobody_compiles(table: &str, java: &str, rust: &str) -> Vec<String> {
+fn uncompiled_table_lines(table: &str, java: &str, rust: &str) -> Vec<String> {
     let dense = |text: &str| text.split_whitespace().collect::<String>();
     let java = dense(java);
     let rust = dense(rust);
@@ -85,14 +85,14 @@ fn lines_that_nobody_compiles(table: &str, java: &str, rust: &str) -> Vec<String
             found.push(format!("not in the Rust program: {theirs}"));
         }
     }
-    if lines < LEAST_LINES {
-        found.push(format!("the table has {lines} rows, not {LEAST_LINES}"));
+    if lines < MIN_TABLE_ROWS {
+        found.push(format!("the table has {lines} rows, not {MIN_TABLE_ROWS}"));
     }
     found
 }
 
 #[test]
-fn chinese_pages_have_the_parts_of_the_english_ones() {
+fn translations_match_the_english_structure() {
     let files = repository();
     for (english, chinese) in PAGES {
         let found = differences(&get(files, english).text, &get(files, chinese).text);
@@ -110,14 +110,14 @@ fn chinese_pages_have_the_parts_of_the_english_ones() {
 }
 
 #[test]
-fn java_lines_and_those_beside_them_compile() {
+fn comparison_table_contains_only_compiled_code() {
     let files = repository();
     let table = &get(files, TABLE).text;
-    assert_clean(&lines_that_nobody_compiles(table, JAVA, &get(files, RUST).text));
+    assert_clean(&uncompiled_table_lines(table, JAVA, &get(files, RUST).text));
     let table = "| Java | Rust |\n| - | - |\n| `a.b();` | `a.b()?;` |\n".to_owned();
-    let more = "| `a.b();` | `a.b()?;` |\n".repeat(LEAST_LINES - 1);
-    let check = |table: &str, java, rust| lines_that_nobody_compiles(table, java, rust).len();
+    let more = "| `a.b();` | `a.b()?;` |\n".repeat(MIN_TABLE_ROWS - 1);
+    let check = |table: &str, java, rust| uncompiled_table_lines(table, java, rust).len();
     assert_eq!(check(&(table.clone() + &more), "a .b();", "a\n.b()?;"), 0);
-    assert_eq!(check(&(table.clone() + &more), "", "a.b()?;"), LEAST_LINES);
+    assert_eq!(check(&(table.clone() + &more), "", "a.b()?;"), MIN_TABLE_ROWS);
     assert_eq!(check(&table, "a.b();", "a.b()?;"), 1);
 }

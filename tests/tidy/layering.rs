@@ -5,7 +5,7 @@ use super::source::{Source, has_word};
 use super::{assert_clean, assert_finds, repository};
 
 /// The directory of the Raft core, which is deterministic and performs no I/O.
-const DECISIONS: &str = "jraft-core/src/raft/";
+const RAFT_CORE: &str = "jraft-core/src/raft/";
 
 /// The value types that the Raft core may import. A path that ends in `::` matches everything below
 /// it.
@@ -39,10 +39,10 @@ const VALUES: &[&str] = &[
 ];
 
 /// The response channels, which effects may also import.
-const WAYS_OUT: [&str; 2] = ["tokio::sync::oneshot", "jraft_spi::rpc::Replier"];
+const RESPONSE_CHANNELS: [&str; 2] = ["tokio::sync::oneshot", "jraft_spi::rpc::Replier"];
 
 /// Identifiers that imply waiting, threads, randomness or I/O.
-const NOT_IN_DECISIONS: [&str; 14] = [
+const FORBIDDEN_IN_RAFT_CORE: [&str; 14] = [
     "async",
     "await",
     "slog",
@@ -60,20 +60,20 @@ const NOT_IN_DECISIONS: [&str; 14] = [
 ];
 
 fn decisions(files: &[Source]) -> impl Iterator<Item = &Source> {
-    files.iter().filter(|file| file.path.starts_with(DECISIONS) && !file.is_test())
+    files.iter().filter(|file| file.path.starts_with(RAFT_CORE) && !file.is_test())
 }
 
-fn decisions_are_pure(files: &[Source]) -> Vec<String> {
+fn raft_core_is_pure(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in decisions(files) {
         let is_effect = file.path.ends_with("effect.rs");
         for path in file.uses() {
-            let reply = is_effect && WAYS_OUT.contains(&path.as_str());
+            let reply = is_effect && RESPONSE_CHANNELS.contains(&path.as_str());
             if !reply && !is_value(&path) && !is_from_child_module(file, &path) {
                 found.push(format!("{}: the Raft core must not import {path}", file.path));
             }
         }
-        for word in NOT_IN_DECISIONS {
+        for word in FORBIDDEN_IN_RAFT_CORE {
             let reply = is_effect && word == "tokio";
             if !reply && has_word(file.product_code(), word) {
                 found.push(format!("{}: the Raft core must not use `{word}`", file.path));
@@ -134,7 +134,7 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("pb", "jraft-core/src/", &[]),
 ];
 
-fn things_have_owners(files: &[Source]) -> Vec<String> {
+fn restricted_names_stay_with_owners(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for (word, within, owners) in OWNERS {
         let others = files.iter().filter(|file| {
@@ -181,7 +181,7 @@ const FOLDERS: [&str; 14] = [
     "sync",
 ];
 
-fn no_import_runs_upwards(files: &[Source]) -> Vec<String> {
+fn upward_imports(files: &[Source]) -> Vec<String> {
     let place = |folder: &str| FOLDERS.iter().position(|known| *known == folder);
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.is_rust() && !file.is_test()) {
@@ -218,17 +218,17 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("tests/bench/", &["jraft_rpc", "jraft_storage", "jraft_spi", "jraft_tests"]),
 ];
 
-fn packages_know_only_lower_ones(files: &[Source]) -> Vec<String> {
+fn forbidden_package_references(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
-    for (folder, strangers) in PACKAGES {
+    for (folder, forbidden_names) in PACKAGES {
         for file in files.iter().filter(|file| file.path.starts_with(folder)) {
             let code = match file.path.rsplit('.').next() {
                 Some("rs") => file.code.clone(),
                 Some("toml") => without_hash_comments(&file.text).replace('-', "_"),
                 _ => continue,
             };
-            for stranger in strangers.iter().filter(|stranger| has_word(&code, stranger)) {
-                found.push(format!("{} must not name {stranger}", file.path));
+            for forbidden in forbidden_names.iter().filter(|forbidden| has_word(&code, forbidden)) {
+                found.push(format!("{} must not name {forbidden}", file.path));
             }
         }
     }
@@ -262,9 +262,9 @@ fn selects_are_biased(files: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn decisions_know_values_only() {
-    assert_clean(&decisions_are_pure(repository()));
-    for (count, planted) in [
+fn raft_core_imports_only_value_types() {
+    assert_clean(&raft_core_is_pure(repository()));
+    for (count, sample) in [
         (2, "use jraft_spi::env::Clock as _;"),
         (1, "use jraft_spi::storage::LogReader;"),
         (2, "use parking_lot::Once;"),
@@ -280,33 +280,33 @@ fn decisions_know_values_only() {
         assert_finds(
             count,
             "jraft-core/src/raft/handler/election/vote.rs",
-            planted,
-            decisions_are_pure,
+            sample,
+            raft_core_is_pure,
         );
     }
     assert_finds(
         0,
         "jraft-core/src/raft/state/effect.rs",
         "use tokio::sync::oneshot;",
-        decisions_are_pure,
+        raft_core_is_pure,
     );
-    assert_finds(0, "jraft-core/src/node/driver.rs", "use tokio::sync::watch;", decisions_are_pure);
+    assert_finds(0, "jraft-core/src/node/driver.rs", "use tokio::sync::watch;", raft_core_is_pure);
 }
 
 #[test]
-fn things_are_named_by_their_owners_only() {
-    assert_clean(&things_have_owners(repository()));
-    let planted = "fn f(disk: &mut dyn LogStorage, net: jraft_rpc::X) {}";
-    assert_finds(2, "jraft-core/src/worker/fsm.rs", planted, things_have_owners);
-    assert_finds(1, "jraft-core/src/worker/log/writer.rs", planted, things_have_owners);
-    assert_finds(0, "jraft-core/src/worker/fsm.rs", "// NodeState", things_have_owners);
-    let planted = "use parking_lot::Mutex;";
-    assert_finds(1, "jraft-core/src/timer/driver.rs", planted, things_have_owners);
-    assert_finds(0, "jraft-core/src/sync/mod.rs", planted, things_have_owners);
+fn restricted_names_are_used_only_by_their_owners() {
+    assert_clean(&restricted_names_stay_with_owners(repository()));
+    let sample = "fn f(disk: &mut dyn LogStorage, net: jraft_rpc::X) {}";
+    assert_finds(2, "jraft-core/src/worker/fsm.rs", sample, restricted_names_stay_with_owners);
+    assert_finds(1, "jraft-core/src/worker/log/writer.rs", sample, restricted_names_stay_with_owners);
+    assert_finds(0, "jraft-core/src/worker/fsm.rs", "// NodeState", restricted_names_stay_with_owners);
+    let sample = "use parking_lot::Mutex;";
+    assert_finds(1, "jraft-core/src/timer/driver.rs", sample, restricted_names_stay_with_owners);
+    assert_finds(0, "jraft-core/src/sync/mod.rs", sample, restricted_names_stay_with_owners);
 }
 
 #[test]
-fn errors_of_files_name_the_file() {
+fn file_errors_include_the_path() {
     assert_clean(&errors_name_the_file(repository()));
     let path = "jraft-example/src/server.rs";
     assert_finds(1, path, "use std::fs;", errors_name_the_file);
@@ -314,9 +314,9 @@ fn errors_of_files_name_the_file() {
 }
 
 #[test]
-fn the_folders_of_the_core_have_an_order() {
-    assert_clean(&no_import_runs_upwards(repository()));
-    for (count, path, planted) in [
+fn core_modules_respect_the_layer_order() {
+    assert_clean(&upward_imports(repository()));
+    for (count, path, sample) in [
         (1, "jraft-core/src/raft/handler/election/vote.rs", "use crate::node::view::ViewCell;"),
         (
             1,
@@ -327,21 +327,21 @@ fn the_folders_of_the_core_have_an_order() {
         (0, "jraft-core/src/node/driver.rs", "use crate::raft::state::effect::Effect;"),
         (1, "jraft-core/src/attic/old.rs", "use std::fmt;"),
     ] {
-        assert_finds(count, path, planted, no_import_runs_upwards);
+        assert_finds(count, path, sample, upward_imports);
     }
 }
 
 #[test]
-fn packages_name_only_those_below_them() {
-    assert_clean(&packages_know_only_lower_ones(repository()));
-    assert_finds(1, "jraft-rpc/tests/x.rs", "use jraft_core::Node;", packages_know_only_lower_ones);
-    assert_finds(1, "jraft-storage/Cargo.toml", "jraft-rpc = \"1\"", packages_know_only_lower_ones);
-    assert_finds(0, "jraft-storage/src/x.rs", "//! Not jraft_core.", packages_know_only_lower_ones);
+fn packages_depend_only_on_lower_layers() {
+    assert_clean(&forbidden_package_references(repository()));
+    assert_finds(1, "jraft-rpc/tests/x.rs", "use jraft_core::Node;", forbidden_package_references);
+    assert_finds(1, "jraft-storage/Cargo.toml", "jraft-rpc = \"1\"", forbidden_package_references);
+    assert_finds(0, "jraft-storage/src/x.rs", "//! Not jraft_core.", forbidden_package_references);
 }
 
 #[test]
 fn every_select_is_biased() {
     assert_clean(&selects_are_biased(repository()));
-    let planted = "async fn f() { tokio::select! {\n a = b => {} } }";
-    assert_finds(1, "jraft-rpc/src/x.rs", planted, selects_are_biased);
+    let sample = "async fn f() { tokio::select! {\n a = b => {} } }";
+    assert_finds(1, "jraft-rpc/src/x.rs", sample, selects_are_biased);
 }

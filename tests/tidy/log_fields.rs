@@ -41,7 +41,7 @@ fn end_of_call(call: &str) -> usize {
 }
 
 #[test]
-fn fields_of_log_lines_keep_their_names() {
+fn log_field_names_are_stable() {
     assert_eq!(fields(repository()).join(" "), FIELDS, "update FIELDS to match the logged fields");
     let lines = "fn f() {\n info!(log, \"(a => {}\", g(1); \"b\" => 2, \"c\" => %d);\n match e { \"f\" => 3 }\n}\n";
     assert_finds(2, "jraft-core/src/x.rs", lines, fields);

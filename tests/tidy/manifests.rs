@@ -59,7 +59,7 @@ fn packages_follow_the_workspace(files: &[Source]) -> Vec<String> {
 }
 
 /// Reports production packages that enable the simulator hooks, which are for tests only.
-fn products_have_no_planted_bugs(files: &[Source]) -> Vec<String> {
+fn production_packages_disable_sim(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with("Cargo.toml")) {
         let is_simulator =
@@ -107,15 +107,15 @@ fn every_example_in_the_documentation_runs() {
 }
 
 #[test]
-fn only_the_simulator_turns_its_hooks_on() {
-    assert_clean(&products_have_no_planted_bugs(repository()));
-    let planted = "[features]\ndefault = [\"wal\", \"sim\"]\n\n[dependencies]\n\
+fn only_the_simulator_enables_its_hooks() {
+    assert_clean(&production_packages_disable_sim(repository()));
+    let sample = "[features]\ndefault = [\"wal\", \"sim\"]\n\n[dependencies]\n\
                    jraft-core = { workspace = true, features = [\"sim\"] }\n";
-    assert_finds(2, "jraft-example/Cargo.toml", planted, products_have_no_planted_bugs);
+    assert_finds(2, "jraft-example/Cargo.toml", sample, production_packages_disable_sim);
     let tests = "[dev-dependencies]\njraft-sim.workspace = true\n";
-    assert_finds(1, "jraft-example/Cargo.toml", tests, products_have_no_planted_bugs);
-    let kit = planted.replace("default", "other");
-    assert_finds(0, "jraft-core/sim/Cargo.toml", &kit, products_have_no_planted_bugs);
+    assert_finds(1, "jraft-example/Cargo.toml", tests, production_packages_disable_sim);
+    let kit = sample.replace("default", "other");
+    assert_finds(0, "jraft-core/sim/Cargo.toml", &kit, production_packages_disable_sim);
 }
 
 /// Returns the output of `cargo tree` for `jraft-core`.
@@ -154,15 +154,15 @@ fn tls_needs_few_packages_and_no_c_compiler() {
 }
 
 #[test]
-fn every_dependency_says_what_it_is_for() {
+fn every_dependency_states_its_purpose() {
     assert_clean(&dependencies_have_reasons(repository()));
-    let planted = "[workspace.dependencies]\na = \"1\" # why\nb = \"2\"\n\n[profile.dev]\nc = 3\n";
-    assert_finds(1, "Cargo.toml", planted, dependencies_have_reasons);
+    let sample = "[workspace.dependencies]\na = \"1\" # why\nb = \"2\"\n\n[profile.dev]\nc = 3\n";
+    assert_finds(1, "Cargo.toml", sample, dependencies_have_reasons);
 }
 
 #[test]
-fn packages_have_no_lints_and_versions_of_their_own() {
+fn packages_inherit_lints_and_versions() {
     assert_clean(&packages_follow_the_workspace(repository()));
-    let planted = "[package]\nname = \"x\"\n\n[dependencies]\na.workspace = true\nb = \"2\"\n";
-    assert_finds(2, "x/Cargo.toml", planted, packages_follow_the_workspace);
+    let sample = "[package]\nname = \"x\"\n\n[dependencies]\na.workspace = true\nb = \"2\"\n";
+    assert_finds(2, "x/Cargo.toml", sample, packages_follow_the_workspace);
 }

@@ -74,7 +74,7 @@ fn alerts_and_dashboard_name_metrics_that_exist() {
 
 /// Set `JRAFT_WRITE_TABLES=1` to regenerate the table.
 #[test]
-fn the_table_of_metrics_is_that_of_the_program() {
+fn metrics_table_is_up_to_date() {
     let page = read("README.md");
     let (text, _) = page.split_once(BEFORE_TABLE).expect("the page has the heading of the metrics table");
     let mut wanted = format!("{text}{BEFORE_TABLE}\n| metric | type | meaning |\n| - | - | - |\n");
@@ -90,7 +90,7 @@ fn the_table_of_metrics_is_that_of_the_program() {
 
 /// On-call operators must find every paging alert at the top of the page.
 #[test]
-fn each_alert_that_wakes_somebody_up_has_a_line_that_says_what_to_do() {
+fn every_paging_alert_has_a_runbook_entry() {
     let page = fs::read_to_string(root().join("docs/operations.md")).unwrap();
     let (top, _) = page.split_once("## The recipes\n").expect("the alert table precedes this heading");
     let alerts = read("alerts.yml");

@@ -8,7 +8,7 @@ use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
 
 /// The manifest keys that crates.io needs to display and index a package.
-const INTRODUCTION: [&str; 6] =
+const REQUIRED_METADATA: [&str; 6] =
     ["description = ", "license.", "readme = ", "keywords", "categories = ", "include.workspace"];
 
 /// Returns the manifests of the published packages.
@@ -23,11 +23,11 @@ fn name(manifest: &Source) -> &str {
     line.unwrap_or_default().trim_matches('"')
 }
 
-fn packages_introduce_themselves(files: &[Source]) -> Vec<String> {
+fn missing_package_metadata(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for manifest in published(files) {
         let has = |key: &str| manifest.text.lines().any(|line| line.starts_with(key));
-        let missing = INTRODUCTION.into_iter().filter(|key| !has(key));
+        let missing = REQUIRED_METADATA.into_iter().filter(|key| !has(key));
         found.extend(missing.map(|key| format!("{}: no {key}", manifest.path)));
     }
     found
@@ -35,7 +35,7 @@ fn packages_introduce_themselves(files: &[Source]) -> Vec<String> {
 
 /// Reports dependencies on workspace packages that are unpublished or have no version. Users could
 /// not build them.
-fn packages_need_published_ones(files: &[Source]) -> Vec<String> {
+fn unpublished_dependencies(files: &[Source]) -> Vec<String> {
     let names: BTreeSet<&str> = published(files).map(name).collect();
     let workspace = files.iter().find(|file| file.path == "Cargo.toml");
     let has_version = |needed: &str| {
@@ -78,19 +78,19 @@ fn missing(path: &str, text: &str, contents: &BTreeSet<String>) -> Vec<String> {
 }
 
 #[test]
-fn published_packages_introduce_themselves() {
-    assert_clean(&packages_introduce_themselves(repository()));
-    let planted = "[package]\nname = \"x\"\ndescription = \"y\"\n";
-    let check = packages_introduce_themselves;
-    assert_finds(5, "x/Cargo.toml", planted, check);
-    assert_finds(0, "x/Cargo.toml", &format!("{planted}publish = false\n"), check);
+fn published_packages_have_metadata() {
+    assert_clean(&missing_package_metadata(repository()));
+    let sample = "[package]\nname = \"x\"\ndescription = \"y\"\n";
+    let check = missing_package_metadata;
+    assert_finds(5, "x/Cargo.toml", sample, check);
+    assert_finds(0, "x/Cargo.toml", &format!("{sample}publish = false\n"), check);
 }
 
 #[test]
-fn published_packages_need_no_others_of_ours() {
-    assert_clean(&packages_need_published_ones(repository()));
-    let planted = "[package]\nname = \"x\"\n\n[dependencies]\njraft-tests.workspace = true\n";
-    assert_finds(1, "x/Cargo.toml", planted, packages_need_published_ones);
+fn published_packages_have_no_unpublished_dependencies() {
+    assert_clean(&unpublished_dependencies(repository()));
+    let sample = "[package]\nname = \"x\"\n\n[dependencies]\njraft-tests.workspace = true\n";
+    assert_finds(1, "x/Cargo.toml", sample, unpublished_dependencies);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn packages_contain_what_users_build_and_no_tests() {
             assert_clean(&missing(path, &text, &contents));
         }
     }
-    let planted = "const A: &str = include_str!(\"b.txt\");";
-    assert_eq!(missing("src/a.rs", planted, &BTreeSet::new()).len(), 1);
-    assert_eq!(missing("src/a.rs", planted, &["src/b.txt".into()].into()).len(), 0);
+    let sample = "const A: &str = include_str!(\"b.txt\");";
+    assert_eq!(missing("src/a.rs", sample, &BTreeSet::new()).len(), 1);
+    assert_eq!(missing("src/a.rs", sample, &["src/b.txt".into()].into()).len(), 0);
 }

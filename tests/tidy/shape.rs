@@ -4,18 +4,18 @@ use super::source::{Source, has_word};
 use super::{assert_clean, assert_finds, repository};
 
 /// Maximum lines per file, including tests.
-const LONGEST_FILE: usize = 600;
+const MAX_FILE_LINES: usize = 600;
 /// Maximum lines per function.
-const LONGEST_FUNCTION: usize = 70;
+const MAX_FUNCTION_LINES: usize = 70;
 /// Maximum lines per test or test helper.
-const LONGEST_TEST: usize = 100;
+const MAX_TEST_LINES: usize = 100;
 
 fn files_are_short(files: &[Source]) -> Vec<String> {
     // Generated protobuf code is exempt.
     let long = files.iter().filter(|file| file.is_rust() && !is_generated(file));
     long.map(|file| (file, file.text.lines().count()))
-        .filter(|(_, lines)| *lines > LONGEST_FILE)
-        .map(|(file, lines)| format!("{} has {lines} lines, more than {LONGEST_FILE}", file.path))
+        .filter(|(_, lines)| *lines > MAX_FILE_LINES)
+        .map(|(file, lines)| format!("{} has {lines} lines, more than {MAX_FILE_LINES}", file.path))
         .collect()
 }
 
@@ -24,7 +24,7 @@ fn functions_are_short(files: &[Source]) -> Vec<String> {
     for file in files.iter().filter(|file| file.is_rust()) {
         for function in file.functions() {
             let in_tests = function.is_test || file.is_test();
-            let limit = if in_tests { LONGEST_TEST } else { LONGEST_FUNCTION };
+            let limit = if in_tests { MAX_TEST_LINES } else { MAX_FUNCTION_LINES };
             if function.lines > limit {
                 let (path, line, name) = (&file.path, function.line, &function.name);
                 found.push(format!(
@@ -37,7 +37,7 @@ fn functions_are_short(files: &[Source]) -> Vec<String> {
     found
 }
 
-fn files_say_what_they_own(files: &[Source]) -> Vec<String> {
+fn files_have_module_docs(files: &[Source]) -> Vec<String> {
     let silent = files.iter().filter(|file| {
         // An example that the README prints is exempt, to keep it short.
         let listing = file.path == "jraft-example/examples/counter.rs";
@@ -97,7 +97,7 @@ fn attribute_around(code: &str, at: usize) -> Option<std::ops::Range<usize>> {
 const HIDDEN: [&str; 7] =
     ["tokio", "prost", "parking_lot", "toml", "rand", "rand_xoshiro", "rmp_serde"];
 
-fn signatures_are_our_own(files: &[Source]) -> Vec<String> {
+fn signatures_use_no_hidden_crates(files: &[Source]) -> Vec<String> {
     let users = ["jraft-core/src/", "jraft-core/spi/src/"];
     let mut found = Vec::new();
     for file in files {
@@ -111,7 +111,7 @@ fn signatures_are_our_own(files: &[Source]) -> Vec<String> {
         {
             continue;
         }
-        let borrowed = borrowed_names(file);
+        let borrowed = imports_from_hidden_crates(file);
         for (line, signature) in file.public_signatures() {
             for name in HIDDEN.iter().copied().chain(borrowed.iter().map(String::as_str)) {
                 if has_word(signature, name) {
@@ -124,7 +124,7 @@ fn signatures_are_our_own(files: &[Source]) -> Vec<String> {
 }
 
 /// Returns the names that a file imports from the [`HIDDEN`] crates.
-fn borrowed_names(file: &Source) -> Vec<String> {
+fn imports_from_hidden_crates(file: &Source) -> Vec<String> {
     // Imports inside a function cannot appear in a signature.
     let inside = |line: &&str| !line.starts_with(' ') || !line.trim_start().starts_with("use ");
     let outside: Vec<&str> = file.product_code().lines().filter(inside).collect();
@@ -142,7 +142,7 @@ const MARKERS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("
 
 /// Reports markers of unfinished work. Missing features belong in the README and
 /// `docs/sofajraft.md`, where users see them.
-fn no_work_is_left_open(files: &[Source]) -> Vec<String> {
+fn unfinished_work_markers(files: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for file in files {
         for (line, text) in (1..).zip(file.text.lines()) {
@@ -155,41 +155,41 @@ fn no_work_is_left_open(files: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn no_comment_leaves_work_open() {
-    assert_clean(&no_work_is_left_open(repository()));
+fn no_comment_marks_unfinished_work() {
+    assert_clean(&unfinished_work_markers(repository()));
     for marker in MARKERS {
-        assert_finds(1, "x.rs", &format!("// {marker}: later"), no_work_is_left_open);
+        assert_finds(1, "x.rs", &format!("// {marker}: later"), unfinished_work_markers);
     }
 }
 
 #[test]
-fn no_file_is_longer_than_the_wall() {
+fn files_respect_the_line_limit() {
     assert_clean(&files_are_short(repository()));
-    assert_finds(1, "x.rs", &"\n".repeat(LONGEST_FILE + 1), files_are_short);
-    assert_finds(0, "x.rs", &"\n".repeat(LONGEST_FILE), files_are_short);
-    let generated = "// This file is @generated".to_owned() + &"\n".repeat(LONGEST_FILE + 1);
+    assert_finds(1, "x.rs", &"\n".repeat(MAX_FILE_LINES + 1), files_are_short);
+    assert_finds(0, "x.rs", &"\n".repeat(MAX_FILE_LINES), files_are_short);
+    let generated = "// This file is @generated".to_owned() + &"\n".repeat(MAX_FILE_LINES + 1);
     assert_finds(0, "x.rs", &generated, files_are_short);
 }
 
 #[test]
-fn no_function_is_longer_than_a_screen() {
+fn functions_respect_the_line_limit() {
     assert_clean(&functions_are_short(repository()));
     let of = |lines: usize| format!("fn f() {{\n{}}}\n", "x;\n".repeat(lines - 2));
-    assert_finds(0, "a/src/x.rs", &of(LONGEST_FUNCTION), functions_are_short);
-    assert_finds(1, "a/src/x.rs", &of(LONGEST_FUNCTION + 1), functions_are_short);
-    assert_finds(0, "a/tests/x.rs", &of(LONGEST_TEST), functions_are_short);
+    assert_finds(0, "a/src/x.rs", &of(MAX_FUNCTION_LINES), functions_are_short);
+    assert_finds(1, "a/src/x.rs", &of(MAX_FUNCTION_LINES + 1), functions_are_short);
+    assert_finds(0, "a/tests/x.rs", &of(MAX_TEST_LINES), functions_are_short);
     assert_finds(
         1,
         "a/src/x.rs",
-        &format!("#[test]\n{}", of(LONGEST_TEST + 1)),
+        &format!("#[test]\n{}", of(MAX_TEST_LINES + 1)),
         functions_are_short,
     );
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
-    assert_clean(&files_say_what_they_own(repository()));
-    assert_finds(1, "x.rs", "use a::b;\n//! Late.", files_say_what_they_own);
+fn every_file_has_a_module_doc() {
+    assert_clean(&files_have_module_docs(repository()));
+    assert_finds(1, "x.rs", "use a::b;\n//! Late.", files_have_module_docs);
 }
 
 #[test]
@@ -208,22 +208,22 @@ fn every_silenced_lint_has_a_reason() {
 }
 
 #[test]
-fn users_meet_no_foreign_types() {
-    assert_clean(&signatures_are_our_own(repository()));
+fn public_api_exposes_no_hidden_crates() {
+    assert_clean(&signatures_use_no_hidden_crates(repository()));
     let path = "jraft-core/src/x.rs";
-    assert_finds(1, path, "pub fn f() -> tokio::sync::Notify {}", signatures_are_our_own);
+    assert_finds(1, path, "pub fn f() -> tokio::sync::Notify {}", signatures_use_no_hidden_crates);
     assert_finds(
         1,
         path,
         "use parking_lot::{Mutex};\npub struct S {\n pub m: Mutex<u8>,\n}",
-        signatures_are_our_own,
+        signatures_use_no_hidden_crates,
     );
-    assert_finds(1, path, "pub trait T {\n fn f() -> prost::X;\n}", signatures_are_our_own);
-    assert_finds(2, path, "pub use toml::Value;", signatures_are_our_own);
+    assert_finds(1, path, "pub trait T {\n fn f() -> prost::X;\n}", signatures_use_no_hidden_crates);
+    assert_finds(2, path, "pub use toml::Value;", signatures_use_no_hidden_crates);
     assert_finds(
         0,
         path,
         "use tokio::sync::Notify;\npub struct S {\n m: Notify,\n}\npub(crate) fn f(a: Notify) {}",
-        signatures_are_our_own,
+        signatures_use_no_hidden_crates,
     );
 }

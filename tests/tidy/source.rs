@@ -271,7 +271,7 @@ fn blank(text: &str) -> String {
         let end = match bytes[at] {
             b'/' if bytes.get(at + 1) == Some(&b'/') => end_of_line(bytes, at),
             b'/' if bytes.get(at + 1) == Some(&b'*') => end_of_comment(bytes, at),
-            b'"' => end_of_text(bytes, at),
+            b'"' => end_of_string(bytes, at),
             b'r' if is_raw(bytes, at) => end_of_raw(bytes, at),
             b'\'' => end_of_char(text, at),
             _ => at,
@@ -309,7 +309,7 @@ fn end_of_comment(bytes: &[u8], from: usize) -> usize {
     bytes.len()
 }
 
-fn end_of_text(bytes: &[u8], from: usize) -> usize {
+fn end_of_string(bytes: &[u8], from: usize) -> usize {
     let mut at = from + 1;
     while at < bytes.len() && bytes[at] != b'"' {
         at += if bytes[at] == b'\\' { 2 } else { 1 };
@@ -351,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comments_and_texts_are_blank() {
+    fn comments_and_literals_are_blanked() {
         let text = "a /* b /* c */ */ \"d\\\"\" r#\"e\"f\"# 'g' '\\'' <'h> // i\nj";
         let code = Source::new("x.rs", text).code;
         let kept: Vec<&str> = words(&code).map(|(_, word)| word).collect();

@@ -43,9 +43,9 @@ pub fn folder() -> PathBuf {
 /// # Errors
 /// Returns the edits that do not match their files, or the compiler output.
 pub fn build(bugs: &[Bug]) -> Result<Programs, String> {
-    let planted = plant(&root(), bugs)?;
+    let mutated = mutate(&root(), bugs)?;
     let folder = folder();
-    write(&folder, &planted).map_err(|error| format!("{}: {error}", folder.display()))?;
+    write(&folder, &mutated).map_err(|error| format!("{}: {error}", folder.display()))?;
     let packages = ["-p", "jraft-core", "-p", "jraft-tests", "--lib", "--test", "scripts"];
     let arguments =
         [&["test", "--no-run", "--message-format=json-render-diagnostics"], &packages[..]];
@@ -75,14 +75,14 @@ fn executable(line: &str, kind: &str, name: &str) -> Option<PathBuf> {
 }
 
 /// Returns the mutated contents of all files below `root`, keyed by relative path.
-fn plant(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
+fn mutate(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
     let mut edits: BTreeMap<&Path, Vec<(&str, &Edit)>> = BTreeMap::new();
     for bug in bugs {
         for edit in &bug.edits {
             edits.entry(Path::new(&edit.file)).or_default().push((&bug.name, edit));
         }
     }
-    let mut planted = BTreeMap::new();
+    let mut mutated = BTreeMap::new();
     let mut wrong = Vec::new();
     for path in files(root) {
         let mut text =
@@ -100,14 +100,14 @@ fn plant(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<PathBuf, Vec<u8>>, String
             let silent = format!("{LINTS}warnings = \"allow\"\n");
             text = String::from_utf8_lossy(&text).replace(LINTS, &silent).into_bytes();
         }
-        planted.insert(path, text);
+        mutated.insert(path, text);
     }
     for (path, edits) in edits {
         wrong.extend(edits.iter().map(|(bug, edit)| {
             format!("{bug}: there is no file {} ({BUGS}:{})", path.display(), edit.line)
         }));
     }
-    if wrong.is_empty() { Ok(planted) } else { Err(wrong.join("\n")) }
+    if wrong.is_empty() { Ok(mutated) } else { Err(wrong.join("\n")) }
 }
 
 /// Returns the source of the function that tests whether a mutant is active.
@@ -136,13 +136,13 @@ pub fn is_mutant_active(bug: &str) -> bool {{
 
 /// Writes changed files and removes obsolete ones. Others are untouched, because Cargo compares
 /// modification times.
-fn write(folder: &Path, planted: &BTreeMap<PathBuf, Vec<u8>>) -> std::io::Result<()> {
+fn write(folder: &Path, mutated: &BTreeMap<PathBuf, Vec<u8>>) -> std::io::Result<()> {
     fs::create_dir_all(folder)?;
     let old: BTreeSet<PathBuf> = files(folder).into_iter().collect();
-    for gone in old.iter().filter(|path| !planted.contains_key(*path)) {
+    for gone in old.iter().filter(|path| !mutated.contains_key(*path)) {
         fs::remove_file(folder.join(gone))?;
     }
-    for (path, text) in planted {
+    for (path, text) in mutated {
         let path = folder.join(path);
         if fs::read(&path).is_ok_and(|old| old == *text) {
             continue;
@@ -161,9 +161,9 @@ mod tests {
 
     /// Detects stale mutant patterns immediately. Running the mutants takes minutes.
     #[test]
-    fn each_bug_fits_the_sources() {
+    fn every_mutant_matches_the_sources() {
         let text = fs::read_to_string(root().join(BUGS)).unwrap();
         let bugs = super::super::parse(&text).unwrap();
-        plant(&root(), &bugs).unwrap_or_else(|wrong| panic!("{wrong}"));
+        mutate(&root(), &bugs).unwrap_or_else(|wrong| panic!("{wrong}"));
     }
 }

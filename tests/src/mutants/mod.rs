@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bug_has_finders_and_edits() {
+    fn parses_detectors_and_edits() {
         let text = "# Note\n\nM1: too early\n  found by plan early: I-2\n  found by schedules\n  a.rs\n    if [-a-]\n      {+b+}\n";
         let bugs = parse(text).unwrap();
         assert_eq!((bugs[0].name.as_str(), bugs[0].what.as_str()), ("M1", "too early"));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_its_line() {
+    fn rejects_invalid_line_with_its_number() {
         for wrong in [
             "M1",
             "  a.rs",

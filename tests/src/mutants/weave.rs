@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     /// Applies one mutant per text, named M1, M2 and so on.
-    fn planted(source: &str, texts: &[&str]) -> Result<String, String> {
+    fn mutated(source: &str, texts: &[&str]) -> Result<String, String> {
         let edit =
             |text: &&str| Edit { file: "a.rs".to_owned(), line: 7, text: (*text).to_owned() };
         let edits: Vec<Edit> = texts.iter().map(edit).collect();
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_right_code_stays_where_the_bug_is_switched_off() {
+    fn inactive_mutant_keeps_the_original_code() {
         for (edit, woven) in [
             (
                 "if [-a < b-]{+true+} {",
@@ -158,23 +158,23 @@ mod tests {
                 "if a < b {  if jraft_spi::is_mutant_active(\"M1\") { d(); } else { c(); }  }",
             ),
         ] {
-            assert_eq!(planted("if a < b { c(); }", &[edit]).as_deref(), Ok(woven), "{edit}");
+            assert_eq!(mutated("if a < b { c(); }", &[edit]).as_deref(), Ok(woven), "{edit}");
         }
     }
 
     #[test]
-    fn bugs_may_change_the_same_code_or_a_part_of_it() {
-        let woven = planted("x = a + b;", &["[-a + b-]{+1+}", "[-a + b-]{+2+}", "[-a-]{+3+} + b"]);
+    fn mutants_may_be_identical_in_range_or_nested() {
+        let woven = mutated("x = a + b;", &["[-a + b-]{+1+}", "[-a + b-]{+2+}", "[-a-]{+3+} + b"]);
         let part = "(if jraft_spi::is_mutant_active(\"M3\") { 3 } else { a }) + b";
         let second = format!("(if jraft_spi::is_mutant_active(\"M2\") {{ 2 }} else {{ {part} }})");
         let all = format!("x = (if jraft_spi::is_mutant_active(\"M1\") {{ 1 }} else {{ {second} }});");
         assert_eq!(woven, Ok(all));
-        let wrong = planted("a + b + c", &["[-a + b-]{+1+}", "[-b + c-]{+2+}"]).unwrap_err();
+        let wrong = mutated("a + b + c", &["[-a + b-]{+1+}", "[-b + c-]{+2+}"]).unwrap_err();
         assert_eq!(wrong, "M1 and M2 overlap: both must mark all of\na + b + c");
     }
 
     #[test]
-    fn what_does_not_fit_is_told_with_its_code() {
+    fn mismatched_edit_is_reported_with_its_pattern() {
         for (edit, why) in [
             ("[-b-]{+c+}", "does not hold this code"),
             ("[-a-]{+c+}", "holds this code 2 times"),
@@ -182,7 +182,7 @@ mod tests {
             ("[-a-]{+b+} = [-1-]{+2+}", "exactly one change"),
             ("{+b();+}", "without some code"),
         ] {
-            let told = planted("a = a;", &[edit]).unwrap_err();
+            let told = mutated("a = a;", &[edit]).unwrap_err();
             assert!(told.starts_with("M1: a.rs ") && told.contains(why), "{told}");
             assert!(told.ends_with(&format!("(tests/sim/mutants.txt:7):\n{edit}")), "{told}");
         }
