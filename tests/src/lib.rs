@@ -16,7 +16,10 @@ use std::io::Write;
 use std::time::Duration;
 
 /// Returns a test setting from the environment.
-#[expect(clippy::disallowed_methods, reason = "tests, unlike nodes, are configured by the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests, unlike nodes, are configured by the environment"
+)]
 pub fn setting(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
@@ -30,10 +33,7 @@ pub fn record(text: &str) {
 }
 
 /// Sleeps in real time. Tests of in-process nodes use the clock of their [`world::World`] instead.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "tests with sockets and processes use real time"
-)]
+#[expect(clippy::disallowed_methods, reason = "tests with sockets and processes use real time")]
 pub fn wait(time: Duration) {
     std::thread::sleep(time);
 }

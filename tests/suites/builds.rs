@@ -181,7 +181,12 @@ struct ClientStats {
 
 /// Acquires one lock repeatedly, rotating through the members. The lock is uncontended, so its
 /// token must not change.
-fn client(number: usize, doors: &[String; 3], stop: &AtomicBool, served: &AtomicUsize) -> ClientStats {
+fn client(
+    number: usize,
+    doors: &[String; 3],
+    stop: &AtomicBool,
+    served: &AtomicUsize,
+) -> ClientStats {
     let (mut seen, mut token) = (ClientStats::default(), None);
     let mut at = number;
     while !stop.load(Ordering::Relaxed) {

@@ -117,7 +117,11 @@ fn isolated_leader_steps_down_and_keeps_its_term() {
     // Time for two more elections.
     world.wait(Duration::from_millis(2500));
     let status = cluster.node(leader).status();
-    assert_eq!((status.role, status.term), (Role::Follower, term), "an isolated node must not increase its term");
+    assert_eq!(
+        (status.role, status.term),
+        (Role::Follower, term),
+        "an isolated node must not increase its term"
+    );
     followers.iter().for_each(|&at| cluster.start_one(at, &quick()));
     cluster.await_leader();
     cluster.add(2);

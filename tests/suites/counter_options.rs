@@ -68,7 +68,11 @@ impl RaftClientService for PreVoteOnlyPeers {
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
         let answer = match request {
             RaftRequest::RequestVote(vote) => {
-                let what = if vote.pre_vote { SentRequest::Whether } else { SentRequest::ToVote(vote.term) };
+                let what = if vote.pre_vote {
+                    SentRequest::Whether
+                } else {
+                    SentRequest::ToVote(vote.term)
+                };
                 let mut asked = self.asked.lock().unwrap();
                 // Both peers receive the same requests, so recording one of them is enough.
                 if to.port() == 2 {
@@ -113,7 +117,9 @@ fn vote_requests_sent(set: &[&str]) -> Vec<SentRequest> {
     let builder = server::builder(&args, options, &world.runtime().build().unwrap())
         .rpc(Arc::new(Factory(Arc::clone(&tease))));
     let service = world.block_on(builder.start_app(Counter::default())).unwrap();
-    let votes = |asked: &[SentRequest]| asked.iter().filter(|asked| **asked != SentRequest::Whether).count();
+    let votes = |asked: &[SentRequest]| {
+        asked.iter().filter(|asked| **asked != SentRequest::Whether).count()
+    };
     world.until("three votes", || votes(&tease.asked.lock().unwrap()) >= 3);
     world.block_on(service.shutdown());
     tease.asked.lock().unwrap().clone()
@@ -134,6 +140,10 @@ fn lost_election_skips_pre_vote_if_step_down_is_disabled() {
     let asked = vote_requests_sent(&set);
     let first = asked.iter().position(|asked| *asked != SentRequest::Whether).unwrap();
     let SentRequest::ToVote(term) = asked[first] else { unreachable!() };
-    let next = [SentRequest::ToVote(term), SentRequest::ToVote(term.next()), SentRequest::ToVote(term.next().next())];
+    let next = [
+        SentRequest::ToVote(term),
+        SentRequest::ToVote(term.next()),
+        SentRequest::ToVote(term.next().next()),
+    ];
     assert_eq!(asked[first..first + 3], next, "{asked:?}");
 }

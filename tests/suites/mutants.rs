@@ -115,7 +115,8 @@ fn every_mutant_is_detected() {
     let (bugs, programs) = (bugs(), programs());
     let trials = bugs.iter().flat_map(|bug| bug.found_by.iter().map(move |finder| (bug, finder)));
     let trials: Vec<(&Bug, &Finder)> = trials.collect();
-    let said = run_in_parallel(&trials, |(bug, finder)| complaint(programs, finder, Some(&bug.name)));
+    let said =
+        run_in_parallel(&trials, |(bug, finder)| complaint(programs, finder, Some(&bug.name)));
     let (mut survivors, mut table) = (Vec::new(), String::new());
     for ((Bug { name, what, .. }, finder), said) in trials.iter().zip(said) {
         let text: String = said.as_deref().unwrap_or("SURVIVES").chars().take(90).collect();

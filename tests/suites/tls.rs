@@ -332,7 +332,7 @@ fn the_tool_fails_if_it_is_denied_or_the_server_is_not_listed() {
     cluster.shutdown();
 }
 
-/// What a port answers over TLS to the owner of these files.
+/// Requests `path` over TLS with the given client certificate, and returns the response.
 fn get(files: TlsFiles, port: &StatusPort, path: &'static str) -> String {
     let client = cluster::silent_runtime().build().unwrap();
     let net = TlsNet::new(&client.env(), Arc::new(TcpNet), files).unwrap();
@@ -351,7 +351,7 @@ fn get(files: TlsFiles, port: &StatusPort, path: &'static str) -> String {
     answer.recv_timeout(TIMEOUT).unwrap()
 }
 
-/// The same for a client that has no certificate, as Kubernetes when it looks whether a pod is well.
+/// Like [`get`], but without a client certificate, as in a Kubernetes probe.
 fn get_without_certificate(authority: &Authority, address: &str, path: &str) -> String {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
@@ -437,14 +437,14 @@ fn silent_connections_do_not_block_health_probes() {
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 }
 
-/// The documents of a file that operators copy.
+/// Returns the YAML documents of a deployment manifest.
 fn manifest(file: &str) -> Vec<Value> {
     let text = std::fs::read_to_string(root().join("docs/deploy").join(file)).unwrap();
     let documents = serde_yaml_ng::Deserializer::from_str(&text);
     documents.map(|document| Value::deserialize(document).unwrap()).collect()
 }
 
-/// There may be no containers here, but their commands run as processes.
+/// Runs the container commands as plain processes, so that no container runtime is needed.
 #[test]
 #[ignore = "builds the programs again"]
 fn kubernetes_probes_work_with_tls() {
@@ -473,7 +473,7 @@ fn kubernetes_probes_work_with_tls() {
         assert!(script.contains(name), "{name} is not in {script}");
         script = script.replace(name, here);
     }
-    // It ends with this test, however that ends.
+    // The process is killed when the test ends, even if it fails.
     let mut pod = Command::new("sh");
     let pod = pod.args(["-c", &script]).stdin(Stdio::piped()).stdout(Stdio::null());
     let mut pod = pod.spawn().unwrap();

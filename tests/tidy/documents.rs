@@ -39,7 +39,9 @@ fn quickstart_has_two_commands(files: &[Source]) -> Vec<String> {
         let good =
             matches!(first[..], ["cargo run --release", test] if test.starts_with("cargo test"));
         if !good {
-            found.push(format!("the README quick start must be one run and one test command, found {first:?}"));
+            found.push(format!(
+                "the README quick start must be one run and one test command, found {first:?}"
+            ));
         }
     }
     found
@@ -207,7 +209,10 @@ fn causes_have_advice(files: &[Source]) -> Vec<String> {
             .collect();
         // This cause has no remedy to document.
         told.insert(Cause::Unknown.as_str());
-        found.extend(told.symmetric_difference(&known).map(|word| format!("{word}: needs both a cause and a runbook section")));
+        found.extend(
+            told.symmetric_difference(&known)
+                .map(|word| format!("{word}: needs both a cause and a runbook section")),
+        );
     }
     found
 }

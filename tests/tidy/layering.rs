@@ -197,7 +197,10 @@ fn upward_imports(files: &[Source]) -> Vec<String> {
         for path in file.uses() {
             let other = path.strip_prefix("crate::").and_then(|path| path.split("::").next());
             if other.and_then(place).is_some_and(|other| other < own) {
-                found.push(format!("{} must not import {path}, which is in a higher layer", file.path));
+                found.push(format!(
+                    "{} must not import {path}, which is in a higher layer",
+                    file.path
+                ));
             }
         }
     }
@@ -298,8 +301,18 @@ fn restricted_names_are_used_only_by_their_owners() {
     assert_clean(&restricted_names_stay_with_owners(repository()));
     let sample = "fn f(disk: &mut dyn LogStorage, net: jraft_rpc::X) {}";
     assert_finds(2, "jraft-core/src/worker/fsm.rs", sample, restricted_names_stay_with_owners);
-    assert_finds(1, "jraft-core/src/worker/log/writer.rs", sample, restricted_names_stay_with_owners);
-    assert_finds(0, "jraft-core/src/worker/fsm.rs", "// NodeState", restricted_names_stay_with_owners);
+    assert_finds(
+        1,
+        "jraft-core/src/worker/log/writer.rs",
+        sample,
+        restricted_names_stay_with_owners,
+    );
+    assert_finds(
+        0,
+        "jraft-core/src/worker/fsm.rs",
+        "// NodeState",
+        restricted_names_stay_with_owners,
+    );
     let sample = "use parking_lot::Mutex;";
     assert_finds(1, "jraft-core/src/timer/driver.rs", sample, restricted_names_stay_with_owners);
     assert_finds(0, "jraft-core/src/sync/mod.rs", sample, restricted_names_stay_with_owners);

@@ -27,7 +27,9 @@ fn dependencies_have_reasons(files: &[Source]) -> Vec<String> {
         let silent = table
             .lines()
             .filter(|line| line.contains(" = ") && !ours(line) && !line.contains("# "));
-        found.extend(silent.map(|line| format!("dependency has no comment that states its purpose: {line}")));
+        found.extend(
+            silent.map(|line| format!("dependency has no comment that states its purpose: {line}")),
+        );
     }
     found
 }
@@ -52,7 +54,9 @@ fn packages_follow_the_workspace(files: &[Source]) -> Vec<String> {
                 line.contains(" = ") && !line.starts_with('#') && !line.contains("workspace = true")
             });
             let own = own.filter(|line| !line.ends_with(".workspace = true"));
-            found.extend(own.map(|line| format!("{}: does not inherit the workspace version: {line}", file.path)));
+            found.extend(own.map(|line| {
+                format!("{}: does not inherit the workspace version: {line}", file.path)
+            }));
         }
     }
     found

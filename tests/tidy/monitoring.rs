@@ -76,7 +76,8 @@ fn alerts_and_dashboard_name_metrics_that_exist() {
 #[test]
 fn metrics_table_is_up_to_date() {
     let page = read("README.md");
-    let (text, _) = page.split_once(BEFORE_TABLE).expect("the page has the heading of the metrics table");
+    let (text, _) =
+        page.split_once(BEFORE_TABLE).expect("the page has the heading of the metrics table");
     let mut wanted = format!("{text}{BEFORE_TABLE}\n| metric | type | meaning |\n| - | - | - |\n");
     for Metric { name, kind, help } in metrics().iter().filter(|metric| !metric.help.is_empty()) {
         wanted.push_str(&format!("| `{name}` | {kind} | {help} |\n"));
@@ -84,7 +85,10 @@ fn metrics_table_is_up_to_date() {
     if setting("JRAFT_WRITE_TABLES").is_some() {
         fs::write(root().join(FOLDER).join("README.md"), &wanted).unwrap();
     } else {
-        assert!(page == wanted, "{FOLDER}/README.md is out of date: rerun with JRAFT_WRITE_TABLES=1");
+        assert!(
+            page == wanted,
+            "{FOLDER}/README.md is out of date: rerun with JRAFT_WRITE_TABLES=1"
+        );
     }
 }
 
@@ -92,7 +96,8 @@ fn metrics_table_is_up_to_date() {
 #[test]
 fn every_paging_alert_has_a_runbook_entry() {
     let page = fs::read_to_string(root().join("docs/operations.md")).unwrap();
-    let (top, _) = page.split_once("## The recipes\n").expect("the alert table precedes this heading");
+    let (top, _) =
+        page.split_once("## The recipes\n").expect("the alert table precedes this heading");
     let alerts = read("alerts.yml");
     let alerts = alerts.split("- alert: ").skip(1);
     let pages = alerts.filter(|alert| alert.contains("severity: page"));
@@ -108,7 +113,8 @@ fn each_alert_fires_when_it_should() {
     let alerts = read("alerts.yml");
     let names = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let is_tested = |name: &&str| tests.contains(&format!("alertname=\"{name}\""));
-    let untested = names.filter(|name| !is_tested(name)).map(|name| format!("alert {name} has no test"));
+    let untested =
+        names.filter(|name| !is_tested(name)).map(|name| format!("alert {name} has no test"));
     assert_clean(&untested.collect::<Vec<_>>());
     let tool = Command::new("promtool")
         .args(["test", "rules", "alerts_test.yml"])

@@ -43,7 +43,9 @@ fn files_have_module_docs(files: &[Source]) -> Vec<String> {
         let listing = file.path == "jraft-example/examples/counter.rs";
         file.is_rust() && !listing && !file.text.starts_with("//! ") && !is_generated(file)
     });
-    silent.map(|file| format!("{}: the first line must be a module doc comment", file.path)).collect()
+    silent
+        .map(|file| format!("{}: the first line must be a module doc comment", file.path))
+        .collect()
 }
 
 fn is_generated(file: &Source) -> bool {
@@ -64,7 +66,8 @@ fn silenced_lints_have_reasons(files: &[Source]) -> Vec<String> {
                 let comment = lines[last - 1].contains("// ")
                     || line >= 2 && lines[line - 2].trim_start().starts_with("//");
                 if !comment && !has_word(&file.code[attribute], "reason") {
-                    found.push(format!("{}:{line}: lint is suppressed without a reason", file.path));
+                    found
+                        .push(format!("{}:{line}: lint is suppressed without a reason", file.path));
                 }
             }
         }
@@ -218,7 +221,12 @@ fn public_api_exposes_no_hidden_crates() {
         "use parking_lot::{Mutex};\npub struct S {\n pub m: Mutex<u8>,\n}",
         signatures_use_no_hidden_crates,
     );
-    assert_finds(1, path, "pub trait T {\n fn f() -> prost::X;\n}", signatures_use_no_hidden_crates);
+    assert_finds(
+        1,
+        path,
+        "pub trait T {\n fn f() -> prost::X;\n}",
+        signatures_use_no_hidden_crates,
+    );
     assert_finds(2, path, "pub use toml::Value;", signatures_use_no_hidden_crates);
     assert_finds(
         0,

@@ -122,7 +122,8 @@ fn switch(bug: &str, original: &str, right: &str, wrong: &str) -> String {
     if original.is_empty() && is_preparation {
         return format!(" {wrong} ");
     }
-    let switch = format!("if jraft_spi::is_mutant_active({bug:?}) {{ {wrong} }} else {{ {right} }}");
+    let switch =
+        format!("if jraft_spi::is_mutant_active({bug:?}) {{ {wrong} }} else {{ {right} }}");
     let is_statement = original.is_empty() || original.ends_with([';', '}']);
     if is_statement { format!(" {switch} ") } else { format!("({switch})") }
 }
@@ -147,7 +148,10 @@ mod tests {
                 "if [-a < b-]{+true+} {",
                 "if (if jraft_spi::is_mutant_active(\"M1\") { true } else { a < b }) { c(); }",
             ),
-            ("[-c();-]", "if a < b {  if jraft_spi::is_mutant_active(\"M1\") {  } else { c(); }  }"),
+            (
+                "[-c();-]",
+                "if a < b {  if jraft_spi::is_mutant_active(\"M1\") {  } else { c(); }  }",
+            ),
             (
                 "c(); {+d();+}",
                 "if a < b { c(); if jraft_spi::is_mutant_active(\"M1\") { d(); } else {  }  }",
@@ -167,7 +171,8 @@ mod tests {
         let woven = mutated("x = a + b;", &["[-a + b-]{+1+}", "[-a + b-]{+2+}", "[-a-]{+3+} + b"]);
         let part = "(if jraft_spi::is_mutant_active(\"M3\") { 3 } else { a }) + b";
         let second = format!("(if jraft_spi::is_mutant_active(\"M2\") {{ 2 }} else {{ {part} }})");
-        let all = format!("x = (if jraft_spi::is_mutant_active(\"M1\") {{ 1 }} else {{ {second} }});");
+        let all =
+            format!("x = (if jraft_spi::is_mutant_active(\"M1\") {{ 1 }} else {{ {second} }});");
         assert_eq!(woven, Ok(all));
         let wrong = mutated("a + b + c", &["[-a + b-]{+1+}", "[-b + c-]{+2+}"]).unwrap_err();
         assert_eq!(wrong, "M1 and M2 overlap: both must mark all of\na + b + c");
