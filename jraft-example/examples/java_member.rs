@@ -43,8 +43,8 @@ impl StateMachine for Counter {
         println!("leader of term {term}");
     }
 
-    fn on_leader_stop(&mut self, why: &Status) {
-        println!("no longer leader: {why}");
+    fn on_leader_stop(&mut self, reason: &Status) {
+        println!("no longer leader: {reason}");
     }
 }
 
@@ -53,11 +53,11 @@ const ADD: &str = "demo.Add";
 
 /// As in SOFAJRaft, only the leader takes commands. So this sends the number to the leader, in whichever language that is written.
 async fn add(node: &Node, client: &UserClient, number: i64) -> Result<i64, Box<dyn Error>> {
-    let limit = Duration::from_secs(10);
-    let leader = node.wait_for_leader(limit).await?;
+    let timeout = Duration::from_secs(10);
+    let leader = node.wait_for_leader(timeout).await?;
     let request = UserMessage::new(ADD, number.to_be_bytes().to_vec());
-    let answer = client.invoke(leader.endpoint(), request, limit).await?;
-    Ok(i64::from_be_bytes(answer.body[..].try_into()?))
+    let response = client.invoke(leader.endpoint(), request, timeout).await?;
+    Ok(i64::from_be_bytes(response.body[..].try_into()?))
 }
 
 #[tokio::main]
@@ -79,9 +79,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         match line?.trim().parse() {
             Ok(number) => match add(service.node(), &runtime.user_client(), number).await {
                 Ok(total) => println!("{total}"),
-                Err(why) => println!("{why}"),
+                Err(reason) => println!("{reason}"),
             },
-            Err(why) => println!("{why}"),
+            Err(reason) => println!("{reason}"),
         }
     }
     service.shutdown().await;

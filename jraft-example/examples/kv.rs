@@ -45,30 +45,30 @@ impl App for Store {
 }
 
 type Member = State<AppHandle<Store>>;
-type Answer = Result<String, (StatusCode, String)>;
+type Response = Result<String, (StatusCode, String)>;
 
-fn failed(why: impl Into<ProposeError>) -> (StatusCode, String) {
-    let why = why.into();
-    let status = StatusCode::from_u16(why.http_status()).expect("this is a status");
-    (status, format!("{why}\n"))
+fn failed(error: impl Into<ProposeError>) -> (StatusCode, String) {
+    let error = error.into();
+    let status = StatusCode::from_u16(error.http_status()).expect("this is a status");
+    (status, format!("{error}\n"))
 }
 
-async fn read(store: Member, Path(key): Path<String>) -> Answer {
+async fn read(store: Member, Path(key): Path<String>) -> Response {
     let value = store.read(move |store| store.0.get(&key).cloned()).await.map_err(failed)?;
     value.ok_or_else(|| (StatusCode::NOT_FOUND, "no such key\n".to_owned()))
 }
 
-async fn write(store: Member, Path(key): Path<String>, value: String) -> Answer {
+async fn write(store: Member, Path(key): Path<String>, value: String) -> Response {
     store.propose((key, Some(value))).await.map_err(failed)?;
     Ok("written\n".to_owned())
 }
 
-async fn remove(store: Member, Path(key): Path<String>) -> Answer {
+async fn remove(store: Member, Path(key): Path<String>) -> Response {
     store.propose((key, None)).await.map_err(failed)?;
     Ok("removed\n".to_owned())
 }
 
-async fn watch(store: Member, Path(key): Path<String>) -> Answer {
+async fn watch(store: Member, Path(key): Path<String>) -> Response {
     let name = key.clone();
     let old = store.read(move |store| store.0.get(&name).cloned()).await.map_err(failed)?;
     let changed = store.wait_for(move |store| {
@@ -78,7 +78,7 @@ async fn watch(store: Member, Path(key): Path<String>) -> Answer {
     Ok(changed.await.map_err(failed)?.unwrap_or_else(|| "removed\n".to_owned()))
 }
 
-async fn snapshot(store: Member) -> Answer {
+async fn snapshot(store: Member) -> Response {
     let last = store.node().snapshot().await;
     let last = last.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")))?;
     Ok(format!("saved up to entry {}\n", last.index))
@@ -100,7 +100,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
     tokio::select! {
         ended = async { axum::serve(listener, routes).await } => ended?,
-        why = service.stopped() => return Err(why.into()),
+        error = service.stopped() => return Err(error.into()),
         _ = tokio::signal::ctrl_c() => {}
         _ = terminate.recv() => {}
     }

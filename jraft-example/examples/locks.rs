@@ -94,23 +94,23 @@ impl App for Locks {
 }
 
 type Member = State<AppHandle<Locks>>;
-type Answer = Result<String, (StatusCode, String)>;
+type Response = Result<String, (StatusCode, String)>;
 
-fn failed(why: impl Into<ProposeError>) -> (StatusCode, String) {
-    let why = why.into();
-    let status = StatusCode::from_u16(why.http_status()).expect("this is a status");
-    (status, format!("{why}\n"))
+fn failed(error: impl Into<ProposeError>) -> (StatusCode, String) {
+    let error = error.into();
+    let status = StatusCode::from_u16(error.http_status()).expect("this is a status");
+    (status, format!("{error}\n"))
 }
 
 async fn acquire(
     locks: Member,
     Path((name, owner, seconds)): Path<(String, String, u32)>,
     headers: HeaderMap,
-) -> Answer {
+) -> Response {
     let id = match headers.get("idempotency-key") {
         Some(key) => String::from_utf8_lossy(key.as_bytes())
             .parse()
-            .map_err(|why| (StatusCode::BAD_REQUEST, format!("Idempotency-Key: {why}\n")))?,
+            .map_err(|error| (StatusCode::BAD_REQUEST, format!("Idempotency-Key: {error}\n")))?,
         None => locks.new_request_id(),
     };
     let time = Duration::from_secs(seconds.into());
@@ -122,13 +122,13 @@ async fn acquire(
     }
 }
 
-async fn release(locks: Member, Path((name, owner)): Path<(String, String)>) -> Answer {
+async fn release(locks: Member, Path((name, owner)): Path<(String, String)>) -> Response {
     // To release it twice does no harm, so this needs no id.
     locks.propose(Command::Release { name, owner }).await.map_err(failed)?;
     Ok("released\n".to_owned())
 }
 
-async fn free(locks: Member, Path(name): Path<String>) -> Answer {
+async fn free(locks: Member, Path(name): Path<String>) -> Response {
     let is_free = move |locks: &Locks| (!locks.held.contains_key(&name)).then_some(());
     locks.wait_for(is_free).await.map_err(failed)?;
     Ok("free\n".to_owned())
@@ -148,7 +148,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(&http).await?;
     println!("open at http://{http}");
     let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
-    let told_to_end = async move {
+    let shutdown_signal = async move {
         tokio::select! {
             _ = tokio::signal::ctrl_c() => {}
             _ = terminate.recv() => {}
@@ -156,8 +156,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     tokio::select! {
         // Requests that have begun are answered first.
-        ended = async { axum::serve(listener, routes).with_graceful_shutdown(told_to_end).await } => ended?,
-        why = service.stopped() => return Err(why.into()),
+        ended = async { axum::serve(listener, routes).with_graceful_shutdown(shutdown_signal).await } => ended?,
+        error = service.stopped() => return Err(error.into()),
     }
     // Another member leads before this one ends, so clients notice nothing.
     service.shutdown().await;

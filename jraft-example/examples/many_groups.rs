@@ -60,7 +60,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let group = &groups[group_of(name)];
         match group.handle().propose((name.to_owned(), add)).await {
             Ok(balance) => println!("{name} has {balance} in {}", group.node().group()),
-            Err(why) => println!("{why}"),
+            Err(error) => println!("{error}"),
         }
     }
     runtime.shutdown().await;

@@ -53,8 +53,8 @@ async fn send_mails(shop: AppHandle<Shop>) {
         while let Ok((order, text)) = shop.wait_for(next_mail).await {
             // If the leader dies between these two lines, the next one sends the mail again. The number tells the receiver.
             println!("mail {order}: {text}");
-            if let Err(why) = shop.propose(Command::Sent(order)).await {
-                println!("mail {order} stays in the outbox: {why}");
+            if let Err(error) = shop.propose(Command::Sent(order)).await {
+                println!("mail {order} stays in the outbox: {error}");
             }
         }
     };
@@ -75,7 +75,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for goods in stdin().lines() {
         match service.handle().propose(Command::Order(goods?)).await {
             Ok(()) => println!("ordered"),
-            Err(why) => println!("{why}"),
+            Err(error) => println!("{error}"),
         }
     }
     service.shutdown().await;

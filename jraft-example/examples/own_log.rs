@@ -96,10 +96,10 @@ impl Kv {
         Ok(())
     }
 
-    fn scan(&self, group: &GroupId, from: LogIndex, most: usize) -> Vec<Vec<u8>> {
+    fn scan(&self, group: &GroupId, from: LogIndex, max: usize) -> Vec<Vec<u8>> {
         let from = Bound::Included((group.clone(), from));
         let to = Bound::Included((group.clone(), LogIndex(u64::MAX)));
-        self.entries().range((from, to)).take(most).map(|(_, bytes)| bytes.clone()).collect()
+        self.entries().range((from, to)).take(max).map(|(_, bytes)| bytes.clone()).collect()
     }
 
     /// The first and the last index, or 1 and 0.

@@ -28,7 +28,7 @@ pub struct Certificates {
 
 /// What a node lets others do.
 #[derive(Args, Clone, Debug, Default)]
-pub struct Rights {
+pub struct AccessArgs {
     /// Who may change the group. Default: every member
     #[arg(long = "admin", value_name = "NAME", requires = "cert")]
     pub admins: Vec<String>,
@@ -53,14 +53,14 @@ impl Certificates {
 
     /// A runtime with them.
     pub fn runtime(&self) -> RuntimeBuilder {
-        self.runtime_with(&Rights::default())
+        self.runtime_with(&AccessArgs::default())
     }
 
     /// The same for a node that says who may do what.
-    pub fn runtime_with(&self, rights: &Rights) -> RuntimeBuilder {
+    pub fn runtime_with(&self, access: &AccessArgs) -> RuntimeBuilder {
         let Some(files) = self.files() else { return Runtime::builder() };
-        let rule = if rights.accept_plain { PlainRule::Accept } else { PlainRule::Reject };
-        let files = files.admins(&rights.admins);
-        Runtime::builder().tls(files.plain(rule).connect_plain(rights.connect_plain))
+        let rule = if access.accept_plain { PlainRule::Accept } else { PlainRule::Reject };
+        let files = files.admins(&access.admins);
+        Runtime::builder().tls(files.plain(rule).connect_plain(access.connect_plain))
     }
 }

@@ -43,12 +43,13 @@ pub struct Request {
     /// The group that the client means.
     pub group: GroupId,
     /// What it wants.
-    pub wish: Wish,
+    #[serde(rename = "wish")]
+    pub operation: Operation,
 }
 
 /// What a client wants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Wish {
+pub enum Operation {
     /// Add. It counts once, however often it is sent with this id. The answer is that of [`Counter::apply`].
     Add {
         /// The name of this addition.
@@ -59,7 +60,8 @@ pub enum Wish {
     /// Read the value, with everything that was acknowledged before.
     Get,
     /// See how the member is: the answer is [`Stats`].
-    Look,
+    #[serde(rename = "Look")]
+    Stats,
 }
 
 /// The state of one member, as it sees itself: not linearizable.
@@ -86,22 +88,23 @@ pub struct Stats {
 pub enum NotAcked {
     /// Certainly not applied.
     #[error("refused: {0}")]
-    Refused(String),
+    #[serde(rename = "Refused")]
+    Rejected(String),
     /// Perhaps applied, now or later.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }
 
 impl From<Rejection> for NotAcked {
-    fn from(why: Rejection) -> Self {
-        Self::Refused(why.to_string())
+    fn from(reason: Rejection) -> Self {
+        Self::Rejected(reason.to_string())
     }
 }
 
 impl From<ProposeError> for NotAcked {
     fn from(error: ProposeError) -> Self {
         match error {
-            ProposeError::Rejected(why) => why.into(),
+            ProposeError::Rejected(reason) => reason.into(),
             ProposeError::Unknown { status } => Self::Unknown(status.to_string()),
             other => Self::Unknown(other.to_string()),
         }
@@ -112,26 +115,26 @@ impl From<ProposeError> for NotAcked {
 ///
 /// # Errors
 /// EINVAL: the request itself is wrong, and every member of the group would say so.
-pub async fn answer(
+pub async fn handle_request(
     counter: &AppHandle<Counter>,
     request: UserRequest,
 ) -> Result<UserMessage, Status> {
-    let wrong = |why: String| Status::new(RaftError::EINVAL, why);
-    let Request { group, wish } = serde_json::from_slice(&request.body)
+    let wrong = |reason: String| Status::new(RaftError::EINVAL, reason);
+    let Request { group, operation } = serde_json::from_slice(&request.body)
         .map_err(|error| wrong(format!("this is no request to a counter: {error}")))?;
     let node = counter.node();
     if group != *node.group() {
         return Err(wrong(format!("{} is of group {}, not {group}", node.id(), node.group())));
     }
-    let answer = fulfil(counter, wish).await;
-    Ok(UserMessage::new(NAME, json!(answer).to_string()))
+    let response = execute(counter, operation).await;
+    Ok(UserMessage::new(NAME, json!(response).to_string()))
 }
 
-async fn fulfil(counter: &AppHandle<Counter>, wish: Wish) -> Result<Value, NotAcked> {
-    Ok(match wish {
-        Wish::Add { id, delta } => json!(counter.propose_once(id, Add { delta }).await?),
-        Wish::Get => json!(counter.read(|counter| counter.value).await?),
-        Wish::Look => json!(stats(counter).await?),
+async fn execute(counter: &AppHandle<Counter>, operation: Operation) -> Result<Value, NotAcked> {
+    Ok(match operation {
+        Operation::Add { id, delta } => json!(counter.propose_once(id, Add { delta }).await?),
+        Operation::Get => json!(counter.read(|counter| counter.value).await?),
+        Operation::Stats => json!(stats(counter).await?),
     })
 }
 

@@ -30,13 +30,13 @@ fn logger(level: Level, decorator: impl Decorator + Send + 'static) -> Logger {
 /// The exit status of a program, which says on standard error what went wrong: 2 for an option that is not accepted, otherwise 1.
 pub fn exit_status(result: Result<ExitCode, Box<dyn Error>>) -> ExitCode {
     result.unwrap_or_else(|error| {
-        complain(&error);
+        print_error(&error);
         ExitCode::from(if error.is::<SettingsError>() { 2 } else { 1 })
     })
 }
 
 /// Says why a program ends.
-pub fn complain(why: impl Display) {
+pub fn print_error(reason: impl Display) {
     // Without a reader there is nobody to tell.
-    let _ = io::stderr().write_all(format!("{why}\n").as_bytes());
+    let _ = io::stderr().write_all(format!("{reason}\n").as_bytes());
 }

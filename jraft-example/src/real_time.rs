@@ -21,8 +21,8 @@ pub async fn sleep(wait: Duration) {
 }
 
 /// Waits for `future`, but no longer than `limit`; then it is dropped.
-pub async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
-    tokio::time::timeout(limit, future).await.ok()
+pub async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout(timeout, future).await.ok()
 }
 
 /// Starts a task.
@@ -43,7 +43,7 @@ pub fn random() -> u64 {
 /// Resolves when the process is told to end: by Ctrl-C, SIGTERM, or the end of its terminal.
 ///
 /// Listens from the call on, not from the first poll: until then such a signal ends the process as it stands.
-pub fn told_to_end() -> std::io::Result<impl Future<Output = &'static str>> {
+pub fn shutdown_signal() -> std::io::Result<impl Future<Output = &'static str>> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

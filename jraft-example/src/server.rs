@@ -16,7 +16,7 @@ use jraft_core::{
 use slog::Level;
 use tokio::sync::{SetOnce, oneshot};
 
-use crate::certificates::{Certificates, Rights};
+use crate::certificates::{AccessArgs, Certificates};
 use crate::counter::{self, Counter};
 use crate::settings::{Settings, member, members, write_banner};
 use crate::{logging, real_time};
@@ -54,7 +54,7 @@ pub struct ServerArgs {
     pub certificates: Certificates,
     /// What it lets others do.
     #[command(flatten)]
-    pub rights: Rights,
+    pub access: AccessArgs,
     /// End when standard input ends, so that this process does not outlive the one that started it
     #[arg(long)]
     pub end_with_stdin: bool,
@@ -89,8 +89,8 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     write_banner(&options, out)?;
     out.flush()?;
     // Before the port is open: a process that finds it open may send a signal at once.
-    let told = real_time::told_to_end()?;
-    let runtime = args.certificates.runtime_with(&args.rights);
+    let signal = real_time::shutdown_signal()?;
+    let runtime = args.certificates.runtime_with(&args.access);
     let runtime = runtime.logger(logging::to_stderr(Level::Info)).build()?;
     // Before the node starts: it may have a long log to read, and that can be watched.
     let page = match &args.status {
@@ -106,15 +106,15 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     }
     writeln!(out, "{READY} {} of group {}", args.me, args.group)?;
     out.flush()?;
-    let end = until_the_end(&service, told, args.end_with_stdin).await?;
-    let (why, result) = match end {
-        End::Told(why) => (why.to_owned(), Ok(ExitCode::SUCCESS)),
-        End::Stopped(status) => (status.to_string(), Err(status.into())),
+    let end = wait_for_exit(&service, signal, args.end_with_stdin).await?;
+    let (reason, result) = match end {
+        Exit::Signal(reason) => (reason.to_owned(), Ok(ExitCode::SUCCESS)),
+        Exit::Stopped(status) => (status.to_string(), Err(status.into())),
     };
     // What was acknowledged is on the disk: a shutdown that does not come to its end costs nothing.
-    real_time::within(SHUTDOWN_LIMIT, service.shutdown()).await;
+    real_time::within(SHUTDOWN_TIMEOUT, service.shutdown()).await;
     // Last, since it blocks if nothing reads a full pipe. The reader may also be gone.
-    let _ = writeln!(out, "ending: {why}");
+    let _ = writeln!(out, "ending: {reason}");
     result
 }
 
@@ -127,7 +127,7 @@ async fn start(
     let started = Arc::clone(&handle);
     let builder = builder.on_request(counter::NAME, Access::Anyone, move |_, request| {
         let handle = Arc::clone(&handle);
-        async move { counter::answer(handle.wait().await, request).await }
+        async move { counter::handle_request(handle.wait().await, request).await }
     });
     let service = builder.start_app(Counter::default()).await?;
     started.set(service.handle().clone()).expect("it is set only here");
@@ -151,16 +151,16 @@ pub fn builder(args: &ServerArgs, options: NodeOptions, runtime: &Runtime) -> Ra
     }
 }
 
-enum End {
-    Told(&'static str),
+enum Exit {
+    Signal(&'static str),
     Stopped(Status),
 }
 
-async fn until_the_end(
+async fn wait_for_exit(
     service: &RaftGroupService<AppHandle<Counter>>,
-    told: impl Future<Output = &'static str>,
+    signal: impl Future<Output = &'static str>,
     end_with_stdin: bool,
-) -> io::Result<End> {
+) -> io::Result<Exit> {
     let (held, input_ended) = oneshot::channel::<()>();
     // Without the thread the sender is kept here, and the channel never says anything.
     let _held = if end_with_stdin {
@@ -170,9 +170,9 @@ async fn until_the_end(
         Some(held)
     };
     tokio::select! {
-        why = told => Ok(End::Told(why)),
-        _ = input_ended => Ok(End::Told("standard input ended")),
-        status = service.stopped() => Ok(End::Stopped(status)),
+        reason = signal => Ok(Exit::Signal(reason)),
+        _ = input_ended => Ok(Exit::Signal("standard input ended")),
+        status = service.stopped() => Ok(Exit::Stopped(status)),
     }
 }
 
@@ -185,4 +185,4 @@ fn watch_stdin(held: oneshot::Sender<()>) -> io::Result<()> {
 }
 
 /// Longer than a node takes with the default `shutdown_timeout_ms`, and shorter than most supervisors wait.
-const SHUTDOWN_LIMIT: Duration = Duration::from_secs(9);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);

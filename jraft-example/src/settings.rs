@@ -33,7 +33,7 @@ pub struct Settings {
 #[derive(Debug)]
 pub enum SettingsError {
     /// The file cannot be read.
-    Unread(io::Error),
+    Read(io::Error),
     /// The file is no TOML, or an option in it is not accepted.
     File(PathBuf, String),
     /// An option is not accepted.
@@ -43,8 +43,8 @@ pub enum SettingsError {
 impl std::fmt::Display for SettingsError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Unread(error) => error.fmt(f),
-            Self::File(path, why) => write!(f, "{}: {why}", path.display()),
+            Self::Read(error) => error.fmt(f),
+            Self::File(path, reason) => write!(f, "{}: {reason}", path.display()),
             Self::Option(error) => error.fmt(f),
         }
     }
@@ -82,10 +82,10 @@ impl Settings {
 }
 
 fn merge_file(options: &mut NodeOptions, path: &Path) -> Result<(), SettingsError> {
-    let refuse = |why: String| SettingsError::File(path.to_owned(), why);
-    let text = fs_err::read_to_string(path).map_err(SettingsError::Unread)?;
-    let toml = toml::Deserializer::parse(&text).map_err(|error| refuse(error.to_string()))?;
-    options.merge(toml).map_err(|error| refuse(error.to_string()))?;
+    let invalid = |reason: String| SettingsError::File(path.to_owned(), reason);
+    let text = fs_err::read_to_string(path).map_err(SettingsError::Read)?;
+    let toml = toml::Deserializer::parse(&text).map_err(|error| invalid(error.to_string()))?;
+    options.merge(toml).map_err(|error| invalid(error.to_string()))?;
     Ok(())
 }
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_win_over_the_file_and_the_file_over_the_base() {
+    fn set_overrides_file_and_file_overrides_base() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("node.toml");
         std::fs::write(&file, "electionTimeoutMs = 300\n[raft]\napply_batch = 7\n").unwrap();
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn errors_name_the_invalid_option() {
         let text =
             |settings: Settings| settings.apply_to(NodeOptions::default()).unwrap_err().to_string();
         assert!(text(settings(None, &["aply_batch=8"])).contains("did you mean `apply_batch`"));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_say_the_same_again() {
+    fn converts_settings_to_arguments() {
         let settings = settings(Some(Path::new("a.toml")), &["x=1", "y=2"]);
         assert_eq!(
             settings.to_arguments(),

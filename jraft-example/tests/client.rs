@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::fake::{Fake, Fate, PEERS};
+use crate::support::fake::{Behavior, Fake, PEERS};
 use clap::Parser;
 use jraft_core::env::{Rng, SeededRng};
-use jraft_example::client::commands::{self, ACKED, ClientArgs, REFUSED, UNKNOWN};
+use jraft_example::client::commands::{self, ACKED, ClientArgs, REJECTED, UNKNOWN};
 use jraft_example::client::new_request_id;
 use jraft_example::cluster::verify;
-use jraft_example::counter::{NotAcked, Wish};
-use jraft_example::load::Doubt;
+use jraft_example::counter::{NotAcked, Operation};
+use jraft_example::load::InDoubt;
 
 /// Runs `counter-client counter a:1,b:1,c:1 ARGUMENTS`: exit status, standard output, standard error.
 async fn run(fake: &Arc<Fake>, arguments: &[&str]) -> (u8, String, String) {
@@ -21,39 +21,40 @@ async fn run(fake: &Arc<Fake>, arguments: &[&str]) -> (u8, String, String) {
     (status, String::from_utf8(out).unwrap(), String::from_utf8(err).unwrap())
 }
 
-fn refusal() -> Fate {
-    Fate::Says(NotAcked::Refused("no leader is known".to_owned()))
+fn rejection() -> Behavior {
+    Behavior::Fails(NotAcked::Rejected("no leader is known".to_owned()))
 }
 
-fn doubt() -> Fate {
-    Fate::Says(NotAcked::Unknown("the node has ended".to_owned()))
+fn doubt() -> Behavior {
+    Behavior::Fails(NotAcked::Unknown("the node has ended".to_owned()))
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_value_stands_alone_on_standard_output() {
-    let fake = Fake::script(&[Fate::Applied]);
+async fn prints_only_the_value_to_stdout() {
+    let fake = Fake::script(&[Behavior::Applied]);
     assert_eq!(run(&fake, &["add", "5"]).await, (ACKED, "5\n".into(), String::new()));
     assert_eq!(run(&fake, &["add", "-7"]).await, (ACKED, "-2\n".into(), String::new()));
     assert_eq!(run(&fake, &["get"]).await, (ACKED, "-2\n".into(), String::new()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_down_or_slow_is_passed_over() {
-    for (fate, status) in [(Fate::NotConnected, "refused"), (Fate::Silence, "slow")] {
-        let fake = Fake::new(move |to| if to == "a:1" { fate.clone() } else { Fate::Applied });
+async fn skips_unreachable_or_slow_node() {
+    for (behavior, status) in [(Behavior::NotConnected, "refused"), (Behavior::Timeout, "slow")] {
+        let fake =
+            Fake::new(move |to| if to == "a:1" { behavior.clone() } else { Behavior::Applied });
         let mut client = fake.client(Duration::from_secs(10));
         assert_eq!(client.add(5).await, Ok(5), "{status}");
         assert_eq!(client.get().await, Ok(5), "{status}");
-        assert_eq!(fake.asked(), ["a:1", "b:1", "b:1"], "the one that answers is asked again");
+        assert_eq!(fake.requests(), ["a:1", "b:1", "b:1"], "the one that answers is asked again");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_leader_it_is_refused_for_certain() {
-    for fate in [refusal(), Fate::NotConnected] {
-        let fake = Fake::script(&[fate]);
+async fn add_is_rejected_without_a_leader() {
+    for behavior in [rejection(), Behavior::NotConnected] {
+        let fake = Fake::script(&[behavior]);
         let (status, out, err) = run(&fake, &["add", "5", "--timeout-ms", "500"]).await;
-        assert_eq!((status, out.as_str()), (REFUSED, ""));
+        assert_eq!((status, out.as_str()), (REJECTED, ""));
         assert!(err.contains("nothing was changed"), "{err}");
         assert!(
             err.ends_with(
@@ -61,62 +62,62 @@ async fn without_a_leader_it_is_refused_for_certain() {
             ),
             "{err}"
         );
-        assert!(fake.asked().len() > 5, "it has tried until the time was over");
-        assert!(fake.asked().len() < 100, "and not without a pause");
+        assert!(fake.requests().len() > 5, "it has tried until the time was over");
+        assert!(fake.requests().len() < 100, "and not without a pause");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_addition_that_is_never_answered_is_unknown() {
-    for fate in [Fate::Silence, Fate::AnswerLost, doubt()] {
-        let fake = Fake::script(&[fate]);
+async fn add_without_response_has_unknown_outcome() {
+    for behavior in [Behavior::Timeout, Behavior::ResponseLost, doubt()] {
+        let fake = Fake::script(&[behavior]);
         let (status, out, err) = run(&fake, &["add", "5", "--timeout-ms", "500"]).await;
         assert_eq!((status, out.as_str()), (UNKNOWN, ""));
         assert!(err.contains("perhaps applied"), "{err}");
         // A read changes nothing, so its outcome is never unknown.
-        assert_eq!(run(&fake, &["get", "--timeout-ms", "500"]).await.0, REFUSED);
+        assert_eq!(run(&fake, &["get", "--timeout-ms", "500"]).await.0, REJECTED);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_is_asked_for_again_and_nothing_is_added_twice() {
+async fn retries_lost_response_with_the_same_id() {
     let fake = Fake::script(&[
-        Fate::AnswerLost,
-        Fate::Silence,
-        Fate::AnswerLost,
-        Fate::NotConnected,
-        Fate::Applied,
+        Behavior::ResponseLost,
+        Behavior::Timeout,
+        Behavior::ResponseLost,
+        Behavior::NotConnected,
+        Behavior::Applied,
     ]);
     assert_eq!(run(&fake, &["add", "5"]).await, (ACKED, "5\n".into(), String::new()));
     assert_eq!(fake.value(), 5);
-    let wishes = fake.wishes();
-    assert_eq!(wishes.len(), 5);
-    assert!(wishes.iter().all(|wish| *wish == wishes[0]), "{wishes:?}");
+    let operations = fake.operations();
+    assert_eq!(operations.len(), 5);
+    assert!(operations.iter().all(|operation| *operation == operations[0]), "{operations:?}");
     assert_eq!(run(&fake, &["add", "5"]).await.1, "10\n", "another one counts, too");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_does_not_end_an_earlier_doubt() {
-    let fake = Fake::script(&[Fate::AnswerLost, refusal()]);
+async fn later_rejection_keeps_outcome_unknown() {
+    let fake = Fake::script(&[Behavior::ResponseLost, rejection()]);
     assert_eq!(run(&fake, &["add", "5", "--timeout-ms", "500"]).await.0, UNKNOWN);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_does_not_fit_is_refused_at_once() {
-    let fake = Fake::script(&[Fate::Applied]);
-    let most = i64::MAX.to_string();
-    assert_eq!(run(&fake, &["add", &most]).await.1, format!("{most}\n"));
+async fn overflow_is_rejected_without_retry() {
+    let fake = Fake::script(&[Behavior::Applied]);
+    let max = i64::MAX.to_string();
+    assert_eq!(run(&fake, &["add", &max]).await.1, format!("{max}\n"));
     let (status, _, err) = run(&fake, &["add", "1"]).await;
-    assert_eq!(status, REFUSED);
+    assert_eq!(status, REJECTED);
     assert!(err.contains("do not fit") && !err.contains("jraft-admin"), "{err}");
-    assert_eq!((fake.value(), fake.asked().len()), (i64::MAX, 2));
+    assert_eq!((fake.value(), fake.requests().len()), (i64::MAX, 2));
 }
 
 #[tokio::test(start_paused = true)]
-async fn to_asks_one_node_only() {
-    let fake = Fake::script(&[Fate::NotConnected, Fate::Applied]);
+async fn to_flag_contacts_only_one_node() {
+    let fake = Fake::script(&[Behavior::NotConnected, Behavior::Applied]);
     assert_eq!(run(&fake, &["--to", "b:1", "add", "5"]).await.1, "5\n");
-    assert_eq!(fake.asked(), ["b:1", "b:1"]);
+    assert_eq!(fake.requests(), ["b:1", "b:1"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,7 +126,7 @@ async fn load_prints_one_line_of_json() {
     let fake = Fake::new(move |_| {
         requests += 1;
         // Virtual time stands still while any task can run.
-        if requests % 100 == 0 { Fate::Silence } else { Fate::Applied }
+        if requests % 100 == 0 { Behavior::Timeout } else { Behavior::Applied }
     });
     let load = ["load", "--concurrency", "3", "--seconds", "5", "--reads", "50"];
     let (status, out, _) = run(&fake, &load).await;
@@ -155,7 +156,7 @@ async fn load_prints_one_line_of_json() {
 }
 
 #[test]
-fn what_makes_no_sense_is_not_understood() {
+fn rejects_invalid_arguments() {
     for arguments in [
         &["counter", PEERS][..],
         &["counter", "a", "get"],
@@ -173,45 +174,45 @@ fn what_makes_no_sense_is_not_understood() {
 
 /// Any mixture of fates: what was acknowledged is there once, and so is what was in doubt when it is repeated.
 #[tokio::test(start_paused = true)]
-async fn under_any_mixture_every_promise_is_kept() {
+async fn applies_adds_exactly_once_under_random_faults() {
     let mut in_doubt = 0;
     for seed in 0..50 {
-        let mut chance = SeededRng::new(seed).stream("fates");
-        let fake = Fake::new(move |_| match chance() % 8 {
-            0 => Fate::AnswerLost,
-            1 => Fate::Silence,
-            2 => Fate::NotConnected,
-            3 => refusal(),
+        let mut rng = SeededRng::new(seed).stream("fates");
+        let fake = Fake::new(move |_| match rng() % 8 {
+            0 => Behavior::ResponseLost,
+            1 => Behavior::Timeout,
+            2 => Behavior::NotConnected,
+            3 => rejection(),
             4 => doubt(),
-            _ => Fate::Applied,
+            _ => Behavior::Applied,
         });
-        let (mut acked, mut doubts) = (0, Vec::new());
+        let (mut acked, mut unresolved) = (0, Vec::new());
         let mut clients: Vec<_> = (0..3).map(|_| fake.client(Duration::from_millis(10))).collect();
-        for turn in 0..90 {
-            let (id, delta) = (new_request_id(), 1 + turn as i64 % 7);
-            match clients[turn % 3].add_once(id, delta).await {
+        for iteration in 0..90 {
+            let (id, delta) = (new_request_id(), 1 + iteration as i64 % 7);
+            match clients[iteration % 3].add_once(id, delta).await {
                 Ok(_) => acked += delta,
-                Err(NotAcked::Unknown(_)) => doubts.push(Doubt { id, delta }),
-                Err(NotAcked::Refused(_)) => {}
+                Err(NotAcked::Unknown(_)) => unresolved.push(InDoubt { id, delta }),
+                Err(NotAcked::Rejected(_)) => {}
             }
         }
-        in_doubt += doubts.len();
+        in_doubt += unresolved.len();
         let mut client = fake.client(Duration::from_secs(1000));
-        let verdict = verify(&mut client, 0, acked, &doubts).await.unwrap();
-        assert!(verdict.is_kept(), "seed {seed}: {verdict:?}");
+        let verdict = verify(&mut client, 0, acked, &unresolved).await.unwrap();
+        assert!(verdict.is_consistent(), "seed {seed}: {verdict:?}");
         assert!(acked > 0 && verdict.growth == fake.value(), "seed {seed}: {verdict:?}");
-        let lost = verify(&mut client, 0, acked + 1, &doubts).await.unwrap();
-        assert!(!lost.is_kept(), "seed {seed}: {lost:?}");
+        let lost = verify(&mut client, 0, acked + 1, &unresolved).await.unwrap();
+        assert!(!lost.is_consistent(), "seed {seed}: {lost:?}");
     }
     assert!(in_doubt > 100, "only {in_doubt} additions were in doubt");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_doubt_that_stays_is_no_verdict() {
-    let fake = Fake::script(&[Fate::Silence]);
-    let doubt = Doubt { id: new_request_id(), delta: 1 };
+async fn verify_fails_if_an_outcome_stays_unknown() {
+    let fake = Fake::script(&[Behavior::Timeout]);
+    let doubt = InDoubt { id: new_request_id(), delta: 1 };
     let mut client = fake.client(Duration::from_secs(1));
     let error = verify(&mut client, 0, 0, &[doubt]).await.unwrap_err();
     assert!(matches!(error, NotAcked::Unknown(_)));
-    assert!(matches!(fake.wishes()[0], Wish::Add { id, .. } if id == doubt.id));
+    assert!(matches!(fake.operations()[0], Operation::Add { id, .. } if id == doubt.id));
 }

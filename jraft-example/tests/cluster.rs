@@ -7,7 +7,7 @@ use std::process::Stdio;
 use tokio::process::{Child, Command};
 
 use crate::support::processes::{
-    CLUSTER, end_of, processes_of, run, signal, start, stderr, stdout, until,
+    CLUSTER, processes_of, run, signal, start, stderr, stdout, until, wait_for_exit,
 };
 
 const QUICK: [&str; 6] = [
@@ -21,7 +21,7 @@ const QUICK: [&str; 6] = [
 
 #[tokio::test]
 #[ignore = "takes half a minute"]
-async fn the_main_job_kills_the_leader_and_loses_nothing() {
+async fn demo_kills_the_leader_and_loses_no_write() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().to_str().unwrap();
     let arguments =
@@ -64,7 +64,7 @@ async fn the_main_job_kills_the_leader_and_loses_nothing() {
 
 #[tokio::test]
 #[ignore = "takes some seconds"]
-async fn nothing_is_left_behind_when_it_is_interrupted() {
+async fn interrupted_demo_leaves_no_process() {
     for (name, status) in
         [("-INT", Some(130)), ("-TERM", Some(130)), ("-HUP", Some(130)), ("-KILL", None)]
     {
@@ -74,9 +74,9 @@ async fn nothing_is_left_behind_when_it_is_interrupted() {
         let has_ended = |child: &mut Child| child.try_wait().unwrap().is_some();
         let complete = || processes_of(folder.path()) == 4 || has_ended(&mut child);
         until("three servers and itself", complete).await;
-        assert!(!has_ended(&mut child), "{name}: {}", stderr(&end_of(child).await));
+        assert!(!has_ended(&mut child), "{name}: {}", stderr(&wait_for_exit(child).await));
         signal(name, &child).await;
-        let output = end_of(child).await;
+        let output = wait_for_exit(child).await;
         assert_eq!(output.status.code(), status, "{name}: {}", stderr(&output));
         until("all gone", || processes_of(folder.path()) == 0).await;
     }
@@ -97,14 +97,14 @@ async fn the_temporary_folder_is_removed() {
     let child = within(folder.path(), &[]).spawn().unwrap();
     until("three servers with data there", || processes_of(folder.path()) == 3).await;
     signal("-INT", &child).await;
-    let output = end_of(child).await;
+    let output = wait_for_exit(child).await;
     assert_eq!(output.status.code(), Some(130), "{}{}", stdout(&output), stderr(&output));
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
 }
 
 #[tokio::test]
 #[ignore = "takes some seconds"]
-async fn the_temporary_folder_is_removed_after_the_whole_story() {
+async fn removes_temp_dir_after_a_full_run() {
     let folder = tempfile::tempdir().unwrap();
     let output = within(folder.path(), &["--seconds", "3"]).output().await.unwrap();
     assert!(output.status.success(), "{}{}", stdout(&output), stderr(&output));

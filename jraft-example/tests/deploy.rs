@@ -39,7 +39,7 @@ struct Pod {
 }
 
 impl Pod {
-    fn start(container: &Value, me: &str, founders: &str, data: &Path) -> Self {
+    fn start(container: &Value, me: &str, initial_conf: &str, data: &Path) -> Self {
         let status = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
         let mut script = text(&container["args"][0]).to_owned();
         for (name, here) in [
@@ -52,7 +52,7 @@ impl Pod {
             script = script.replace(name, here);
         }
         let shell = text(&container["command"][0]);
-        let script = format!("FOUNDERS={founders}\n{script}");
+        let script = format!("FOUNDERS={initial_conf}\n{script}");
         let process = processes::start(shell, &[text(&container["command"][1]), &script]);
         Self { me: me.to_owned(), status, _process: process }
     }
@@ -63,9 +63,9 @@ impl Pod {
         let path = text(&probe["httpGet"]["path"]);
         let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.status);
         stream.write_all(request.as_bytes()).await.ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.ok()?;
-        answer.split(' ').nth(1)?.parse().ok()
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.ok()?;
+        response.split(' ').nth(1)?.parse().ok()
     }
 
     async fn until(&self, probe: &Value, status: u16) {
@@ -81,37 +81,37 @@ impl Pod {
 
 #[tokio::test]
 #[ignore = "takes some seconds"]
-async fn pods_of_the_manifest_begin_a_group_and_a_later_one_waits_until_it_is_added() {
+async fn pods_bootstrap_and_a_later_pod_waits_to_be_added() {
     let manifest = read("kubernetes.yaml");
     let set = manifest.iter().find(|one| one["kind"] == "StatefulSet").unwrap();
     let container = &set["spec"]["template"]["spec"]["containers"][0];
     let [live, ready] = [&container["livenessProbe"], &container["readinessProbe"]];
     let addresses: Vec<String> =
         free_ports(4).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    let mut founders = text(&container["env"][0]["value"]).to_owned();
+    let mut initial_conf = text(&container["env"][0]["value"]).to_owned();
     for (number, address) in addresses[..3].iter().enumerate() {
-        founders = founders.replace(&format!("orders-{number}.orders:8081"), address);
+        initial_conf = initial_conf.replace(&format!("orders-{number}.orders:8081"), address);
     }
-    assert_eq!(founders, addresses[..3].join(","));
+    assert_eq!(initial_conf, addresses[..3].join(","));
 
     let folder = tempfile::tempdir().unwrap();
     let start = |number: usize| {
         let data = folder.path().join(number.to_string());
-        Pod::start(container, &addresses[number], &founders, &data)
+        Pod::start(container, &addresses[number], &initial_conf, &data)
     };
     let pods = [0, 1, 2].map(start);
     for pod in &pods {
         pod.until(ready, 200).await;
         assert_eq!(pod.probe(live).await, Some(200));
     }
-    let added = run(CLIENT, &["orders", &founders, "add", "5"]).await;
+    let added = run(CLIENT, &["orders", &initial_conf, "add", "5"]).await;
     assert!(added.status.success(), "{}", stderr(&added));
 
     let fourth = start(3);
     fourth.until(live, 200).await;
     fourth.until(ready, 503).await;
     let runtime = Runtime::new().unwrap();
-    let [conf, me] = [&founders, &fourth.me];
+    let [conf, me] = [&initial_conf, &fourth.me];
     let group = "orders".parse().unwrap();
     let cli = CliService::new(&runtime);
     cli.add_peer(&group, &conf.parse().unwrap(), &me.parse().unwrap()).await.unwrap();
@@ -121,7 +121,7 @@ async fn pods_of_the_manifest_begin_a_group_and_a_later_one_waits_until_it_is_ad
 /// The patch for TLS begins the first of three rounds. `README.md` tells what `PLAIN` is in the others.
 #[tokio::test]
 #[ignore = "takes some seconds"]
-async fn pods_of_the_manifest_take_tls_in_three_rounds() {
+async fn pods_enable_tls_in_three_rounds() {
     let manifest = read("kubernetes.yaml");
     let set = manifest.iter().find(|one| one["kind"] == "StatefulSet").unwrap();
     let script = text(&set["spec"]["template"]["spec"]["containers"][0]["args"][0]);
@@ -138,12 +138,12 @@ async fn pods_of_the_manifest_take_tls_in_three_rounds() {
         let line = String::from_utf8(line).unwrap();
         let args = ServerArgs::try_parse_from(line.split_whitespace()).unwrap();
         assert!(args.certificates.cert.is_some(), "{line}");
-        assert_eq!([args.rights.accept_plain, args.rights.connect_plain], expected, "{line}");
+        assert_eq!([args.access.accept_plain, args.access.connect_plain], expected, "{line}");
     }
 }
 
 #[test]
-fn members_of_the_compose_file_have_command_lines_that_are_understood() {
+fn compose_file_commands_parse() {
     let services = &read("compose.yml")[0]["services"];
     for name in ["a", "b", "c"] {
         let command = text(&services[name]["command"]).split(' ');

@@ -63,10 +63,10 @@ impl Terminal {
     async fn total(&mut self, command: &str) -> i64 {
         let mut errors = Vec::new();
         while errors.len() < 100 {
-            let answer = self.answer_to(command).await.expect("the member runs");
-            match answer.parse() {
+            let response = self.request(command).await.expect("the member runs");
+            match response.parse() {
                 Ok(total) => return total,
-                Err(_) => errors.push(answer),
+                Err(_) => errors.push(response),
             }
             real_time::sleep(Duration::from_millis(100)).await;
         }
@@ -76,21 +76,21 @@ impl Terminal {
     /// Adds `number` exactly once, and checks that the member prints `total`.
     async fn add(&mut self, number: i64, total: i64) {
         for _ in 0..10 {
-            let answer = self.answer_to(&number.to_string()).await.expect("the member runs");
-            if let Ok(printed) = answer.parse::<i64>() {
+            let response = self.request(&number.to_string()).await.expect("the member runs");
+            if let Ok(printed) = response.parse::<i64>() {
                 return assert_eq!(printed, total);
             }
             // The outcome may be unknown. An addition of 0 follows it in the log.
             match self.total("0").await {
                 now if now == total => return,
-                now => assert_eq!(now, total - number, "after {answer:?}"),
+                now => assert_eq!(now, total - number, "after {response:?}"),
             }
         }
         panic!("{number} was not added");
     }
 
     /// Enters a line and returns the response, or `None` if the process has exited.
-    async fn answer_to(&mut self, line: &str) -> Option<String> {
+    async fn request(&mut self, line: &str) -> Option<String> {
         self.write(line).await;
         loop {
             let line = self.line().await?;
@@ -128,7 +128,7 @@ fn three() -> Vec<String> {
 }
 
 #[tokio::test]
-async fn three_processes_go_on_without_one_of_them() {
+async fn counter_survives_loss_of_one_process() {
     let folder = tempfile::tempdir().unwrap();
     let peers = three();
     let list = peers.join(",");
@@ -140,8 +140,8 @@ async fn three_processes_go_on_without_one_of_them() {
     apps[0].add(5, 5).await;
     apps[1].add(10, 15).await;
     assert_eq!(apps[2].total("get").await, 15);
-    let answer = apps[2].answer_to("five").await.expect("a mistake does not end a member");
-    assert_eq!(answer, "invalid digit found in string");
+    let response = apps[2].request("five").await.expect("a mistake does not end a member");
+    assert_eq!(response, "invalid digit found in string");
 
     apps[0].child.kill().await.unwrap();
     assert_eq!(apps[1].total("get").await, 15, "nothing is lost");
@@ -160,28 +160,28 @@ struct Store(Child, String);
 
 impl Store {
     fn start(program: &str, me: &str, peers: &str, data: &Path) -> Self {
-        let door = free_address();
+        let http = free_address();
         let child = Command::new(example(program))
-            .args([&door, me, peers, data.join(&me[10..]).to_str().unwrap()])
+            .args([&http, me, peers, data.join(&me[10..]).to_str().unwrap()])
             .stdout(Stdio::null())
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        Self(child, door)
+        Self(child, http)
     }
 
     /// Repeats a request, such as `GET /status`, until it is answered. Answers the status and the body.
-    async fn ask(&self, request: &str, body: &str) -> (u16, String) {
-        self.ask_with("", request, body).await
+    async fn send(&self, request: &str, body: &str) -> (u16, String) {
+        self.send_with_headers("", request, body).await
     }
 
     /// The same with further lines in the head. All requests of these tests are idempotent, so
     /// they are also repeated after an unknown outcome (504).
-    async fn ask_with(&self, more: &str, request: &str, body: &str) -> (u16, String) {
+    async fn send_with_headers(&self, more: &str, request: &str, body: &str) -> (u16, String) {
         for _ in 0..200 {
-            match self.try_ask(more, request, body).await {
-                Ok(answer) if !matches!(answer.get(9..12), Some("503" | "504")) => {
-                    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+            match self.try_send(more, request, body).await {
+                Ok(response) if !matches!(response.get(9..12), Some("503" | "504")) => {
+                    let (head, body) = response.split_once("\r\n\r\n").unwrap();
                     return (head[9..12].parse().unwrap(), body.to_owned());
                 }
                 _ => real_time::sleep(Duration::from_millis(100)).await,
@@ -190,18 +190,18 @@ impl Store {
         panic!("no answer to {request} after twenty seconds");
     }
 
-    async fn try_ask(&self, more: &str, request: &str, body: &str) -> std::io::Result<String> {
-        let mut door = TcpStream::connect(&self.1).await?;
+    async fn try_send(&self, more: &str, request: &str, body: &str) -> std::io::Result<String> {
+        let mut http = TcpStream::connect(&self.1).await?;
         let head = format!("{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{more}");
         let text = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-        door.write_all(text.as_bytes()).await?;
-        let mut answer = String::new();
-        door.read_to_string(&mut answer).await.map(|_| answer)
+        http.write_all(text.as_bytes()).await?;
+        let mut response = String::new();
+        http.read_to_string(&mut response).await.map(|_| response)
     }
 }
 
 #[tokio::test]
-async fn a_store_keeps_its_values_in_snapshots_and_answers_at_every_member() {
+async fn kv_serves_on_every_member_and_recovers_from_snapshots() {
     let folder = tempfile::tempdir().unwrap();
     let peers = three();
     let start = |me: &String| Store::start("kv", me, &peers.join(","), folder.path());
@@ -211,16 +211,16 @@ async fn a_store_keeps_its_values_in_snapshots_and_answers_at_every_member() {
     let missing = (404, "no such key\n".to_owned());
 
     for (store, name) in stores.iter().zip(["a", "b", "c/d"]) {
-        assert_eq!(store.ask(&format!("PUT /kv/{name}"), name).await, written);
-        assert_eq!(stores[0].ask(&format!("GET /kv/{name}"), "").await, found(name));
-        assert_eq!(stores[2].ask(&format!("GET /kv/{name}"), "").await, found(name));
+        assert_eq!(store.send(&format!("PUT /kv/{name}"), name).await, written);
+        assert_eq!(stores[0].send(&format!("GET /kv/{name}"), "").await, found(name));
+        assert_eq!(stores[2].send(&format!("GET /kv/{name}"), "").await, found(name));
     }
-    assert_eq!(stores[1].ask("DELETE /kv/a", "").await, found("removed\n"));
+    assert_eq!(stores[1].send("DELETE /kv/a", "").await, found("removed\n"));
     for store in &stores {
-        let (code, saved) = store.ask("POST /snapshot", "").await;
+        let (code, saved) = store.send("POST /snapshot", "").await;
         assert!(code == 200 && saved.starts_with("saved up to entry "), "{saved}");
     }
-    assert_eq!(stores[0].ask("PUT /kv/b", "newer").await, written);
+    assert_eq!(stores[0].send("PUT /kv/b", "newer").await, written);
 
     for (store, me) in stores.iter_mut().zip(&peers) {
         store.0.kill().await.unwrap();
@@ -231,39 +231,39 @@ async fn a_store_keeps_its_values_in_snapshots_and_answers_at_every_member() {
     // The process is killed when it is dropped. Two of three go on.
     drop(stores.pop());
     for store in &stores {
-        assert_eq!(store.ask("GET /kv/a", "").await, missing);
-        assert_eq!(store.ask("GET /kv/b", "").await, found("newer"));
-        assert_eq!(store.ask("GET /kv/c/d", "").await, found("c/d"));
+        assert_eq!(store.send("GET /kv/a", "").await, missing);
+        assert_eq!(store.send("GET /kv/b", "").await, found("newer"));
+        assert_eq!(store.send("GET /kv/c/d", "").await, found("c/d"));
     }
 }
 
 #[tokio::test]
-async fn locks_end_by_themselves_and_a_repeated_request_counts_once() {
+async fn locks_expire_and_retries_are_idempotent() {
     let folder = tempfile::tempdir().unwrap();
     let peers = three();
     let start = |me: &String| Store::start("locks", me, &peers.join(","), folder.path());
     let mut stores: Vec<Store> = peers.iter().map(start).collect();
 
     let key = "Idempotency-Key: 01939c3e-6b00-7abc-8def-0123456789ab\r\n";
-    let alice = stores[0].ask_with(key, "PUT /locks/printer/alice/600", "").await;
+    let alice = stores[0].send_with_headers(key, "PUT /locks/printer/alice/600", "").await;
     assert!(alice.0 == 200 && alice.1.starts_with("token "), "{alice:?}");
-    assert_eq!(stores[1].ask("DELETE /locks/printer/alice", "").await.0, 200);
-    assert_eq!(stores[1].ask("PUT /locks/printer/bob/600", "").await.0, 200);
+    assert_eq!(stores[1].send("DELETE /locks/printer/alice", "").await.0, 200);
+    assert_eq!(stores[1].send("PUT /locks/printer/bob/600", "").await.0, 200);
     // The answer to alice was lost, she thinks. She has not got the lock again by asking again.
-    assert_eq!(stores[2].ask_with(key, "PUT /locks/printer/alice/600", "").await, alice);
-    let taken = stores[2].ask("PUT /locks/printer/carol/600", "").await;
+    assert_eq!(stores[2].send_with_headers(key, "PUT /locks/printer/alice/600", "").await, alice);
+    let taken = stores[2].send("PUT /locks/printer/carol/600", "").await;
     assert_eq!(taken, (409, "bob has it\n".to_owned()));
-    assert_eq!(stores[1].ask("PUT /locks/printer/bob/1", "").await.0, 200, "bob shortens it");
+    assert_eq!(stores[1].send("PUT /locks/printer/bob/1", "").await.0, 200, "bob shortens it");
 
     // Nobody asks for anything but the end. A member dies meanwhile.
     drop(stores.remove(0));
-    assert_eq!(stores[0].ask("GET /free/printer", "").await, (200, "free\n".to_owned()));
-    let carol = stores[1].ask("PUT /locks/printer/carol/600", "").await;
-    let token = |answer: &str| answer[6..].trim().parse::<u64>().unwrap();
+    assert_eq!(stores[0].send("GET /free/printer", "").await, (200, "free\n".to_owned()));
+    let carol = stores[1].send("PUT /locks/printer/carol/600", "").await;
+    let token = |response: &str| response[6..].trim().parse::<u64>().unwrap();
     assert!(carol.0 == 200 && token(&carol.1) > token(&alice.1), "{carol:?}");
-    let wrong = stores[0].ask_with("Idempotency-Key: 7\r\n", "PUT /locks/a/b/1", "").await;
+    let wrong = stores[0].send_with_headers("Idempotency-Key: 7\r\n", "PUT /locks/a/b/1", "").await;
     assert!(wrong.0 == 400 && wrong.1.contains("not a UUID"), "{wrong:?}");
-    let other = stores[0].ask_with(key, "PUT /locks/printer/dora/600", "").await;
+    let other = stores[0].send_with_headers(key, "PUT /locks/printer/dora/600", "").await;
     assert!(other.0 == 400 && other.1.contains("needs its own ID"), "{other:?}");
 }
 
@@ -272,16 +272,16 @@ async fn a_watch_survives_a_snapshot_and_reports_the_change() {
     let folder = tempfile::tempdir().unwrap();
     let me = free_address();
     let store = Store::start("kv", &me, &me, folder.path());
-    assert_eq!(store.ask("PUT /kv/a", "old").await.0, 200);
-    let watch = store.ask("GET /watch/a", "");
+    assert_eq!(store.send("PUT /kv/a", "old").await.0, 200);
+    let watch = store.send("GET /watch/a", "");
     tokio::pin!(watch);
     let pause = Duration::from_millis(200);
     assert_eq!(real_time::within(pause, &mut watch).await, None);
-    assert_eq!(store.ask("POST /snapshot", "").await.0, 200);
-    assert_eq!(store.ask("PUT /kv/b", "other").await.0, 200);
+    assert_eq!(store.send("POST /snapshot", "").await.0, 200);
+    assert_eq!(store.send("PUT /kv/b", "other").await.0, 200);
     // Nothing shows when the server has begun to watch. It reports the first change after that.
     for round in 0..300 {
-        assert_eq!(store.ask("PUT /kv/a", &format!("new {round}")).await.0, 200);
+        assert_eq!(store.send("PUT /kv/a", &format!("new {round}")).await.0, 200);
         if let Some((status, value)) = real_time::within(pause, &mut watch).await {
             return assert!(status == 200 && value.starts_with("new "), "{status} {value}");
         }
@@ -290,7 +290,7 @@ async fn a_watch_survives_a_snapshot_and_reports_the_change() {
 }
 
 #[tokio::test]
-async fn a_store_whose_node_fails_says_why_in_a_sentence() {
+async fn kv_prints_readable_error_when_node_fails() {
     let folder = tempfile::tempdir().unwrap();
     let (me, data) = (free_address(), folder.path().join("data"));
     let mut store = Command::new(example("kv"))
@@ -305,9 +305,9 @@ async fn a_store_whose_node_fails_says_why_in_a_sentence() {
     std::fs::rename(&data, folder.path().join("gone")).unwrap();
     let output = real_time::within(Duration::from_secs(30), store.wait_with_output()).await;
     let output = output.expect("it ends").unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(1) && said.ends_with(" (EIO)\n"), "{said}");
-    assert!(!said.contains("Status {") && !said.contains('"'), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(1) && stderr.ends_with(" (EIO)\n"), "{stderr}");
+    assert!(!stderr.contains("Status {") && !stderr.contains('"'), "{stderr}");
 }
 
 /// Runs an example to its end, and answers what it prints.
@@ -324,7 +324,7 @@ fn free_address() -> String {
 }
 
 #[tokio::test]
-async fn a_log_of_ones_own_keeps_the_entries() {
+async fn custom_log_stores_entries() {
     let lines = printed("own_log", &[&free_address()]).await;
     assert!(lines.starts_with("one is line 1\ntwo is line 2\nthree is line 3\n"), "{lines}");
     assert!(lines.ends_with("the store holds the entries 1 to 4\n"), "{lines}");
@@ -332,7 +332,7 @@ async fn a_log_of_ones_own_keeps_the_entries() {
 
 #[tokio::test]
 #[ignore = "takes some seconds"]
-async fn a_member_without_java_counts_and_sends_numbers_to_its_leader() {
+async fn java_member_forwards_to_the_leader() {
     let folder = tempfile::tempdir().unwrap();
     let peers = three();
     let start = |me: &String| {
@@ -351,14 +351,14 @@ async fn a_member_without_java_counts_and_sends_numbers_to_its_leader() {
     terms.sort_unstable();
     let one_per_term = terms.windows(2).all(|two| two[0] < two[1]);
     assert!(!terms.is_empty() && one_per_term, "one of them leads, and says so: {terms:?}");
-    let mistake = members[0].answer_to("five").await;
+    let mistake = members[0].request("five").await;
     assert_eq!(mistake.as_deref(), Some("invalid digit found in string"));
     members.remove(0).end().await;
 }
 
 #[tokio::test]
 #[ignore = "takes some seconds"]
-async fn the_leader_sends_each_mail_and_the_next_leader_goes_on() {
+async fn outbox_resumes_on_the_next_leader() {
     let folder = tempfile::tempdir().unwrap();
     let peers = three();
     let start = |me: &String| {
@@ -401,11 +401,11 @@ async fn groups_share_a_port_and_each_keeps_its_accounts() {
     let me = free_address();
     let mut member = Terminal::start("many_groups", &me, &me, folder.path());
     for (line, balance) in [("alice 5", 5), ("bob 7", 7), ("alice -2", 3), ("bob 0", 7)] {
-        let answer = member.answer_to(line).await.unwrap();
+        let response = member.request(line).await.unwrap();
         let name = line.split(' ').next().unwrap();
-        assert!(answer.starts_with(&format!("{name} has {balance} in accounts")), "{answer}");
+        assert!(response.starts_with(&format!("{name} has {balance} in accounts")), "{response}");
     }
-    assert_eq!(member.answer_to("alice").await.as_deref(), Some("NAME NUMBER, please"));
+    assert_eq!(member.request("alice").await.as_deref(), Some("NAME NUMBER, please"));
     member.end().await;
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 4, "a folder for each group");
 }

@@ -30,17 +30,17 @@ async fn three(runtime: &Runtime, options: &[&str]) -> (Cluster, usize) {
 /// Waits until the states of the servers are as wanted.
 async fn states(
     cluster: &mut Cluster,
-    what: &str,
+    description: &str,
     wanted: impl Fn(&[Option<Stats>]) -> bool,
 ) -> Vec<Option<Stats>> {
     for _ in 0..400 {
-        let states = cluster.look().await;
+        let states = cluster.poll_stats().await;
         if wanted(&states) {
             return states;
         }
         real_time::sleep(Duration::from_millis(50)).await;
     }
-    panic!("not {what} after twenty seconds");
+    panic!("not {description} after twenty seconds");
 }
 
 fn peers(cluster: &Cluster) -> String {
@@ -49,7 +49,7 @@ fn peers(cluster: &Cluster) -> String {
 }
 
 #[tokio::test]
-async fn a_command_line_without_sense_is_exit_status_2() {
+async fn usage_error_exits_with_2() {
     for (program, arguments) in [
         (CLIENT, &["counter", "a:1", "add"][..]),
         (CLIENT, &["counter", "a:0", "get"]),
@@ -67,7 +67,7 @@ async fn a_command_line_without_sense_is_exit_status_2() {
 }
 
 #[tokio::test]
-async fn who_looks_for_the_kill_loop_is_told_its_new_command() {
+async fn kill_loop_subcommand_prints_its_replacement() {
     let output = run(CLUSTER, &["kill-loop", "--rounds", "5"]).await;
     assert_eq!(output.status.code(), Some(2));
     let command = "cargo run --release --bin kill-loop -- --rounds 5\n";
@@ -84,7 +84,7 @@ async fn help_has_examples() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_refused_for_certain() {
+async fn unreachable_group_is_a_rejection() {
     let arguments = ["counter", "127.0.0.1:1", "add", "5", "--timeout-ms", "700"];
     let mut output = run(CLIENT, &arguments).await;
     // A client that gets no CPU times out before it has tried to connect.
@@ -126,7 +126,7 @@ async fn errors_of_files_name_the_file() {
 }
 
 #[tokio::test]
-async fn three_servers_serve_and_say_who_leads() {
+async fn three_servers_serve_all_client_commands() {
     let runtime = Runtime::new().unwrap();
     let (mut cluster, _) = three(&runtime, &[]).await;
     let peers = peers(&cluster);
@@ -146,7 +146,7 @@ async fn three_servers_serve_and_say_who_leads() {
     // Repeated at another member, an addition counts once.
     let id = new_request_id();
     for member in 0..3 {
-        let mut client = cluster.client(Duration::from_secs(20)).beginning_with(member);
+        let mut client = cluster.client(Duration::from_secs(20)).starting_at(member);
         assert_eq!(client.add_once(id, 2).await, Ok(0));
     }
 
@@ -184,7 +184,7 @@ async fn three_servers_serve_and_say_who_leads() {
 /// What was added is a part of each snapshot, and so are the names of the additions: a repeated one does not count again.
 #[tokio::test]
 #[ignore = "takes some seconds"]
-async fn servers_go_on_from_snapshots_their_own_and_the_leaders() {
+async fn servers_recover_from_local_and_installed_snapshots() {
     let runtime = Runtime::new().unwrap();
     let options = ["snapshot_interval_secs=1", "log_retention_bytes=0"];
     let (mut cluster, leader) = three(&runtime, &options).await;
@@ -217,7 +217,7 @@ async fn servers_go_on_from_snapshots_their_own_and_the_leaders() {
 }
 
 #[tokio::test]
-async fn a_server_prints_its_options_and_ends_with_its_input() {
+async fn server_prints_options_and_exits_on_eof() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("node.toml");
     std::fs::write(&file, "[raft]\napply_batch = 7\n").unwrap();
@@ -238,7 +238,7 @@ async fn a_server_prints_its_options_and_ends_with_its_input() {
 }
 
 #[tokio::test]
-async fn sigterm_ends_a_server_in_good_order() {
+async fn sigterm_shuts_server_down_gracefully() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data").display().to_string();
     let port = free_ports(1).unwrap()[0];
@@ -247,7 +247,7 @@ async fn sigterm_ends_a_server_in_good_order() {
     let listens = || std::net::TcpStream::connect(&me).is_ok();
     until("listening", listens).await;
     processes::signal("-TERM", &child).await;
-    let output = processes::end_of(child).await;
+    let output = processes::wait_for_exit(child).await;
     assert!(output.status.success(), "{}", stderr(&output));
     assert!(stdout(&output).ends_with("ending: SIGTERM\n"), "{}", stdout(&output));
     assert!(!listens());
@@ -270,7 +270,7 @@ fn lines_until(words: &[&str], written: &UnixDatagram) {
 }
 
 #[test]
-fn a_line_is_written_in_one_piece_since_log_and_output_may_share_a_file() {
+fn writes_each_line_atomically() {
     let (written, file) = UnixDatagram::pair().unwrap();
     written.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let folder = tempfile::tempdir().unwrap();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use clap::Parser;
 use jraft_example::client::commands::{self, ClientArgs};
-use jraft_example::logging::complain;
+use jraft_example::logging::print_error;
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -14,8 +14,8 @@ async fn main() -> ExitCode {
     let runtime = match args.certificates.runtime().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            complain(error);
-            return ExitCode::from(commands::REFUSED);
+            print_error(error);
+            return ExitCode::from(commands::REJECTED);
         }
     };
     let transport = Arc::new(runtime.user_client());
@@ -25,7 +25,7 @@ async fn main() -> ExitCode {
         Ok(status) => ExitCode::from(status),
         Err(error) => {
             // It was done, and the result cannot be shown.
-            complain(format_args!("cannot print: {error}"));
+            print_error(format_args!("cannot print: {error}"));
             ExitCode::from(commands::UNKNOWN)
         }
     }

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use clap::Parser;
 use jraft_example::client::CounterClient;
-use jraft_example::cluster::{self, ClusterArgs, SERVERS, Stage, Verdict, grouped, short};
-use jraft_example::load::Pace;
-use jraft_example::logging::complain;
+use jraft_example::cluster::{self, ClusterArgs, Harness, SERVERS, Verdict, grouped, short};
+use jraft_example::load::WorkloadOptions;
+use jraft_example::logging::print_error;
 use jraft_example::real_time;
 
 /// Starts three nodes of a replicated counter, moves the leadership, kills the leader, replaces a lost follower, kills all of them, and shows
@@ -49,138 +49,138 @@ async fn main() -> ExitCode {
     if args().nth(1).is_some_and(|first| first == "kill-loop") {
         let rest: Vec<String> = args().skip(2).collect();
         let command = format!("cargo run --release --bin kill-loop -- {}", rest.join(" "));
-        complain(format_args!("the kill loop is a program of its own: {}", command.trim()));
+        print_error(format_args!("the kill loop is a program of its own: {}", command.trim()));
         return ExitCode::from(2);
     }
-    cluster::run(tell).await
+    cluster::run(run_demo).await
 }
 
 /// The whole story. Whether every promise was kept.
-async fn tell(args: Arguments, stage: &mut Stage) -> io::Result<bool> {
-    let folder = stage.cluster.folder().display().to_string();
-    stage.say(&format!("starting three server processes, data in {folder}"));
-    let page = stage.cluster.page().await.map_err(io::Error::other)?;
-    stage.say(&format!("watch them in a browser: http://{}", page.address()));
-    let leader = stage.start().await?;
+async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
+    let folder = harness.cluster.folder().display().to_string();
+    harness.report(&format!("starting three server processes, data in {folder}"));
+    let page = harness.cluster.page().await.map_err(io::Error::other)?;
+    harness.report(&format!("watch them in a browser: http://{}", page.address()));
+    let leader = harness.start().await?;
 
-    let mut client = stage.client();
+    let mut client = harness.client();
     let before = client.get().await.map_err(io::Error::other)?;
-    stage.say(&format!("{} clients add 1 as fast as they can", args.concurrency));
-    let lasting = Duration::from_secs(args.seconds);
+    harness.report(&format!("{} clients add 1 as fast as they can", args.concurrency));
+    let duration = Duration::from_secs(args.seconds);
     let started = real_time::now();
-    let workload = stage.load(args.concurrency, Pace::default());
-    stage.run_until(started + lasting.mul_f64(0.15)).await?;
+    let workload = harness.load(args.concurrency, WorkloadOptions::default());
+    harness.run_until(started + duration.mul_f64(0.15)).await?;
 
-    let old = leader_now(stage, leader).await?;
-    let hand_over = stage.hand_over().await?;
-    let victim = stage.leader().await?;
-    stage.say(&format!(
+    let old = leader_now(harness, leader).await?;
+    let transfer = harness.transfer().await?;
+    let victim = harness.leader().await?;
+    harness.report(&format!(
         "{} handed leadership over to {}: {} without an answer",
-        stage.name(old),
-        stage.name(victim),
-        short(hand_over)
+        harness.name(old),
+        harness.name(victim),
+        short(transfer)
     ));
-    stage.run_until(started + lasting.mul_f64(0.3)).await?;
+    harness.run_until(started + duration.mul_f64(0.3)).await?;
 
-    let victim = leader_now(stage, victim).await?;
-    let fail_over = kill_leader(stage, victim).await?;
-    check_by_reading(stage, &mut client, before).await?;
-    stage.run_until(started + lasting.mul_f64(0.5)).await?;
+    let victim = leader_now(harness, victim).await?;
+    let fail_over = kill_leader(harness, victim).await?;
+    check_by_reading(harness, &mut client, before).await?;
+    harness.run_until(started + duration.mul_f64(0.5)).await?;
 
-    let name = stage.name(victim);
-    stage.say(&format!("restarting {name}"));
-    let restart = stage.restart(victim).await?;
-    stage.say(&format!("{name} is back: {restart}"));
-    stage.run_until(started + lasting.mul_f64(0.65)).await?;
+    let name = harness.name(victim);
+    harness.report(&format!("restarting {name}"));
+    let restart = harness.restart(victim).await?;
+    harness.report(&format!("{name} is back: {restart}"));
+    harness.run_until(started + duration.mul_f64(0.65)).await?;
 
-    let replacement = replace_follower(stage).await?;
-    stage.run_until(started + lasting).await?;
+    let replacement = replace_follower(harness).await?;
+    harness.run_until(started + duration).await?;
 
     let lasted = started.elapsed();
-    let doubts = workload.stop().await;
-    stage.say("the workload has ended; comparing the counter with what was acknowledged");
-    let found = stage.verify(before, &doubts).await?;
-    stage.say("SIGKILL for all three servers at once, then the same again");
-    stage.cluster.kill_all().await?;
-    stage.start().await?;
-    let found_again = stage.verify(before, &doubts).await?;
-    stage.close();
-    say_numbers(stage, lasted, [hand_over, fail_over, replacement]).await;
-    Ok(say_verdict(stage, before, [found, found_again]))
+    let unresolved = workload.stop().await;
+    harness.report("the workload has ended; comparing the counter with what was acknowledged");
+    let found = harness.verify(before, &unresolved).await?;
+    harness.report("SIGKILL for all three servers at once, then the same again");
+    harness.cluster.kill_all().await?;
+    harness.start().await?;
+    let found_again = harness.verify(before, &unresolved).await?;
+    harness.close();
+    report_stats(harness, lasted, [transfer, fail_over, replacement]).await;
+    Ok(report_verdict(harness, before, [found, found_again]))
 }
 
-async fn leader_now(stage: &mut Stage, expected: usize) -> io::Result<usize> {
-    let leader = stage.leader().await?;
+async fn leader_now(harness: &mut Harness, expected: usize) -> io::Result<usize> {
+    let leader = harness.leader().await?;
     if leader != expected {
-        stage.say(&format!("meanwhile {} leads", stage.name(leader)));
+        harness.report(&format!("meanwhile {} leads", harness.name(leader)));
     }
     Ok(leader)
 }
 
-async fn kill_leader(stage: &mut Stage, victim: usize) -> io::Result<Duration> {
-    stage.say(&format!("SIGKILL for {}, the leader", stage.name(victim)));
-    let fail_over = stage.kill(victim).await?;
-    let next = stage.leader().await?;
-    let name = stage.name(next);
+async fn kill_leader(harness: &mut Harness, victim: usize) -> io::Result<Duration> {
+    harness.report(&format!("SIGKILL for {}, the leader", harness.name(victim)));
+    let fail_over = harness.kill(victim).await?;
+    let next = harness.leader().await?;
+    let name = harness.name(next);
     let took = short(fail_over);
-    stage.say(&format!("{name} leads; first acknowledgement {took} after the kill"));
+    harness.report(&format!("{name} leads; first acknowledgement {took} after the kill"));
     Ok(fail_over)
 }
 
 /// A follower is lost with its disk, and a new server takes its place. Answers how long that took.
-async fn replace_follower(stage: &mut Stage) -> io::Result<Duration> {
-    let victim = (stage.leader().await? + 1) % SERVERS;
-    let lost = stage.name(victim);
-    stage.say(&format!("SIGKILL for {lost}, a follower; its disk is lost, too"));
-    stage.cluster.kill(victim).await?;
-    stage.run_for(BEFORE_REPLACEMENT).await?;
-    stage.say(
+async fn replace_follower(harness: &mut Harness) -> io::Result<Duration> {
+    let victim = (harness.leader().await? + 1) % SERVERS;
+    let lost = harness.name(victim);
+    harness.report(&format!("SIGKILL for {lost}, a follower; its disk is lost, too"));
+    harness.cluster.kill(victim).await?;
+    harness.run_for(REPLACEMENT_DELAY).await?;
+    harness.report(
         "starting a new server with an empty folder, and asking the leader to replace the lost one",
     );
-    let joined = stage.replace(victim).await?;
-    stage.say(&format!("{} replaced {lost}: {joined}", stage.name(victim)));
-    let members = stage.all_alive().await?;
-    stage.say(&format!("the group has three living members again: {members}"));
+    let joined = harness.replace(victim).await?;
+    harness.report(&format!("{} replaced {lost}: {joined}", harness.name(victim)));
+    let members = harness.all_alive().await?;
+    harness.report(&format!("the group has three living members again: {members}"));
     Ok(joined.caught_up)
 }
 
 /// A linearizable read must show all that was acknowledged before it began.
 async fn check_by_reading(
-    stage: &mut Stage,
+    harness: &mut Harness,
     client: &mut CounterClient,
     before: i64,
 ) -> io::Result<()> {
-    let acked = stage.tally.acked_sum.load(Ordering::Relaxed);
+    let acked = harness.tally.acked_sum.load(Ordering::Relaxed);
     let read = client.get().await.map_err(io::Error::other)? - before;
     if read < acked {
         return Err(io::Error::other(format!("{acked} were acknowledged, then {read} was read")));
     }
     // Other clients go on to add meanwhile.
     let [acked, read] = [acked, read].map(|sum| grouped(sum.unsigned_abs()));
-    stage.say(&format!(
+    harness.report(&format!(
         "{acked} were acknowledged before a read, which sees {read}: nothing is missing"
     ));
     Ok(())
 }
 
-async fn say_numbers(stage: &mut Stage, lasted: Duration, steps: [Duration; 3]) {
-    let nodes = stage.cluster.look().await;
+async fn report_stats(harness: &mut Harness, lasted: Duration, steps: [Duration; 3]) {
+    let nodes = harness.cluster.poll_stats().await;
     let snapshots = nodes.iter().flatten().map(|stats| grouped(stats.snapshot));
     let snapshots = snapshots.collect::<Vec<_>>().join("; ");
-    let tally = &stage.tally;
+    let tally = &harness.tally;
     let [acked, unknown, failed] =
         [&tally.acked, &tally.unknown, &tally.failed].map(|count| count.load(Ordering::Relaxed));
     let per_second = (acked as f64 / lasted.as_secs_f64()) as u64;
     let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|part| short(tally.latency.quantile(part)));
     let longest = short(tally.latency.largest());
-    let [hand_over, fail_over, replacement] = steps.map(short);
-    let fsyncs = stage.cluster.fsyncs();
+    let [transfer, fail_over, replacement] = steps.map(short);
+    let fsyncs = harness.cluster.fsyncs();
     let per_sync = acked as f64 / fsyncs.max(1) as f64;
-    stage.say(&format!(
+    harness.report(&format!(
         "operations  {} acknowledged, {unknown} unknown, {failed} refused\n\
          throughput  {} per second over {}, the fail-over included\n\
          latency     p50 {p50}, p99 {p99}, p99.9 {p999}, longest {longest}\n\
-         hand-over   {hand_over} without an acknowledgement, as planned\n\
+         hand-over   {transfer} without an acknowledgement, as planned\n\
          fail-over   {fail_over} from SIGKILL to the next acknowledgement, {unknown} outcomes unknown\n\
          replacement {replacement} until the new server had all entries\n\
          fsyncs      {} on the three nodes, {per_sync:.1} additions each\n\
@@ -193,10 +193,10 @@ async fn say_numbers(stage: &mut Stage, lasted: Duration, steps: [Duration; 3]) 
 }
 
 /// Whether every promise was kept. The second verdict is that after all servers were killed.
-fn say_verdict(stage: &mut Stage, before: i64, [found, found_again]: [Verdict; 2]) -> bool {
-    let went_back = stage.tally.values_went_back();
-    let kept = found.is_kept() && found == found_again && went_back == 0;
-    stage.say(&match kept {
+fn report_verdict(harness: &mut Harness, before: i64, [found, found_again]: [Verdict; 2]) -> bool {
+    let went_back = harness.tally.values_went_back();
+    let passed = found.is_consistent() && found == found_again && went_back == 0;
+    harness.report(&match passed {
         true => format!(
             "counter     {} on all three nodes, and again after all were killed\n\
              verdict     no acknowledged addition is missing, none was applied twice\n\
@@ -208,7 +208,7 @@ fn say_verdict(stage: &mut Stage, before: i64, [found, found_again]: [Verdict; 2
              {went_back} times a client saw the counter go back"
         ),
     });
-    kept
+    passed
 }
 
 const NEXT: &str = "\
@@ -217,4 +217,4 @@ const NEXT: &str = "\
     or          README.md                            has a service of your own";
 
 /// So long a person sees a group of three with two living members.
-const BEFORE_REPLACEMENT: Duration = Duration::from_millis(500);
+const REPLACEMENT_DELAY: Duration = Duration::from_millis(500);

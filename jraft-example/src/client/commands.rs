@@ -14,14 +14,14 @@ use serde::Serialize;
 use super::{CounterClient, Transport};
 use crate::certificates::Certificates;
 use crate::counter::{NotAcked, Stats};
-use crate::load::{Pace, Tally, Workload};
+use crate::load::{Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
 use crate::settings::{member, members};
 
 /// Acknowledged.
 pub const ACKED: u8 = 0;
 /// Refused for certain: nothing was changed.
-pub const REFUSED: u8 = 1;
+pub const REJECTED: u8 = 1;
 /// The command line is wrong.
 pub const USAGE: u8 = 2;
 /// The outcome is unknown: perhaps it was applied.
@@ -112,22 +112,22 @@ pub async fn run(
     err: &mut (dyn Write + Send),
 ) -> io::Result<u8> {
     let peers = args.to.map_or(args.peers, |to| Configuration::new(vec![to], Vec::new()));
-    let limit = Duration::from_millis(args.timeout_ms);
+    let timeout = Duration::from_millis(args.timeout_ms);
     let help = Help {
         text: format!(
             "`jraft-admin {} {peers} why` says whether the group has a leader",
             args.group
         ),
-        due: real_time::now() + limit / 2,
+        due: real_time::now() + timeout / 2,
     };
     let new_client =
-        || CounterClient::new(Arc::clone(&transport), args.group.clone(), &peers, limit);
+        || CounterClient::new(Arc::clone(&transport), args.group.clone(), &peers, timeout);
     match args.action {
         Action::Get { local: true } => print(new_client().get_local().await, &help, out, err),
         Action::Get { local: false } => print(new_client().get().await, &help, out, err),
         Action::Add { delta } => print(new_client().add(delta).await, &help, out, err),
         Action::Load(load) => {
-            let client = |at: u16| new_client().beginning_with(at.into());
+            let client = |at: u16| new_client().starting_at(at.into());
             let clients = (0..load.concurrency).map(client).collect();
             let line = run_load(clients, Duration::from_secs(load.seconds), load.reads).await;
             writeln!(out, "{}", serde_json::to_string(&line)?)?;
@@ -146,22 +146,22 @@ struct Help {
 }
 
 fn print(
-    answer: Result<i64, NotAcked>,
+    response: Result<i64, NotAcked>,
     help: &Help,
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<u8> {
-    let status = match answer {
+    let status = match response {
         Ok(value) => {
             writeln!(out, "{value}")?;
             return Ok(ACKED);
         }
-        Err(NotAcked::Refused(why)) => {
-            writeln!(err, "refused, nothing was changed: {why}")?;
-            REFUSED
+        Err(NotAcked::Rejected(reason)) => {
+            writeln!(err, "refused, nothing was changed: {reason}")?;
+            REJECTED
         }
-        Err(NotAcked::Unknown(why)) => {
-            writeln!(err, "outcome unknown, perhaps applied: {why}")?;
+        Err(NotAcked::Unknown(reason)) => {
+            writeln!(err, "outcome unknown, perhaps applied: {reason}")?;
             UNKNOWN
         }
     };
@@ -198,17 +198,18 @@ impl LoadLine {
     const fn exit_status(&self) -> u8 {
         match self {
             Self { unknown: 1.., .. } => UNKNOWN,
-            Self { failed: 1.., .. } => REFUSED,
+            Self { failed: 1.., .. } => REJECTED,
             _ => ACKED,
         }
     }
 }
 
-async fn run_load(clients: Vec<CounterClient>, lasting: Duration, reads: u8) -> LoadLine {
-    let tally = Arc::new(Tally::default());
+async fn run_load(clients: Vec<CounterClient>, duration: Duration, reads: u8) -> LoadLine {
+    let tally = Arc::new(WorkloadStats::default());
     let started = real_time::now();
-    let workload = Workload::start(clients, Pace { reads, ..Pace::default() }, &tally);
-    real_time::sleep(lasting).await;
+    let workload =
+        Workload::start(clients, WorkloadOptions { reads, ..WorkloadOptions::default() }, &tally);
+    real_time::sleep(duration).await;
     let acked_in_time = tally.acked.load(Ordering::Relaxed);
     let reads_in_time = tally.read_latency.count();
     let seconds = started.elapsed().as_secs_f64();
@@ -233,22 +234,22 @@ async fn watch(
     every: Duration,
     out: &mut (dyn Write + Send),
 ) -> io::Result<u8> {
-    let mut told = pin!(real_time::told_to_end()?);
+    let mut signal = pin!(real_time::shutdown_signal()?);
     let started = real_time::now();
-    let mut status = REFUSED;
+    let mut status = REJECTED;
     loop {
         let (states, is_found) = tokio::select! {
             biased;
-            _ = &mut told => return Ok(status),
+            _ = &mut signal => return Ok(status),
             seen = states(client) => seen,
         };
-        status = if is_found { ACKED } else { REFUSED };
+        status = if is_found { ACKED } else { REJECTED };
         let seconds = started.elapsed().as_secs_f64();
         match writeln!(out, "{seconds:8.1}s{states}").and_then(|()| out.flush()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(status),
             written => written?,
         }
-        if real_time::within(every, &mut told).await.is_some() {
+        if real_time::within(every, &mut signal).await.is_some() {
             return Ok(status);
         }
     }
@@ -261,14 +262,14 @@ async fn states(client: &CounterClient) -> (String, bool) {
     for member in client.members() {
         let stats = client.stats(member).await;
         is_found |= stats.is_ok();
-        let state = stats.map_or_else(|why| format!("({why})"), |stats| shown(&stats));
+        let state = stats.map_or_else(|reason| format!("({reason})"), |stats| format_stats(&stats));
         line.push_str(&format!(" | {member} {state}"));
     }
     (line, is_found)
 }
 
 /// The state of a node in a few words.
-pub fn shown(stats: &Stats) -> String {
+pub fn format_stats(stats: &Stats) -> String {
     let Stats { role, term, applied, committed, snapshot, value, fsyncs, .. } = stats;
     format!(
         "{role} of term {term}, applied {applied}/{committed}, snapshot {snapshot}, counter {value}, {fsyncs} fsyncs"

@@ -12,7 +12,7 @@ use jraft_core::{RaftError, RequestId};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::counter::{NAME, NotAcked, Request, Stats, Wish};
+use crate::counter::{NAME, NotAcked, Operation, Request, Stats};
 use crate::real_time;
 
 pub use transport::Transport;
@@ -24,7 +24,7 @@ pub struct CounterClient {
     members: Vec<Endpoint>,
     /// The member that is asked next: the one that answered last.
     next: usize,
-    limit: Duration,
+    timeout: Duration,
 }
 
 impl CounterClient {
@@ -33,16 +33,16 @@ impl CounterClient {
         transport: Arc<dyn Transport>,
         group: GroupId,
         peers: &Configuration,
-        limit: Duration,
+        timeout: Duration,
     ) -> Self {
         let peers = peers.peers().iter().chain(peers.learners());
         let members: Vec<Endpoint> = peers.map(|peer| peer.endpoint().clone()).collect();
         assert!(!members.is_empty(), "somebody must answer");
-        Self { transport, group, members, next: 0, limit }
+        Self { transport, group, members, next: 0, timeout }
     }
 
     /// Begins with another member. Clients that begin with different ones share the work among them.
-    pub fn beginning_with(mut self, member: usize) -> Self {
+    pub fn starting_at(mut self, member: usize) -> Self {
         self.next = member % self.members.len();
         self
     }
@@ -55,10 +55,10 @@ impl CounterClient {
     /// The value: at least as new as any that was acknowledged to any client before the call.
     ///
     /// # Errors
-    /// Only [`NotAcked::Refused`]: a read changes nothing.
+    /// Only [`NotAcked::Rejected`]: a read changes nothing.
     pub async fn get(&mut self) -> Result<i64, NotAcked> {
-        self.send(Wish::Get).await.map_err(|error| match error {
-            NotAcked::Refused(why) | NotAcked::Unknown(why) => NotAcked::Refused(why),
+        self.send(Operation::Get).await.map_err(|error| match error {
+            NotAcked::Rejected(reason) | NotAcked::Unknown(reason) => NotAcked::Rejected(reason),
         })
     }
 
@@ -83,8 +83,8 @@ impl CounterClient {
     /// # Errors
     /// See [`NotAcked`].
     pub async fn add_once(&mut self, id: RequestId, delta: i64) -> Result<i64, NotAcked> {
-        let value: Option<i64> = self.send(Wish::Add { id, delta }).await?;
-        value.ok_or_else(|| NotAcked::Refused(format!("the counter and {delta} do not fit")))
+        let value: Option<i64> = self.send(Operation::Add { id, delta }).await?;
+        value.ok_or_else(|| NotAcked::Rejected(format!("the counter and {delta} do not fit")))
     }
 
     /// The state of the member at `at`, as it sees itself.
@@ -92,29 +92,29 @@ impl CounterClient {
     /// # Errors
     /// See [`NotAcked`].
     pub async fn stats(&self, at: &Endpoint) -> Result<Stats, NotAcked> {
-        let limit = self.limit.min(ATTEMPT_LIMIT);
-        read(self.transport.invoke(at.clone(), self.request(Wish::Look), limit).await)
+        let timeout = self.timeout.min(ATTEMPT_TIMEOUT);
+        read(self.transport.invoke(at.clone(), self.request(Operation::Stats), timeout).await)
     }
 
-    fn request(&self, wish: Wish) -> UserMessage {
-        let request = Request { group: self.group.clone(), wish };
+    fn request(&self, operation: Operation) -> UserMessage {
+        let request = Request { group: self.group.clone(), operation };
         UserMessage::new(NAME, json!(request).to_string())
     }
 
     /// Asks one member after the other until one answers or the time is over.
-    async fn send<T: DeserializeOwned>(&mut self, wish: Wish) -> Result<T, NotAcked> {
-        let request = self.request(wish);
-        let deadline = real_time::now() + self.limit;
-        let mut pause = FIRST_PAUSE;
+    async fn send<T: DeserializeOwned>(&mut self, operation: Operation) -> Result<T, NotAcked> {
+        let request = self.request(operation);
+        let deadline = real_time::now() + self.timeout;
+        let mut pause = INITIAL_BACKOFF;
         let mut doubt = None;
         loop {
             let left = deadline.saturating_duration_since(real_time::now());
             let to = self.members[self.next].clone();
-            let reply = self.transport.invoke(to, request.clone(), left.min(ATTEMPT_LIMIT)).await;
+            let reply = self.transport.invoke(to, request.clone(), left.min(ATTEMPT_TIMEOUT)).await;
             let is_wrong =
-                matches!(&reply, Err(RpcError::Remote(why)) if why.is(RaftError::EINVAL));
+                matches!(&reply, Err(RpcError::Remote(reason)) if reason.is(RaftError::EINVAL));
             let error = match read(reply) {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             if matches!(error, NotAcked::Unknown(_)) {
@@ -126,7 +126,7 @@ impl CounterClient {
             }
             self.next = (self.next + 1) % self.members.len();
             real_time::sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            pause = (pause * 2).min(MAX_BACKOFF);
         }
     }
 }
@@ -147,15 +147,17 @@ fn read<T: DeserializeOwned>(reply: Result<UserMessage, RpcError>) -> Result<T, 
     match reply {
         Ok(reply) => serde_json::from_slice(&reply.body)
             .unwrap_or_else(|error| Err(NotAcked::Unknown(format!("no answer: {error}")))),
-        Err(RpcError::Remote(why)) if why.is(RaftError::EINVAL) || why.is(RaftError::ENOENT) => {
-            Err(NotAcked::Refused(why.to_string()))
+        Err(RpcError::Remote(reason))
+            if reason.is(RaftError::EINVAL) || reason.is(RaftError::ENOENT) =>
+        {
+            Err(NotAcked::Rejected(reason.to_string()))
         }
-        Err(error) if error.is_not_sent() => Err(NotAcked::Refused(error.to_string())),
+        Err(error) if error.is_not_sent() => Err(NotAcked::Rejected(error.to_string())),
         Err(error) => Err(NotAcked::Unknown(error.to_string())),
     }
 }
 
 /// How long one member may take before the next one is asked: longer than a disk that is merely slow.
-const ATTEMPT_LIMIT: Duration = Duration::from_secs(2);
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(50);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(2);
+const MAX_BACKOFF: Duration = Duration::from_millis(50);

@@ -13,7 +13,7 @@ pub trait Transport: Send + Sync + 'static {
         &self,
         to: Endpoint,
         request: UserMessage,
-        limit: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<UserMessage, RpcError>>;
 }
 
@@ -22,8 +22,8 @@ impl Transport for UserClient {
         &self,
         to: Endpoint,
         request: UserMessage,
-        limit: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<UserMessage, RpcError>> {
-        Box::pin(async move { Self::invoke(self, &to, request, limit).await })
+        Box::pin(async move { Self::invoke(self, &to, request, timeout).await })
     }
 }

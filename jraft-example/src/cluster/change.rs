@@ -19,16 +19,16 @@ impl Cluster {
     /// Starts a new server on another port, in place of server `at`, which is dead for ever. It waits until it is added to the group.
     pub(super) async fn substitute(&mut self, at: usize) -> io::Result<()> {
         assert!(!self.servers[at].is_running(), "only a dead server is replaced");
-        let newcomer = members::newcomer(&self.folder)?;
-        self.servers[at] = self.server_of(newcomer)?;
+        let new_member = members::new_member(&self.folder)?;
+        self.servers[at] = self.server_of(new_member)?;
         self.save()?;
         self.servers[at].start().await
     }
 
     /// Starts one more server, which waits until it is added to the group.
     pub async fn grow(&mut self) -> io::Result<()> {
-        let newcomer = members::newcomer(&self.folder)?;
-        let server = self.server_of(newcomer)?;
+        let new_member = members::new_member(&self.folder)?;
+        let server = self.server_of(new_member)?;
         self.servers.push(server);
         self.seen.push((None, 0));
         self.save()?;
@@ -40,18 +40,18 @@ impl Cluster {
         for server in &mut self.servers[SERVERS..] {
             server.kill().await?;
         }
-        let gone = self.servers.split_off(SERVERS);
+        let removed = self.servers.split_off(SERVERS);
         self.seen.truncate(SERVERS);
         self.save()?;
-        gone.iter().try_for_each(|server| self.remove_data(server.peer()))
+        removed.iter().try_for_each(|server| self.remove_data(server.peer()))
     }
 
     /// SIGKILL for server `at`, which must not be a member any more. It comes back under its old name, with an empty folder, and waits
     /// until it is added to the group again.
-    pub async fn begin_anew(&mut self, at: usize) -> io::Result<()> {
+    pub async fn wipe_and_restart(&mut self, at: usize) -> io::Result<()> {
         self.kill(at).await?;
         let peer = self.servers[at].peer().clone();
-        members::empty(&self.folder, &peer, &self.servers[at].log_file())?;
+        members::wipe(&self.folder, &peer, &self.servers[at].log_file())?;
         self.servers[at] = self.server_of(peer)?;
         self.servers[at].start().await
     }
@@ -69,21 +69,21 @@ impl Cluster {
     /// Makes these servers the members of the group, through one leader after the other if need be.
     pub fn change_members(
         &self,
-        places: impl IntoIterator<Item = usize>,
+        indexes: impl IntoIterator<Item = usize>,
     ) -> JoinHandle<io::Result<()>> {
         let cli = self.cli.clone();
         let group = self.group.clone();
         let all = self.conf();
         let wanted: Vec<PeerId> =
-            places.into_iter().map(|at| self.servers[at].peer().clone()).collect();
-        let deadline = real_time::now() + CHANGE_LIMIT;
+            indexes.into_iter().map(|at| self.servers[at].peer().clone()).collect();
+        let deadline = real_time::now() + CHANGE_TIMEOUT;
         real_time::spawn(async move {
             // Only an acknowledged change is committed. To repeat one that was made is harmless.
-            while let Err(why) = cli.change_peers(&group, &all, &wanted).await {
+            while let Err(reason) = cli.change_peers(&group, &all, &wanted).await {
                 if real_time::now() > deadline {
-                    return Err(io::Error::other(format!("the members do not change: {why}")));
+                    return Err(io::Error::other(format!("the members do not change: {reason}")));
                 }
-                real_time::sleep(BEFORE_REPEAT).await;
+                real_time::sleep(RETRY_INTERVAL).await;
             }
             Ok(())
         })
@@ -96,5 +96,5 @@ impl Cluster {
     }
 }
 
-const CHANGE_LIMIT: Duration = Duration::from_secs(60);
-const BEFORE_REPEAT: Duration = Duration::from_millis(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);

@@ -17,16 +17,17 @@ use super::ports::{free_ports, reserve_again};
 const FILE: &str = "peers";
 const INITIAL_CONF: &str = "initial_conf";
 /// A node that is told this waits until it is added to a group.
-const WAITS: &str = "-";
+const EMPTY_CONF: &str = "-";
 
 /// The members of the cluster in `folder`: those that it had before, or `count` new ones on free ports.
-pub(super) fn of(folder: &Path, count: usize) -> io::Result<Vec<PeerId>> {
+pub(super) fn load_or_create(folder: &Path, count: usize) -> io::Result<Vec<PeerId>> {
     let file = folder.join(FILE);
     let text = match fs::read_to_string(&file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return found(folder, count),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return bootstrap(folder, count),
         text => text?,
     };
-    let invalid = |why: &dyn std::fmt::Display| in_file(&file, io::ErrorKind::InvalidData, why);
+    let invalid =
+        |reason: &dyn std::fmt::Display| in_file(&file, io::ErrorKind::InvalidData, reason);
     let conf: Configuration = text.trim().parse().map_err(|error| invalid(&error))?;
     if conf.peers().len() < count {
         return Err(invalid(&format!("{text:?} does not name {count} nodes")));
@@ -34,34 +35,34 @@ pub(super) fn of(folder: &Path, count: usize) -> io::Result<Vec<PeerId>> {
     for peer in conf.peers() {
         let addresses = peer.endpoint().to_string().to_socket_addrs();
         addresses.and_then(|all| all.take(1).try_for_each(reserve_again)).map_err(|error| {
-            let why = format!(
+            let reason = format!(
                 "the node {peer} of this cluster cannot have its port again ({error}); end the program that uses it, \
                  perhaps another counter-cluster with the same folder, or take another folder"
             );
-            in_file(&file, error.kind(), &why)
+            in_file(&file, error.kind(), &reason)
         })?;
     }
     Ok(conf.peers().to_vec())
 }
 
 /// The first members of a new group.
-fn found(folder: &Path, count: usize) -> io::Result<Vec<PeerId>> {
+fn bootstrap(folder: &Path, count: usize) -> io::Result<Vec<PeerId>> {
     let peers: Vec<PeerId> = free_ports(count)?.into_iter().map(peer_on).collect();
     let conf = Configuration::new(peers.clone(), Vec::new()).to_string();
-    peers.iter().try_for_each(|peer| tell(folder, peer, &conf))?;
+    peers.iter().try_for_each(|peer| write_initial_conf(folder, peer, &conf))?;
     save(folder, &peers)?;
     Ok(peers)
 }
 
 /// Makes the folder of a new node, which waits until it is added to the group.
-pub(super) fn newcomer(folder: &Path) -> io::Result<PeerId> {
+pub(super) fn new_member(folder: &Path) -> io::Result<PeerId> {
     let peer = peer_on(free_ports(1)?[0]);
-    tell(folder, &peer, WAITS)?;
+    write_initial_conf(folder, &peer, EMPTY_CONF)?;
     Ok(peer)
 }
 
 /// Removes all that a node knows, except what it has printed. It waits until it is added to the group again.
-pub(super) fn empty(folder: &Path, peer: &PeerId, printed: &Path) -> io::Result<()> {
+pub(super) fn wipe(folder: &Path, peer: &PeerId, printed: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder_of(folder, peer))? {
         let path = entry?.path();
         match path.is_dir() {
@@ -70,7 +71,7 @@ pub(super) fn empty(folder: &Path, peer: &PeerId, printed: &Path) -> io::Result<
             false => fs::remove_file(path)?,
         }
     }
-    tell(folder, peer, WAITS)
+    write_initial_conf(folder, peer, EMPTY_CONF)
 }
 
 /// Notes who belongs to the cluster from now on.
@@ -90,7 +91,7 @@ pub(super) fn initial_conf(folder: &Path, peer: &PeerId) -> io::Result<String> {
     fs::read_to_string(folder_of(folder, peer).join(INITIAL_CONF))
 }
 
-fn tell(folder: &Path, peer: &PeerId, conf: &str) -> io::Result<()> {
+fn write_initial_conf(folder: &Path, peer: &PeerId, conf: &str) -> io::Result<()> {
     let folder = folder_of(folder, peer);
     fs::create_dir_all(&folder)?;
     fs::write(folder.join(INITIAL_CONF), conf)
@@ -100,8 +101,8 @@ fn peer_on(port: u16) -> PeerId {
     PeerId::from(Endpoint::new("127.0.0.1", port.into()))
 }
 
-fn in_file(file: &Path, kind: io::ErrorKind, why: &dyn std::fmt::Display) -> io::Error {
-    io::Error::new(kind, format!("{}: {why}", file.display()))
+fn in_file(file: &Path, kind: io::ErrorKind, reason: &dyn std::fmt::Display) -> io::Error {
+    io::Error::new(kind, format!("{}: {reason}", file.display()))
 }
 
 #[cfg(test)]
@@ -111,36 +112,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_keeps_its_members_and_says_what_is_in_their_way() {
+    fn reloads_members_and_reports_port_conflicts() {
         let folder = tempfile::tempdir().unwrap();
-        let peers = of(folder.path(), 3).unwrap();
-        assert_eq!(of(folder.path(), 3).unwrap(), peers);
+        let peers = load_or_create(folder.path(), 3).unwrap();
+        assert_eq!(load_or_create(folder.path(), 3).unwrap(), peers);
 
         let second = peers[1].to_string();
         let held = TcpListener::bind(&second).unwrap();
-        let error = of(folder.path(), 3).unwrap_err().to_string();
+        let error = load_or_create(folder.path(), 3).unwrap_err().to_string();
         assert!(error.contains(&format!("the node {second} of")), "{error}");
         drop(held);
 
-        for (text, why) in [("", "peers: "), ("x", "peers: "), ("a:1,b:1", "does not name 3 nodes")]
+        for (text, reason) in
+            [("", "peers: "), ("x", "peers: "), ("a:1,b:1", "does not name 3 nodes")]
         {
             fs::write(folder.path().join(FILE), text).unwrap();
-            let error = of(folder.path(), 3).unwrap_err().to_string();
-            assert!(error.contains(why), "{text:?}: {error}");
+            let error = load_or_create(folder.path(), 3).unwrap_err().to_string();
+            assert!(error.contains(reason), "{text:?}: {error}");
         }
     }
 
     #[test]
-    fn only_the_first_members_begin_with_a_group() {
+    fn only_initial_members_get_an_initial_conf() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path();
-        let mut peers = of(path, 3).unwrap();
+        let mut peers = load_or_create(path, 3).unwrap();
         let first = Configuration::new(peers.clone(), Vec::new()).to_string();
         assert!(peers.iter().all(|peer| initial_conf(path, peer).unwrap() == first));
 
-        peers[1] = newcomer(path).unwrap();
+        peers[1] = new_member(path).unwrap();
         save(path, &peers).unwrap();
-        assert_eq!(of(path, 3).unwrap(), peers);
+        assert_eq!(load_or_create(path, 3).unwrap(), peers);
         assert_eq!(initial_conf(path, &peers[1]).unwrap(), "-");
         assert_eq!(initial_conf(path, &peers[2]).unwrap(), first);
 
@@ -149,7 +151,7 @@ mod tests {
         fs::write(&printed, "x").unwrap();
         fs::write(own.join("raft_meta"), "x").unwrap();
         fs::create_dir(own.join("log")).unwrap();
-        empty(path, &peers[2], &printed).unwrap();
+        wipe(path, &peers[2], &printed).unwrap();
         assert_eq!(initial_conf(path, &peers[2]).unwrap(), "-");
         assert_eq!(fs::read_dir(&own).unwrap().count(), 2, "server.log and initial_conf are left");
     }

@@ -30,7 +30,7 @@ use screen::NodeView;
 pub use ports::free_ports;
 pub use process::Server;
 pub use program::{ClusterArgs, run};
-pub use stage::{Restart, Stage};
+pub use stage::{Harness, Restart};
 pub use text::{grouped, short};
 pub use verify::{Verdict, verify};
 
@@ -72,7 +72,7 @@ impl Cluster {
         };
         fs_err::create_dir_all(&folder)?;
         let group: GroupId = "counter".parse().map_err(io::Error::other)?;
-        let peers = members::of(&folder, SERVERS)?;
+        let peers = members::load_or_create(&folder, SERVERS)?;
         let mut cluster = Self {
             group,
             servers: Vec::new(),
@@ -197,13 +197,13 @@ impl Cluster {
     }
 
     /// A client that repeats each request for at most `limit`.
-    pub fn client(&self, limit: Duration) -> CounterClient {
-        CounterClient::new(Arc::clone(&self.transport), self.group.clone(), &self.conf(), limit)
+    pub fn client(&self, timeout: Duration) -> CounterClient {
+        CounterClient::new(Arc::clone(&self.transport), self.group.clone(), &self.conf(), timeout)
     }
 
     /// Asks all servers that run how they are.
-    pub async fn look(&mut self) -> Vec<Option<Stats>> {
-        let client = self.client(LOOK_LIMIT);
+    pub async fn poll_stats(&mut self) -> Vec<Option<Stats>> {
+        let client = self.client(STATS_TIMEOUT);
         for (server, (seen, _)) in self.servers.iter().zip(&mut self.seen) {
             *seen = match server.is_running() {
                 true => client.stats(server.peer().endpoint()).await.ok().or_else(|| seen.take()),
@@ -248,4 +248,4 @@ pub fn leader_of(states: &[Option<Stats>]) -> Option<usize> {
     })
 }
 
-const LOOK_LIMIT: Duration = Duration::from_millis(500);
+const STATS_TIMEOUT: Duration = Duration::from_millis(500);

@@ -107,8 +107,9 @@ mod tests {
     #[test]
     fn two_processes_that_start_at_the_same_block_get_different_ports() {
         let mut processes = [Reserved::new(), Reserved::new()];
-        let ports: BTreeSet<u16> =
-            (0..100).map(|turn| processes[turn % 2].next_port(BLOCKS - 1).unwrap()).collect();
+        let ports: BTreeSet<u16> = (0..100)
+            .map(|iteration| processes[iteration % 2].next_port(BLOCKS - 1).unwrap())
+            .collect();
         assert_eq!(ports.len(), 100, "{ports:?}");
         assert!(ports.iter().all(|port| (20_000..32_000).contains(port)), "{ports:?}");
     }

@@ -77,12 +77,12 @@ impl Server {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
-            .map_err(|why| failed(&self.executable, why))?;
+            .map_err(|reason| failed(&self.executable, reason))?;
         let input = child.stdin.take().expect("its input is a pipe");
         let output = child.stdout.take().expect("its output is a pipe");
         self.running = Some(Running { child, input });
         let lines = BufReader::new(output).lines();
-        match real_time::within(START_LIMIT, until_ready(lines, log)).await {
+        match real_time::within(START_TIMEOUT, until_ready(lines, log)).await {
             Some(Ok(true)) => Ok(()),
             Some(Ok(false)) => Err(self.error("ended")),
             Some(Err(error)) => Err(error),
@@ -111,7 +111,7 @@ impl Server {
             return Ok(());
         };
         drop(input);
-        match real_time::within(STOP_LIMIT, child.wait()).await {
+        match real_time::within(STOP_TIMEOUT, child.wait()).await {
             Some(ended) => ended.map(|_| ()),
             None => child.kill().await,
         }
@@ -122,10 +122,14 @@ impl Server {
         self.folder.join("server.log")
     }
 
-    fn error(&self, what: &str) -> io::Error {
+    fn error(&self, description: &str) -> io::Error {
         let tail = tail(&self.log_file()).unwrap_or_default();
         let log = self.log_file();
-        io::Error::other(format!("{} {what}; the end of {}:\n{tail}", self.peer, log.display()))
+        io::Error::other(format!(
+            "{} {description}; the end of {}:\n{tail}",
+            self.peer,
+            log.display()
+        ))
     }
 }
 
@@ -146,8 +150,8 @@ async fn until_ready(mut lines: Lines<BufReader<ChildStdout>>, mut log: File) ->
     Ok(false)
 }
 
-fn failed(program: &Path, why: io::Error) -> io::Error {
-    io::Error::new(why.kind(), format!("cannot start {}: {why}", program.display()))
+fn failed(program: &Path, reason: io::Error) -> io::Error {
+    io::Error::new(reason.kind(), format!("cannot start {}: {reason}", program.display()))
 }
 
 fn tail(file: &Path) -> io::Result<String> {
@@ -158,6 +162,6 @@ fn tail(file: &Path) -> io::Result<String> {
 
 /// The first argument of a process that is a server, before those of `counter-server`.
 pub(super) const SERVER: &str = "server";
-const START_LIMIT: Duration = Duration::from_secs(30);
-const STOP_LIMIT: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const SHOWN_LINES: usize = 5;

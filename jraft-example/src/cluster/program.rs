@@ -12,8 +12,8 @@ use slog::Level;
 
 use super::process::SERVER;
 use super::screen::screen;
-use super::{Cluster, Stage};
-use crate::logging::{complain, exit_status, to_stderr};
+use super::{Cluster, Harness};
+use crate::logging::{exit_status, print_error, to_stderr};
 use crate::real_time;
 use crate::server::{self, ServerArgs};
 use crate::settings::Settings;
@@ -35,7 +35,7 @@ pub struct ClusterArgs {
 ///
 /// With `server` as its first argument, this process is one of the servers instead.
 pub async fn run<A: Parser + AsRef<ClusterArgs>>(
-    job: impl AsyncFnOnce(A, &mut Stage) -> io::Result<bool>,
+    job: impl AsyncFnOnce(A, &mut Harness) -> io::Result<bool>,
 ) -> ExitCode {
     let is_server = env::args_os().nth(1).is_some_and(|first| first == SERVER);
     exit_status(if is_server {
@@ -55,29 +55,29 @@ fn options() -> NodeOptions {
 
 async fn run_job<A: AsRef<ClusterArgs>>(
     args: A,
-    job: impl AsyncFnOnce(A, &mut Stage) -> io::Result<bool>,
+    job: impl AsyncFnOnce(A, &mut Harness) -> io::Result<bool>,
 ) -> Result<ExitCode, Box<dyn Error>> {
     let ClusterArgs { data, settings, plain } = args.as_ref();
     // The servers are told the same: a mistake is found before one is started.
     settings.apply_to(options())?;
     // While nodes are killed, the clients log many warnings, all of which are expected.
     let runtime = Runtime::builder().logger(to_stderr(Level::Error)).build()?;
-    let told = real_time::told_to_end()?;
+    let signal = real_time::shutdown_signal()?;
     let cluster = Cluster::new(env::current_exe()?, data.as_deref(), settings, &runtime)?;
-    let mut stage = Stage::new(cluster, screen(*plain));
+    let mut harness = Harness::new(cluster, screen(*plain));
     let result = tokio::select! {
-        kept = job(args, &mut stage) => Some(kept),
-        _ = told => None,
+        passed = job(args, &mut harness) => Some(passed),
+        _ = signal => None,
     };
-    stage.close();
-    let stopped = stage.cluster.stop().await;
+    harness.close();
+    let stopped = harness.cluster.stop().await;
     match result {
         None => Ok(ExitCode::from(INTERRUPTED)),
         Some(Ok(true)) => Ok(stopped.map(|()| ExitCode::SUCCESS)?),
         Some(failed) => {
-            stage.cluster.keep_folder();
-            let folder = stage.cluster.folder().display();
-            complain(format_args!("data and logs are kept in {folder}"));
+            harness.cluster.keep_folder();
+            let folder = harness.cluster.folder().display();
+            print_error(format_args!("data and logs are kept in {folder}"));
             Ok(failed.map(|_| ExitCode::FAILURE)?)
         }
     }

@@ -35,7 +35,7 @@ pub(super) struct View {
 /// Shows what happens.
 pub(super) trait Screen: Send {
     /// Shows an event, which stays on the screen.
-    fn say(&mut self, text: &str);
+    fn report(&mut self, text: &str);
     /// Shows the current state.
     fn show(&mut self, view: &View);
     /// Nothing more will be shown.
@@ -67,7 +67,7 @@ impl<W: Write + Send> Plain<W> {
 }
 
 impl<W: Write + Send> Screen for Plain<W> {
-    fn say(&mut self, text: &str) {
+    fn report(&mut self, text: &str) {
         for line in lines(text, self.started.elapsed(), self.columns) {
             // If the reader has closed the pipe, the run goes on without lines.
             let _ = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
@@ -75,19 +75,19 @@ impl<W: Write + Send> Screen for Plain<W> {
     }
 
     fn show(&mut self, view: &View) {
-        if self.shown.is_some_and(|shown| shown.elapsed() < EVERY) {
+        if self.shown.is_some_and(|shown| shown.elapsed() < STATUS_INTERVAL) {
             return;
         }
         self.shown = Some(real_time::now());
-        let nodes: Vec<String> = view.nodes.iter().map(in_short).collect();
+        let nodes: Vec<String> = view.nodes.iter().map(describe_briefly).collect();
         let total = total(view);
-        self.say(&format!("{total} | {}", nodes.join(" | ")));
+        self.report(&format!("{total} | {}", nodes.join(" | ")));
     }
 }
 
 /// A picture that is redrawn in place, below the events.
 struct Live {
-    picture: MultiProgress,
+    progress: MultiProgress,
     nodes: Vec<ProgressBar>,
     total: ProgressBar,
     started: Instant,
@@ -95,9 +95,9 @@ struct Live {
 
 impl Live {
     fn new() -> Self {
-        let picture = MultiProgress::with_draw_target(ProgressDrawTarget::stdout());
-        let total = picture.add(bar("  {spinner} {wide_msg}"));
-        Self { picture, nodes: Vec::new(), total, started: real_time::now() }
+        let progress = MultiProgress::with_draw_target(ProgressDrawTarget::stdout());
+        let total = progress.add(bar("  {spinner} {wide_msg}"));
+        Self { progress, nodes: Vec::new(), total, started: real_time::now() }
     }
 }
 
@@ -107,10 +107,10 @@ fn bar(template: &str) -> ProgressBar {
 }
 
 impl Screen for Live {
-    fn say(&mut self, text: &str) {
+    fn report(&mut self, text: &str) {
         for line in lines(text, self.started.elapsed(), Some(textwrap::termwidth())) {
             // If the terminal is gone, the run goes on without lines.
-            let _ = self.picture.println(line);
+            let _ = self.progress.println(line);
         }
     }
 
@@ -119,16 +119,16 @@ impl Screen for Live {
             view.nodes.iter().filter_map(|node| node.stats.as_ref()).map(|s| s.committed).max();
         while self.nodes.len() < view.nodes.len() {
             let new = bar("  {prefix:<15} {bar:20.cyan} {wide_msg}");
-            self.nodes.push(self.picture.insert_before(&self.total, new));
+            self.nodes.push(self.progress.insert_before(&self.total, new));
         }
-        for gone in self.nodes.drain(view.nodes.len()..) {
-            gone.finish_and_clear();
+        for removed in self.nodes.drain(view.nodes.len()..) {
+            removed.finish_and_clear();
         }
         for (bar, node) in self.nodes.iter().zip(&view.nodes) {
             bar.set_prefix(node.peer.clone());
             bar.set_length(last.unwrap_or(1).max(1));
             bar.set_position(node.stats.as_ref().map_or(0, |stats| stats.applied));
-            bar.set_message(in_words(node));
+            bar.set_message(describe(node));
         }
         self.total.set_message(total(view));
         self.total.tick();
@@ -154,7 +154,7 @@ fn lines(text: &str, at: Duration, columns: Option<usize>) -> Vec<String> {
         .collect()
 }
 
-fn in_words(node: &NodeView) -> String {
+fn describe(node: &NodeView) -> String {
     match (&node.stats, node.running) {
         (Some(stats), true) => {
             format!("{} of term {}, counter {}", stats.role, stats.term, signed(stats.value))
@@ -164,7 +164,7 @@ fn in_words(node: &NodeView) -> String {
     }
 }
 
-fn in_short(node: &NodeView) -> String {
+fn describe_briefly(node: &NodeView) -> String {
     let port = node.peer.rsplit(':').next().unwrap_or(&node.peer);
     match (&node.stats, node.running) {
         (Some(stats), true) => {
@@ -184,7 +184,7 @@ fn signed(value: i64) -> String {
     format!("{sign}{}", grouped(value.unsigned_abs()))
 }
 
-const EVERY: Duration = Duration::from_secs(1);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_say_what_happened_and_every_second_how_things_are() {
+    fn plain_output_prints_events_and_throttles_status() {
         let stats = Stats {
             role: "leader".to_owned(),
             term: 3,
@@ -221,7 +221,7 @@ mod tests {
         let view = View { nodes, acked: 1000, ops_per_s: 7 };
         let mut out = Vec::new();
         let mut screen = Plain::new(&mut out, None);
-        screen.say("first\nsecond");
+        screen.report("first\nsecond");
         screen.show(&view);
         screen.show(&view);
         let expected = "   0.0s  first\n   0.0s  second\n   0.0s  1,000 acknowledged, 7/s \

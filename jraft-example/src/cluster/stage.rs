@@ -14,28 +14,28 @@ use super::verify::{Verdict, verify};
 use super::{Cluster, SERVERS, leader_of};
 use crate::client::CounterClient;
 use crate::counter::Stats;
-use crate::load::{Doubt, Pace, Tally, Workload};
+use crate::load::{InDoubt, Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
 
 /// A cluster under a workload, in front of a screen.
-pub struct Stage {
+pub struct Harness {
     /// The servers.
     pub cluster: Cluster,
     /// What clients have seen so far.
-    pub tally: Arc<Tally>,
+    pub tally: Arc<WorkloadStats>,
     screen: Box<dyn Screen>,
     rate: Rate,
 }
 
-impl Stage {
+impl Harness {
     pub(super) fn new(cluster: Cluster, screen: Box<dyn Screen>) -> Self {
-        let tally = Arc::new(Tally::default());
+        let tally = Arc::new(WorkloadStats::default());
         Self { cluster, screen, tally, rate: Rate::default() }
     }
 
     /// Shows a text, which stays on the screen.
-    pub fn say(&mut self, text: &str) {
-        self.screen.say(text);
+    pub fn report(&mut self, text: &str) {
+        self.screen.report(text);
     }
 
     /// Shows the cluster no longer. Texts can still be shown.
@@ -44,25 +44,25 @@ impl Stage {
     }
 
     /// Clients that add from now on, each without a pause unless `pace` has one.
-    pub fn load(&self, clients: u16, pace: Pace) -> Workload {
-        let client = |at: u16| self.client().beginning_with(at.into());
+    pub fn load(&self, clients: u16, options: WorkloadOptions) -> Workload {
+        let client = |at: u16| self.client().starting_at(at.into());
         let clients = (0..clients).map(client).collect();
-        Workload::start(clients, pace, &self.tally)
+        Workload::start(clients, options, &self.tally)
     }
 
     /// A client that is patient enough for every fail-over, so that hardly any request ends as unknown.
     pub fn client(&self) -> CounterClient {
-        self.cluster.client(REQUEST_LIMIT)
+        self.cluster.client(REQUEST_TIMEOUT)
     }
 
     /// What became of all promises, when the workload has ended. All nodes must agree about it. `before` is the counter from before the
     /// workload.
-    pub async fn verify(&mut self, before: i64, doubts: &[Doubt]) -> io::Result<Verdict> {
+    pub async fn verify(&mut self, before: i64, unresolved: &[InDoubt]) -> io::Result<Verdict> {
         let acked = self.tally.acked_sum.load(Ordering::Relaxed);
-        let verdict = verify(&mut self.client(), before, acked, doubts).await;
+        let verdict = verify(&mut self.client(), before, acked, unresolved).await;
         let verdict = verdict.map_err(io::Error::other)?;
         let read = before + verdict.growth;
-        let on_all = self.agree().await?;
+        let on_all = self.wait_for_convergence().await?;
         match read == on_all {
             true => Ok(verdict),
             false => {
@@ -78,16 +78,16 @@ impl Stage {
         self.cluster.start().await?;
         let leader = self.leader().await?;
         let name = self.name(leader);
-        self.say(&format!("{name} leads, {} after the start", short(started.elapsed())));
+        self.report(&format!("{name} leads, {} after the start", short(started.elapsed())));
         let change = self.cluster.change_members(0..SERVERS);
-        self.end_of(change).await?;
+        self.wait_for_change(change).await?;
         self.cluster.shrink().await?;
         self.leader().await
     }
 
     /// Waits for a leader.
     pub async fn leader(&mut self) -> io::Result<usize> {
-        let deadline = real_time::now() + LEADER_LIMIT;
+        let deadline = real_time::now() + LEADER_TIMEOUT;
         loop {
             if let Some(leader) = leader_of(&self.refresh().await) {
                 return Ok(leader);
@@ -97,15 +97,16 @@ impl Stage {
     }
 
     /// Shows the cluster for a while.
-    pub async fn run_for(&mut self, lasting: Duration) -> io::Result<()> {
-        self.run_until(real_time::now() + lasting).await
+    pub async fn run_for(&mut self, duration: Duration) -> io::Result<()> {
+        self.run_until(real_time::now() + duration).await
     }
 
     /// Shows the cluster until `end`.
     pub async fn run_until(&mut self, end: Instant) -> io::Result<()> {
         while real_time::now() < end {
             self.refresh().await;
-            real_time::sleep(STEP.min(end.saturating_duration_since(real_time::now()))).await;
+            real_time::sleep(POLL_INTERVAL.min(end.saturating_duration_since(real_time::now())))
+                .await;
         }
         Ok(())
     }
@@ -123,7 +124,7 @@ impl Stage {
             }
             killed.elapsed()
         });
-        let deadline = real_time::now() + FAIL_OVER_LIMIT;
+        let deadline = real_time::now() + FAILOVER_TIMEOUT;
         while !over.is_finished() {
             self.refresh().await;
             if let Err(error) = self.step(deadline, "nothing is acknowledged any more").await {
@@ -135,15 +136,15 @@ impl Stage {
     }
 
     /// Lets the leader hand over. Answers for how long nothing was acknowledged.
-    pub async fn hand_over(&mut self) -> io::Result<Duration> {
-        let deadline = real_time::now() + LEADER_LIMIT;
+    pub async fn transfer(&mut self) -> io::Result<Duration> {
+        let deadline = real_time::now() + LEADER_TIMEOUT;
         self.tally.take_longest_gap();
         // On a busy machine the successor may be too late. Then the old leader leads on.
-        while let Err(why) = self.cluster.transfer_leader().await {
-            self.say(&format!("not handed over: {why}"));
+        while let Err(reason) = self.cluster.transfer_leader().await {
+            self.report(&format!("not handed over: {reason}"));
             self.step(deadline, "nobody takes over").await?;
         }
-        self.run_for(AFTER_HAND_OVER).await?;
+        self.run_for(SETTLE_TIME).await?;
         Ok(self.tally.take_longest_gap())
     }
 
@@ -151,13 +152,13 @@ impl Stage {
     pub async fn stop(&mut self, at: usize) -> io::Result<Duration> {
         self.tally.take_longest_gap();
         self.cluster.stop_one(at).await?;
-        self.run_for(AFTER_HAND_OVER).await?;
+        self.run_for(SETTLE_TIME).await?;
         Ok(self.tally.take_longest_gap())
     }
 
     /// Waits until one more addition is acknowledged.
-    pub async fn next_answer(&mut self) -> io::Result<()> {
-        let deadline = real_time::now() + FAIL_OVER_LIMIT;
+    pub async fn wait_for_ack(&mut self) -> io::Result<()> {
+        let deadline = real_time::now() + FAILOVER_TIMEOUT;
         let before = self.tally.acked.load(Ordering::Relaxed);
         while self.tally.acked.load(Ordering::Relaxed) == before {
             self.step(deadline, "nothing is acknowledged any more").await?;
@@ -182,7 +183,7 @@ impl Stage {
         self.cluster.substitute(at).await?;
         let change = self.cluster.change_members(0..SERVERS);
         let result = self.catch_up(at, started).await?;
-        self.end_of(change).await?;
+        self.wait_for_change(change).await?;
         self.cluster.remove_data(&lost)?;
         Ok(result)
     }
@@ -192,7 +193,7 @@ impl Stage {
         let mut states = self.refresh().await;
         let target = states.iter().flatten().map(|stats| stats.committed).max().unwrap_or(0);
         let missed = target - applied(&states, at).unwrap_or(0).min(target);
-        let deadline = real_time::now() + CATCH_UP_LIMIT;
+        let deadline = real_time::now() + CATCH_UP_TIMEOUT;
         while applied(&states, at).is_none_or(|applied| applied < target) {
             self.step(deadline, "the restarted node does not catch up").await?;
             states = self.refresh().await;
@@ -202,17 +203,17 @@ impl Stage {
     }
 
     /// Shows the cluster until a change of its members has ended.
-    pub async fn end_of(&mut self, change: JoinHandle<io::Result<()>>) -> io::Result<()> {
+    pub async fn wait_for_change(&mut self, change: JoinHandle<io::Result<()>>) -> io::Result<()> {
         while !change.is_finished() {
             self.refresh().await;
-            real_time::sleep(STEP).await;
+            real_time::sleep(POLL_INTERVAL).await;
         }
         change.await?
     }
 
     /// Waits until all nodes have applied the same. The workload must have ended.
-    async fn agree(&mut self) -> io::Result<i64> {
-        let deadline = real_time::now() + CATCH_UP_LIMIT;
+    async fn wait_for_convergence(&mut self) -> io::Result<i64> {
+        let deadline = real_time::now() + CATCH_UP_TIMEOUT;
         loop {
             let states = self.refresh().await;
             let mut seen = states.iter().map(|stats| {
@@ -231,7 +232,7 @@ impl Stage {
 
     /// Waits until all servers are members and answer the leader. Answers their names.
     pub async fn all_alive(&mut self) -> io::Result<String> {
-        let deadline = real_time::now() + LEADER_LIMIT;
+        let deadline = real_time::now() + LEADER_TIMEOUT;
         loop {
             // Without a leader there is no answer for a moment.
             let alive: Vec<String> = self
@@ -255,18 +256,18 @@ impl Stage {
     }
 
     async fn refresh(&mut self) -> Vec<Option<Stats>> {
-        let states = self.cluster.look().await;
+        let states = self.cluster.poll_stats().await;
         let acked = self.tally.acked.load(Ordering::Relaxed);
-        let ops_per_s = self.rate.of(acked);
+        let ops_per_s = self.rate.update(acked);
         self.screen.show(&View { nodes: self.cluster.views(), acked, ops_per_s });
         states
     }
 
-    async fn step(&mut self, deadline: Instant, what: &str) -> io::Result<()> {
+    async fn step(&mut self, deadline: Instant, description: &str) -> io::Result<()> {
         if real_time::now() >= deadline {
-            return Err(io::Error::other(format!("{what}, after the longest wait")));
+            return Err(io::Error::other(format!("{description}, after the longest wait")));
         }
-        real_time::sleep(STEP).await;
+        real_time::sleep(POLL_INTERVAL).await;
         Ok(())
     }
 }
@@ -305,17 +306,17 @@ impl std::fmt::Display for Restart {
 /// How fast a number grows, over about the last second.
 #[derive(Debug, Default)]
 struct Rate {
-    marks: std::collections::VecDeque<(Instant, u64)>,
+    samples: std::collections::VecDeque<(Instant, u64)>,
 }
 
 impl Rate {
-    fn of(&mut self, count: u64) -> u64 {
+    fn update(&mut self, count: u64) -> u64 {
         let now = real_time::now();
-        self.marks.push_back((now, count));
-        while self.marks.len() > 2 && now - self.marks[1].0 > RATE_OVER {
-            self.marks.pop_front();
+        self.samples.push_back((now, count));
+        while self.samples.len() > 2 && now - self.samples[1].0 > RATE_WINDOW {
+            self.samples.pop_front();
         }
-        let (then, before) = self.marks[0];
+        let (then, before) = self.samples[0];
         let seconds = (now - then).as_secs_f64();
         if seconds < 0.01 { 0 } else { ((count - before) as f64 / seconds) as u64 }
     }
@@ -333,11 +334,11 @@ fn installed(states: &[Option<Stats>], at: usize) -> Option<u64> {
     (same > 1).then_some(own)
 }
 
-const STEP: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Until then, all clients have found the new leader.
-const AFTER_HAND_OVER: Duration = Duration::from_millis(300);
-const RATE_OVER: Duration = Duration::from_secs(1);
-const REQUEST_LIMIT: Duration = Duration::from_secs(40);
-const LEADER_LIMIT: Duration = Duration::from_secs(30);
-const FAIL_OVER_LIMIT: Duration = Duration::from_secs(30);
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(60);
+const SETTLE_TIME: Duration = Duration::from_millis(300);
+const RATE_WINDOW: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);

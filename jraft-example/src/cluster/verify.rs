@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::client::CounterClient;
 use crate::counter::NotAcked;
-use crate::load::Doubt;
+use crate::load::InDoubt;
 
 /// Two sums, which must be equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -17,7 +17,7 @@ pub struct Verdict {
 
 impl Verdict {
     /// Whether every promise was kept.
-    pub const fn is_kept(&self) -> bool {
+    pub const fn is_consistent(&self) -> bool {
         self.acked == self.growth
     }
 }
@@ -31,9 +31,9 @@ pub async fn verify(
     client: &mut CounterClient,
     before: i64,
     mut acked: i64,
-    doubts: &[Doubt],
+    unresolved: &[InDoubt],
 ) -> Result<Verdict, NotAcked> {
-    for doubt in doubts {
+    for doubt in unresolved {
         client.add_once(doubt.id, doubt.delta).await?;
         acked += doubt.delta;
     }

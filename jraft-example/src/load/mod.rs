@@ -17,7 +17,7 @@ pub use histogram::Histogram;
 
 /// What all workers have seen so far. Read while they run.
 #[derive(Debug)]
-pub struct Tally {
+pub struct WorkloadStats {
     /// Additions that were acknowledged.
     pub acked: AtomicU64,
     /// Their sum.
@@ -41,14 +41,14 @@ pub struct Tally {
 
 /// An addition of which nobody knows whether it was applied. Who repeats it under its id finds out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Doubt {
+pub struct InDoubt {
     /// Its name.
     pub id: RequestId,
     /// How much.
     pub delta: i64,
 }
 
-impl Default for Tally {
+impl Default for WorkloadStats {
     /// Nothing seen.
     fn default() -> Self {
         Self {
@@ -67,7 +67,7 @@ impl Default for Tally {
     }
 }
 
-impl Tally {
+impl WorkloadStats {
     /// The longest time without an acknowledgement, since this was asked last.
     pub fn take_longest_gap(&self) -> Duration {
         Duration::from_micros(self.longest_gap_us.swap(0, Ordering::Relaxed))
@@ -104,12 +104,12 @@ impl Tally {
 #[derive(Debug)]
 pub struct Workload {
     stop: Arc<AtomicBool>,
-    workers: Vec<JoinHandle<Vec<Doubt>>>,
+    workers: Vec<JoinHandle<Vec<InDoubt>>>,
 }
 
 /// How a workload adds.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pace {
+pub struct WorkloadOptions {
     /// Add numbers of different size, so that a sum tells which were applied; otherwise always 1.
     pub varied: bool,
     /// How long each worker waits between two additions.
@@ -118,54 +118,58 @@ pub struct Pace {
     pub reads: u8,
 }
 
-impl Pace {
+impl WorkloadOptions {
     /// Whether this operation is a read: they are spread evenly.
-    fn reads(&self, turn: i64) -> bool {
-        let before = |turn: i64| turn * i64::from(self.reads) / 100;
-        before(turn + 1) > before(turn)
+    fn reads(&self, iteration: i64) -> bool {
+        let before = |iteration: i64| iteration * i64::from(self.reads) / 100;
+        before(iteration + 1) > before(iteration)
     }
 }
 
 impl Workload {
     /// One worker for each client.
-    pub fn start(clients: Vec<CounterClient>, pace: Pace, tally: &Arc<Tally>) -> Self {
+    pub fn start(
+        clients: Vec<CounterClient>,
+        options: WorkloadOptions,
+        tally: &Arc<WorkloadStats>,
+    ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let workers = (clients.into_iter())
             .map(|client| {
-                real_time::spawn(work(client, pace, Arc::clone(tally), Arc::clone(&stop)))
+                real_time::spawn(work(client, options, Arc::clone(tally), Arc::clone(&stop)))
             })
             .collect();
         Self { stop, workers }
     }
 
     /// Lets every worker end the addition it has begun, and answers which ones are in doubt.
-    pub async fn stop(self) -> Vec<Doubt> {
+    pub async fn stop(self) -> Vec<InDoubt> {
         self.stop.store(true, Ordering::Relaxed);
-        let mut doubts = Vec::new();
+        let mut unresolved = Vec::new();
         for worker in self.workers {
-            doubts.extend(worker.await.expect("a worker does not panic"));
+            unresolved.extend(worker.await.expect("a worker does not panic"));
         }
-        doubts
+        unresolved
     }
 }
 
 async fn work(
     mut client: CounterClient,
-    pace: Pace,
-    tally: Arc<Tally>,
+    options: WorkloadOptions,
+    tally: Arc<WorkloadStats>,
     stop: Arc<AtomicBool>,
-) -> Vec<Doubt> {
-    let mut doubts = Vec::new();
+) -> Vec<InDoubt> {
+    let mut unresolved = Vec::new();
     let mut last = i64::MIN;
-    for turn in 0i64.. {
+    for iteration in 0i64.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        if pace.reads(turn) {
+        if options.reads(iteration) {
             last = read(&mut client, last, &tally).await;
             continue;
         }
-        let delta = if pace.varied { 1 + turn % 7 } else { 1 };
+        let delta = if options.varied { 1 + iteration % 7 } else { 1 };
         let id = new_request_id();
         let begun = real_time::now();
         match client.add_once(id, delta).await {
@@ -176,28 +180,28 @@ async fn work(
                 }
                 last = value;
             }
-            Err(NotAcked::Refused(_)) => {
+            Err(NotAcked::Rejected(_)) => {
                 tally.failed.fetch_add(1, Ordering::Relaxed);
-                real_time::sleep(AFTER_REFUSAL).await;
+                real_time::sleep(REJECTION_BACKOFF).await;
             }
             Err(NotAcked::Unknown(_)) => {
                 tally.unknown.fetch_add(1, Ordering::Relaxed);
-                doubts.push(Doubt { id, delta });
+                unresolved.push(InDoubt { id, delta });
             }
         }
-        if !pace.pause.is_zero() {
-            real_time::sleep(pace.pause).await;
+        if !options.pause.is_zero() {
+            real_time::sleep(options.pause).await;
         }
     }
-    doubts
+    unresolved
 }
 
 /// Answers the value, or what was seen before.
-async fn read(client: &mut CounterClient, last: i64, tally: &Tally) -> i64 {
+async fn read(client: &mut CounterClient, last: i64, tally: &WorkloadStats) -> i64 {
     let started = real_time::now();
     let Ok(value) = client.get().await else {
         tally.failed.fetch_add(1, Ordering::Relaxed);
-        real_time::sleep(AFTER_REFUSAL).await;
+        real_time::sleep(REJECTION_BACKOFF).await;
         return last;
     };
     tally.read_latency.record(started.elapsed());
@@ -208,4 +212,4 @@ async fn read(client: &mut CounterClient, last: i64, tally: &Tally) -> i64 {
 }
 
 /// A refusal comes at once; without a pause a worker would do nothing but be refused.
-const AFTER_REFUSAL: Duration = Duration::from_millis(10);
+const REJECTION_BACKOFF: Duration = Duration::from_millis(10);

@@ -9,98 +9,99 @@ use jraft_core::members::Endpoint;
 use jraft_core::rpc::{RpcError, UserMessage};
 use jraft_core::{App, RequestId};
 use jraft_example::client::{CounterClient, Transport};
-use jraft_example::counter::{Add, Counter, NAME, NotAcked, Request, Wish};
+use jraft_example::counter::{Add, Counter, NAME, NotAcked, Operation, Request};
 use jraft_example::real_time;
 use serde_json::{Value, json};
 
 /// What becomes of one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Behavior {
     /// Applied and answered.
     Applied,
     /// Applied, and the answer is lost.
-    AnswerLost,
+    ResponseLost,
     /// Neither applied nor answered in time.
-    Silence,
+    Timeout,
     /// Not even sent.
     NotConnected,
     /// Answered with this, and not applied.
-    Says(NotAcked),
+    Fails(NotAcked),
 }
 
 /// The network and the group behind it.
 pub(crate) struct Fake {
-    inside: Mutex<Inside>,
+    state: Mutex<State>,
 }
 
-type Decide = Box<dyn FnMut(&str) -> Fate + Send>;
+type Decide = Box<dyn FnMut(&str) -> Behavior + Send>;
 
-struct Inside {
+struct State {
     counter: Counter,
     /// What was answered to each addition.
-    answers: BTreeMap<RequestId, Option<i64>>,
-    asked: Vec<(String, Wish)>,
+    responses: BTreeMap<RequestId, Option<i64>>,
+    requests: Vec<(String, Operation)>,
     decide: Decide,
 }
 
-impl Inside {
-    fn apply(&mut self, wish: &Wish) -> Value {
-        let Wish::Add { id, delta } = *wish else { return json!(self.counter.value) };
-        let answer = self.answers.entry(id).or_insert_with(|| self.counter.apply(Add { delta }));
-        json!(answer)
+impl State {
+    fn apply(&mut self, operation: &Operation) -> Value {
+        let Operation::Add { id, delta } = *operation else { return json!(self.counter.value) };
+        let response =
+            self.responses.entry(id).or_insert_with(|| self.counter.apply(Add { delta }));
+        json!(response)
     }
 }
 
 impl Fake {
     /// `decide` is asked for each request, with the node that it goes to.
-    pub(crate) fn new(decide: impl FnMut(&str) -> Fate + Send + 'static) -> Arc<Self> {
-        let (counter, answers) = (Counter::default(), BTreeMap::new());
-        let inside = Inside { counter, answers, asked: Vec::new(), decide: Box::new(decide) };
-        Arc::new(Self { inside: Mutex::new(inside) })
+    pub(crate) fn new(decide: impl FnMut(&str) -> Behavior + Send + 'static) -> Arc<Self> {
+        let (counter, responses) = (Counter::default(), BTreeMap::new());
+        let state = State { counter, responses, requests: Vec::new(), decide: Box::new(decide) };
+        Arc::new(Self { state: Mutex::new(state) })
     }
 
     /// Fates in order, then the last one for ever.
-    pub(crate) fn script(fates: &[Fate]) -> Arc<Self> {
-        let last = fates.last().cloned().unwrap();
-        let mut fates = VecDeque::from(fates.to_vec());
-        Self::new(move |_| fates.pop_front().unwrap_or_else(|| last.clone()))
+    pub(crate) fn script(behaviors: &[Behavior]) -> Arc<Self> {
+        let last = behaviors.last().cloned().unwrap();
+        let mut behaviors = VecDeque::from(behaviors.to_vec());
+        Self::new(move |_| behaviors.pop_front().unwrap_or_else(|| last.clone()))
     }
 
-    pub(crate) fn client(self: &Arc<Self>, limit: Duration) -> CounterClient {
+    pub(crate) fn client(self: &Arc<Self>, timeout: Duration) -> CounterClient {
         let transport: Arc<dyn Transport> = Arc::clone(self) as _;
-        CounterClient::new(transport, "counter".parse().unwrap(), &PEERS.parse().unwrap(), limit)
+        CounterClient::new(transport, "counter".parse().unwrap(), &PEERS.parse().unwrap(), timeout)
     }
 
     pub(crate) fn value(&self) -> i64 {
-        self.inside.lock().unwrap().counter.value
+        self.state.lock().unwrap().counter.value
     }
 
     /// The nodes that the requests went to, in order.
-    pub(crate) fn asked(&self) -> Vec<String> {
-        self.inside.lock().unwrap().asked.iter().map(|(to, _)| to.clone()).collect()
+    pub(crate) fn requests(&self) -> Vec<String> {
+        self.state.lock().unwrap().requests.iter().map(|(to, _)| to.clone()).collect()
     }
 
     /// What was asked, in order.
-    pub(crate) fn wishes(&self) -> Vec<Wish> {
-        self.inside.lock().unwrap().asked.iter().map(|(_, wish)| wish.clone()).collect()
+    pub(crate) fn operations(&self) -> Vec<Operation> {
+        self.state.lock().unwrap().requests.iter().map(|(_, operation)| operation.clone()).collect()
     }
 
     fn handle(
         &self,
         to: &Endpoint,
         request: &UserMessage,
-    ) -> Result<Result<Value, NotAcked>, Fate> {
-        let Request { wish, .. } = serde_json::from_slice(&request.body).unwrap();
-        let mut inside = self.inside.lock().unwrap();
-        inside.asked.push((to.to_string(), wish.clone()));
-        match (inside.decide)(&to.to_string()) {
-            Fate::Applied => Ok(Ok(inside.apply(&wish))),
-            Fate::AnswerLost => {
-                inside.apply(&wish);
-                Err(Fate::AnswerLost)
+    ) -> Result<Result<Value, NotAcked>, Behavior> {
+        let Request { operation, .. } = serde_json::from_slice(&request.body).unwrap();
+        let mut state = self.state.lock().unwrap();
+        state.requests.push((to.to_string(), operation.clone()));
+        match (state.decide)(&to.to_string()) {
+            Behavior::Applied => Ok(Ok(state.apply(&operation))),
+            Behavior::ResponseLost => {
+                state.apply(&operation);
+                Err(Behavior::ResponseLost)
             }
-            Fate::Says(why) => Ok(Err(why)),
-            fate => Err(fate),
+            Behavior::Fails(reason) => Ok(Err(reason)),
+            behavior => Err(behavior),
         }
     }
 }
@@ -110,17 +111,17 @@ impl Transport for Fake {
         &self,
         to: Endpoint,
         request: UserMessage,
-        limit: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<UserMessage, RpcError>> {
         Box::pin(async move {
             match self.handle(&to, &request) {
-                Ok(answer) => Ok(UserMessage::new(NAME, json!(answer).to_string())),
-                Err(Fate::NotConnected) => {
+                Ok(response) => Ok(UserMessage::new(NAME, json!(response).to_string())),
+                Err(Behavior::NotConnected) => {
                     Err(RpcError::NotConnected { to, reason: "refused".to_owned() })
                 }
-                Err(Fate::Silence) => {
-                    real_time::sleep(limit).await;
-                    Err(RpcError::TimedOut { to, after: limit })
+                Err(Behavior::Timeout) => {
+                    real_time::sleep(timeout).await;
+                    Err(RpcError::TimedOut { to, after: timeout })
                 }
                 Err(_) => Err(RpcError::ConnectionLost { to, reason: "reset".to_owned() }),
             }

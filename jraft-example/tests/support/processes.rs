@@ -15,7 +15,7 @@ pub(crate) const CLUSTER: &str = env!("CARGO_BIN_EXE_counter-cluster");
 /// Runs a program to its end.
 pub(crate) async fn run(program: &str, arguments: &[&str]) -> Output {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
-    real_time::within(LONGEST, output).await.expect("it takes too long").unwrap()
+    real_time::within(EXIT_TIMEOUT, output).await.expect("it takes too long").unwrap()
 }
 
 /// Starts a program whose standard output is piped.
@@ -31,9 +31,9 @@ pub(crate) fn start(program: &str, arguments: &[&str]) -> Child {
 }
 
 /// Waits for its end.
-pub(crate) async fn end_of(child: Child) -> Output {
+pub(crate) async fn wait_for_exit(child: Child) -> Output {
     let output = child.wait_with_output();
-    real_time::within(LONGEST, output).await.expect("it takes too long").unwrap()
+    real_time::within(EXIT_TIMEOUT, output).await.expect("it takes too long").unwrap()
 }
 
 /// Sends a signal, as a shell would: this package has no unsafe code.
@@ -53,14 +53,14 @@ pub(crate) fn processes_of(path: &Path) -> usize {
 }
 
 /// Waits until `condition` holds.
-pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn until(description: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..3000 {
         if condition() {
             return;
         }
         real_time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("not {what} after a minute");
+    panic!("not {description} after a minute");
 }
 
 pub(crate) fn stdout(output: &Output) -> String {
@@ -71,4 +71,4 @@ pub(crate) fn stderr(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
-const LONGEST: Duration = Duration::from_secs(120);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(120);

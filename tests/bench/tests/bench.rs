@@ -16,14 +16,14 @@ fn free_addresses<const N: usize>() -> [String; N] {
 }
 
 #[expect(clippy::disallowed_methods, reason = "processes live in real time")]
-fn until(what: &str, mut done: impl FnMut() -> bool) {
+fn until(description: &str, mut done: impl FnMut() -> bool) {
     for _ in 0..3000 {
         if done() {
             return;
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    panic!("not within a minute: {what}");
+    panic!("not within a minute: {description}");
 }
 
 /// A process that prints into files.
@@ -52,7 +52,7 @@ impl Process {
     }
 
     /// The lines of JSON so far.
-    fn said(&self) -> Vec<Value> {
+    fn json_lines(&self) -> Vec<Value> {
         let text = fs::read_to_string(&self.out).unwrap();
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
@@ -79,7 +79,7 @@ impl Process {
     fn end(&mut self) -> Vec<Value> {
         let status = self.child.wait().unwrap();
         assert!(status.success(), "{}", fs::read_to_string(&self.log).unwrap());
-        self.said()
+        self.json_lines()
     }
 }
 
@@ -98,7 +98,9 @@ fn measure(further: &[&str]) -> Option<([Process; 3], tempfile::TempDir)> {
     let start = |me: &String| Process::start(folder.path(), me, &peers.join(","), further);
     let processes = peers.each_ref().map(start);
     let has_moved = || processes.iter().map(Process::elections).sum::<usize>() > 1;
-    until("it is measured", || has_moved() || processes.iter().any(|one| !one.said().is_empty()));
+    until("it is measured", || {
+        has_moved() || processes.iter().any(|one| !one.json_lines().is_empty())
+    });
     (!has_moved()).then_some((processes, folder))
 }
 
@@ -128,14 +130,14 @@ fn check(sync: &str, apply: &str, payload: &str) {
         assert!(applied > 0, "{line}");
         assert_eq!(line["digest"], digest_of(applied, payload.parse().unwrap()), "{line}");
     }
-    let most = last.iter().map(|line| line["applied"].as_u64().unwrap()).max();
-    assert!(most.unwrap() >= load["ops_per_s"].as_u64().unwrap(), "{load} {last:?}");
+    let max = last.iter().map(|line| line["applied"].as_u64().unwrap()).max();
+    assert!(max.unwrap() >= load["ops_per_s"].as_u64().unwrap(), "{load} {last:?}");
 }
 
 /// A group of one with a limited rate, which saves a snapshot every second. Started again without load, it has the same digest.
 #[test]
 #[ignore = "takes some seconds"]
-fn a_digest_goes_on_from_a_snapshot() {
+fn digest_resumes_from_a_snapshot() {
     let folder = tempfile::tempdir().unwrap();
     let [me] = free_addresses();
     let further = |seconds| {
@@ -145,7 +147,7 @@ fn a_digest_goes_on_from_a_snapshot() {
         [&snapshots[..], &load, &[seconds]].concat()
     };
     let mut first = Process::start(folder.path(), &me, &me, &further("3"));
-    until("it is measured", || !first.said().is_empty());
+    until("it is measured", || !first.json_lines().is_empty());
     // The last proposals may still be on their way.
     until("all is applied", || {
         first.progress().rchunks(2).next().is_some_and(|last| last[0] == last[1])

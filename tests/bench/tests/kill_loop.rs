@@ -17,23 +17,23 @@ fn kill(arguments: &[&str]) -> (Option<i32>, String, serde_json::Value) {
 }
 
 /// How long fail-overs take is a question of its own.
-const PATIENT: [&str; 6] = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
+const GENEROUS_LIMITS: [&str; 6] = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
 
 #[test]
 #[ignore = "takes half a minute"]
-fn members_come_and_go_and_three_are_left_for_the_next_run() {
+fn next_run_shrinks_to_three_after_membership_changes() {
     let folder = tempfile::tempdir().unwrap();
     let data = ["--data", folder.path().to_str().unwrap()];
     let peers = || read_to_string(folder.path().join("peers")).unwrap().split(',').count();
     let members = ["--how", "members", "--rounds", "6"];
-    let (status, lines, line) = kill(&[&members, &data[..], &PATIENT].concat());
+    let (status, lines, line) = kill(&[&members, &data[..], &GENEROUS_LIMITS].concat());
     assert_eq!(status, Some(0), "{lines}");
     let changes = ["added", "removed", "replaced"].map(|kind| line["changes"][kind].as_u64());
     assert_eq!(changes.into_iter().flatten().sum::<u64>(), 6, "{line}");
     assert_eq!((&line["rounds"], &line["kept"]), (&6.into(), &true.into()), "{line}");
     assert_eq!(peers(), 5);
 
-    let (status, lines, _) = kill(&[&["--rounds", "1"], &data[..], &PATIENT].concat());
+    let (status, lines, _) = kill(&[&["--rounds", "1"], &data[..], &GENEROUS_LIMITS].concat());
     assert_eq!(status, Some(0), "{lines}");
     assert_eq!(peers(), 3);
 }
@@ -42,7 +42,7 @@ fn members_come_and_go_and_three_are_left_for_the_next_run() {
 #[ignore = "takes half a minute"]
 fn prints_a_distribution_and_a_line_of_json() {
     for how in [&["--leader"][..], &["--random"], &["--how", "stop"], &["--how", "transfer"]] {
-        let (status, lines, line) = kill(&[&["--rounds", "2"], how, &PATIENT].concat());
+        let (status, lines, line) = kill(&[&["--rounds", "2"], how, &GENEROUS_LIMITS].concat());
         assert_eq!(status, Some(0), "{lines}");
         assert_eq!((&line["rounds"], &line["seed"]), (&2.into(), &5.into()));
         assert_eq!((&line["kept"], &line["in_time"]), (&true.into(), &true.into()), "{line}");

@@ -50,11 +50,11 @@ impl App for Counter {
 type Service = RaftGroupService<AppHandle<Counter>>;
 
 /// What callers have seen.
-struct Seen {
+struct CallStats {
     start: Instant,
     stop: AtomicBool,
     acknowledged: AtomicU64,
-    refused: AtomicU64,
+    rejected: AtomicU64,
     unknown: AtomicU64,
     /// When the last addition was acknowledged, in microseconds from the start, and the longest time without one.
     last: AtomicU64,
@@ -63,7 +63,7 @@ struct Seen {
     slowest: AtomicU64,
 }
 
-impl Seen {
+impl CallStats {
     fn acknowledged(&self, begun: Instant) {
         self.slowest.fetch_max(begun.elapsed().as_millis() as u64, SeqCst);
         let now = self.start.elapsed().as_micros() as u64;
@@ -72,15 +72,15 @@ impl Seen {
     }
 }
 
-fn failed(count: &AtomicU64, why: &dyn Display) {
-    eprintln!("{why}");
+fn failed(count: &AtomicU64, reason: &dyn Display) {
+    eprintln!("{reason}");
     count.fetch_add(1, SeqCst);
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
     let done = match &args.member {
-        Some(member) => be_member(member, args.log),
+        Some(member) => run_member(member, args.log),
         None => run(&args),
     };
     done.unwrap_or_else(|error| {
@@ -89,7 +89,7 @@ fn main() -> ExitCode {
     })
 }
 
-fn be_member(member: &[String], log: bool) -> Result<ExitCode, Box<dyn Error>> {
+fn run_member(member: &[String], log: bool) -> Result<ExitCode, Box<dyn Error>> {
     let [folder, me, peers] = member else { return Err("--member needs three values".into()) };
     let service = block_on(start(folder, me, peers, &Runtime::new()?, log))?;
     Err(block_on(service.stopped()).into())
@@ -127,7 +127,7 @@ impl Victim {
         Ok(Self { id: me.parse()?, arguments, process })
     }
 
-    fn strike(&mut self, stop: Option<Duration>) -> Result<(), Box<dyn Error>> {
+    fn inject_fault(&mut self, stop: Option<Duration>) -> Result<(), Box<dyn Error>> {
         let Some(stop) = stop else {
             self.process.kill()?;
             std::thread::sleep(Duration::from_millis(500));
@@ -160,11 +160,11 @@ fn run(args: &Args) -> Result<ExitCode, Box<dyn Error>> {
     for me in &addresses[1..] {
         members.push(block_on(start(&folder, me, &peers, &runtime, args.log))?);
     }
-    let seen = Arc::new(Seen {
+    let stats = Arc::new(CallStats {
         start: Instant::now(),
         stop: AtomicBool::new(false),
         acknowledged: AtomicU64::new(0),
-        refused: AtomicU64::new(0),
+        rejected: AtomicU64::new(0),
         unknown: AtomicU64::new(0),
         last: AtomicU64::new(0),
         gap: AtomicU64::new(0),
@@ -172,45 +172,45 @@ fn run(args: &Args) -> Result<ExitCode, Box<dyn Error>> {
     });
     let callers: Vec<_> = (0..64)
         .map(|number| {
-            let (handle, seen) = (members[number % 2].handle().clone(), Arc::clone(&seen));
-            std::thread::spawn(move || block_on(call(&handle, &seen)))
+            let (handle, stats) = (members[number % 2].handle().clone(), Arc::clone(&stats));
+            std::thread::spawn(move || block_on(call(&handle, &stats)))
         })
         .collect();
     let mut pauses = Vec::new();
     for round in 1..=args.rounds {
         make_leader(&members, &victim.id)?;
         std::thread::sleep(Duration::from_millis(200));
-        seen.gap.store(0, SeqCst);
-        victim.strike(args.stop_ms.map(Duration::from_millis))?;
-        pauses.push(seen.gap.load(SeqCst) as f64 / 1000.0);
+        stats.gap.store(0, SeqCst);
+        victim.inject_fault(args.stop_ms.map(Duration::from_millis))?;
+        pauses.push(stats.gap.load(SeqCst) as f64 / 1000.0);
         eprintln!("{round}: no write for {:.1} ms", pauses[round - 1]);
     }
-    seen.stop.store(true, SeqCst);
+    stats.stop.store(true, SeqCst);
     for caller in callers {
         caller.join().map_err(|_| "a caller saw something impossible")?;
     }
     let sum = block_on(members[0].handle().read(|counter| counter.0))?;
-    Ok(report(pauses, &seen, sum))
+    Ok(report(pauses, &stats, sum))
 }
 
-async fn call(handle: &AppHandle<Counter>, seen: &Seen) {
+async fn call(handle: &AppHandle<Counter>, stats: &CallStats) {
     let (mut last, mut calls) = (0, 0_u64);
-    while !seen.stop.load(SeqCst) {
+    while !stats.stop.load(SeqCst) {
         calls += 1;
         if calls.is_multiple_of(16) {
             match handle.read(|counter| counter.0).await {
                 Ok(sum) => assert!(sum >= last, "{last} was acknowledged, then {sum} was read"),
-                Err(why) => failed(&seen.refused, &why),
+                Err(reason) => failed(&stats.rejected, &reason),
             }
         }
         let begun = Instant::now();
         match handle.propose(1).await {
             Ok(sum) => {
-                seen.acknowledged(begun);
+                stats.acknowledged(begun);
                 last = sum;
             }
-            Err(ProposeError::Rejected(why)) => failed(&seen.refused, &why),
-            Err(error) => failed(&seen.unknown, &error),
+            Err(ProposeError::Rejected(reason)) => failed(&stats.rejected, &reason),
+            Err(error) => failed(&stats.unknown, &error),
         }
     }
 }
@@ -232,21 +232,21 @@ fn make_leader(members: &[Service], victim: &PeerId) -> Result<(), Box<dyn Error
     Ok(())
 }
 
-fn report(mut pauses: Vec<f64>, seen: &Seen, sum: u64) -> ExitCode {
+fn report(mut pauses: Vec<f64>, stats: &CallStats, sum: u64) -> ExitCode {
     pauses.sort_by(f64::total_cmp);
     let at = |part: f64| pauses[((pauses.len() - 1) as f64 * part).round() as usize];
     let count = |number: &AtomicU64| number.load(SeqCst);
-    let (acknowledged, refused, unknown) =
-        (count(&seen.acknowledged), count(&seen.refused), count(&seen.unknown));
+    let (acknowledged, rejected, unknown) =
+        (count(&stats.acknowledged), count(&stats.rejected), count(&stats.unknown));
     let exact = (acknowledged..=acknowledged + unknown).contains(&sum);
     let pause = serde_json::json!({ "p50_ms": at(0.5), "p99_ms": at(0.99), "max_ms": at(1.0) });
     println!(
         "{}",
         serde_json::json!({
             "rounds": pauses.len(), "pause": pause, "acknowledged": acknowledged,
-            "refused": refused, "unknown": unknown, "sum": sum, "exact": exact,
-            "slowest_ms": count(&seen.slowest),
+            "refused": rejected, "unknown": unknown, "sum": sum, "exact": exact,
+            "slowest_ms": count(&stats.slowest),
         })
     );
-    if exact && refused + unknown == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if exact && rejected + unknown == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

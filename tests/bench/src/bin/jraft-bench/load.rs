@@ -15,14 +15,14 @@ use serde::Serialize;
 use tokio::runtime::Handle;
 
 use crate::args::BenchArgs;
-use crate::machine::{PEER, Seen};
+use crate::machine::{PEER, SharedState};
 use crate::permits::Permits;
 use crate::schedule::Schedule;
 
 /// Where the load goes.
 pub(crate) struct Load {
     pub(crate) node: Node,
-    pub(crate) seen: Arc<Seen>,
+    pub(crate) machine: Arc<SharedState>,
 }
 
 /// What the leader prints.
@@ -55,7 +55,7 @@ struct Measured {
     stop: AtomicBool,
     failed: AtomicU64,
     /// Something was refused since the submitter looked last.
-    refused: AtomicBool,
+    rejected: AtomicBool,
     latency: Histogram,
     latency_saving: Histogram,
     read_latency: Histogram,
@@ -63,14 +63,14 @@ struct Measured {
 
 impl Load {
     pub(crate) async fn run(self, args: &BenchArgs) -> io::Result<Line> {
-        let Self { node, seen } = self;
+        let Self { node, machine } = self;
         let measured = Arc::new(Measured::default());
         let (shared, submitter) = (Arc::clone(&measured), node.clone());
-        let asked = args.clone();
+        let submit_args = args.clone();
         let runtime = Handle::current();
         real_time::spawn_thread("submit", move || {
             let _runtime = runtime.enter();
-            submit(&submitter, &asked, &shared, &seen);
+            submit(&submitter, &submit_args, &shared, &machine);
         })?;
         real_time::sleep(Duration::from_secs(args.warmup)).await;
         let (started, syncs) = (real_time::now(), node.fsyncs());
@@ -102,16 +102,20 @@ impl Load {
 }
 
 /// What every open operation needs to end, behind one counter of references: each costs as much as a look at the clock.
-struct Open {
+struct SubmitContext {
     permits: Permits,
     measured: Arc<Measured>,
-    seen: Arc<Seen>,
+    machine: Arc<SharedState>,
 }
 
 /// Until it is stopped. The order of the calls is the order of the numbers.
-fn submit(node: &Node, args: &BenchArgs, measured: &Arc<Measured>, seen: &Arc<Seen>) {
-    let permits = Permits::of_this_thread(args.inflight);
-    let open = Arc::new(Open { permits, measured: Arc::clone(measured), seen: Arc::clone(seen) });
+fn submit(node: &Node, args: &BenchArgs, measured: &Arc<Measured>, machine: &Arc<SharedState>) {
+    let permits = Permits::for_current_thread(args.inflight);
+    let open = Arc::new(SubmitContext {
+        permits,
+        measured: Arc::clone(measured),
+        machine: Arc::clone(machine),
+    });
     let schedule = Schedule::new(args.rate);
     for number in 1.. {
         if !open.permits.take(&measured.stop) {
@@ -119,22 +123,22 @@ fn submit(node: &Node, args: &BenchArgs, measured: &Arc<Measured>, seen: &Arc<Se
         }
         // Behind the permit, as in the reference's: otherwise the latency would be that of the operation before, too.
         let submitted = schedule.wait_for(number - 1);
-        if measured.refused.swap(false, Ordering::Relaxed) {
-            thread::park_timeout(AFTER_REFUSAL);
+        if measured.rejected.swap(false, Ordering::Relaxed) {
+            thread::park_timeout(REJECTION_BACKOFF);
         }
         let open = Arc::clone(&open);
         if is_read(number, args.reads) {
             let read = node.read_index();
             real_time::spawn(async move {
                 let outcome = read.await;
-                open.permits.give_back();
-                open.measured.take_read(outcome.is_ok(), submitted);
+                open.permits.release();
+                open.measured.record_read(outcome.is_ok(), submitted);
             });
             continue;
         }
         let task = Task::new(payload_of(number, args.payload)).done(move |outcome| {
-            open.permits.give_back();
-            open.measured.take(&outcome, submitted, open.seen.saves());
+            open.permits.release();
+            open.measured.take(&outcome, submitted, open.machine.is_saving());
         });
         node.apply(task).unwrap_or_else(RejectedTask::run_callback);
     }
@@ -146,28 +150,28 @@ const fn is_read(number: u64, percent: u8) -> bool {
 }
 
 impl Measured {
-    fn take_read(&self, answered: bool, submitted: Instant) {
-        if !answered {
+    fn record_read(&self, succeeded: bool, submitted: Instant) {
+        if !succeeded {
             self.failed.fetch_add(1, Ordering::Relaxed);
-            self.refused.store(true, Ordering::Relaxed);
+            self.rejected.store(true, Ordering::Relaxed);
         } else if self.on.load(Ordering::Relaxed) {
             self.read_latency.record(submitted.elapsed());
         }
     }
 
-    fn take(&self, outcome: &Outcome, submitted: Instant, saves: bool) {
+    fn take(&self, outcome: &Outcome, submitted: Instant, is_saving: bool) {
         match outcome {
             Outcome::Committed(_) if self.on.load(Ordering::Relaxed) => {
                 let latency = submitted.elapsed();
                 self.latency.record(latency);
-                if saves {
+                if is_saving {
                     self.latency_saving.record(latency);
                 }
             }
             Outcome::Committed(_) => {}
             Outcome::Rejected(_) => {
                 self.failed.fetch_add(1, Ordering::Relaxed);
-                self.refused.store(true, Ordering::Relaxed);
+                self.rejected.store(true, Ordering::Relaxed);
             }
             Outcome::Unknown(_) => {
                 self.failed.fetch_add(1, Ordering::Relaxed);
@@ -177,7 +181,7 @@ impl Measured {
 }
 
 /// A refusal comes at once: without a pause a node that no longer leads would take the processor from the others.
-const AFTER_REFUSAL: Duration = Duration::from_millis(10);
+const REJECTION_BACKOFF: Duration = Duration::from_millis(10);
 
 /// The number, big-endian, cut or padded with zeros.
 fn payload_of(number: u64, length: u32) -> Vec<u8> {
@@ -202,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn payloads_are_cut_or_padded_as_the_reference_does() {
+    fn payloads_are_truncated_or_padded_like_sofajraft() {
         let number = 0x0102_0304_0506_0708;
         assert_eq!(payload_of(number, 8), [1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!(payload_of(number, 3), [1, 2, 3]);
@@ -211,8 +215,8 @@ mod tests {
     }
 
     #[test]
-    fn knows_its_own_size() {
-        let [now, most] = ["VmRSS", "VmHWM"].map(|name| memory_kib(name).unwrap());
-        assert!(now > 100 && most >= now, "{now} {most}");
+    fn reads_memory_usage() {
+        let [now, max] = ["VmRSS", "VmHWM"].map(|name| memory_kib(name).unwrap());
+        assert!(now > 100 && max >= now, "{now} {max}");
     }
 }

@@ -22,15 +22,15 @@ pub(crate) const PEER: &str = "jraft-rs";
 
 /// Counts and digests.
 pub(crate) struct BenchMachine {
-    seen: Arc<Seen>,
+    machine: Arc<SharedState>,
     state_mib: u32,
 }
 
 /// What the process knows of its state machine.
 #[derive(Default)]
-pub(crate) struct Seen {
-    leads: AtomicBool,
-    saves: AtomicBool,
+pub(crate) struct SharedState {
+    is_leader: AtomicBool,
+    is_saving: AtomicBool,
     save_begins: Notify,
     applied: Mutex<Applied>,
 }
@@ -53,14 +53,14 @@ pub(crate) struct LastLine {
 
 impl BenchMachine {
     /// `state_mib` is the size of the second file of its snapshots; 0 is none.
-    pub(crate) fn new(seen: &Arc<Seen>, state_mib: u32) -> Self {
-        Self { seen: Arc::clone(seen), state_mib }
+    pub(crate) fn new(machine: &Arc<SharedState>, state_mib: u32) -> Self {
+        Self { machine: Arc::clone(machine), state_mib }
     }
 }
 
 impl StateMachine for BenchMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        let mut applied = self.seen.lock();
+        let mut applied = self.machine.lock();
         for entry in entries {
             applied.add(entry.data());
         }
@@ -68,9 +68,9 @@ impl StateMachine for BenchMachine {
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        self.seen.saves.store(true, Ordering::Relaxed);
-        self.seen.save_begins.notify_one();
-        let (applied, state_mib) = (self.seen.applied(), self.state_mib);
+        self.machine.is_saving.store(true, Ordering::Relaxed);
+        self.machine.save_begins.notify_one();
+        let (applied, state_mib) = (self.machine.applied(), self.state_mib);
         Some(SaveSnapshot::new(move |writer| {
             writer.write(DIGEST, applied.to_string().as_bytes())?;
             if state_mib > 0 {
@@ -87,16 +87,16 @@ impl StateMachine for BenchMachine {
         if snapshot.names().any(|name| name == STATE) {
             state_file::check(applied.count, &mut snapshot.open(STATE)?)?;
         }
-        *self.seen.lock() = applied;
+        *self.machine.lock() = applied;
         Ok(())
     }
 
     fn on_leader_start(&mut self, _term: Term) {
-        self.seen.leads.store(true, Ordering::SeqCst);
+        self.machine.is_leader.store(true, Ordering::SeqCst);
     }
 
-    fn on_leader_stop(&mut self, _why: &Status) {
-        self.seen.leads.store(false, Ordering::SeqCst);
+    fn on_leader_stop(&mut self, _reason: &Status) {
+        self.machine.is_leader.store(false, Ordering::SeqCst);
     }
 }
 
@@ -123,14 +123,14 @@ impl fmt::Display for Applied {
     }
 }
 
-impl Seen {
-    pub(crate) fn leads(&self) -> bool {
-        self.leads.load(Ordering::SeqCst)
+impl SharedState {
+    pub(crate) fn is_leader(&self) -> bool {
+        self.is_leader.load(Ordering::SeqCst)
     }
 
     /// Whether this process saves a snapshot.
-    pub(crate) fn saves(&self) -> bool {
-        self.saves.load(Ordering::Relaxed)
+    pub(crate) fn is_saving(&self) -> bool {
+        self.is_saving.load(Ordering::Relaxed)
     }
 
     /// Takes note when `node` has saved a snapshot. Goes on until it is dropped.
@@ -140,9 +140,9 @@ impl Seen {
         loop {
             self.save_begins.notified().await;
             while node.status().snapshot_progress.is_some() {
-                real_time::sleep(LOOK_AGAIN).await;
+                real_time::sleep(POLL_INTERVAL).await;
             }
-            self.saves.store(false, Ordering::Relaxed);
+            self.is_saving.store(false, Ordering::Relaxed);
         }
     }
 
@@ -168,7 +168,7 @@ impl Seen {
 /// The files of a snapshot.
 const DIGEST: &str = "digest";
 const STATE: &str = "state";
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {
@@ -176,18 +176,18 @@ mod tests {
 
     #[test]
     fn the_digest_is_crc_32_of_all_payloads_in_order() {
-        let seen = Seen::default();
+        let machine = SharedState::default();
         for payload in ["1234", "", "56789"] {
-            seen.lock().add(payload.as_bytes());
+            machine.lock().add(payload.as_bytes());
         }
-        let line = serde_json::to_string(&seen.line(&"a:1".parse().unwrap())).unwrap();
+        let line = serde_json::to_string(&machine.line(&"a:1".parse().unwrap())).unwrap();
         // CRC-32 of "123456789", the check value of every table of CRCs.
         let expected = r#"{"peer":"jraft-rs","self":"a:1","applied":3,"digest":"cbf43926"}"#;
         assert_eq!(line, expected);
     }
 
     #[test]
-    fn a_digest_goes_on_from_its_text() {
+    fn digest_resumes_from_its_string_form() {
         let mut before = Applied::default();
         before.add(b"12345");
         assert_eq!(before.to_string(), "1 cbf53a1c");

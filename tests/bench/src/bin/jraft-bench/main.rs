@@ -26,7 +26,7 @@ use slog::{Level, Logger};
 
 use args::{BenchArgs, Sync};
 use load::Load;
-use machine::{BenchMachine, Seen};
+use machine::{BenchMachine, SharedState};
 
 #[tokio::main(worker_threads = 1)]
 async fn main() -> ExitCode {
@@ -36,19 +36,19 @@ async fn main() -> ExitCode {
 /// Runs until told to end, or until its time is over.
 async fn run(args: &BenchArgs) -> Result<ExitCode, Box<dyn Error>> {
     let log = to_stderr(Level::Info);
-    let told = real_time::told_to_end()?;
-    let seen = Arc::new(Seen::default());
-    let service = start(args, &seen, &log).await?;
+    let signal = real_time::shutdown_signal()?;
+    let machine = Arc::new(SharedState::default());
+    let service = start(args, &machine, &log).await?;
     let lived = tokio::select! {
         biased;
-        _ = told => Ok(()),
+        _ = signal => Ok(()),
         status = service.stopped() => Err(io::Error::other(status.to_string())),
-        lived = live(args, &service, &seen) => lived,
-        () = tell_progress(args.progress_ms, service.node(), &seen, &log) => Ok(()),
-        () = seen.follow_snapshots(service.node()) => Ok(()),
+        lived = live(args, &service, &machine) => lived,
+        () = log_progress(args.progress_ms, service.node(), &machine, &log) => Ok(()),
+        () = machine.follow_snapshots(service.node()) => Ok(()),
     };
-    print(&seen.line(&args.me))?;
-    real_time::within(SHUTDOWN_LIMIT, service.shutdown()).await;
+    print(&machine.line(&args.me))?;
+    real_time::within(SHUTDOWN_TIMEOUT, service.shutdown()).await;
     Ok(lived.map(|()| ExitCode::SUCCESS)?)
 }
 
@@ -61,7 +61,7 @@ fn print(line: &impl Serialize) -> io::Result<()> {
 
 async fn start(
     args: &BenchArgs,
-    seen: &Arc<Seen>,
+    machine: &Arc<SharedState>,
     log: &Logger,
 ) -> Result<RaftGroupService, Box<dyn Error>> {
     let options = args.options()?;
@@ -78,19 +78,23 @@ async fn start(
     } else {
         builder.data_dir(&args.data)
     };
-    Ok(builder.start(BenchMachine::new(seen, args.state_mib)).await?)
+    Ok(builder.start(BenchMachine::new(machine, args.state_mib)).await?)
 }
 
 /// As the reference's process: waits to lead, loads the group once, and lives on so that the others can catch up.
-async fn live(args: &BenchArgs, service: &RaftGroupService, seen: &Arc<Seen>) -> io::Result<()> {
+async fn live(
+    args: &BenchArgs,
+    service: &RaftGroupService,
+    machine: &Arc<SharedState>,
+) -> io::Result<()> {
     let lifetime = Duration::from_secs(args.warmup + args.seconds) + AFTER_LOAD;
     let end = real_time::now() + lifetime;
     while real_time::now() < end {
-        if seen.leads() {
+        if machine.is_leader() {
             real_time::sleep(BEFORE_LOAD).await;
-            if seen.leads() {
+            if machine.is_leader() {
                 if args.seconds > 0 {
-                    let load = Load { node: service.node().clone(), seen: Arc::clone(seen) };
+                    let load = Load { node: service.node().clone(), machine: Arc::clone(machine) };
                     print(&load.run(args).await?)?;
                 }
                 real_time::sleep(AFTER_LOAD).await;
@@ -103,24 +107,24 @@ async fn live(args: &BenchArgs, service: &RaftGroupService, seen: &Arc<Seen>) ->
 }
 
 /// Reads each time, too: whoever leads, its followers get an answer. Goes on until it is dropped.
-async fn tell_progress(every_ms: u64, node: &Node, seen: &Seen, log: &Logger) {
+async fn log_progress(every_ms: u64, node: &Node, machine: &SharedState, log: &Logger) {
     let reads = Arc::new(AtomicU64::new(0));
     if every_ms == 0 {
         return std::future::pending().await;
     }
     loop {
         real_time::sleep(Duration::from_millis(every_ms)).await;
-        let (read, answered) = (node.read_index(), Arc::clone(&reads));
+        let (read, succeeded) = (node.read_index(), Arc::clone(&reads));
         real_time::spawn(async move {
-            let is_answered = read.await.is_ok();
-            answered.fetch_add(is_answered.into(), Ordering::Relaxed);
+            let is_ok = read.await.is_ok();
+            succeeded.fetch_add(is_ok.into(), Ordering::Relaxed);
         });
         let reads = reads.load(Ordering::Relaxed);
         slog::info!(log, "progress";
-            "reads" => reads, "leads" => seen.leads(), "applied" => seen.count());
+            "reads" => reads, "leads" => machine.is_leader(), "applied" => machine.count());
     }
 }
 
 const BEFORE_LOAD: Duration = Duration::from_secs(1);
 const AFTER_LOAD: Duration = Duration::from_secs(120);
-const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -13,7 +13,7 @@ pub(crate) struct Permits {
 
 impl Permits {
     /// Permits for the thread that calls this.
-    pub(crate) fn of_this_thread(limit: u32) -> Self {
+    pub(crate) fn for_current_thread(limit: u32) -> Self {
         let (open, waits) = (AtomicU32::new(0), AtomicBool::new(false));
         Self { limit, open, waits, taker: thread::current() }
     }
@@ -25,9 +25,9 @@ impl Permits {
                 return false;
             }
             self.waits.store(true, Ordering::SeqCst);
-            // From here on, `give_back` sees that this thread waits.
+            // From here on, `release` sees that this thread waits.
             if self.open.load(Ordering::SeqCst) >= self.limit {
-                thread::park_timeout(LOOK_AGAIN);
+                thread::park_timeout(POLL_INTERVAL);
             }
             self.waits.store(false, Ordering::SeqCst);
         }
@@ -36,7 +36,7 @@ impl Permits {
     }
 
     /// Gives one back.
-    pub(crate) fn give_back(&self) {
+    pub(crate) fn release(&self) {
         self.open.fetch_sub(1, Ordering::SeqCst);
         if self.waits.load(Ordering::SeqCst) && self.waits.swap(false, Ordering::SeqCst) {
             self.taker.unpark();
@@ -45,7 +45,7 @@ impl Permits {
 }
 
 /// How long it may take to notice `stop`.
-const LOOK_AGAIN: std::time::Duration = std::time::Duration::from_millis(100);
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
@@ -56,18 +56,18 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the test is about threads")]
-    fn never_more_than_the_limit_are_open_and_nobody_sleeps_for_ever() {
+    fn enforces_limit_without_deadlock() {
         const LIMIT: u32 = 3;
-        let permits = Arc::new(Permits::of_this_thread(LIMIT));
+        let permits = Arc::new(Permits::for_current_thread(LIMIT));
         let (give, given) = mpsc::channel();
         let other = Arc::clone(&permits);
         let giver = thread::spawn(move || {
-            let mut most = 0;
+            let mut max = 0;
             while let Ok(()) = given.recv() {
-                most = most.max(other.open.load(Ordering::SeqCst));
-                other.give_back();
+                max = max.max(other.open.load(Ordering::SeqCst));
+                other.release();
             }
-            most
+            max
         });
         let stop = AtomicBool::new(false);
         for _ in 0..20_000 {
@@ -75,13 +75,13 @@ mod tests {
             give.send(()).unwrap();
         }
         drop(give);
-        let most = giver.join().unwrap();
-        assert!((1..=LIMIT).contains(&most), "{most}");
+        let max = giver.join().unwrap();
+        assert!((1..=LIMIT).contains(&max), "{max}");
     }
 
     #[test]
-    fn stops_although_nothing_is_given_back() {
-        let permits = Permits::of_this_thread(1);
+    fn stops_while_all_permits_are_held() {
+        let permits = Permits::for_current_thread(1);
         assert!(permits.take(&AtomicBool::new(false)));
         assert!(!permits.take(&AtomicBool::new(true)));
     }

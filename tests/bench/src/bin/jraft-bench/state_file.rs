@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_known_by_its_snapshot() {
+    fn detects_foreign_truncated_or_corrupt_file() {
         let mut file = Vec::new();
         write(7, 2, &mut file).unwrap();
         assert_eq!(file.len(), 2 * PART);

@@ -59,14 +59,14 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_members() {
+    fn quantiles_are_actual_samples() {
         let millis = |part| of(&[40, 10, 30, 20]).quantile(part).as_millis();
         assert_eq!([0.0, 0.25, 0.5, 0.51, 0.95, 1.0].map(millis), [10, 10, 20, 30, 40, 40]);
         assert_eq!(of(&[]).quantile(0.5), Duration::ZERO);
     }
 
     #[test]
-    fn the_picture_has_a_line_for_every_step_between() {
+    fn histogram_includes_empty_buckets() {
         let text = |all: Distribution| {
             let mut out = Vec::new();
             all.write(&mut out).unwrap();

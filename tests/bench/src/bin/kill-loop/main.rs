@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use jraft_core::env::{Rng, SeededRng};
-use jraft_example::cluster::{self, ClusterArgs, SERVERS, Stage, Verdict, short};
-use jraft_example::load::Pace;
+use jraft_example::cluster::{self, ClusterArgs, Harness, SERVERS, Verdict, short};
+use jraft_example::load::WorkloadOptions;
 use jraft_example::real_time;
 use serde::Serialize;
 
@@ -27,7 +27,7 @@ struct Arguments {
     /// What happens to the node: SIGKILL, or it is told to end, or it only hands leadership over; or members are added, removed and
     /// replaced at random, with SIGKILL in between
     #[arg(long, value_enum, default_value = "kill")]
-    how: How,
+    how: Mode,
     /// How many times
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
@@ -60,7 +60,7 @@ struct Arguments {
 /// How a leader loses its place, or a node its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-enum How {
+enum Mode {
     Kill,
     Stop,
     Transfer,
@@ -88,7 +88,7 @@ went wrong, 2 if the command line is wrong, 130 if interrupted. No process is le
 #[derive(Serialize)]
 struct Line {
     rounds: u32,
-    way: How,
+    way: Mode,
     victim: &'static str,
     seed: u64,
     fail_overs: usize,
@@ -112,18 +112,19 @@ async fn main() -> ExitCode {
 }
 
 /// Prints the distribution and one line of JSON at the end. Whether everything was as demanded.
-async fn run(args: Arguments, stage: &mut Stage) -> io::Result<bool> {
+async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let seed = args.seed.unwrap_or_else(real_time::random);
-    stage.say(&format!("seed {seed}"));
-    stage.start().await?;
-    let before = stage.client().get().await.map_err(io::Error::other)?;
-    let workload = stage.load(args.concurrency, Pace { varied: true, pause: PAUSE, reads: 0 });
-    let (rounds, times, changes) = all_rounds(&args, seed, stage).await?;
-    let doubts = workload.stop().await;
-    let verdict = stage.verify(before, &doubts).await?;
-    stage.close();
+    harness.report(&format!("seed {seed}"));
+    harness.start().await?;
+    let before = harness.client().get().await.map_err(io::Error::other)?;
+    let workload =
+        harness.load(args.concurrency, WorkloadOptions { varied: true, pause: PAUSE, reads: 0 });
+    let (rounds, times, changes) = all_rounds(&args, seed, harness).await?;
+    let unresolved = workload.stop().await;
+    let verdict = harness.verify(before, &unresolved).await?;
+    harness.close();
 
-    let tally = &stage.tally;
+    let tally = &harness.tally;
     let [acked, unknown, failed] =
         [&tally.acked, &tally.unknown, &tally.failed].map(|count| count.load(Ordering::Relaxed));
     let values_went_back = tally.values_went_back();
@@ -132,7 +133,7 @@ async fn run(args: Arguments, stage: &mut Stage) -> io::Result<bool> {
     let line = Line {
         rounds,
         way: args.how,
-        victim: if args.random || args.how == How::Members { "random" } else { "leader" },
+        victim: if args.random || args.how == Mode::Members { "random" } else { "leader" },
         seed,
         fail_overs: times.len(),
         p50_ms,
@@ -143,7 +144,7 @@ async fn run(args: Arguments, stage: &mut Stage) -> io::Result<bool> {
         failed,
         values_went_back,
         verdict,
-        kept: verdict.is_kept() && values_went_back == 0,
+        kept: verdict.is_consistent() && values_went_back == 0,
         in_time: p50_ms <= args.p50_ms && p99_ms <= args.p99_ms && max_ms <= args.max_ms,
         changes,
     };
@@ -157,34 +158,34 @@ async fn run(args: Arguments, stage: &mut Stage) -> io::Result<bool> {
 async fn all_rounds(
     args: &Arguments,
     seed: u64,
-    stage: &mut Stage,
+    harness: &mut Harness,
 ) -> io::Result<(u32, Distribution, Option<Changes>)> {
     let random = SeededRng::new(seed);
     let mut turnover = match args.how {
-        How::Members => Some(Turnover::start(stage, random.stream("members")).await?),
+        Mode::Members => Some(Turnover::start(harness, random.stream("members")).await?),
         _ => None,
     };
-    let mut chance = random.stream("kill-loop");
+    let mut rng = random.stream("kill-loop");
     let mut times = Distribution::default();
-    let (most, lasting) = match args.minutes {
+    let (max, lasting) = match args.minutes {
         Some(minutes) => (u32::MAX, Duration::from_secs(60 * minutes)),
         None => (args.rounds, Duration::MAX),
     };
     let started = real_time::now();
     let mut rounds = 0;
-    while rounds < most && started.elapsed() < lasting {
+    while rounds < max && started.elapsed() < lasting {
         rounds += 1;
         let took = match &mut turnover {
-            Some(turnover) => Some(turnover.round(stage, rounds).await?),
+            Some(turnover) => Some(turnover.round(harness, rounds).await?),
             None => {
-                let [whom, load, dead] = [chance(), chance(), chance()];
-                one_round(stage, args, rounds, whom, [load, dead]).await?
+                let [whom, load, dead] = [rng(), rng(), rng()];
+                one_round(harness, args, rounds, whom, [load, dead]).await?
             }
         };
         took.into_iter().for_each(|took| times.add(took));
     }
     let changes = match turnover {
-        Some(turnover) => Some(turnover.end(stage).await?),
+        Some(turnover) => Some(turnover.end(harness).await?),
         None => None,
     };
     Ok((rounds, times, changes))
@@ -193,41 +194,41 @@ async fn all_rounds(
 /// Takes one node away and starts it again. Answers how long nobody led, if it was the leader: from a kill to the next
 /// acknowledgement, or the longest time without one.
 async fn one_round(
-    stage: &mut Stage,
+    harness: &mut Harness,
     args: &Arguments,
     round: u32,
     whom: u64,
     [load, dead]: [u64; 2],
 ) -> io::Result<Option<Duration>> {
-    stage.run_for(Duration::from_millis(200 + load % 800)).await?;
-    let leader = stage.leader().await?;
-    if args.how == How::Transfer {
-        let gap = stage.hand_over().await?;
-        let (from, to) = (stage.name(leader), stage.leader().await?);
-        let (to, gap_text) = (stage.name(to), short(gap));
-        stage.say(&format!(
+    harness.run_for(Duration::from_millis(200 + load % 800)).await?;
+    let leader = harness.leader().await?;
+    if args.how == Mode::Transfer {
+        let gap = harness.transfer().await?;
+        let (from, to) = (harness.name(leader), harness.leader().await?);
+        let (to, gap_text) = (harness.name(to), short(gap));
+        harness.report(&format!(
             "round {round}: {from} handed over to {to}, {gap_text} without an answer"
         ));
         return Ok(Some(gap));
     }
     let at = if args.random { (whom % SERVERS as u64) as usize } else { leader };
-    let name = stage.name(at);
-    let (done, took) = if args.how == How::Stop {
-        ("stop", stage.stop(at).await?)
+    let name = harness.name(at);
+    let (done, took) = if args.how == Mode::Stop {
+        ("stop", harness.stop(at).await?)
     } else {
-        ("kill", stage.kill(at).await?)
+        ("kill", harness.kill(at).await?)
     };
     if args.random {
-        stage.run_for(Duration::from_millis(dead % 500)).await?;
+        harness.run_for(Duration::from_millis(dead % 500)).await?;
     }
-    let next = stage.leader().await?;
-    let next = stage.name(next);
-    let restart = stage.restart(at).await?;
+    let next = harness.leader().await?;
+    let next = harness.name(next);
+    let restart = harness.restart(at).await?;
     let (what, took) = match at == leader {
         true => (format!("the leader; {next} took over after {}", short(took)), Some(took)),
         false => ("a follower".to_owned(), None),
     };
-    stage.say(&format!("round {round}: {done} {name}, {what}; {restart}"));
+    harness.report(&format!("round {round}: {done} {name}, {what}; {restart}"));
     Ok(took)
 }
 
