@@ -1,5 +1,6 @@
-//! A member of a SOFAJRaft group: two processes of this program and one of Java count together. An entry of the log is a number of eight bytes, as
-//! Java's `ByteBuffer.putLong` writes it. Three terminals, from the root of the repository:
+//! A mixed group: two processes of this program and one SOFAJRaft process share a counter. A log
+//! entry is an 8-byte big-endian integer, as written by Java's `ByteBuffer.putLong`. Run these in
+//! three terminals, from the repository root:
 //!
 //! ```sh
 //! cargo run --example java_member -- 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/mixed1
@@ -7,8 +8,9 @@
 //! tests/interop/counter.sh 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/mixed3
 //! ```
 //!
-//! The last command needs a JDK and Maven. Without them, start this program for the third member, too. Then type numbers in any terminal.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! The last command needs a JDK and Maven. Without them, run this program as the third member. Then
+//! type numbers in any terminal.
+#![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::{env::args, error::Error, io::stdin, time::Duration};
 
@@ -28,7 +30,7 @@ impl StateMachine for Counter {
         Ok(())
     }
 
-    // A member may get the snapshot of a member in the other language. So both write the same files.
+    // Snapshots are exchanged between Rust and Java members, so both write the same files.
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let total = self.0.to_be_bytes();
         Some(SaveSnapshot::new(move |writer| Ok(writer.write("total", &total)?)))
@@ -48,10 +50,10 @@ impl StateMachine for Counter {
     }
 }
 
-/// The name of a request. Its body is a number, and that of the answer the new total.
+/// The message name. The request body is the number to add; the response is the new total.
 const ADD: &str = "demo.Add";
 
-/// As in SOFAJRaft, only the leader takes commands. So this sends the number to the leader, in whichever language that is written.
+/// Sends the number to the leader, Rust or Java. As in SOFAJRaft, only the leader accepts commands.
 async fn add(node: &Node, client: &UserClient, number: i64) -> Result<i64, Box<dyn Error>> {
     let timeout = Duration::from_secs(10);
     let leader = node.wait_for_leader(timeout).await?;

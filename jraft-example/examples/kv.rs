@@ -1,4 +1,4 @@
-//! A replicated key-value store with an HTTP API. Any member takes any request. Three terminals, from the root of the repository:
+//! A replicated key-value store with an HTTP API on every member. Run these in three terminals:
 //!
 //! ```sh
 //! cargo run --example kv -- 127.0.0.1:9081 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv1
@@ -6,18 +6,18 @@
 //! cargo run --example kv -- 127.0.0.1:9083 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/kv3
 //! ```
 //!
-//! Then, in a fourth one:
+//! Then, in a fourth terminal:
 //!
 //! ```sh
 //! curl -X PUT 127.0.0.1:9081/kv/greeting -d hello
 //! curl 127.0.0.1:9082/kv/greeting                  # hello
-//! curl 127.0.0.1:9083/watch/greeting &             # answers when the value changes
+//! curl 127.0.0.1:9083/watch/greeting &             # returns when the value changes
 //! curl -X DELETE 127.0.0.1:9082/kv/greeting
-//! curl -X POST 127.0.0.1:9081/snapshot             # otherwise a member saves one an hour
+//! curl -X POST 127.0.0.1:9081/snapshot             # by default, once an hour
 //! ```
 //!
-//! Kill one of the three: the others go on. Kill all and start them again: nothing is lost.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! The store survives the loss of one member, and loses no data if all are killed and restarted.
+#![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::{collections::BTreeMap, env::args, error::Error};
 
@@ -32,7 +32,7 @@ use tokio::signal::unix::{SignalKind, signal};
 struct Store(BTreeMap<String, String>);
 
 impl App for Store {
-    /// A key and its new value. Without a value, the key is removed.
+    /// A key and its new value. `None` removes the key.
     type Cmd = (String, Option<String>);
     type Out = ();
 
@@ -49,7 +49,7 @@ type Response = Result<String, (StatusCode, String)>;
 
 fn failed(error: impl Into<ProposeError>) -> (StatusCode, String) {
     let error = error.into();
-    let status = StatusCode::from_u16(error.http_status()).expect("this is a status");
+    let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
     (status, format!("{error}\n"))
 }
 
@@ -104,7 +104,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         _ = tokio::signal::ctrl_c() => {}
         _ = terminate.recv() => {}
     }
-    // Another member leads before this one ends, so clients notice nothing.
+    // A leader transfers leadership before it exits, so clients see no errors.
     service.shutdown().await;
     Ok(())
 }

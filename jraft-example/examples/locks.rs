@@ -1,4 +1,5 @@
-//! A lock service with an HTTP API. A lock ends by itself, and has a token for what it protects. Three terminals, from the root of the repository:
+//! A lock service with an HTTP API, expiring locks and fencing tokens. Run these in three
+//! terminals, from the repository root:
 //!
 //! ```sh
 //! cargo run --example locks -- 127.0.0.1:9081 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/locks1
@@ -6,20 +7,20 @@
 //! cargo run --example locks -- 127.0.0.1:9083 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/locks3
 //! ```
 //!
-//! Then, in a fourth one:
+//! Then, in a fourth terminal:
 //!
 //! ```sh
-//! curl -X PUT 127.0.0.1:9081/locks/printer/alice/20     # token 2: alice has it for 20 seconds. Repeat this, and she has it for 20 more
-//! curl -X PUT 127.0.0.1:9082/locks/printer/bob/20       # alice has it
-//! curl 127.0.0.1:9083/free/printer                      # answers as soon as nobody has it
+//! curl -X PUT 127.0.0.1:9081/locks/printer/alice/20     # token 2; valid for 20 s, repeat to renew
+//! curl -X PUT 127.0.0.1:9082/locks/printer/bob/20       # held by alice
+//! curl 127.0.0.1:9083/free/printer                      # returns when the lock is free
 //! ```
 //!
-//! **The token.** A holder that was paused does not know yet that its lock has ended. So it shows its token to the printer, and the printer refuses a
-//! token that is lower than one that it has seen.
+//! **Fencing tokens.** A paused holder may not know that its lock has expired. It therefore sends
+//! its token to the protected resource, which rejects any token lower than the highest it has seen.
 //!
-//! **Repeated requests.** A client that got no answer repeats its request with the same header `Idempotency-Key`, a UUID of version 7. The request counts
-//! once.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! **Retries.** A client that gets no response retries with the same `Idempotency-Key` header, a
+//! version 7 UUID. The request is applied at most once.
+#![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::{collections::BTreeMap, env::args, error::Error, time::Duration};
 
@@ -33,7 +34,7 @@ use tokio::signal::unix::{SignalKind, signal};
 #[derive(Default, Serialize, Deserialize)]
 struct Locks {
     now: GroupTime,
-    /// The index of the command in the log. It grows with each command, so it makes good tokens.
+    /// Log index of the current command. It increases monotonically, so it serves as the token.
     index: u64,
     held: BTreeMap<String, Lock>,
 }
@@ -47,7 +48,7 @@ struct Lock {
 
 #[derive(Serialize, Deserialize)]
 enum Command {
-    /// Takes a lock for this time, or keeps it for this time from now.
+    /// Acquires or renews a lock for `time` from now.
     Acquire {
         name: String,
         owner: String,
@@ -61,7 +62,7 @@ enum Command {
 
 impl App for Locks {
     type Cmd = Command;
-    /// The lock after the command, if anybody has it.
+    /// The lock after the command, or `None` if it is free.
     type Out = Option<Lock>;
 
     fn apply(&mut self, command: Command) -> Option<Lock> {
@@ -81,7 +82,7 @@ impl App for Locks {
         }
     }
 
-    /// Called before each command, and when `wake_at` says so.
+    /// Expires locks. Called before each command and at the time returned by `wake_at`.
     fn on_time(&mut self, now: &ApplyContext) {
         self.now = now.time;
         self.index = now.id.index.0;
@@ -98,7 +99,7 @@ type Response = Result<String, (StatusCode, String)>;
 
 fn failed(error: impl Into<ProposeError>) -> (StatusCode, String) {
     let error = error.into();
-    let status = StatusCode::from_u16(error.http_status()).expect("this is a status");
+    let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
     (status, format!("{error}\n"))
 }
 
@@ -117,13 +118,13 @@ async fn acquire(
     let command = Command::Acquire { name, owner: owner.clone(), time };
     match locks.propose_once(id, command).await.map_err(failed)? {
         Some(lock) if lock.owner == owner => Ok(format!("token {}\n", lock.token)),
-        Some(lock) => Err((StatusCode::CONFLICT, format!("{} has it\n", lock.owner))),
-        None => Err((StatusCode::INTERNAL_SERVER_ERROR, "a lock was not made\n".to_owned())),
+        Some(lock) => Err((StatusCode::CONFLICT, format!("held by {}\n", lock.owner))),
+        None => Err((StatusCode::INTERNAL_SERVER_ERROR, "lock was not created\n".to_owned())),
     }
 }
 
 async fn release(locks: Member, Path((name, owner)): Path<(String, String)>) -> Response {
-    // To release it twice does no harm, so this needs no id.
+    // Releasing is idempotent, so it needs no request ID.
     locks.propose(Command::Release { name, owner }).await.map_err(failed)?;
     Ok("released\n".to_owned())
 }
@@ -155,19 +156,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     };
     tokio::select! {
-        // Requests that have begun are answered first.
+        // Requests in flight are completed first.
         ended = async { axum::serve(listener, routes).with_graceful_shutdown(shutdown_signal).await } => ended?,
         error = service.stopped() => return Err(error.into()),
     }
-    // Another member leads before this one ends, so clients notice nothing.
+    // A leader transfers leadership before it exits, so clients see no errors.
     service.shutdown().await;
     Ok(())
 }
 
-/// Runs the state in simulated groups that lose members, leaders and power.
+/// Tests the state machine in simulated groups with crashes, leader changes and power loss.
 #[cfg(test)]
 mod tests {
-    use jraft_sim::{Sim, SimRng}; // Your package needs it in `[dev-dependencies]`. Here, `jraft-tests` runs these tests.
+    // Add `jraft-sim` to your `[dev-dependencies]`. Here, `jraft-tests` runs these tests.
+    use jraft_sim::{Sim, SimRng};
 
     use super::*;
 
@@ -190,15 +192,15 @@ mod tests {
             })
     }
 
-    /// Four groups take about a second: run this whenever you change something.
+    /// Four seeds take about a second, which is fast enough for every change.
     #[test]
     fn locks_hold_under_faults() {
         locks().seeds(1..5).run();
     }
 
-    /// Twenty groups, as long as nobody says another number. `JRAFT_SIM_SEEDS=1..5000` runs more.
+    /// Runs 20 seeds by default. Set `JRAFT_SIM_SEEDS=1..5000` to run more.
     #[test]
-    #[ignore = "takes long in a debug build"]
+    #[ignore = "slow in a debug build"]
     fn locks_hold_under_more_faults() {
         locks().run();
     }

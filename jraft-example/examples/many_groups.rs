@@ -1,4 +1,5 @@
-//! Four groups in each process, on one port. Different members can lead them, and share the work. Three terminals, from the root of the repository:
+//! Four groups per process, sharing one port. Each group elects its own leader, which spreads the
+//! load. Run these in three terminals, from the repository root:
 //!
 //! ```sh
 //! cargo run --example many_groups -- 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/groups1
@@ -6,15 +7,15 @@
 //! cargo run --example many_groups -- 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/groups3
 //! ```
 //!
-//! Type `alice 5` in one of them: it adds 5 to the account of alice. `alice 0` shows it.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! Type `alice 5` in any terminal to add 5 to alice's account. `alice 0` prints the balance.
+#![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::{collections::BTreeMap, env::args, error::Error, io::stdin, path::Path};
 
 use jraft_core::{App, RaftGroupService, Runtime};
 use serde::{Deserialize, Serialize};
 
-/// All members must count the same, for ever: the number decides where an account is.
+/// Determines which group owns an account, so it must be equal on all members and never change.
 const GROUPS: usize = 4;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -31,7 +32,7 @@ impl App for Accounts {
     }
 }
 
-/// The group that keeps this account.
+/// Returns the index of the group that owns the account.
 fn group_of(name: &str) -> usize {
     name.bytes().map(usize::from).sum::<usize>() % GROUPS
 }
@@ -40,7 +41,8 @@ fn group_of(name: &str) -> usize {
 async fn main() -> Result<(), Box<dyn Error>> {
     let [_, me, peers, data] =
         args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
-    // Groups of one runtime share its threads, connections and ports. Each needs a data directory of its own.
+    // Groups on one runtime share threads, connections and ports. Each needs its own data
+    // directory.
     let runtime = Runtime::new()?;
     let mut groups = Vec::new();
     for number in 0..GROUPS {
@@ -54,7 +56,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let line = line?;
         let Some((name, Ok(add))) = line.split_once(' ').map(|(name, add)| (name, add.parse()))
         else {
-            println!("NAME NUMBER, please");
+            println!("usage: NAME NUMBER");
             continue;
         };
         let group = &groups[group_of(name)];

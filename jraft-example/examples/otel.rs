@@ -1,12 +1,13 @@
-//! Log lines of a node as events of `tracing`: on the terminal, and at an OpenTelemetry collector.
+//! Sends a node's logs through `tracing` to the terminal and to an OpenTelemetry collector.
 //!
 //! ```sh
 //! cargo run --features otel --example otel -- 127.0.0.1:8081 127.0.0.1:8081 data/otel
 //! ```
 //!
-//! The collector is expected at `http://127.0.0.1:4318`, or where the environment variable `OTEL_EXPORTER_OTLP_ENDPOINT` says. If there is none, the
-//! program runs all the same. The other signals: collectors read metrics from the port that `Runtime::serve_status` opens.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! The collector address is `http://127.0.0.1:4318`, or `OTEL_EXPORTER_OTLP_ENDPOINT` if set. The
+//! program also runs without a collector. For metrics, have the collector scrape the port opened by
+//! `Runtime::serve_status`.
+#![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::{env::args, error::Error, io::stdin};
 
@@ -37,7 +38,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
     let exporter = LogExporter::builder().with_http().build()?;
     let collector = SdkLoggerProvider::builder().with_batch_exporter(exporter).build();
-    // Lines of the nodes have the target `jraft`. Without a filter, the exporter would export what it logs about its own requests.
+    // Nodes log to the target `jraft`. Without a filter, the exporter would export the logs of its
+    // own requests.
     let wanted = Targets::new().with_target("jraft", Level::INFO).with_target("otel", Level::INFO);
     tracing_subscriber::registry()
         .with(wanted)
@@ -45,7 +47,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .with(OpenTelemetryTracingBridge::new(&collector))
         .init();
 
-    // These two lines connect the library with `tracing`. They need its feature `tracing`.
+    // These two lines connect the library to `tracing`. They need its `tracing` feature.
     let runtime = Runtime::builder().logger(tracing_logger()).build()?;
     let builder = RaftGroupService::builder("counter", me).runtime(&runtime);
     let service = builder.initial_conf(peers).data_dir(data).start_app(Counter::default()).await?;
@@ -55,7 +57,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         tracing::info!(total, "counted");
     }
     runtime.shutdown().await;
-    // Sends what is still in the queue.
+    // Flushes the queued records.
     collector.shutdown()?;
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Orders come in at any member, and the leader sends a mail for each one. Three terminals, from the root of the repository:
+//! The outbox pattern: any member accepts orders, and the leader sends an email for each. Run these
+//! in three terminals, from the repository root:
 //!
 //! ```sh
 //! cargo run --example outbox -- 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/outbox1
@@ -6,11 +7,12 @@
 //! cargo run --example outbox -- 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/outbox3
 //! ```
 //!
-//! Type what you order in any of them. The leader prints the mail. Kill it: another member leads, and sends what is left.
+//! Type an order in any terminal, and the leader prints the email. If you kill the leader, the next
+//! one sends the remaining emails.
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,
-    reason = "an example shows what it does, and is no part of a node"
+    reason = "examples print their results and are not node code"
 )]
 
 use std::{collections::BTreeMap, env::args, error::Error, io::stdin};
@@ -21,7 +23,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Default, Serialize, Deserialize)]
 struct Shop {
     orders: u64,
-    /// Mails that nobody has sent yet, by the number of the order.
+    /// Unsent emails, by order number.
     outbox: BTreeMap<u64, String>,
 }
 
@@ -35,7 +37,7 @@ impl App for Shop {
     type Cmd = Command;
     type Out = ();
 
-    // Every member applies each command, and again after a restart. So `apply` sends nothing itself.
+    // `apply` runs on every member, and again after a restart, so it must not send the email.
     fn apply(&mut self, command: Command) {
         match command {
             Command::Order(goods) => {
@@ -47,11 +49,12 @@ impl App for Shop {
     }
 }
 
-/// Runs on every member, and does something on the leader only.
+/// Sends pending emails. Spawned on every member, but active only on the leader.
 async fn send_mails(shop: AppHandle<Shop>) {
     let send_all = |_term| async {
         while let Ok((order, text)) = shop.wait_for(next_mail).await {
-            // If the leader dies between these two lines, the next one sends the mail again. The number tells the receiver.
+            // Delivery is at least once: if the leader crashes between these two lines, the next
+            // one resends. The receiver can deduplicate by order number.
             println!("mail {order}: {text}");
             if let Err(error) = shop.propose(Command::Sent(order)).await {
                 println!("mail {order} stays in the outbox: {error}");

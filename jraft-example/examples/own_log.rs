@@ -1,12 +1,12 @@
-//! Keeps the log in a store of your own. Any ordered key-value store will do, also one with calls that block. One engine serves all groups of a process,
-//! so one sync is enough for all of them.
+//! Stores the Raft log in a custom backend. Any ordered key-value store works, including one with
+//! blocking calls. One engine serves all groups of a process, so they share each fsync.
 //!
 //! ```sh
-//! cargo run --example own_log      # a group of one; it writes three lines, and says what the store holds
+//! cargo run --example own_log      # proposes three entries to a single-node group
 //! ```
 //!
-//! What each method must guarantee is said at its trait.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! The trait documentation states what each method must guarantee.
+#![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -22,7 +22,7 @@ use jraft_core::storage::{
 };
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 
-/// Opens the log of each group, and makes what was written durable.
+/// Opens the log of each group and makes writes durable.
 struct KvEngine(Arc<Kv>);
 
 impl LogEngine for KvEngine {
@@ -34,7 +34,7 @@ impl LogEngine for KvEngine {
     }
 
     fn sync(&mut self, done: Durable) {
-        // This may block: the engine has a thread of its own.
+        // Blocking is allowed: the engine runs on a dedicated thread.
         done.finish(self.0.fsync());
     }
 }
@@ -81,7 +81,7 @@ impl LogReader for KvLog {
     }
 }
 
-/// The store. This one is in memory, so it forgets everything. Yours has files.
+/// An in-memory stand-in for a persistent key-value store.
 #[derive(Default)]
 struct Kv(Mutex<BTreeMap<(GroupId, LogIndex), Vec<u8>>>);
 
@@ -102,7 +102,7 @@ impl Kv {
         self.entries().range((from, to)).take(max).map(|(_, bytes)| bytes.clone()).collect()
     }
 
-    /// The first and the last index, or 1 and 0.
+    /// Returns the first and last index, or `(1, 0)` if the log is empty.
     fn bounds(&self, group: &GroupId) -> (LogIndex, LogIndex) {
         let entries = self.entries();
         let mut indices = entries.keys().filter(|(of, _)| of == group).map(|(_, index)| *index);
@@ -121,7 +121,7 @@ impl Kv {
     }
 }
 
-/// The state machine counts lines.
+/// A state machine that counts entries.
 #[derive(Default)]
 struct Lines(usize);
 

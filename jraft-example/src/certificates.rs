@@ -1,4 +1,4 @@
-//! What command lines say of TLS.
+//! Command-line arguments for TLS and authorization.
 
 use std::path::PathBuf;
 
@@ -6,42 +6,43 @@ use clap::Args;
 use jraft_core::option::PlainRule;
 use jraft_core::{Runtime, RuntimeBuilder, TlsFiles};
 
-/// The certificates of a process.
+/// TLS arguments shared by servers and clients.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Certificates {
-    /// Use TLS, with this certificate. All files are in the PEM format
+    /// Enable TLS with this certificate. All files are PEM
     #[arg(long, global = true, value_name = "FILE", requires = "key", requires = "ca")]
     pub cert: Option<PathBuf>,
-    /// The private key of the certificate
+    /// Private key of the certificate
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// The certificates of the authorities that are trusted
+    /// Trusted CA certificates
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]
     pub ca: Option<PathBuf>,
-    /// A name that the certificates of all nodes have, if it is not that of their host
+    /// Name to verify in server certificates instead of the host name
     #[arg(long, global = true, value_name = "NAME", requires = "cert")]
     pub server_name: Option<String>,
-    /// A name in the certificate of a member; repeat it for several. Only members are accepted as servers and as Raft peers [default: every certificate of the CA]
+    /// Certificate name of a group member; may be repeated. Only members are accepted as servers
+    /// and as Raft peers [default: any certificate signed by the CA]
     #[arg(long = "member", global = true, value_name = "NAME", requires = "cert")]
     pub member_names: Vec<String>,
 }
 
-/// What a node lets others do.
+/// Server arguments for authorization and for migrating to TLS.
 #[derive(Args, Clone, Debug, Default)]
 pub struct AccessArgs {
-    /// Who may change the group. Default: every member
+    /// Certificate name that may run admin commands; may be repeated [default: any member]
     #[arg(long = "admin", value_name = "NAME", requires = "cert")]
     pub admins: Vec<String>,
-    /// Let others in without TLS, too: in the first two steps of a migration
+    /// Also accept plaintext connections (rounds 1 and 2 of a TLS migration)
     #[arg(long, requires = "cert")]
     pub accept_plain: bool,
-    /// Call others without TLS: in the first step of a migration
+    /// Connect to other nodes in plaintext (round 1 of a TLS migration)
     #[arg(long, requires = "cert")]
     pub connect_plain: bool,
 }
 
 impl Certificates {
-    /// The files, if there are any.
+    /// Returns the TLS configuration, or `None` if TLS is not enabled.
     pub fn files(&self) -> Option<TlsFiles> {
         let files = TlsFiles::new(self.cert.as_ref()?, self.key.as_ref()?, self.ca.as_ref()?);
         let files = files.members(&self.member_names);
@@ -51,12 +52,12 @@ impl Certificates {
         })
     }
 
-    /// A runtime with them.
+    /// Returns a runtime builder that uses these certificates, if any.
     pub fn runtime(&self) -> RuntimeBuilder {
         self.runtime_with(&AccessArgs::default())
     }
 
-    /// The same for a node that says who may do what.
+    /// Returns a runtime builder that uses these certificates and enforces `access`.
     pub fn runtime_with(&self, access: &AccessArgs) -> RuntimeBuilder {
         let Some(files) = self.files() else { return Runtime::builder() };
         let rule = if access.accept_plain { PlainRule::Accept } else { PlainRule::Reject };

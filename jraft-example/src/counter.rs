@@ -1,4 +1,4 @@
-//! The counter: its state on each member, and what a client and a member say to each other.
+//! The counter's state machine and client protocol.
 
 use jraft_core::members::GroupId;
 use jraft_core::rpc::{UserMessage, UserRequest};
@@ -6,26 +6,26 @@ use jraft_core::{App, AppHandle, ProposeError, RaftError, Rejection, RequestId, 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The state of each member.
+/// The replicated state.
 ///
-/// A struct with a named field, as [`Add`] is: a bare number would take the first byte of anything for a value, also of the data of
-/// another program.
+/// Like [`Add`], it is a struct with a named field. A bare integer would decode successfully from
+/// the first byte of unrelated data, such as another application's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counter {
     /// The sum of all additions.
     pub value: i64,
 }
 
-/// An addition, as it stands in the log.
+/// The command that is stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Add {
-    /// How much; may be negative.
+    /// Amount to add; may be negative.
     pub delta: i64,
 }
 
 impl App for Counter {
     type Cmd = Add;
-    /// The value afterwards. Nothing if it does not fit: then it is the same as before.
+    /// The new value, or `None` on overflow, which leaves the counter unchanged.
     type Out = Option<i64>;
 
     fn apply(&mut self, add: Add) -> Option<i64> {
@@ -34,63 +34,64 @@ impl App for Counter {
     }
 }
 
-/// The name of all requests. The body is a [`Request`] in JSON, and that of the answer a `Result` whose error is [`NotAcked`].
+/// The message name of all requests. The request body is a JSON [`Request`]; the response body is a
+/// JSON `Result` with [`NotAcked`] as its error.
 pub const NAME: &str = "jraft.example.Counter";
 
-/// What a client asks of a member.
+/// A client request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Request {
-    /// The group that the client means.
+    /// The target group.
     pub group: GroupId,
-    /// What it wants.
+    /// The requested operation.
     #[serde(rename = "wish")]
     pub operation: Operation,
 }
 
-/// What a client wants.
+/// An operation on the counter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Operation {
-    /// Add. It counts once, however often it is sent with this id. The answer is that of [`Counter::apply`].
+    /// Adds to the counter at most once per `id`. Responds with the result of [`Counter::apply`].
     Add {
-        /// The name of this addition.
+        /// The idempotency key.
         id: RequestId,
-        /// How much.
+        /// Amount to add.
         delta: i64,
     },
-    /// Read the value, with everything that was acknowledged before.
+    /// Reads the value with a linearizable read.
     Get,
-    /// See how the member is: the answer is [`Stats`].
+    /// Returns the member's [`Stats`].
     #[serde(rename = "Look")]
     Stats,
 }
 
-/// The state of one member, as it sees itself: not linearizable.
+/// The local state of one member. Not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stats {
-    /// What it is, in words.
+    /// The Raft role, such as `leader`.
     pub role: String,
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// The last entry it knows to be committed.
+    /// The commit index.
     pub committed: u64,
-    /// The last entry it has applied.
+    /// The applied index.
     pub applied: u64,
-    /// The last entry of its newest snapshot; 0 if it has none.
+    /// The last index of the latest snapshot, or 0 if there is none.
     pub snapshot: u64,
-    /// The counter as it has applied it.
+    /// The local value of the counter.
     pub value: i64,
-    /// How many syncs of its log and meta data have reached the disk since it started.
+    /// The number of log and metadata fsyncs since startup.
     pub fsyncs: u64,
 }
 
-/// Why a request is not acknowledged.
+/// The error of a request that was not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum NotAcked {
-    /// Certainly not applied.
-    #[error("refused: {0}")]
+    /// The request was not applied and never will be.
+    #[error("rejected: {0}")]
     #[serde(rename = "Refused")]
     Rejected(String),
-    /// Perhaps applied, now or later.
+    /// The request may have been applied, or may be applied later.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }
@@ -111,20 +112,20 @@ impl From<ProposeError> for NotAcked {
     }
 }
 
-/// Answers a client, on any member.
+/// Handles a client request. Works on any member.
 ///
 /// # Errors
-/// EINVAL: the request itself is wrong, and every member of the group would say so.
+/// Returns `EINVAL` if the request is malformed or for another group. Retrying does not help.
 pub async fn handle_request(
     counter: &AppHandle<Counter>,
     request: UserRequest,
 ) -> Result<UserMessage, Status> {
     let wrong = |reason: String| Status::new(RaftError::EINVAL, reason);
     let Request { group, operation } = serde_json::from_slice(&request.body)
-        .map_err(|error| wrong(format!("this is no request to a counter: {error}")))?;
+        .map_err(|error| wrong(format!("invalid counter request: {error}")))?;
     let node = counter.node();
     if group != *node.group() {
-        return Err(wrong(format!("{} is of group {}, not {group}", node.id(), node.group())));
+        return Err(wrong(format!("{} belongs to group {}, not {group}", node.id(), node.group())));
     }
     let response = execute(counter, operation).await;
     Ok(UserMessage::new(NAME, json!(response).to_string()))
@@ -139,7 +140,7 @@ async fn execute(counter: &AppHandle<Counter>, operation: Operation) -> Result<V
 }
 
 async fn stats(counter: &AppHandle<Counter>) -> Result<Stats, Rejection> {
-    // First, so that the value has all that is said to be applied.
+    // Read the status first, so that the value is at least as recent as the applied index.
     let status = counter.node().status();
     let value = counter.read_local(|counter| counter.value).await?;
     Ok(Stats {

@@ -1,14 +1,17 @@
-//! A replicated counter as a service: its state, its server, its client, and a cluster of processes to try it with.
+//! A replicated counter service: state machine, server, client and a local demo cluster.
 //!
-//! To learn `jraft_core`, begin with the programs of one file in `examples`. To write a service, copy from here:
+//! To learn `jraft_core`, start with the single-file programs in `examples`. To write a service,
+//! copy from these modules:
 //!
-//! - [`counter`]: the state, and how a member answers clients. An addition counts once, however often a client sends it.
-//! - [`server`]: a node as a process. It takes its options from [`settings`], writes its log lines with [`logging`], and ends when it is told to.
-//! - [`certificates`]: what command lines say of TLS.
-//! - [`client`]: asks any member, and repeats a request until its outcome is known.
+//! - [`counter`]: the state machine and request handler, with idempotent writes.
+//! - [`server`]: the server process, with options from [`settings`], [`logging`] and graceful
+//!   shutdown.
+//! - [`certificates`]: command-line arguments for TLS.
+//! - [`client`]: a client that retries requests across members.
 //!
-//! The demo of `cargo run --release` uses [`cluster`] and [`load`]: they start servers, kill them under load, and check that nothing is lost.
-//! Copy them, too, if you want to test your service in that way. The programs that measure the library are in `tests/bench`.
+//! The demo (`cargo run --release`) uses [`cluster`] and [`load`] to kill servers under load and
+//! verify that no write is lost. You can copy them to test your own service. Benchmarks are in
+//! `tests/bench`.
 #![forbid(unsafe_code)]
 
 pub mod certificates;

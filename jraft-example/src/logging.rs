@@ -1,5 +1,6 @@
-//! What goes to standard error: log lines, and why a program ends. Each line is written in one piece, since standard output may go to the same
-//! file.
+//! Logging and error reporting on stderr.
+//!
+//! Each line is a single write, because stdout may be redirected to the same file.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -12,9 +13,10 @@ use slog_term::{Decorator, FullFormat, PlainSyncDecorator, TermDecorator};
 
 use crate::settings::SettingsError;
 
-/// A logger of lines at `level` and above. A thread of the library calls it, so it may be slow, and what it cannot write is lost.
+/// Returns a logger for records at `level` and above. Write errors are ignored. The library calls
+/// it from a dedicated thread, so it may block.
 pub fn to_stderr(level: Level) -> Logger {
-    // Colours need many small writes.
+    // Colors take many small writes, so use them only on a terminal.
     if io::stderr().is_terminal() {
         logger(level, TermDecorator::new().stderr().build())
     } else {
@@ -27,7 +29,8 @@ fn logger(level: Level, decorator: impl Decorator + Send + 'static) -> Logger {
     Logger::root(slog::LevelFilter::new(lines, level).ignore_res(), o!())
 }
 
-/// The exit status of a program, which says on standard error what went wrong: 2 for an option that is not accepted, otherwise 1.
+/// Prints the error, if any, and returns the exit status: 2 for an invalid option, 1 for other
+/// errors.
 pub fn exit_status(result: Result<ExitCode, Box<dyn Error>>) -> ExitCode {
     result.unwrap_or_else(|error| {
         print_error(&error);
@@ -35,8 +38,8 @@ pub fn exit_status(result: Result<ExitCode, Box<dyn Error>>) -> ExitCode {
     })
 }
 
-/// Says why a program ends.
+/// Prints an error message to stderr.
 pub fn print_error(reason: impl Display) {
-    // Without a reader there is nobody to tell.
+    // There is nowhere to report a failure to write to stderr.
     let _ = io::stderr().write_all(format!("{reason}\n").as_bytes());
 }

@@ -1,7 +1,8 @@
-//! Time, tasks and random numbers of a real process, for the rest of this package. The library itself uses its `Env`.
+//! The real clock, tasks, signals and randomness for this crate. The library uses its `Env`
+//! instead.
 #![expect(
     clippy::disallowed_methods,
-    reason = "programs use the real clock; the ban is for the code of nodes"
+    reason = "the lint is for node code; binaries use the real clock"
 )]
 
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -10,39 +11,46 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 pub use tokio::time::Instant;
 
-/// Now.
+/// Returns the current time.
 pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Waits.
+/// Sleeps for `wait`.
 pub async fn sleep(wait: Duration) {
     tokio::time::sleep(wait).await;
 }
 
-/// Waits for `future`, but no longer than `limit`; then it is dropped.
+/// Awaits `future`. Drops it and returns `None` after `timeout`.
 pub async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(timeout, future).await.ok()
 }
 
-/// Starts a task.
+/// Spawns a task.
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(task)
 }
 
-/// Starts a thread, which ends with the process.
+/// Spawns a detached thread.
+///
+/// # Errors
+/// Returns an error if the operating system cannot create the thread.
 pub fn spawn_thread(name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     std::thread::Builder::new().name(name.to_owned()).spawn(run).map(|_| ())
 }
 
-/// An unpredictable number, different in each process: the standard library's own source of seeds.
+/// Returns a random number derived from the standard library's hash seeds.
 pub fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// Resolves when the process is told to end: by Ctrl-C, SIGTERM, or the end of its terminal.
+/// Returns a future that resolves with the signal's name on Ctrl-C, SIGTERM or SIGHUP.
 ///
-/// Listens from the call on, not from the first poll: until then such a signal ends the process as it stands.
+/// The handlers are installed by this call, not on the first poll, so an early signal does not kill
+/// the process.
+///
+/// # Errors
+/// Returns an error if a handler cannot be installed.
 pub fn shutdown_signal() -> std::io::Result<impl Future<Output = &'static str>> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -1,4 +1,4 @@
-//! One node of the counter as a process (`CounterServer`).
+//! The counter's server process. Corresponds to SOFAJRaft's `CounterServer`.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -21,41 +21,43 @@ use crate::counter::{self, Counter};
 use crate::settings::{Settings, member, members, write_banner};
 use crate::{logging, real_time};
 
-/// One node of a replicated counter
+/// Run one node of a replicated counter
 #[derive(Parser, Clone, Debug)]
 #[command(name = "counter-server", version, after_help = EXAMPLES)]
 pub struct ServerArgs {
-    /// Where this node keeps its log; each node needs a folder of its own
+    /// Data directory; each node needs its own
     pub data_dir: PathBuf,
-    /// The name of the group, the same for all its nodes
+    /// Group name, the same on all nodes
     pub group: GroupId,
-    /// This node: host:port
+    /// Address of this node: host:port
     #[arg(value_name = "SELF", value_parser = member)]
     pub me: PeerId,
-    /// All nodes, this one included: host:port,host:port,host:port; or - for a node that waits until it is added to a group
+    /// Initial members, including this node: host:port,host:port,host:port. Use - to wait to be
+    /// added to an existing group
     #[arg(value_parser = peers_or_none, allow_hyphen_values = true)]
     pub peers: Configuration,
-    /// Open the port here, for example at 0.0.0.0:8081 behind NAT or in a container, if not at SELF
+    /// Listen on this address instead of SELF, e.g. 0.0.0.0:8081 behind NAT or in a container
     #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| text.parse().and_then(Endpoint::validate_port))]
     pub listen: Option<Endpoint>,
-    /// The options of the node.
+    /// Node options.
     #[command(flatten)]
     pub settings: Settings,
-    /// Show browsers, Prometheus and Kubernetes how this node is, for example at 127.0.0.1:9090. With --cert it is HTTPS, and browsers and Prometheus
-    /// need a certificate, too
+    /// Serve the dashboard, Prometheus metrics and health probes on this address, e.g.
+    /// 127.0.0.1:9090. With --cert it uses HTTPS, and browsers and Prometheus need a client
+    /// certificate
     #[arg(long, value_name = "ADDRESS")]
     pub status: Option<Endpoint>,
-    /// Start a new group from this copy of a snapshot, after all nodes of the old one were lost: the same copy for each node, and
-    /// an empty folder
+    /// Bootstrap a new group from a snapshot backup after all nodes were lost. Every node needs the
+    /// same backup and an empty data directory
     #[arg(long, value_name = "SNAPSHOT")]
     pub recover_from: Option<PathBuf>,
-    /// The certificates of the node.
+    /// TLS arguments.
     #[command(flatten)]
     pub certificates: Certificates,
-    /// What it lets others do.
+    /// Authorization arguments.
     #[command(flatten)]
     pub access: AccessArgs,
-    /// End when standard input ends, so that this process does not outlive the one that started it
+    /// Exit when stdin closes, so that this process does not outlive its parent
     #[arg(long)]
     pub end_with_stdin: bool,
 }
@@ -65,34 +67,39 @@ Examples: three nodes, in three terminals
   counter-server data/1 counter 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
   counter-server data/2 counter 127.0.0.1:8082 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
   counter-server data/3 counter 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
-a fourth node, which waits until it is added to the group
+a fourth node, which waits to be added to the group
   counter-server data/4 counter 127.0.0.1:8084 -
 and, in another terminal
   counter-client counter 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 add 5
 
-Options of the node come from a file, and from --set, which wins:
+Node options are read from a file; --set overrides them:
   counter-server data/1 counter SELF PEERS --options node.toml --set election_timeout_ms=500
-It prints all of them when it starts. `counter-cluster` starts three nodes by itself.";
+The effective options are printed at startup. `counter-cluster` runs three nodes in one command.";
 
 fn peers_or_none(text: &str) -> Result<Configuration, ParseError> {
     if matches!(text, "" | "-") { Ok(Configuration::default()) } else { members(text) }
 }
 
-/// The line a server prints when it can be asked begins so.
+/// Prefix of the line that a server prints once it accepts requests.
 pub const READY: &str = "ready";
 
-/// Runs until told to end, or until the node fails. Prints the effective options, then a line that it is ready. `base` are the options
-/// that the command line may change.
+/// Runs the server until it is signaled to stop or the node fails.
+///
+/// Prints the effective options, then a ready line. `base` holds the options that the command line
+/// overrides.
+///
+/// # Errors
+/// Returns an error if the options are invalid, or the node fails to start or stops on an error.
 pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dyn Error>> {
     let options = args.settings.apply_to(base)?;
     let out = &mut io::stdout();
     write_banner(&options, out)?;
     out.flush()?;
-    // Before the port is open: a process that finds it open may send a signal at once.
+    // Install the handlers first: a supervisor may send a signal as soon as the port is open.
     let signal = real_time::shutdown_signal()?;
     let runtime = args.certificates.runtime_with(&args.access);
     let runtime = runtime.logger(logging::to_stderr(Level::Info)).build()?;
-    // Before the node starts: it may have a long log to read, and that can be watched.
+    // Serve the status port first, so that a long log recovery can be monitored.
     let page = match &args.status {
         Some(at) if args.certificates.cert.is_some() => {
             Some(runtime.serve_status_with_tls(&at.to_string()).await?)
@@ -111,18 +118,18 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
         Exit::Signal(reason) => (reason.to_owned(), Ok(ExitCode::SUCCESS)),
         Exit::Stopped(status) => (status.to_string(), Err(status.into())),
     };
-    // What was acknowledged is on the disk: a shutdown that does not come to its end costs nothing.
+    // Acknowledged writes are durable, so an incomplete shutdown loses nothing.
     real_time::within(SHUTDOWN_TIMEOUT, service.shutdown()).await;
-    // Last, since it blocks if nothing reads a full pipe. The reader may also be gone.
+    // Print last, because this blocks on a full pipe. The reader may also have exited.
     let _ = writeln!(out, "ending: {reason}");
     result
 }
 
-/// Starts a member that answers clients on its port.
+/// Starts a member that serves client requests on its Raft port.
 async fn start(
     builder: RaftGroupBuilder,
 ) -> Result<RaftGroupService<AppHandle<Counter>>, StartError> {
-    // The port opens before there is a handle: the first requests wait for it.
+    // The port opens before the handle exists, so early requests wait for it.
     let handle = Arc::new(SetOnce::new());
     let started = Arc::clone(&handle);
     let builder = builder.on_request(counter::NAME, Access::Anyone, move |_, request| {
@@ -130,11 +137,11 @@ async fn start(
         async move { counter::handle_request(handle.wait().await, request).await }
     });
     let service = builder.start_app(Counter::default()).await?;
-    started.set(service.handle().clone()).expect("it is set only here");
+    started.set(service.handle().clone()).expect("the handle is set only once");
     Ok(service)
 }
 
-/// What the arguments say of a member.
+/// Returns a group builder configured from the arguments.
 pub fn builder(args: &ServerArgs, options: NodeOptions, runtime: &Runtime) -> RaftGroupBuilder {
     let builder = RaftGroupService::builder(args.group.clone(), args.me.clone())
         .runtime(runtime)
@@ -162,7 +169,7 @@ async fn wait_for_exit(
     end_with_stdin: bool,
 ) -> io::Result<Exit> {
     let (held, input_ended) = oneshot::channel::<()>();
-    // Without the thread the sender is kept here, and the channel never says anything.
+    // Without the thread, keep the sender alive so that the receiver never resolves.
     let _held = if end_with_stdin {
         watch_stdin(held)?;
         None
@@ -176,7 +183,7 @@ async fn wait_for_exit(
     }
 }
 
-/// Drops `held` when standard input ends. A thread, since reading cannot be given up.
+/// Drops `held` when stdin closes. Uses a thread, because the read cannot be canceled.
 fn watch_stdin(held: oneshot::Sender<()>) -> io::Result<()> {
     real_time::spawn_thread("stdin", move || {
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
@@ -184,5 +191,6 @@ fn watch_stdin(held: oneshot::Sender<()>) -> io::Result<()> {
     })
 }
 
-/// Longer than a node takes with the default `shutdown_timeout_ms`, and shorter than most supervisors wait.
+/// Longer than a shutdown with the default `shutdown_timeout_ms`, and shorter than the grace period
+/// of most supervisors.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);

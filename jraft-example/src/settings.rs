@@ -1,4 +1,5 @@
-//! What command lines say of nodes: their addresses, and their options in layers (defaults, a file, `--set key=value`).
+//! Command-line parsing of node addresses and options. Options are layered: defaults, then a file,
+//! then `--set key=value`.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -8,35 +9,42 @@ use jraft_core::members::{Configuration, ParseError};
 use jraft_core::option::OptionError;
 use jraft_core::{NodeOptions, PeerId};
 
-/// One node: host:port.
+/// Parses one `host:port`.
+///
+/// # Errors
+/// Returns an error if the address or its port is invalid.
 pub fn member(text: &str) -> Result<PeerId, ParseError> {
     text.parse().and_then(PeerId::validate_port)
 }
 
-/// Several nodes: host:port,host:port,host:port.
+/// Parses a comma-separated list of `host:port`.
+///
+/// # Errors
+/// Returns an error if an address or its port is invalid.
 pub fn members(text: &str) -> Result<Configuration, ParseError> {
     text.parse().and_then(Configuration::validate_ports)
 }
 
-/// The arguments that change options.
+/// Command-line arguments that set node options.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Settings {
-    /// Read options from a TOML file: names as in Java or in snake_case, flat or in tables raft and rpc
+    /// Read options from a TOML file. Names are camelCase (as in SOFAJRaft) or snake_case, at top
+    /// level or in the tables raft and rpc
     #[arg(long, value_name = "FILE.toml")]
     pub options: Option<PathBuf>,
-    /// Give one option a value; wins over the file, may be repeated
+    /// Set one option, overriding the file; may be repeated
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
 }
 
-/// Why options were not accepted.
+/// An error in the node options.
 #[derive(Debug)]
 pub enum SettingsError {
     /// The file cannot be read.
     Read(io::Error),
-    /// The file is no TOML, or an option in it is not accepted.
+    /// The file is not valid TOML or contains an invalid option.
     File(PathBuf, String),
-    /// An option is not accepted.
+    /// An option is invalid.
     Option(OptionError),
 }
 
@@ -59,21 +67,24 @@ impl From<OptionError> for SettingsError {
 }
 
 impl Settings {
-    /// `base` with the file and then the pairs on top, validated.
+    /// Applies the file and then the `--set` pairs to `base`, and validates the result.
+    ///
+    /// # Errors
+    /// Returns [`SettingsError`] if the file is unreadable or an option is invalid.
     pub fn apply_to(&self, base: NodeOptions) -> Result<NodeOptions, SettingsError> {
         let mut options = base;
         if let Some(path) = &self.options {
             merge_file(&mut options, path)?;
         }
         for pair in &self.set {
-            // What it warns of is in `NodeOptions::warnings` of the result, too.
+            // The returned warnings are also in `NodeOptions::warnings` of the result.
             options.set_pair(pair)?;
         }
         options.validate()?;
         Ok(options)
     }
 
-    /// The arguments that say the same on another command line.
+    /// Returns the equivalent arguments for a child process.
     pub fn to_arguments(&self) -> Vec<String> {
         let file = self.options.iter().map(|path| ["--options".into(), path.display().to_string()]);
         let pairs = self.set.iter().map(|pair| ["--set".into(), pair.clone()]);
@@ -89,7 +100,10 @@ fn merge_file(options: &mut NodeOptions, path: &Path) -> Result<(), SettingsErro
     Ok(())
 }
 
-/// Writes every option with its value, marks those that are not at their default, and repeats the warnings.
+/// Writes all options, marking non-default values with `*`, followed by any warnings.
+///
+/// # Errors
+/// Returns an error if writing to `out` fails.
 pub fn write_banner(options: &NodeOptions, out: &mut dyn Write) -> io::Result<()> {
     for row in options.rows() {
         if row.value == row.default {

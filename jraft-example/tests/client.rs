@@ -1,4 +1,4 @@
-//! The client against a group without sockets: which nodes it asks, what it repeats, how it ends.
+//! Tests the client's member selection, retries and exit status against a fake transport.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use jraft_example::cluster::verify;
 use jraft_example::counter::{NotAcked, Operation};
 use jraft_example::load::InDoubt;
 
-/// Runs `counter-client counter a:1,b:1,c:1 ARGUMENTS`: exit status, standard output, standard error.
+/// Runs `counter-client counter a:1,b:1,c:1 ARGUMENTS`. Returns the exit status, stdout and stderr.
 async fn run(fake: &Arc<Fake>, arguments: &[&str]) -> (u8, String, String) {
     let line = ["counter-client", "counter", PEERS].iter().chain(arguments);
     let args = ClientArgs::try_parse_from(line).unwrap();
@@ -26,7 +26,7 @@ fn rejection() -> Behavior {
 }
 
 fn doubt() -> Behavior {
-    Behavior::Fails(NotAcked::Unknown("the node has ended".to_owned()))
+    Behavior::Fails(NotAcked::Unknown("the node has shut down".to_owned()))
 }
 
 #[tokio::test(start_paused = true)]
@@ -45,7 +45,7 @@ async fn skips_unreachable_or_slow_node() {
         let mut client = fake.client(Duration::from_secs(10));
         assert_eq!(client.add(5).await, Ok(5), "{status}");
         assert_eq!(client.get().await, Ok(5), "{status}");
-        assert_eq!(fake.requests(), ["a:1", "b:1", "b:1"], "the one that answers is asked again");
+        assert_eq!(fake.requests(), ["a:1", "b:1", "b:1"], "sticks to the responsive node");
     }
 }
 
@@ -58,12 +58,13 @@ async fn add_is_rejected_without_a_leader() {
         assert!(err.contains("nothing was changed"), "{err}");
         assert!(
             err.ends_with(
-                "`jraft-admin counter a:1,b:1,c:1 why` says whether the group has a leader\n"
+                "run `jraft-admin counter a:1,b:1,c:1 why` to check whether the group has a \
+                 leader\n"
             ),
             "{err}"
         );
-        assert!(fake.requests().len() > 5, "it has tried until the time was over");
-        assert!(fake.requests().len() < 100, "and not without a pause");
+        assert!(fake.requests().len() > 5, "retries until the timeout");
+        assert!(fake.requests().len() < 100, "backs off between retries");
     }
 }
 
@@ -73,7 +74,7 @@ async fn add_without_response_has_unknown_outcome() {
         let fake = Fake::script(&[behavior]);
         let (status, out, err) = run(&fake, &["add", "5", "--timeout-ms", "500"]).await;
         assert_eq!((status, out.as_str()), (UNKNOWN, ""));
-        assert!(err.contains("perhaps applied"), "{err}");
+        assert!(err.contains("may have been applied"), "{err}");
         // A read changes nothing, so its outcome is never unknown.
         assert_eq!(run(&fake, &["get", "--timeout-ms", "500"]).await.0, REJECTED);
     }
@@ -93,7 +94,7 @@ async fn retries_lost_response_with_the_same_id() {
     let operations = fake.operations();
     assert_eq!(operations.len(), 5);
     assert!(operations.iter().all(|operation| *operation == operations[0]), "{operations:?}");
-    assert_eq!(run(&fake, &["add", "5"]).await.1, "10\n", "another one counts, too");
+    assert_eq!(run(&fake, &["add", "5"]).await.1, "10\n", "a new request is applied");
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,7 +110,7 @@ async fn overflow_is_rejected_without_retry() {
     assert_eq!(run(&fake, &["add", &max]).await.1, format!("{max}\n"));
     let (status, _, err) = run(&fake, &["add", "1"]).await;
     assert_eq!(status, REJECTED);
-    assert!(err.contains("do not fit") && !err.contains("jraft-admin"), "{err}");
+    assert!(err.contains("would overflow") && !err.contains("jraft-admin"), "{err}");
     assert_eq!((fake.value(), fake.requests().len()), (i64::MAX, 2));
 }
 
@@ -125,7 +126,7 @@ async fn load_prints_one_line_of_json() {
     let mut requests = 0;
     let fake = Fake::new(move |_| {
         requests += 1;
-        // Virtual time stands still while any task can run.
+        // Virtual time advances only while all tasks are idle.
         if requests % 100 == 0 { Behavior::Timeout } else { Behavior::Applied }
     });
     let load = ["load", "--concurrency", "3", "--seconds", "5", "--reads", "50"];
@@ -172,7 +173,7 @@ fn rejects_invalid_arguments() {
     }
 }
 
-/// Any mixture of fates: what was acknowledged is there once, and so is what was in doubt when it is repeated.
+/// Under random faults, acknowledged writes and retried in-doubt writes are applied exactly once.
 #[tokio::test(start_paused = true)]
 async fn applies_adds_exactly_once_under_random_faults() {
     let mut in_doubt = 0;

@@ -1,4 +1,4 @@
-//! The whole story, in short, and that no process is left behind, however they end.
+//! Runs a short demo, and checks that no process survives it, however it exits.
 #![cfg(target_os = "linux")]
 
 use std::path::Path;
@@ -30,29 +30,29 @@ async fn demo_kills_the_leader_and_loses_no_write() {
     let lines = stdout(&output);
     assert!(output.status.success(), "{lines}{}", stderr(&output));
     for part in [
-        "leads, ",
-        " handed leadership over to ",
-        "SIGKILL for 127.0.0.1:",
+        " elected leader ",
+        "leadership transferred from ",
+        "killing the leader 127.0.0.1:",
         "after the kill",
-        "nothing is missing",
-        "is back: ready after",
-        "then reading its log, ",
+        "linearizable read sees ",
+        "restarted: ready after",
+        "then replaying its log, ",
         "try next    cargo run",
-        ", a follower; its disk is lost, too",
+        " (SIGKILL) and discarding its data",
         " replaced 127.0.0.1:",
-        "the group has three living members again: 127.0.0.1:",
-        "fail-over ",
+        "all three members are up: 127.0.0.1:",
+        "failover    ",
         "fsyncs ",
-        "snapshots   up to entry ",
-        "SIGKILL for all three servers at once",
-        "on all three nodes, and again after all were killed",
-        "no acknowledged addition is missing, none was applied twice",
+        "snapshots   at index ",
+        "killing all three servers",
+        "on all three nodes, before and after the full restart",
+        "no acknowledged write was lost or applied twice",
     ] {
         assert!(lines.contains(part), "{part} is not in:\n{lines}");
     }
     assert_eq!(processes_of(folder.path()), 0);
 
-    // The counter goes on where it was, with the members of the end.
+    // A second run resumes with the previous value and the final membership.
     let counter = |lines: &str| -> i64 {
         let line = lines.lines().find_map(|line| line.split_once("counter     ")).unwrap().1;
         line.split(' ').next().unwrap().replace(',', "").parse().unwrap()
@@ -73,16 +73,16 @@ async fn interrupted_demo_leaves_no_process() {
         let mut child = start(CLUSTER, &[&["--data", data], &QUICK[..]].concat());
         let has_ended = |child: &mut Child| child.try_wait().unwrap().is_some();
         let complete = || processes_of(folder.path()) == 4 || has_ended(&mut child);
-        until("three servers and itself", complete).await;
+        until("the demo and three servers to start", complete).await;
         assert!(!has_ended(&mut child), "{name}: {}", stderr(&wait_for_exit(child).await));
         signal(name, &child).await;
         let output = wait_for_exit(child).await;
         assert_eq!(output.status.code(), status, "{name}: {}", stderr(&output));
-        until("all gone", || processes_of(folder.path()) == 0).await;
+        until("all processes to exit", || processes_of(folder.path()) == 0).await;
     }
 }
 
-/// The program, which makes its own folder in this one.
+/// Returns a demo command that creates its temporary directory in `folder`.
 fn within(folder: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(CLUSTER);
     command.args(arguments).args(QUICK).env("TMPDIR", folder);
@@ -95,7 +95,7 @@ fn within(folder: &Path, arguments: &[&str]) -> Command {
 async fn the_temporary_folder_is_removed() {
     let folder = tempfile::tempdir().unwrap();
     let child = within(folder.path(), &[]).spawn().unwrap();
-    until("three servers with data there", || processes_of(folder.path()) == 3).await;
+    until("three servers to start", || processes_of(folder.path()) == 3).await;
     signal("-INT", &child).await;
     let output = wait_for_exit(child).await;
     assert_eq!(output.status.code(), Some(130), "{}{}", stdout(&output), stderr(&output));

@@ -1,4 +1,4 @@
-//! What the files in `docs/deploy` start: there may be no containers here, but their commands run as processes.
+//! Tests the commands in `docs/deploy` by running them as local processes, without containers.
 #![cfg(target_os = "linux")]
 
 use std::fs;
@@ -19,7 +19,7 @@ use tokio::process::Child;
 
 use crate::support::processes::{self, CLIENT, SERVER, run, stderr};
 
-/// The documents of a file.
+/// Parses the YAML documents of a file.
 fn read(file: &str) -> Vec<Value> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/deploy");
     let text = fs::read_to_string(folder.join(file)).unwrap();
@@ -28,10 +28,10 @@ fn read(file: &str) -> Vec<Value> {
 }
 
 fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("{value} is no text"))
+    value.as_str().unwrap_or_else(|| panic!("expected a string, got {value}"))
 }
 
-/// A pod of the manifest, with addresses of this machine instead of names.
+/// A pod of the manifest, with local addresses in place of host names.
 struct Pod {
     me: String,
     status: String,
@@ -57,7 +57,7 @@ impl Pod {
         Self { me: me.to_owned(), status, _process: process }
     }
 
-    /// What a probe of the manifest gets: nothing without a connection.
+    /// Returns the HTTP status of a probe, or `None` if the request fails.
     async fn probe(&self, probe: &Value) -> Option<u16> {
         let mut stream = TcpStream::connect(&self.status).await.ok()?;
         let path = text(&probe["httpGet"]["path"]);
@@ -75,7 +75,7 @@ impl Pod {
             }
             real_time::sleep(Duration::from_millis(50)).await;
         }
-        panic!("{} does not answer {probe} with {status} after a minute", self.me);
+        panic!("{} did not respond to {probe} with {status} within a minute", self.me);
     }
 }
 
@@ -118,7 +118,7 @@ async fn pods_bootstrap_and_a_later_pod_waits_to_be_added() {
     fourth.until(ready, 200).await;
 }
 
-/// The patch for TLS begins the first of three rounds. `README.md` tells what `PLAIN` is in the others.
+/// The TLS patch starts the first of three rounds. `README.md` gives `PLAIN` for the others.
 #[tokio::test]
 #[ignore = "takes some seconds"]
 async fn pods_enable_tls_in_three_rounds() {
@@ -150,7 +150,7 @@ fn compose_file_commands_parse() {
         let args = ServerArgs::try_parse_from(command).unwrap();
         assert_eq!(args.me.to_string(), format!("{name}:8081"));
         assert!(args.peers.contains(&args.me) && args.status.is_some(), "{args:?}");
-        // Docker takes `c:/data` for a path of Windows.
+        // Docker interprets `c:/data` as a Windows path.
         let (volume, _) = text(&services[name]["volumes"][0]).split_once(':').unwrap();
         assert!(volume.len() > 1, "the name of the volume {volume:?} is too short");
     }

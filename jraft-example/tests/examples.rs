@@ -1,4 +1,4 @@
-//! The examples: the shortest one has few lines and survives the loss of a process, the others do what they say.
+//! Runs the examples as processes, and checks the line limits of the shortest ones.
 #![cfg(target_os = "linux")]
 
 use std::path::{Path, PathBuf};
@@ -22,23 +22,24 @@ fn a_durable_counter_takes_at_most_35_lines() {
     assert!(source.lines().all(|line| line.len() <= 100));
 }
 
-/// The path of an example. `cargo test` builds the examples, but not if it is given the name of a test: then an old program could pass.
+/// Returns the path of an example binary, and fails if it is stale. `cargo test` does not rebuild
+/// examples when it is given a test name.
 fn example(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_BIN_EXE_counter-server")).with_file_name("examples");
     let program = folder.join(name);
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("examples/{name}.rs"));
     let changed = |path: &Path| std::fs::metadata(path).and_then(|file| file.modified()).ok();
     let is_new = changed(&program) >= changed(&source);
-    assert!(is_new, "{name} is old: run `cargo build -p jraft-example --examples` first");
+    assert!(is_new, "{name} is stale: run `cargo build -p jraft-example --examples` first");
     program
 }
 
-/// A member that answers what is typed.
+/// A member process that is driven through stdin and stdout.
 struct Terminal {
     child: Child,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
-    /// The terms for which it has printed that it leads.
+    /// The terms in which it has reported being leader.
     terms_led: Vec<u64>,
 }
 
@@ -63,7 +64,7 @@ impl Terminal {
     async fn total(&mut self, command: &str) -> i64 {
         let mut errors = Vec::new();
         while errors.len() < 100 {
-            let response = self.request(command).await.expect("the member runs");
+            let response = self.request(command).await.expect("the member exited");
             match response.parse() {
                 Ok(total) => return total,
                 Err(_) => errors.push(response),
@@ -76,7 +77,7 @@ impl Terminal {
     /// Adds `number` exactly once, and checks that the member prints `total`.
     async fn add(&mut self, number: i64, total: i64) {
         for _ in 0..10 {
-            let response = self.request(&number.to_string()).await.expect("the member runs");
+            let response = self.request(&number.to_string()).await.expect("the member exited");
             if let Ok(printed) = response.parse::<i64>() {
                 return assert_eq!(printed, total);
             }
@@ -107,22 +108,22 @@ impl Terminal {
         self.input.write_all(format!("{line}\n").as_bytes()).await.unwrap();
     }
 
-    /// The next line that the program prints; `None` if it has ended.
+    /// Returns the next output line, or `None` if the process has exited.
     async fn line(&mut self) -> Option<String> {
         let line = real_time::within(Duration::from_secs(20), self.output.next_line()).await;
-        line.expect("a line in time").unwrap()
+        line.expect("timed out waiting for output").unwrap()
     }
 
-    /// Ends the input, and so the program.
+    /// Closes stdin and waits for a successful exit.
     async fn end(self) {
         let Self { mut child, input, .. } = self;
         drop(input);
         let ended = real_time::within(Duration::from_secs(20), child.wait()).await;
-        assert!(ended.expect("it ends with its input").unwrap().success());
+        assert!(ended.expect("no exit after stdin closed").unwrap().success());
     }
 }
 
-/// The addresses of three members.
+/// Returns three free addresses.
 fn three() -> Vec<String> {
     free_ports(3).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
@@ -140,7 +141,7 @@ async fn counter_survives_loss_of_one_process() {
     apps[0].add(5, 5).await;
     apps[1].add(10, 15).await;
     assert_eq!(apps[2].total("get").await, 15);
-    let response = apps[2].request("five").await.expect("a mistake does not end a member");
+    let response = apps[2].request("five").await.expect("invalid input stopped the member");
     assert_eq!(response, "invalid digit found in string");
 
     apps[0].child.kill().await.unwrap();
@@ -155,7 +156,7 @@ async fn counter_survives_loss_of_one_process() {
     }
 }
 
-/// A member of a group with an HTTP API, and the address of that.
+/// A member process and the address of its HTTP API.
 struct Store(Child, String);
 
 impl Store {
@@ -170,13 +171,13 @@ impl Store {
         Self(child, http)
     }
 
-    /// Repeats a request, such as `GET /status`, until it is answered. Answers the status and the body.
+    /// Retries a request, such as `GET /status`, until it completes. Returns the status and body.
     async fn send(&self, request: &str, body: &str) -> (u16, String) {
         self.send_with_headers("", request, body).await
     }
 
-    /// The same with further lines in the head. All requests of these tests are idempotent, so
-    /// they are also repeated after an unknown outcome (504).
+    /// Sends a request with the extra header lines `more`. All requests of these tests are
+    /// idempotent, so they are also retried after an unknown outcome (504).
     async fn send_with_headers(&self, more: &str, request: &str, body: &str) -> (u16, String) {
         for _ in 0..200 {
             match self.try_send(more, request, body).await {
@@ -187,7 +188,7 @@ impl Store {
                 _ => real_time::sleep(Duration::from_millis(100)).await,
             }
         }
-        panic!("no answer to {request} after twenty seconds");
+        panic!("no response to {request} within 20 seconds");
     }
 
     async fn try_send(&self, more: &str, request: &str, body: &str) -> std::io::Result<String> {
@@ -228,7 +229,7 @@ async fn kv_serves_on_every_member_and_recovers_from_snapshots() {
         assert_eq!(std::fs::read_dir(saved).unwrap().count(), 1, "it starts from a snapshot");
     }
     let mut stores: Vec<Store> = peers.iter().map(start).collect();
-    // The process is killed when it is dropped. Two of three go on.
+    // Dropping kills the process. The other two still form a quorum.
     drop(stores.pop());
     for store in &stores {
         assert_eq!(store.send("GET /kv/a", "").await, missing);
@@ -249,13 +250,13 @@ async fn locks_expire_and_retries_are_idempotent() {
     assert!(alice.0 == 200 && alice.1.starts_with("token "), "{alice:?}");
     assert_eq!(stores[1].send("DELETE /locks/printer/alice", "").await.0, 200);
     assert_eq!(stores[1].send("PUT /locks/printer/bob/600", "").await.0, 200);
-    // The answer to alice was lost, she thinks. She has not got the lock again by asking again.
+    // A retry returns the original response and does not acquire the lock again.
     assert_eq!(stores[2].send_with_headers(key, "PUT /locks/printer/alice/600", "").await, alice);
     let taken = stores[2].send("PUT /locks/printer/carol/600", "").await;
-    assert_eq!(taken, (409, "bob has it\n".to_owned()));
+    assert_eq!(taken, (409, "held by bob\n".to_owned()));
     assert_eq!(stores[1].send("PUT /locks/printer/bob/1", "").await.0, 200, "bob shortens it");
 
-    // Nobody asks for anything but the end. A member dies meanwhile.
+    // The lock expires without further commands, even if a member crashes meanwhile.
     drop(stores.remove(0));
     assert_eq!(stores[0].send("GET /free/printer", "").await, (200, "free\n".to_owned()));
     let carol = stores[1].send("PUT /locks/printer/carol/600", "").await;
@@ -279,7 +280,7 @@ async fn a_watch_survives_a_snapshot_and_reports_the_change() {
     assert_eq!(real_time::within(pause, &mut watch).await, None);
     assert_eq!(store.send("POST /snapshot", "").await.0, 200);
     assert_eq!(store.send("PUT /kv/b", "other").await.0, 200);
-    // Nothing shows when the server has begun to watch. It reports the first change after that.
+    // The test cannot observe when the watch starts, so write until it reports a change.
     for round in 0..300 {
         assert_eq!(store.send("PUT /kv/a", &format!("new {round}")).await.0, 200);
         if let Some((status, value)) = real_time::within(pause, &mut watch).await {
@@ -304,16 +305,16 @@ async fn kv_prints_readable_error_when_node_fails() {
     assert!(lines.next_line().await.unwrap().unwrap().starts_with("open at"));
     std::fs::rename(&data, folder.path().join("gone")).unwrap();
     let output = real_time::within(Duration::from_secs(30), store.wait_with_output()).await;
-    let output = output.expect("it ends").unwrap();
+    let output = output.expect("timed out waiting for exit").unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(1) && stderr.ends_with(" (EIO)\n"), "{stderr}");
     assert!(!stderr.contains("Status {") && !stderr.contains('"'), "{stderr}");
 }
 
-/// Runs an example to its end, and answers what it prints.
+/// Runs an example to completion and returns its stdout.
 async fn printed(name: &str, arguments: &[&str]) -> String {
     let output = Command::new(example(name)).args(arguments).stdin(Stdio::null()).output();
-    let output = real_time::within(Duration::from_secs(30), output).await.expect("it ends");
+    let output = real_time::within(Duration::from_secs(30), output).await.expect("timed out");
     let output = output.unwrap();
     assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
@@ -350,7 +351,7 @@ async fn java_member_forwards_to_the_leader() {
     }
     terms.sort_unstable();
     let one_per_term = terms.windows(2).all(|two| two[0] < two[1]);
-    assert!(!terms.is_empty() && one_per_term, "one of them leads, and says so: {terms:?}");
+    assert!(!terms.is_empty() && one_per_term, "expected one leader per term: {terms:?}");
     let mistake = members[0].request("five").await;
     assert_eq!(mistake.as_deref(), Some("invalid digit found in string"));
     members.remove(0).end().await;
@@ -372,26 +373,26 @@ async fn outbox_resumes_on_the_next_leader() {
         let line = others.await.and_then(|line| line.unwrap());
         assert_ne!(line.as_deref(), Some(mail), "member {at} does not lead");
     }
-    // The process is killed when it is dropped.
+    // Dropping kills the process.
     drop(members.remove(leader));
     sender_of(&mut members, "milk", "mail 2: thank you for ordering milk").await;
 }
 
-/// Orders something at the first member, and waits until one of them sends this mail.
+/// Places an order on the first member. Returns the index of the member that sends `mail`.
 async fn sender_of(members: &mut [Terminal], goods: &str, mail: &str) -> usize {
     members[0].write(goods).await;
     for _ in 0..1000 {
         for (at, member) in members.iter_mut().enumerate() {
             let line = real_time::within(Duration::from_millis(20), member.output.next_line());
-            match line.await.map(|line| line.unwrap().expect("a member does not end")) {
+            match line.await.map(|line| line.unwrap().expect("the member exited")) {
                 Some(line) if line == mail => return at,
-                // As long as there is no leader.
+                // Orders are rejected while there is no leader.
                 Some(line) if line.starts_with("rejected: ") => member.write(goods).await,
                 _ => {}
             }
         }
     }
-    panic!("nobody sends {mail:?}");
+    panic!("no member sent {mail:?}");
 }
 
 #[tokio::test]
@@ -405,7 +406,7 @@ async fn groups_share_a_port_and_each_keeps_its_accounts() {
         let name = line.split(' ').next().unwrap();
         assert!(response.starts_with(&format!("{name} has {balance} in accounts")), "{response}");
     }
-    assert_eq!(member.request("alice").await.as_deref(), Some("NAME NUMBER, please"));
+    assert_eq!(member.request("alice").await.as_deref(), Some("usage: NAME NUMBER"));
     member.end().await;
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 4, "a folder for each group");
 }

@@ -1,4 +1,4 @@
-//! The programs as processes: exit statuses, output, what they say about mistakes.
+//! Tests the exit status, output and error messages of the binaries.
 #![cfg(target_os = "linux")]
 
 use std::os::fd::OwnedFd;
@@ -15,7 +15,8 @@ use jraft_example::real_time;
 use jraft_example::settings::Settings;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-/// Three servers with quick elections and further options, in a folder of their own.
+/// Starts three servers with short election timeouts and the given options. Also returns the index
+/// of the leader.
 async fn three(runtime: &Runtime, options: &[&str]) -> (Cluster, usize) {
     let quick =
         ["election_timeout_ms=300", "max_election_delay_ms=200", "wal_segment_bytes=1048576"];
@@ -27,7 +28,7 @@ async fn three(runtime: &Runtime, options: &[&str]) -> (Cluster, usize) {
     (cluster, leader_of(&states).unwrap())
 }
 
-/// Waits until the states of the servers are as wanted.
+/// Polls the servers until their states satisfy `wanted`.
 async fn states(
     cluster: &mut Cluster,
     description: &str,
@@ -40,7 +41,7 @@ async fn states(
         }
         real_time::sleep(Duration::from_millis(50)).await;
     }
-    panic!("not {description} after twenty seconds");
+    panic!("timed out waiting for state: {description}");
 }
 
 fn peers(cluster: &Cluster) -> String {
@@ -143,7 +144,7 @@ async fn three_servers_serve_all_client_commands() {
         assert_eq!(client(&["--to", member, "get", "--local"]).await.1, "-1\n");
         assert_eq!(client(&["--to", member, "add", "-1"]).await.1, "-2\n");
     }
-    // Repeated at another member, an addition counts once.
+    // A retry on another member is not applied again.
     let id = new_request_id();
     for member in 0..3 {
         let mut client = cluster.client(Duration::from_secs(20)).starting_at(member);
@@ -152,7 +153,7 @@ async fn three_servers_serve_all_client_commands() {
 
     let other = run(CLIENT, &["other", &peers, "get"]).await;
     assert_eq!(other.status.code(), Some(1));
-    assert!(stderr(&other).contains("of group counter, not other"), "{}", stderr(&other));
+    assert!(stderr(&other).contains("to group counter, not other"), "{}", stderr(&other));
 
     // An election can take the whole second.
     let (mut total, mut reads) = (0, 0);
@@ -181,7 +182,7 @@ async fn three_servers_serve_all_client_commands() {
     cluster.stop().await.unwrap();
 }
 
-/// What was added is a part of each snapshot, and so are the names of the additions: a repeated one does not count again.
+/// Snapshots contain the value and the dedup table, so retries stay idempotent after a restore.
 #[tokio::test]
 #[ignore = "takes some seconds"]
 async fn servers_recover_from_local_and_installed_snapshots() {
@@ -192,7 +193,7 @@ async fn servers_recover_from_local_and_installed_snapshots() {
     let [first, second, third] = [(); 3].map(|()| new_request_id());
     assert_eq!(client.add_once(first, 5).await, Ok(5));
 
-    // The follower that is killed has a log that ends before the snapshot of the others.
+    // The killed follower's log will end before the other members' snapshots.
     let victim = (leader + 1) % 3;
     cluster.kill(victim).await.unwrap();
     assert_eq!(client.add_once(second, 10).await, Ok(15));
@@ -224,7 +225,7 @@ async fn server_prints_options_and_exits_on_eof() {
     let [data, file] = [folder.path().join("data"), file].map(|path| path.display().to_string());
     let port = free_ports(1).unwrap()[0];
     let me = format!("127.0.0.1:{port}");
-    // Its input is empty, hence it ends at once.
+    // Its stdin is empty, so it exits immediately.
     let set = "step_down_when_vote_timedout=false";
     let arguments =
         [&data, "counter", &me, &me, "--options", &file, "--set", set, "--end-with-stdin"];
@@ -253,7 +254,8 @@ async fn sigterm_shuts_server_down_gracefully() {
     assert!(!listens());
 }
 
-/// Each write becomes a message of its own here. Reads them until all of these words have come, in any order.
+/// Reads until all `words` have appeared, in any order. Each write arrives as one datagram, and
+/// must end with a newline.
 fn lines_until(words: &[&str], written: &UnixDatagram) {
     let mut missing = words.to_vec();
     let mut piece = vec![0; 1 << 16];
@@ -264,7 +266,7 @@ fn lines_until(words: &[&str], written: &UnixDatagram) {
             length => length.expect("another line"),
         };
         let text = str::from_utf8(&piece[..length]).unwrap();
-        assert!(text.ends_with('\n'), "a line in pieces: {text:?}");
+        assert!(text.ends_with('\n'), "partial line: {text:?}");
         missing.retain(|words| !text.contains(words));
     }
 }

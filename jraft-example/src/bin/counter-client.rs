@@ -1,4 +1,4 @@
-//! `counter-client`: reads the counter, and adds to it (`CounterClient`).
+//! `counter-client`: reads and increments the counter. Corresponds to SOFAJRaft's `CounterClient`.
 
 use std::io;
 use std::process::ExitCode;
@@ -24,8 +24,8 @@ async fn main() -> ExitCode {
     match commands::run(args, transport, &mut out, &mut err).await {
         Ok(status) => ExitCode::from(status),
         Err(error) => {
-            // It was done, and the result cannot be shown.
-            print_error(format_args!("cannot print: {error}"));
+            // The request may have succeeded, but its result could not be printed.
+            print_error(format_args!("failed to write output: {error}"));
             ExitCode::from(commands::UNKNOWN)
         }
     }

@@ -1,4 +1,4 @@
-//! `counter-server`: one node of the counter (`CounterServer`).
+//! `counter-server`: runs one counter node. Corresponds to SOFAJRaft's `CounterServer`.
 
 use std::process::ExitCode;
 

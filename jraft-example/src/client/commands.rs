@@ -1,4 +1,4 @@
-//! What `counter-client` does, apart from making a runtime: its arguments, its output, its exit status.
+//! Arguments, output and exit status of `counter-client`.
 
 use std::io::{self, Write};
 use std::pin::pin;
@@ -18,93 +18,96 @@ use crate::load::{Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
 use crate::settings::{member, members};
 
-/// Acknowledged.
+/// Exit status: the request was acknowledged.
 pub const ACKED: u8 = 0;
-/// Refused for certain: nothing was changed.
+/// Exit status: the request was rejected and had no effect.
 pub const REJECTED: u8 = 1;
-/// The command line is wrong.
+/// Exit status: the command line is invalid.
 pub const USAGE: u8 = 2;
-/// The outcome is unknown: perhaps it was applied.
+/// Exit status: the request may or may not have been applied.
 pub const UNKNOWN: u8 = 3;
 
-/// Reads the counter, and adds to it
+/// Read and increment a replicated counter
 #[derive(Parser, Debug)]
 #[command(name = "counter-client", version, after_help = EXAMPLES)]
 pub struct ClientArgs {
-    /// The name of the group
+    /// Group name
     pub group: GroupId,
-    /// The nodes of the group, or some of them: host:port,host:port,host:port
+    /// Some or all nodes of the group: host:port,host:port,host:port
     #[arg(value_parser = members)]
     pub peers: Configuration,
-    /// What to do
+    /// The subcommand.
     #[command(subcommand)]
     pub action: Action,
-    /// Ask only this node
+    /// Send requests only to this node
     #[arg(long, global = true, value_name = "PEER", value_parser = member)]
     pub to: Option<PeerId>,
-    /// How long to repeat a request until a node answers, in milliseconds
+    /// Total time to retry a request, in milliseconds
     #[arg(long, global = true, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     pub timeout_ms: u64,
-    /// The certificates of the client.
+    /// TLS arguments.
     #[command(flatten)]
     pub certificates: Certificates,
 }
 
-/// What to do.
+/// A subcommand of `counter-client`.
 #[derive(Subcommand, Debug)]
 pub enum Action {
-    /// Print the value; linearizable, from any node
+    /// Print the value (a linearizable read, served by any node)
     Get {
-        /// Print what the first node of the list has applied, or that of --to: at once, and perhaps stale
+        /// Read the local, possibly stale value of the first listed node, or of --to
         #[arg(long)]
         local: bool,
     },
-    /// Add, and print the value afterwards
+    /// Add to the counter and print the new value
     Add {
-        /// How much; may be negative
+        /// Amount to add; may be negative
         #[arg(allow_negative_numbers = true)]
         delta: i64,
     },
-    /// Add 1 from many clients at once, and print one line of JSON
+    /// Generate load from concurrent clients and print one line of JSON
     Load(LoadArgs),
     /// Print the state of all nodes until interrupted
     Watch {
-        /// How often, in milliseconds
+        /// Polling interval, in milliseconds
         #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(10..))]
         every_ms: u64,
     },
 }
 
-/// How much load.
+/// Arguments of the `load` subcommand.
 #[derive(Args, Clone, Debug)]
 pub struct LoadArgs {
-    /// How many clients, each of which adds one number at a time
+    /// Number of clients, each with one request in flight
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub concurrency: u16,
-    /// For how long
+    /// Duration, in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub seconds: u64,
-    /// So many of 100 operations are linearizable reads
+    /// Percentage of operations that are linearizable reads
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub reads: u8,
 }
 
 const EXAMPLES: &str = "\
 Exit status:
-  0  acknowledged; `watch`: a node answered in the last round
-  1  refused for certain: nothing was changed; `watch`: no node answered
-  2  the command line is wrong
-  3  outcome unknown: perhaps it was applied
+  0  acknowledged; `watch`: a node responded to the last poll
+  1  rejected: nothing was changed; `watch`: no node responded
+  2  invalid command line
+  3  outcome unknown: the request may have been applied
 
 Examples, for the three nodes of `counter-server --help`:
   counter-client counter 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 add 5
   counter-client counter 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 get
   counter-client counter 127.0.0.1:8081 --to 127.0.0.1:8081 get    (only that node)
   counter-client counter 127.0.0.1:8081,127.0.0.1:8082 load --concurrency 64 --seconds 10
-  counter-client counter 127.0.0.1:8081,127.0.0.1:8082 load --reads 90                    (9 reads for each addition)
+  counter-client counter 127.0.0.1:8081,127.0.0.1:8082 load --reads 90                    (9 reads per write)
   counter-client counter 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 watch";
 
-/// Does it. Results go to `out`, explanations to `err`; the answer is the exit status.
+/// Runs the command and returns its exit status. Results go to `out`, diagnostics to `err`.
+///
+/// # Errors
+/// Returns an error if writing the output or installing a signal handler fails.
 pub async fn run(
     args: ClientArgs,
     transport: Arc<dyn Transport>,
@@ -115,7 +118,7 @@ pub async fn run(
     let timeout = Duration::from_millis(args.timeout_ms);
     let help = Help {
         text: format!(
-            "`jraft-admin {} {peers} why` says whether the group has a leader",
+            "run `jraft-admin {} {peers} why` to check whether the group has a leader",
             args.group
         ),
         due: real_time::now() + timeout / 2,
@@ -139,7 +142,7 @@ pub async fn run(
     }
 }
 
-/// What to do if nobody acknowledges a request for long.
+/// A hint that is printed if a request fails after `due`.
 struct Help {
     text: String,
     due: Instant,
@@ -157,11 +160,11 @@ fn print(
             return Ok(ACKED);
         }
         Err(NotAcked::Rejected(reason)) => {
-            writeln!(err, "refused, nothing was changed: {reason}")?;
+            writeln!(err, "rejected, nothing was changed: {reason}")?;
             REJECTED
         }
         Err(NotAcked::Unknown(reason)) => {
-            writeln!(err, "outcome unknown, perhaps applied: {reason}")?;
+            writeln!(err, "outcome unknown, may have been applied: {reason}")?;
             UNKNOWN
         }
     };
@@ -171,26 +174,26 @@ fn print(
     Ok(status)
 }
 
-/// The line that `load` prints.
+/// The JSON output of `load`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct LoadLine {
-    /// Additions that were acknowledged.
+    /// Acknowledged writes.
     pub acked: u64,
-    /// Additions that may have been applied.
+    /// Writes with an unknown outcome.
     pub unknown: u64,
-    /// Additions that certainly were not.
+    /// Rejected writes and failed reads.
     pub failed: u64,
-    /// Acknowledged additions per second.
+    /// Acknowledged writes per second.
     pub ops_per_s: u64,
-    /// Half of them took no longer than this, in microseconds.
+    /// Median write latency, in microseconds.
     pub p50_us: u64,
-    /// 99 of 100 took no longer than this, in microseconds.
+    /// p99 write latency, in microseconds.
     pub p99_us: u64,
-    /// The longest time without any acknowledgement, in milliseconds: how long the group stood still.
+    /// Longest interval without an acknowledged write, in milliseconds.
     pub longest_gap_ms: u64,
-    /// Reads that were answered, per second.
+    /// Successful reads per second.
     pub reads_per_s: u64,
-    /// Half of them took no longer than this, in microseconds.
+    /// Median read latency, in microseconds.
     pub read_p50_us: u64,
 }
 
@@ -227,8 +230,8 @@ async fn run_load(clients: Vec<CounterClient>, duration: Duration, reads: u8) ->
     }
 }
 
-/// Prints the state of all members again and again. Ends when `out` is closed, or by a signal: the exit status says whether a
-/// member answered in the last round.
+/// Prints the state of all members periodically, until `out` is closed or a signal arrives. The
+/// exit status indicates whether any member responded to the last poll.
 async fn watch(
     client: &CounterClient,
     every: Duration,
@@ -255,7 +258,7 @@ async fn watch(
     }
 }
 
-/// The states of all members in one line, and whether any of them has answered.
+/// Returns the states of all members as one line, and whether any member responded.
 async fn states(client: &CounterClient) -> (String, bool) {
     let mut line = String::new();
     let mut is_found = false;
@@ -268,7 +271,7 @@ async fn states(client: &CounterClient) -> (String, bool) {
     (line, is_found)
 }
 
-/// The state of a node in a few words.
+/// Formats the state of a node for `watch`.
 pub fn format_stats(stats: &Stats) -> String {
     let Stats { role, term, applied, committed, snapshot, value, fsyncs, .. } = stats;
     format!(

@@ -1,4 +1,6 @@
-//! The client library of the counter (`CounterClient`). Any member answers; if one does not, the next one is asked the same again.
+//! The counter's client library. Corresponds to SOFAJRaft's `CounterClient`.
+//!
+//! Any member can serve a request. If one fails, the client retries on the next.
 
 pub mod commands;
 mod transport;
@@ -17,18 +19,21 @@ use crate::real_time;
 
 pub use transport::Transport;
 
-/// One client of the group, which sends one request at a time. For parallel requests make several clients.
+/// A client with one request in flight. Use several clients for concurrent requests.
 pub struct CounterClient {
     transport: Arc<dyn Transport>,
     group: GroupId,
     members: Vec<Endpoint>,
-    /// The member that is asked next: the one that answered last.
+    /// Index of the member to try next. Unchanged while that member responds successfully.
     next: usize,
     timeout: Duration,
 }
 
 impl CounterClient {
-    /// A client of `group` that repeats each request until `limit` has passed.
+    /// Creates a client for `group` that retries each request for up to `timeout`.
+    ///
+    /// # Panics
+    /// Panics if `peers` is empty.
     pub fn new(
         transport: Arc<dyn Transport>,
         group: GroupId,
@@ -37,60 +42,63 @@ impl CounterClient {
     ) -> Self {
         let peers = peers.peers().iter().chain(peers.learners());
         let members: Vec<Endpoint> = peers.map(|peer| peer.endpoint().clone()).collect();
-        assert!(!members.is_empty(), "somebody must answer");
+        assert!(!members.is_empty(), "peers must not be empty");
         Self { transport, group, members, next: 0, timeout }
     }
 
-    /// Begins with another member. Clients that begin with different ones share the work among them.
+    /// Sets the index of the first member to contact, to spread clients across members.
     pub fn starting_at(mut self, member: usize) -> Self {
         self.next = member % self.members.len();
         self
     }
 
-    /// The members of the group, as the client was told.
+    /// Returns the members that the client was created with.
     pub fn members(&self) -> &[Endpoint] {
         &self.members
     }
 
-    /// The value: at least as new as any that was acknowledged to any client before the call.
+    /// Returns the value, using a linearizable read.
     ///
     /// # Errors
-    /// Only [`NotAcked::Rejected`]: a read changes nothing.
+    /// Returns [`NotAcked::Rejected`] on any failure, because a read has no effect.
     pub async fn get(&mut self) -> Result<i64, NotAcked> {
         self.send(Operation::Get).await.map_err(|error| match error {
             NotAcked::Rejected(reason) | NotAcked::Unknown(reason) => NotAcked::Rejected(reason),
         })
     }
 
-    /// What the next member has applied: at once, and perhaps stale.
+    /// Returns the local, possibly stale value of the current member. Does not retry.
     ///
     /// # Errors
-    /// As [`Self::get`], but it is asked once.
+    /// Returns [`NotAcked`] if the member is unreachable or rejects the request.
     pub async fn get_local(&self) -> Result<i64, NotAcked> {
         self.stats(&self.members[self.next]).await.map(|stats| stats.value)
     }
 
-    /// Adds `delta`, once, however often it has to be sent. Answers the value afterwards.
+    /// Adds `delta` and returns the new value. Retries are idempotent.
     ///
     /// # Errors
-    /// See [`NotAcked`].
+    /// Returns [`NotAcked::Rejected`] if the counter was not changed, and [`NotAcked::Unknown`] if
+    /// it may have been.
     pub async fn add(&mut self, delta: i64) -> Result<i64, NotAcked> {
         self.add_once(new_request_id(), delta).await
     }
 
-    /// The same for an addition that this client or another one may have sent before, under this id.
+    /// Adds `delta` at most once per `id`, across all clients, and returns the resulting value.
     ///
     /// # Errors
-    /// See [`NotAcked`].
+    /// Returns [`NotAcked::Rejected`] if this call did not change the counter, and
+    /// [`NotAcked::Unknown`] if it may have.
     pub async fn add_once(&mut self, id: RequestId, delta: i64) -> Result<i64, NotAcked> {
         let value: Option<i64> = self.send(Operation::Add { id, delta }).await?;
-        value.ok_or_else(|| NotAcked::Rejected(format!("the counter and {delta} do not fit")))
+        value
+            .ok_or_else(|| NotAcked::Rejected(format!("adding {delta} would overflow the counter")))
     }
 
-    /// The state of the member at `at`, as it sees itself.
+    /// Returns the local state of the member at `at`. Does not retry.
     ///
     /// # Errors
-    /// See [`NotAcked`].
+    /// Returns [`NotAcked`] if the member is unreachable or rejects the request.
     pub async fn stats(&self, at: &Endpoint) -> Result<Stats, NotAcked> {
         let timeout = self.timeout.min(ATTEMPT_TIMEOUT);
         read(self.transport.invoke(at.clone(), self.request(Operation::Stats), timeout).await)
@@ -101,7 +109,7 @@ impl CounterClient {
         UserMessage::new(NAME, json!(request).to_string())
     }
 
-    /// Asks one member after the other until one answers or the time is over.
+    /// Tries the members in turn until one succeeds, the request is invalid, or time runs out.
     async fn send<T: DeserializeOwned>(&mut self, operation: Operation) -> Result<T, NotAcked> {
         let request = self.request(operation);
         let deadline = real_time::now() + self.timeout;
@@ -121,7 +129,7 @@ impl CounterClient {
                 doubt = Some(error.clone());
             }
             if is_wrong || real_time::now() + pause >= deadline {
-                // The refusal of a later attempt says nothing about an earlier one.
+                // An earlier attempt may have been applied even if a later one was rejected.
                 return Err(doubt.unwrap_or(error));
             }
             self.next = (self.next + 1) % self.members.len();
@@ -137,16 +145,19 @@ impl std::fmt::Debug for CounterClient {
     }
 }
 
-/// A name for an addition.
+/// Generates a request ID.
+///
+/// # Panics
+/// Never in practice: the conversion accepts every version 7 UUID.
 pub fn new_request_id() -> RequestId {
-    uuid::Uuid::now_v7().as_u128().try_into().expect("it is of version 7")
+    uuid::Uuid::now_v7().as_u128().try_into().expect("a UUIDv7 is a valid request ID")
 }
 
-/// What one attempt has brought.
+/// Decodes the result of one attempt, and classifies errors as rejected or unknown.
 fn read<T: DeserializeOwned>(reply: Result<UserMessage, RpcError>) -> Result<T, NotAcked> {
     match reply {
         Ok(reply) => serde_json::from_slice(&reply.body)
-            .unwrap_or_else(|error| Err(NotAcked::Unknown(format!("no answer: {error}")))),
+            .unwrap_or_else(|error| Err(NotAcked::Unknown(format!("invalid response: {error}")))),
         Err(RpcError::Remote(reason))
             if reason.is(RaftError::EINVAL) || reason.is(RaftError::ENOENT) =>
         {
@@ -157,7 +168,7 @@ fn read<T: DeserializeOwned>(reply: Result<UserMessage, RpcError>) -> Result<T, 
     }
 }
 
-/// How long one member may take before the next one is asked: longer than a disk that is merely slow.
+/// Timeout for one attempt. Long enough to tolerate a slow disk.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(50);

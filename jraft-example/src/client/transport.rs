@@ -1,4 +1,4 @@
-//! What the client needs of a network: one call. The tests have one without sockets.
+//! The client's network interface. Tests implement it without sockets.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::{RpcError, UserClient, UserMessage};
 
-/// Sends one request and waits for its answer.
+/// A request-response transport.
 pub trait Transport: Send + Sync + 'static {
-    /// Asks `to`, and waits for at most `limit`.
+    /// Sends `request` to `to` and waits up to `timeout` for the response.
     fn invoke(
         &self,
         to: Endpoint,

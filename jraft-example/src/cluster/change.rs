@@ -1,4 +1,4 @@
-//! Servers that come and go, and the changes of the group's members that belong to it.
+//! Adding, removing and replacing servers, and the corresponding membership changes.
 
 use std::io;
 use std::time::Duration;
@@ -11,31 +11,36 @@ use super::{Cluster, SERVERS, members};
 use crate::real_time;
 
 impl Cluster {
-    /// How many servers there are, members or not.
+    /// Returns the number of servers, including those that are not members.
     pub const fn size(&self) -> usize {
         self.servers.len()
     }
 
-    /// Starts a new server on another port, in place of server `at`, which is dead for ever. It waits until it is added to the group.
+    /// Replaces the stopped server `at` with an empty one on a new port. Does not change the
+    /// membership.
     pub(super) async fn substitute(&mut self, at: usize) -> io::Result<()> {
-        assert!(!self.servers[at].is_running(), "only a dead server is replaced");
+        assert!(!self.servers[at].is_running(), "cannot replace a running server");
         let new_member = members::new_member(&self.folder)?;
         self.servers[at] = self.server_of(new_member)?;
         self.save()?;
         self.servers[at].start().await
     }
 
-    /// Starts one more server, which waits until it is added to the group.
+    /// Starts an additional server, which waits to be added to the group.
+    ///
+    /// # Errors
+    /// Returns an error if no port is free, or the server cannot be set up or started.
     pub async fn grow(&mut self) -> io::Result<()> {
         let new_member = members::new_member(&self.folder)?;
         let server = self.server_of(new_member)?;
         self.servers.push(server);
         self.seen.push((None, 0));
         self.save()?;
-        self.servers.last_mut().expect("it was just added").start().await
+        let last = self.servers.len() - 1;
+        self.servers[last].start().await
     }
 
-    /// Ends the servers beyond the first three, which must not be members any more.
+    /// Kills and deletes all servers after the first three. They must no longer be members.
     pub(super) async fn shrink(&mut self) -> io::Result<()> {
         for server in &mut self.servers[SERVERS..] {
             server.kill().await?;
@@ -46,8 +51,11 @@ impl Cluster {
         removed.iter().try_for_each(|server| self.remove_data(server.peer()))
     }
 
-    /// SIGKILL for server `at`, which must not be a member any more. It comes back under its old name, with an empty folder, and waits
-    /// until it is added to the group again.
+    /// Kills server `at`, deletes its data and restarts it at the same address, where it waits to
+    /// be added to the group. It must no longer be a member.
+    ///
+    /// # Errors
+    /// Returns an error if the data cannot be deleted or the server cannot be restarted.
     pub async fn wipe_and_restart(&mut self, at: usize) -> io::Result<()> {
         self.kill(at).await?;
         let peer = self.servers[at].peer().clone();
@@ -56,7 +64,7 @@ impl Cluster {
         self.servers[at].start().await
     }
 
-    /// Removes the folder of a node that will never start again.
+    /// Deletes the data directory of a permanently removed node.
     pub(super) fn remove_data(&self, peer: &PeerId) -> io::Result<()> {
         fs::remove_dir_all(members::folder_of(&self.folder, peer))
     }
@@ -66,7 +74,8 @@ impl Cluster {
         members::save(&self.folder, &peers)
     }
 
-    /// Makes these servers the members of the group, through one leader after the other if need be.
+    /// Spawns a task that changes the membership to the servers at `indexes`, retrying across
+    /// leader changes.
     pub fn change_members(
         &self,
         indexes: impl IntoIterator<Item = usize>,
@@ -78,10 +87,10 @@ impl Cluster {
             indexes.into_iter().map(|at| self.servers[at].peer().clone()).collect();
         let deadline = real_time::now() + CHANGE_TIMEOUT;
         real_time::spawn(async move {
-            // Only an acknowledged change is committed. To repeat one that was made is harmless.
+            // Only an acknowledged change is known to be committed. Retries are idempotent.
             while let Err(reason) = cli.change_peers(&group, &all, &wanted).await {
                 if real_time::now() > deadline {
-                    return Err(io::Error::other(format!("the members do not change: {reason}")));
+                    return Err(io::Error::other(format!("membership change failed: {reason}")));
                 }
                 real_time::sleep(RETRY_INTERVAL).await;
             }
@@ -89,7 +98,7 @@ impl Cluster {
         })
     }
 
-    /// The members that have answered the leader lately.
+    /// Returns the members that have recently responded to the leader.
     pub(super) async fn alive(&self) -> io::Result<Vec<PeerId>> {
         let alive = self.cli.get_alive_peers(&self.group, &self.conf()).await;
         alive.map_err(io::Error::other)

@@ -1,7 +1,9 @@
-//! The members of the cluster in a folder. Their logs name them, so a cluster that is started again needs its old ports.
+//! The on-disk member list of a demo cluster.
 //!
-//! The file `peers` names them, and each has a folder of its own, which is named after its port. In there, the file `initial_conf` is
-//! what the node is told at its start: the first members of the group, or `-` if it came later and had to wait until it was added.
+//! The Raft log contains the members' addresses, so a restarted cluster needs its old ports. The
+//! file `peers` lists them. Each member has a directory named after its port, in which
+//! `initial_conf` holds the configuration to start with: the initial members, or `-` for a node
+//! that was added later.
 
 use std::io;
 use std::net::ToSocketAddrs;
@@ -13,13 +15,13 @@ use jraft_core::members::{Configuration, Endpoint};
 
 use super::ports::{free_ports, reserve_again};
 
-/// The file that keeps them, in the form in which `counter-client` takes them.
+/// Name of the member list, which is in the format of `counter-client`'s peer argument.
 const FILE: &str = "peers";
 const INITIAL_CONF: &str = "initial_conf";
-/// A node that is told this waits until it is added to a group.
+/// The initial configuration of a node that waits to be added to a group.
 const EMPTY_CONF: &str = "-";
 
-/// The members of the cluster in `folder`: those that it had before, or `count` new ones on free ports.
+/// Loads the members of the cluster in `folder`, or creates `count` members on free ports.
 pub(super) fn load_or_create(folder: &Path, count: usize) -> io::Result<Vec<PeerId>> {
     let file = folder.join(FILE);
     let text = match fs::read_to_string(&file) {
@@ -30,14 +32,14 @@ pub(super) fn load_or_create(folder: &Path, count: usize) -> io::Result<Vec<Peer
         |reason: &dyn std::fmt::Display| in_file(&file, io::ErrorKind::InvalidData, reason);
     let conf: Configuration = text.trim().parse().map_err(|error| invalid(&error))?;
     if conf.peers().len() < count {
-        return Err(invalid(&format!("{text:?} does not name {count} nodes")));
+        return Err(invalid(&format!("expected at least {count} nodes, got {text:?}")));
     }
     for peer in conf.peers() {
         let addresses = peer.endpoint().to_string().to_socket_addrs();
         addresses.and_then(|all| all.take(1).try_for_each(reserve_again)).map_err(|error| {
             let reason = format!(
-                "the node {peer} of this cluster cannot have its port again ({error}); end the program that uses it, \
-                 perhaps another counter-cluster with the same folder, or take another folder"
+                "cannot bind the port of node {peer} ({error}); stop the process that uses it, \
+                 possibly another counter-cluster, or use a different data directory"
             );
             in_file(&file, error.kind(), &reason)
         })?;
@@ -45,7 +47,7 @@ pub(super) fn load_or_create(folder: &Path, count: usize) -> io::Result<Vec<Peer
     Ok(conf.peers().to_vec())
 }
 
-/// The first members of a new group.
+/// Creates the initial members of a new group.
 fn bootstrap(folder: &Path, count: usize) -> io::Result<Vec<PeerId>> {
     let peers: Vec<PeerId> = free_ports(count)?.into_iter().map(peer_on).collect();
     let conf = Configuration::new(peers.clone(), Vec::new()).to_string();
@@ -54,14 +56,15 @@ fn bootstrap(folder: &Path, count: usize) -> io::Result<Vec<PeerId>> {
     Ok(peers)
 }
 
-/// Makes the folder of a new node, which waits until it is added to the group.
+/// Creates the directory of a new node that waits to be added to the group.
 pub(super) fn new_member(folder: &Path) -> io::Result<PeerId> {
     let peer = peer_on(free_ports(1)?[0]);
     write_initial_conf(folder, &peer, EMPTY_CONF)?;
     Ok(peer)
 }
 
-/// Removes all that a node knows, except what it has printed. It waits until it is added to the group again.
+/// Deletes all of a node's files except its output, `printed`. On restart, the node waits to be
+/// added to the group.
 pub(super) fn wipe(folder: &Path, peer: &PeerId, printed: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder_of(folder, peer))? {
         let path = entry?.path();
@@ -74,19 +77,19 @@ pub(super) fn wipe(folder: &Path, peer: &PeerId, printed: &Path) -> io::Result<(
     write_initial_conf(folder, peer, EMPTY_CONF)
 }
 
-/// Notes who belongs to the cluster from now on.
+/// Atomically replaces the member list.
 pub(super) fn save(folder: &Path, peers: &[PeerId]) -> io::Result<()> {
     let draft = folder.join("peers.new");
     fs::write(&draft, Configuration::new(peers.to_vec(), Vec::new()).to_string())?;
     fs::rename(draft, folder.join(FILE))
 }
 
-/// The folder of a node.
+/// Returns the data directory of a node.
 pub(super) fn folder_of(folder: &Path, peer: &PeerId) -> PathBuf {
     folder.join(format!("node{}", peer.endpoint().port()))
 }
 
-/// What a node is told at its start.
+/// Returns the initial configuration of a node.
 pub(super) fn initial_conf(folder: &Path, peer: &PeerId) -> io::Result<String> {
     fs::read_to_string(folder_of(folder, peer).join(INITIAL_CONF))
 }
@@ -123,9 +126,7 @@ mod tests {
         assert!(error.contains(&format!("the node {second} of")), "{error}");
         drop(held);
 
-        for (text, reason) in
-            [("", "peers: "), ("x", "peers: "), ("a:1,b:1", "does not name 3 nodes")]
-        {
+        for (text, reason) in [("", "peers: "), ("x", "peers: "), ("a:1,b:1", "at least 3 nodes")] {
             fs::write(folder.path().join(FILE), text).unwrap();
             let error = load_or_create(folder.path(), 3).unwrap_err().to_string();
             assert!(error.contains(reason), "{text:?}: {error}");

@@ -1,13 +1,14 @@
-//! Three servers as processes of this machine, which can be killed, lost and replaced: what `counter-cluster` shows, and how to test a
-//! group of your own.
+//! A local cluster of server processes that can be killed, restarted and replaced.
+//!
+//! `counter-cluster` is built on it. It also serves as a template for testing your own service.
 
 mod change;
+mod harness;
 mod members;
 mod ports;
 mod process;
 mod program;
 mod screen;
-mod stage;
 mod text;
 mod verify;
 
@@ -27,36 +28,41 @@ use crate::counter::Stats;
 use crate::settings::Settings;
 use screen::NodeView;
 
+pub use harness::{Harness, Restart};
 pub use ports::free_ports;
 pub use process::Server;
 pub use program::{ClusterArgs, run};
-pub use stage::{Harness, Restart};
 pub use text::{grouped, short};
 pub use verify::{Verdict, verify};
 
-/// Some servers, three at first.
+/// A set of server processes, initially three.
 pub struct Cluster {
     group: GroupId,
     servers: Vec<Server>,
-    /// The last state that each server reported, and how many syncs its earlier processes made.
+    /// Per server: its last reported state, and the fsync count of its previous processes.
     seen: Vec<(Option<Stats>, u64)>,
     runtime: Runtime,
     transport: Arc<dyn Transport>,
     cli: CliService,
     folder: PathBuf,
-    /// The same folder, if it is removed at the end.
+    /// Owns `folder` if it is temporary.
     temporary: Option<TempDir>,
     executable: PathBuf,
-    /// The arguments with the options of the nodes.
+    /// Command-line arguments that set the node options.
     options: Vec<String>,
 }
 
-/// How many members a cluster has.
+/// Number of members in a new cluster.
 pub const SERVERS: usize = 3;
 
 impl Cluster {
-    /// A cluster of which nothing runs yet. Its clients use `runtime`, and its data go into the folder `data`; without one, into a folder
-    /// that is removed at the end. With the first argument `server`, `executable` must do what `counter-server` does.
+    /// Creates a cluster without starting its servers.
+    ///
+    /// Clients use `runtime`. Data is stored in `data`, or in a temporary directory if that is
+    /// `None`. When its first argument is `server`, `executable` must behave like `counter-server`.
+    ///
+    /// # Errors
+    /// Returns an error if the directory cannot be set up or the ports are unavailable.
     pub fn new(
         executable: PathBuf,
         data: Option<&Path>,
@@ -92,7 +98,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The server of a node that has its folder already.
+    /// Creates the server for a node whose directory already exists.
     fn server_of(&self, peer: PeerId) -> io::Result<Server> {
         let initial_conf = members::initial_conf(&self.folder, &peer)?;
         let mut arguments = vec![self.group.to_string(), peer.to_string(), initial_conf];
@@ -101,7 +107,10 @@ impl Cluster {
         Ok(Server::new(peer, folder, self.executable.clone(), arguments))
     }
 
-    /// Opens a page that shows the group to a browser, whichever of its servers live.
+    /// Serves a dashboard for the group from this process, so that it outlives any server.
+    ///
+    /// # Errors
+    /// Returns an error if the port cannot be opened.
     pub async fn page(&self) -> Result<StatusPort, StartError> {
         let members = self.servers.iter().map(|server| server.peer().clone()).collect();
         let members = Configuration::new(members, Vec::new());
@@ -109,32 +118,38 @@ impl Cluster {
         Ok(page.watch(self.group.clone(), members))
     }
 
-    /// The folder of its data.
+    /// Returns the data directory.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Keeps the folder, so that a failure can be examined.
+    /// Keeps a temporary data directory, so that a failure can be examined.
     fn keep_folder(&mut self) {
         self.temporary.take().map(TempDir::keep);
     }
 
-    /// Where its servers are.
+    /// Returns the addresses of the servers.
     pub fn members(&self) -> Vec<Endpoint> {
         self.servers.iter().map(|server| server.peer().endpoint().clone()).collect()
     }
 
-    /// Server `at`, counted from 0.
+    /// Returns the server at the zero-based index `at`.
     pub fn server(&mut self, at: usize) -> &mut Server {
         &mut self.servers[at]
     }
 
-    /// Fails if a server has ended by itself.
+    /// Checks that no server has exited unexpectedly.
+    ///
+    /// # Errors
+    /// Returns an error with the last log lines of a server that has exited.
     pub fn check(&mut self) -> io::Result<()> {
         self.servers.iter_mut().try_for_each(Server::check)
     }
 
-    /// Starts all servers that do not run.
+    /// Starts all servers that are not running.
+    ///
+    /// # Errors
+    /// Returns an error if a server fails to start.
     pub async fn start(&mut self) -> io::Result<()> {
         for server in &mut self.servers {
             if !server.is_running() {
@@ -144,48 +159,57 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends all servers in good order.
+    /// Shuts all servers down gracefully.
+    ///
+    /// # Errors
+    /// Returns an error if a process cannot be awaited or killed.
     pub async fn stop(&mut self) -> io::Result<()> {
-        // One after the other, so that the logs show whose end caused which message.
+        // Sequentially, so that the logs show which shutdown caused which message.
         for server in &mut self.servers {
             server.stop().await?;
         }
         Ok(())
     }
 
-    /// SIGKILL for server `at`.
+    /// Kills server `at` with SIGKILL.
+    ///
+    /// # Errors
+    /// Returns an error if the process cannot be killed.
     pub async fn kill(&mut self, at: usize) -> io::Result<()> {
         self.servers[at].kill().await?;
         self.forget(at);
         Ok(())
     }
 
-    /// Ends server `at` in good order.
+    /// Shuts server `at` down gracefully.
     async fn stop_one(&mut self, at: usize) -> io::Result<()> {
         self.servers[at].stop().await?;
         self.forget(at);
         Ok(())
     }
 
-    /// The process is gone. Its syncs count nevertheless.
+    /// Clears the state of an exited server, keeping its fsync count.
     fn forget(&mut self, at: usize) {
         let (stats, earlier) = &mut self.seen[at];
         *earlier += stats.take().map_or(0, |stats| stats.fsyncs);
     }
 
-    /// All servers, in the form in which clients take them.
+    /// Returns all servers as a configuration.
     fn conf(&self) -> Configuration {
         let peers = self.servers.iter().map(|server| server.peer().clone()).collect();
         Configuration::new(peers, Vec::new())
     }
 
-    /// Asks the leader to hand over to the follower that has most of the log.
+    /// Transfers leadership to the most up-to-date follower.
     async fn transfer_leader(&self) -> io::Result<()> {
         let moved = self.cli.transfer_leader(&self.group, &self.conf(), None).await;
         moved.map_err(io::Error::other)
     }
 
-    /// SIGKILL for all servers at the same moment: none of them can help another one.
+    /// Kills all servers simultaneously with SIGKILL, as in a crash of the whole cluster.
+    ///
+    /// # Errors
+    /// Returns an error if a process cannot be killed.
     pub async fn kill_all(&mut self) -> io::Result<()> {
         for server in &mut self.servers {
             server.send_kill()?;
@@ -196,12 +220,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// A client that repeats each request for at most `limit`.
+    /// Returns a client that retries each request for up to `timeout`.
     pub fn client(&self, timeout: Duration) -> CounterClient {
         CounterClient::new(Arc::clone(&self.transport), self.group.clone(), &self.conf(), timeout)
     }
 
-    /// Asks all servers that run how they are.
+    /// Polls the state of each server. Stopped servers yield `None`; unresponsive ones yield their
+    /// last known state.
     pub async fn poll_stats(&mut self) -> Vec<Option<Stats>> {
         let client = self.client(STATS_TIMEOUT);
         for (server, (seen, _)) in self.servers.iter().zip(&mut self.seen) {
@@ -213,7 +238,7 @@ impl Cluster {
         self.seen.iter().map(|(stats, _)| stats.clone()).collect()
     }
 
-    /// How many syncs all servers have made, killed ones included as far as they were seen.
+    /// Returns the total fsync count, including the last reported counts of exited processes.
     pub fn fsyncs(&self) -> u64 {
         self.seen
             .iter()
@@ -221,7 +246,7 @@ impl Cluster {
             .sum()
     }
 
-    /// The members as a screen shows them.
+    /// Returns the display state of each server.
     fn views(&self) -> Vec<NodeView> {
         (self.servers.iter().zip(&self.seen))
             .map(|(server, (stats, _))| NodeView {
@@ -239,7 +264,7 @@ impl std::fmt::Debug for Cluster {
     }
 }
 
-/// The place of the leader in a list of states: the one that says it leads, in the newest term of all states.
+/// Returns the index of the node that is leader in the highest reported term, if any.
 pub fn leader_of(states: &[Option<Stats>]) -> Option<usize> {
     let newest = states.iter().flatten().map(|stats| stats.term).max()?;
     let leading = Role::Leader.to_string();

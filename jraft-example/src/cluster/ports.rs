@@ -71,7 +71,7 @@ impl Reserved {
     fn next_port(&mut self, first_block: u16) -> io::Result<u16> {
         let mut blocks = (first_block..BLOCKS).chain(0..first_block);
         loop {
-            // Other programs do not know the locks.
+            // Other programs ignore the block locks.
             let is_unused = |port: &u16| check_unused((Ipv4Addr::LOCALHOST, *port).into()).is_ok();
             if let Some(port) = self.unused.find(is_unused) {
                 return Ok(port);

@@ -1,4 +1,4 @@
-//! One server process: started, killed, started again.
+//! Starting, stopping and killing one server process.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use crate::real_time;
 use crate::server::READY;
 
-/// A server, running or not. Dropped, its process is killed.
+/// A server that may or may not be running. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Server {
     peer: PeerId,
@@ -23,7 +23,8 @@ pub struct Server {
     running: Option<Running>,
 }
 
-/// A process. It ends when its standard input ends: even if we are killed, it does not outlive us.
+/// A running process. It exits when its stdin closes, so it cannot outlive this process, even after
+/// SIGKILL.
 #[derive(Debug)]
 struct Running {
     child: Child,
@@ -31,7 +32,7 @@ struct Running {
 }
 
 impl Server {
-    /// A server that does not run yet. `arguments` are those after the data folder.
+    /// Creates a server without starting it. `arguments` follow the data directory.
     pub(super) const fn new(
         peer: PeerId,
         folder: PathBuf,
@@ -41,28 +42,37 @@ impl Server {
         Self { peer, folder, executable, arguments, running: None }
     }
 
-    /// The node.
+    /// Returns the node's peer ID.
     pub const fn peer(&self) -> &PeerId {
         &self.peer
     }
 
-    /// Whether its process has been started, and not been ended by us.
+    /// Returns whether the process was started and has not been stopped or killed since.
     pub const fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Fails if its process has ended by itself, and says with which words.
+    /// Checks that the process has not exited unexpectedly.
+    ///
+    /// # Errors
+    /// Returns an error with the last log lines if it has.
     pub fn check(&mut self) -> io::Result<()> {
         let Some(running) = &mut self.running else { return Ok(()) };
         match running.child.try_wait()? {
-            Some(_) => Err(self.error("ended by itself")),
+            Some(_) => Err(self.error("exited unexpectedly")),
             None => Ok(()),
         }
     }
 
-    /// Starts the process and waits until it says that it is ready.
+    /// Starts the process and waits until it reports that it is ready.
+    ///
+    /// # Errors
+    /// Returns an error if the process cannot be spawned, exits, or is not ready in 30 seconds.
+    ///
+    /// # Panics
+    /// Panics if the server is already running.
     pub async fn start(&mut self) -> io::Result<()> {
-        assert!(self.running.is_none(), "a data folder is for one process");
+        assert!(self.running.is_none(), "the server is already running");
         fs::create_dir_all(&self.folder)?;
         let log = OpenOptions::new().create(true).append(true).open(self.log_file())?;
         let mut child = Command::new(&self.executable)
@@ -73,29 +83,36 @@ impl Server {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log.try_clone()?.into_file())
-            // A process group of its own: Ctrl-C then reaches only this process, which ends the servers.
+            // With its own process group, the server does not receive Ctrl-C. This process does,
+            // and stops the servers.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
             .map_err(|reason| failed(&self.executable, reason))?;
-        let input = child.stdin.take().expect("its input is a pipe");
-        let output = child.stdout.take().expect("its output is a pipe");
+        let input = child.stdin.take().expect("stdin is piped");
+        let output = child.stdout.take().expect("stdout is piped");
         self.running = Some(Running { child, input });
         let lines = BufReader::new(output).lines();
         match real_time::within(START_TIMEOUT, until_ready(lines, log)).await {
             Some(Ok(true)) => Ok(()),
-            Some(Ok(false)) => Err(self.error("ended")),
+            Some(Ok(false)) => Err(self.error("exited during startup")),
             Some(Err(error)) => Err(error),
-            None => Err(self.error("is not ready in time")),
+            None => Err(self.error("timed out during startup")),
         }
     }
 
-    /// Sends SIGKILL, without waiting until the server is dead.
+    /// Sends SIGKILL without waiting for the process to exit.
+    ///
+    /// # Errors
+    /// Returns an error if the signal cannot be sent.
     pub fn send_kill(&mut self) -> io::Result<()> {
         self.running.as_mut().map_or(Ok(()), |running| running.child.start_kill())
     }
 
-    /// SIGKILL: the server cannot shut down properly. Returns when it is dead.
+    /// Sends SIGKILL and waits for the process to exit.
+    ///
+    /// # Errors
+    /// Returns an error if the process cannot be killed.
     pub async fn kill(&mut self) -> io::Result<()> {
         match &mut self.running {
             Some(running) => running.child.kill().await?,
@@ -105,7 +122,10 @@ impl Server {
         Ok(())
     }
 
-    /// Asks it to end, and kills it if it does not.
+    /// Shuts the server down gracefully, and kills it if that takes more than 10 seconds.
+    ///
+    /// # Errors
+    /// Returns an error if the process cannot be awaited or killed.
     pub async fn stop(&mut self) -> io::Result<()> {
         let Some(Running { mut child, input }) = self.running.take() else {
             return Ok(());
@@ -117,7 +137,7 @@ impl Server {
         }
     }
 
-    /// Where its output goes.
+    /// Returns the path of the file that receives the server's output.
     pub fn log_file(&self) -> PathBuf {
         self.folder.join("server.log")
     }
@@ -126,21 +146,22 @@ impl Server {
         let tail = tail(&self.log_file()).unwrap_or_default();
         let log = self.log_file();
         io::Error::other(format!(
-            "{} {description}; the end of {}:\n{tail}",
+            "{} {description}; last lines of {}:\n{tail}",
             self.peer,
             log.display()
         ))
     }
 }
 
-/// Copies lines to the log until the one that says ready, then the others in the background. False if there was none.
+/// Copies output to the log until the ready line, then continues in the background. Returns `false`
+/// if the output ends first.
 async fn until_ready(mut lines: Lines<BufReader<ChildStdout>>, mut log: File) -> io::Result<bool> {
     while let Some(line) = lines.next_line().await? {
         writeln!(log, "{line}")?;
         if line.starts_with(READY) {
             real_time::spawn(async move {
                 while let Ok(Some(line)) = lines.next_line().await {
-                    // A log that cannot be written is no reason to let the process wait for a reader.
+                    // Keep draining the pipe after a write error, or the server would block.
                     let _ = writeln!(log, "{line}");
                 }
             });
@@ -160,7 +181,7 @@ fn tail(file: &Path) -> io::Result<String> {
     Ok(lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n"))
 }
 
-/// The first argument of a process that is a server, before those of `counter-server`.
+/// The first argument that selects server mode. The arguments of `counter-server` follow.
 pub(super) const SERVER: &str = "server";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,4 +1,5 @@
-//! What programs with a cluster have in common. Its servers are processes of the same executable.
+//! The shared entry point of binaries that run a cluster. The servers are child processes of the
+//! same executable.
 
 use std::env;
 use std::error::Error;
@@ -18,22 +19,22 @@ use crate::real_time;
 use crate::server::{self, ServerArgs};
 use crate::settings::Settings;
 
-/// What such a program can be told about its cluster.
+/// Command-line arguments that configure the cluster.
 #[derive(Args, Clone, Debug)]
 pub struct ClusterArgs {
-    /// Keep the nodes' data and logs in this folder; without it they go to a temporary one
+    /// Keep data and logs in this directory [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
-    /// Print lines even on a terminal
+    /// Print plain lines instead of a live display, even on a terminal
     #[arg(long)]
     plain: bool,
 }
 
-/// The whole program: does `job` with a cluster, and ends all servers in every case. The job answers whether all was as it must be.
+/// Runs `job` on a cluster, then stops all servers. The job returns whether its checks passed.
 ///
-/// With `server` as its first argument, this process is one of the servers instead.
+/// If the first command-line argument is `server`, runs one of the servers instead.
 pub async fn run<A: Parser + AsRef<ClusterArgs>>(
     job: impl AsyncFnOnce(A, &mut Harness) -> io::Result<bool>,
 ) -> ExitCode {
@@ -45,7 +46,8 @@ pub async fn run<A: Parser + AsRef<ClusterArgs>>(
     })
 }
 
-/// Snapshots as often as a short run needs to show them, and no log behind them: a node that comes back installs one.
+/// Returns options with frequent snapshots and no log retention, so that a restarted node installs
+/// a snapshot even in a short run.
 fn options() -> NodeOptions {
     let mut options = NodeOptions::default();
     options.snapshot_interval_secs = 2;
@@ -58,9 +60,9 @@ async fn run_job<A: AsRef<ClusterArgs>>(
     job: impl AsyncFnOnce(A, &mut Harness) -> io::Result<bool>,
 ) -> Result<ExitCode, Box<dyn Error>> {
     let ClusterArgs { data, settings, plain } = args.as_ref();
-    // The servers are told the same: a mistake is found before one is started.
+    // Validate the options before starting any server.
     settings.apply_to(options())?;
-    // While nodes are killed, the clients log many warnings, all of which are expected.
+    // Clients log many expected warnings while nodes are killed.
     let runtime = Runtime::builder().logger(to_stderr(Level::Error)).build()?;
     let signal = real_time::shutdown_signal()?;
     let cluster = Cluster::new(env::current_exe()?, data.as_deref(), settings, &runtime)?;

@@ -1,4 +1,4 @@
-//! What a person sees of a cluster: a live picture on a terminal, plain lines otherwise.
+//! Displays a cluster: live on a terminal, as plain lines otherwise.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -10,39 +10,39 @@ use super::text::grouped;
 use crate::counter::Stats;
 use crate::real_time::{self, Instant};
 
-/// One node as a screen shows it.
+/// The display state of one node.
 #[derive(Clone, Debug)]
 pub(super) struct NodeView {
-    /// Its name.
+    /// The node's address.
     pub(super) peer: String,
-    /// Whether its process runs.
+    /// Whether its process is running.
     pub(super) running: bool,
-    /// What it said of itself last.
+    /// Its last reported state.
     pub(super) stats: Option<Stats>,
 }
 
-/// The picture of a moment.
+/// The display state of the cluster.
 #[derive(Clone, Debug)]
 pub(super) struct View {
     /// The nodes.
     pub(super) nodes: Vec<NodeView>,
-    /// How many additions were acknowledged so far.
+    /// Total acknowledged writes.
     pub(super) acked: u64,
-    /// How many per second just now.
+    /// Current writes per second.
     pub(super) ops_per_s: u64,
 }
 
-/// Shows what happens.
+/// An output for events and cluster state.
 pub(super) trait Screen: Send {
-    /// Shows an event, which stays on the screen.
+    /// Prints an event, which stays on screen.
     fn report(&mut self, text: &str);
     /// Shows the current state.
     fn show(&mut self, view: &View);
-    /// Nothing more will be shown.
+    /// Removes the live display.
     fn close(&mut self) {}
 }
 
-/// A picture on a terminal, unless only lines are wanted; otherwise lines.
+/// Returns a live display if stdout is a terminal and `plain` is false, otherwise a plain one.
 pub(super) fn screen(plain: bool) -> Box<dyn Screen> {
     match io::stdout().is_terminal() {
         true if plain => Box::new(Plain::new(io::stdout(), Some(textwrap::termwidth()))),
@@ -51,7 +51,7 @@ pub(super) fn screen(plain: bool) -> Box<dyn Screen> {
     }
 }
 
-/// Prints lines: events at once, the state every second.
+/// Prints events immediately, and the cluster state once per second.
 struct Plain<W> {
     out: W,
     columns: Option<usize>,
@@ -60,7 +60,7 @@ struct Plain<W> {
 }
 
 impl<W: Write + Send> Plain<W> {
-    /// Lines into `out`, which is a terminal with so many columns, or none.
+    /// Creates a screen that writes to `out` and wraps at `columns`, if given.
     fn new(out: W, columns: Option<usize>) -> Self {
         Self { out, columns, started: real_time::now(), shown: None }
     }
@@ -69,7 +69,7 @@ impl<W: Write + Send> Plain<W> {
 impl<W: Write + Send> Screen for Plain<W> {
     fn report(&mut self, text: &str) {
         for line in lines(text, self.started.elapsed(), self.columns) {
-            // If the reader has closed the pipe, the run goes on without lines.
+            // Keep running if the reader has closed the pipe.
             let _ = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
         }
     }
@@ -85,7 +85,7 @@ impl<W: Write + Send> Screen for Plain<W> {
     }
 }
 
-/// A picture that is redrawn in place, below the events.
+/// A display that is redrawn in place below the events.
 struct Live {
     progress: MultiProgress,
     nodes: Vec<ProgressBar>,
@@ -109,7 +109,7 @@ fn bar(template: &str) -> ProgressBar {
 impl Screen for Live {
     fn report(&mut self, text: &str) {
         for line in lines(text, self.started.elapsed(), Some(textwrap::termwidth())) {
-            // If the terminal is gone, the run goes on without lines.
+            // Keep running if the terminal has closed.
             let _ = self.progress.println(line);
         }
     }
@@ -141,7 +141,7 @@ impl Screen for Live {
     }
 }
 
-/// The lines of a text, the first one with the time in front. On a terminal they break between words.
+/// Prefixes each line of `text` with the elapsed time, and wraps it at `columns`, if given.
 fn lines(text: &str, at: Duration, columns: Option<usize>) -> Vec<String> {
     let width = columns.unwrap_or(usize::MAX);
     let options = Options::new(width).word_splitter(WordSplitter::NoHyphenation);

@@ -1,8 +1,8 @@
-//! Numbers for people.
+//! Human-readable formatting of numbers and durations.
 
 use std::time::Duration;
 
-/// A number with a comma before every three digits.
+/// Formats a number with commas as thousands separators.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() * 4 / 3);
@@ -15,7 +15,7 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// A duration in the unit that suits it.
+/// Formats a duration in microseconds, milliseconds or seconds, depending on its size.
 pub fn short(duration: Duration) -> String {
     let micros = duration.as_micros();
     match micros {

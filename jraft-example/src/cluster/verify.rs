@@ -1,4 +1,4 @@
-//! Whether a group has kept its promises: nothing acknowledged is missing, nothing was applied twice.
+//! Verifies that every acknowledged write was applied exactly once.
 
 use serde::Serialize;
 
@@ -6,27 +6,29 @@ use crate::client::CounterClient;
 use crate::counter::NotAcked;
 use crate::load::InDoubt;
 
-/// Two sums, which must be equal.
+/// The expected and the actual growth of the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Verdict {
-    /// All that was acknowledged.
+    /// Sum of the acknowledged writes.
     pub acked: i64,
-    /// By how much the counter has grown.
+    /// Actual growth of the counter.
     pub growth: i64,
 }
 
 impl Verdict {
-    /// Whether every promise was kept.
+    /// Returns whether the growth equals the sum of the acknowledged writes.
     pub const fn is_consistent(&self) -> bool {
         self.acked == self.growth
     }
 }
 
-/// Repeats the additions in doubt, so that they count, and count once; then compares. `before` is the counter from before the workload, which
-/// must have been the only one; `acked` is the sum that was acknowledged to it.
+/// Retries the `unresolved` writes, so that each is applied exactly once, then reads the counter.
+///
+/// `before` is the value before the workload, which must have been the only writer. `acked` is the
+/// sum of its acknowledged writes.
 ///
 /// # Errors
-/// An addition is still in doubt, or the counter cannot be read.
+/// Returns [`NotAcked`] if a retry or the read fails.
 pub async fn verify(
     client: &mut CounterClient,
     before: i64,

@@ -1,4 +1,4 @@
-//! A workload: clients that add without a pause, and an account of what was promised to them.
+//! A closed-loop workload that records the outcome of every request.
 
 mod histogram;
 
@@ -15,41 +15,40 @@ use crate::real_time::{self, Instant};
 
 pub use histogram::Histogram;
 
-/// What all workers have seen so far. Read while they run.
+/// Results of all workers. Can be read while they run.
 #[derive(Debug)]
 pub struct WorkloadStats {
-    /// Additions that were acknowledged.
+    /// Acknowledged writes.
     pub acked: AtomicU64,
-    /// Their sum.
+    /// Sum of the acknowledged deltas.
     pub acked_sum: AtomicI64,
-    /// Additions that may have been applied.
+    /// Writes with an unknown outcome.
     pub unknown: AtomicU64,
-    /// Additions that certainly were not.
+    /// Rejected writes and failed reads.
     pub failed: AtomicU64,
-    /// How long the acknowledged ones took, repetitions included.
+    /// Latency of acknowledged writes, including retries.
     pub latency: Histogram,
-    /// How long reads took that were answered.
+    /// Latency of successful reads.
     pub read_latency: Histogram,
     values_went_back: AtomicU64,
     started: Instant,
-    /// When the last acknowledgement came, in microseconds after the start.
+    /// Time of the last acknowledgement, in microseconds since `started`.
     last_acked_us: AtomicU64,
-    /// When the latest of the acknowledged additions began.
+    /// Latest start time of an acknowledged write, in microseconds since `started`.
     last_begun_us: AtomicU64,
     longest_gap_us: AtomicU64,
 }
 
-/// An addition of which nobody knows whether it was applied. Who repeats it under its id finds out.
+/// A write with an unknown outcome. Retrying it with the same ID resolves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InDoubt {
-    /// Its name.
+    /// The idempotency key.
     pub id: RequestId,
-    /// How much.
+    /// Amount to add.
     pub delta: i64,
 }
 
 impl Default for WorkloadStats {
-    /// Nothing seen.
     fn default() -> Self {
         Self {
             acked: AtomicU64::new(0),
@@ -68,17 +67,18 @@ impl Default for WorkloadStats {
 }
 
 impl WorkloadStats {
-    /// The longest time without an acknowledgement, since this was asked last.
+    /// Returns the longest interval between two acknowledgements since the previous call.
     pub fn take_longest_gap(&self) -> Duration {
         Duration::from_micros(self.longest_gap_us.swap(0, Ordering::Relaxed))
     }
 
-    /// Whether an addition is acknowledged that began after this moment.
+    /// Returns whether a write that started after `moment` has been acknowledged.
     pub fn has_acked_since(&self, moment: Instant) -> bool {
         self.last_begun_us.load(Ordering::Relaxed) > self.micros(moment)
     }
 
-    /// How often a worker was shown a smaller counter than before, which must never happen if it only adds.
+    /// Returns how often a worker saw a lower value than its earlier responses imply. Must be zero
+    /// if all deltas are positive.
     pub fn values_went_back(&self) -> u64 {
         self.values_went_back.load(Ordering::Relaxed)
     }
@@ -88,7 +88,8 @@ impl WorkloadStats {
         self.last_begun_us.fetch_max(self.micros(begun), Ordering::Relaxed);
         let now = self.micros(real_time::now());
         let last = self.last_acked_us.fetch_max(now, Ordering::Relaxed);
-        // Before the first acknowledgement there was perhaps nobody who asked for one.
+        // The time before the first acknowledgement is not a gap: the workload may not have
+        // started.
         let gap = if last == 0 { 0 } else { now.saturating_sub(last) };
         self.longest_gap_us.fetch_max(gap, Ordering::Relaxed);
         self.acked_sum.fetch_add(delta, Ordering::Relaxed);
@@ -100,26 +101,27 @@ impl WorkloadStats {
     }
 }
 
-/// Workers that run until they are told to stop.
+/// A set of workers that run until stopped.
 #[derive(Debug)]
 pub struct Workload {
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<Vec<InDoubt>>>,
 }
 
-/// How a workload adds.
+/// Options of a [`Workload`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WorkloadOptions {
-    /// Add numbers of different size, so that a sum tells which were applied; otherwise always 1.
+    /// Use deltas from 1 to 7 instead of always 1, so that a lost write and a duplicate are less
+    /// likely to cancel out.
     pub varied: bool,
-    /// How long each worker waits between two additions.
+    /// Delay between two writes of a worker.
     pub pause: Duration,
-    /// So many of 100 operations are reads.
+    /// Percentage of operations that are reads.
     pub reads: u8,
 }
 
 impl WorkloadOptions {
-    /// Whether this operation is a read: they are spread evenly.
+    /// Returns whether this operation is a read. Reads are spread evenly.
     fn reads(&self, iteration: i64) -> bool {
         let before = |iteration: i64| iteration * i64::from(self.reads) / 100;
         before(iteration + 1) > before(iteration)
@@ -127,7 +129,7 @@ impl WorkloadOptions {
 }
 
 impl Workload {
-    /// One worker for each client.
+    /// Starts one worker per client.
     pub fn start(
         clients: Vec<CounterClient>,
         options: WorkloadOptions,
@@ -142,12 +144,15 @@ impl Workload {
         Self { stop, workers }
     }
 
-    /// Lets every worker end the addition it has begun, and answers which ones are in doubt.
+    /// Waits for the requests in flight, and returns the writes with an unknown outcome.
+    ///
+    /// # Panics
+    /// Panics if a worker panicked.
     pub async fn stop(self) -> Vec<InDoubt> {
         self.stop.store(true, Ordering::Relaxed);
         let mut unresolved = Vec::new();
         for worker in self.workers {
-            unresolved.extend(worker.await.expect("a worker does not panic"));
+            unresolved.extend(worker.await.expect("worker panicked"));
         }
         unresolved
     }
@@ -196,7 +201,7 @@ async fn work(
     unresolved
 }
 
-/// Answers the value, or what was seen before.
+/// Reads the counter. Returns `last` if the read fails.
 async fn read(client: &mut CounterClient, last: i64, tally: &WorkloadStats) -> i64 {
     let started = real_time::now();
     let Ok(value) = client.get().await else {
@@ -211,5 +216,5 @@ async fn read(client: &mut CounterClient, last: i64, tally: &WorkloadStats) -> i
     value
 }
 
-/// A refusal comes at once; without a pause a worker would do nothing but be refused.
+/// Rejections are immediate, so a worker would spin without a backoff.
 const REJECTION_BACKOFF: Duration = Duration::from_millis(10);

@@ -1,4 +1,4 @@
-//! A group without sockets: a real counter, and a network that does what the test says.
+//! A fake transport: a real counter behind a scripted network.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -13,22 +13,22 @@ use jraft_example::counter::{Add, Counter, NAME, NotAcked, Operation, Request};
 use jraft_example::real_time;
 use serde_json::{Value, json};
 
-/// What becomes of one request.
+/// How the fake handles one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Behavior {
-    /// Applied and answered.
+    /// The request is applied and the response is delivered.
     Applied,
-    /// Applied, and the answer is lost.
+    /// The request is applied, but the response is lost.
     ResponseLost,
-    /// Neither applied nor answered in time.
+    /// The request times out without being applied.
     Timeout,
-    /// Not even sent.
+    /// The request is never sent.
     NotConnected,
-    /// Answered with this, and not applied.
+    /// The request fails with this error without being applied.
     Fails(NotAcked),
 }
 
-/// The network and the group behind it.
+/// A fake network and group.
 pub(crate) struct Fake {
     state: Mutex<State>,
 }
@@ -37,7 +37,7 @@ type Decide = Box<dyn FnMut(&str) -> Behavior + Send>;
 
 struct State {
     counter: Counter,
-    /// What was answered to each addition.
+    /// The response to each write, for deduplication.
     responses: BTreeMap<RequestId, Option<i64>>,
     requests: Vec<(String, Operation)>,
     decide: Decide,
@@ -53,14 +53,14 @@ impl State {
 }
 
 impl Fake {
-    /// `decide` is asked for each request, with the node that it goes to.
+    /// Creates a fake that calls `decide` with the target address of each request.
     pub(crate) fn new(decide: impl FnMut(&str) -> Behavior + Send + 'static) -> Arc<Self> {
         let (counter, responses) = (Counter::default(), BTreeMap::new());
         let state = State { counter, responses, requests: Vec::new(), decide: Box::new(decide) };
         Arc::new(Self { state: Mutex::new(state) })
     }
 
-    /// Fates in order, then the last one for ever.
+    /// Creates a fake that follows `behaviors` in order, then repeats the last one.
     pub(crate) fn script(behaviors: &[Behavior]) -> Arc<Self> {
         let last = behaviors.last().cloned().unwrap();
         let mut behaviors = VecDeque::from(behaviors.to_vec());
@@ -76,12 +76,12 @@ impl Fake {
         self.state.lock().unwrap().counter.value
     }
 
-    /// The nodes that the requests went to, in order.
+    /// Returns the target of each request, in order.
     pub(crate) fn requests(&self) -> Vec<String> {
         self.state.lock().unwrap().requests.iter().map(|(to, _)| to.clone()).collect()
     }
 
-    /// What was asked, in order.
+    /// Returns the operation of each request, in order.
     pub(crate) fn operations(&self) -> Vec<Operation> {
         self.state.lock().unwrap().requests.iter().map(|(_, operation)| operation.clone()).collect()
     }

@@ -1,4 +1,4 @@
-//! What tests of clients and of programs share.
+//! Shared test helpers.
 
 pub(crate) mod fake;
 #[cfg(target_os = "linux")]

@@ -1,4 +1,4 @@
-//! Programs of this package as processes, and a count of those that still run.
+//! Helpers to run, signal and count this crate's processes.
 
 use std::fs;
 use std::path::Path;
@@ -12,10 +12,10 @@ pub(crate) const SERVER: &str = env!("CARGO_BIN_EXE_counter-server");
 pub(crate) const CLIENT: &str = env!("CARGO_BIN_EXE_counter-client");
 pub(crate) const CLUSTER: &str = env!("CARGO_BIN_EXE_counter-cluster");
 
-/// Runs a program to its end.
+/// Runs a binary to completion.
 pub(crate) async fn run(program: &str, arguments: &[&str]) -> Output {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
-    real_time::within(EXIT_TIMEOUT, output).await.expect("it takes too long").unwrap()
+    real_time::within(EXIT_TIMEOUT, output).await.expect("timed out").unwrap()
 }
 
 /// Starts a program whose standard output is piped.
@@ -30,19 +30,19 @@ pub(crate) fn start(program: &str, arguments: &[&str]) -> Child {
         .unwrap()
 }
 
-/// Waits for its end.
+/// Waits for the process to exit and returns its output.
 pub(crate) async fn wait_for_exit(child: Child) -> Output {
     let output = child.wait_with_output();
-    real_time::within(EXIT_TIMEOUT, output).await.expect("it takes too long").unwrap()
+    real_time::within(EXIT_TIMEOUT, output).await.expect("timed out").unwrap()
 }
 
-/// Sends a signal, as a shell would: this package has no unsafe code.
+/// Sends a signal with `kill`, because this crate forbids unsafe code.
 pub(crate) async fn signal(name: &str, child: &Child) {
-    let pid = child.id().expect("it runs").to_string();
+    let pid = child.id().expect("the process has exited").to_string();
     assert!(Command::new("kill").args([name, &pid]).status().await.unwrap().success());
 }
 
-/// How many processes have `path` in their command line.
+/// Returns the number of processes with `path` in their command line.
 pub(crate) fn processes_of(path: &Path) -> usize {
     let path = path.to_str().unwrap();
     let processes = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
@@ -60,7 +60,7 @@ pub(crate) async fn until(description: &str, mut condition: impl FnMut() -> bool
         }
         real_time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("not {description} after a minute");
+    panic!("timed out waiting for: {description}");
 }
 
 pub(crate) fn stdout(output: &Output) -> String {

@@ -1,4 +1,4 @@
-//! The programs as processes, in short: what they print, and what it must say.
+//! Runs the benchmark binaries briefly and checks their output.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -7,7 +7,7 @@ mod kill_loop;
 
 use std::process::{Command, Output};
 
-/// Runs a program to its end.
+/// Runs a binary to completion. Returns the exit status, stdout and stderr.
 fn run(program: &str, arguments: &[&str]) -> (Option<i32>, String, String) {
     let Output { status, stdout, stderr } = Command::new(program).args(arguments).output().unwrap();
     (status.code(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())

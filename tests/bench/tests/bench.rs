@@ -1,4 +1,4 @@
-//! Processes of the benchmark: the leader measures, and all have applied what it submitted, in order.
+//! Tests that the leader reports a measurement and that all members apply its proposals in order.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -23,10 +23,10 @@ fn until(description: &str, mut done: impl FnMut() -> bool) {
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    panic!("not within a minute: {description}");
+    panic!("timed out waiting until {description}");
 }
 
-/// A process that prints into files.
+/// A process whose output is redirected to files.
 struct Process {
     child: Child,
     out: PathBuf,
@@ -51,20 +51,20 @@ impl Process {
         Self { child: child.unwrap(), out, log }
     }
 
-    /// The lines of JSON so far.
+    /// Returns the JSON lines printed so far.
     fn json_lines(&self) -> Vec<Value> {
         let text = fs::read_to_string(&self.out).unwrap();
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// How many entries were applied, by the last lines that tell it.
+    /// Returns the applied count of each progress line in the log.
     fn progress(&self) -> Vec<u64> {
         let log = fs::read_to_string(&self.log).unwrap();
         let applied = |line: &str| line.split_once("applied: ")?.1.split(',').next()?.parse().ok();
         log.lines().filter(|line| line.contains(" progress, ")).filter_map(applied).collect()
     }
 
-    /// How many elections it has won.
+    /// Returns the number of elections that it has won.
     fn elections(&self) -> usize {
         let log = fs::read_to_string(&self.log).unwrap();
         log.lines().filter(|line| line.contains("becomes leader")).count()
@@ -75,7 +75,7 @@ impl Process {
         assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     }
 
-    /// Waits for its end: the lines of JSON.
+    /// Waits for a successful exit and returns the JSON lines.
     fn end(&mut self) -> Vec<Value> {
         let status = self.child.wait().unwrap();
         assert!(status.success(), "{}", fs::read_to_string(&self.log).unwrap());
@@ -85,7 +85,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         drop((self.child.kill(), self.child.wait()));
     }
 }
@@ -124,7 +124,8 @@ fn check(sync: &str, apply: &str, payload: &str) {
     }
     assert_eq!(load["fsyncs"].as_u64().unwrap() > 0, sync == "true", "{load}");
     assert_eq!(load["failed"], 0, "{load}");
-    // A process that ends before the next heartbeat has applied less than the leader: each is compared with what was submitted.
+    // A follower that exits before the next heartbeat has applied less than the leader, so compare
+    // each digest with the submitted prefix.
     for line in &last {
         let applied = line["applied"].as_u64().unwrap();
         assert!(applied > 0, "{line}");
@@ -134,7 +135,8 @@ fn check(sync: &str, apply: &str, payload: &str) {
     assert!(max.unwrap() >= load["ops_per_s"].as_u64().unwrap(), "{load} {last:?}");
 }
 
-/// A group of one with a limited rate, which saves a snapshot every second. Started again without load, it has the same digest.
+/// A rate-limited single-node group snapshots every second. After a restart without load, it has
+/// the same digest.
 #[test]
 #[ignore = "takes some seconds"]
 fn digest_resumes_from_a_snapshot() {
@@ -148,7 +150,7 @@ fn digest_resumes_from_a_snapshot() {
     };
     let mut first = Process::start(folder.path(), &me, &me, &further("3"));
     until("it is measured", || !first.json_lines().is_empty());
-    // The last proposals may still be on their way.
+    // The last proposals may still be in flight.
     until("all is applied", || {
         first.progress().rchunks(2).next().is_some_and(|last| last[0] == last[1])
     });
@@ -172,7 +174,8 @@ fn digest_resumes_from_a_snapshot() {
     assert_eq!(again.end(), std::slice::from_ref(last));
 }
 
-/// Of the first payloads in the order of their submission: each is its number, big-endian, cut or padded.
+/// Returns the digest of the first `payloads` payloads. Each is its big-endian sequence number,
+/// truncated or zero-padded.
 fn digest_of(payloads: u64, length: usize) -> String {
     let mut digest = crc32fast::Hasher::new();
     for number in 1..=payloads {

@@ -1,10 +1,11 @@
-//! The kill loop with few rounds.
+//! Runs `kill-loop` for a few rounds.
 
 use std::fs::read_to_string;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_kill-loop");
 
-/// Runs it with quick elections: its exit status, what it printed, and the line of JSON at the end.
+/// Runs `kill-loop` with short election timeouts. Returns the exit status, stdout and the final
+/// JSON.
 fn kill(arguments: &[&str]) -> (Option<i32>, String, serde_json::Value) {
     let options =
         ["election_timeout_ms=300", "max_election_delay_ms=200", "wal_segment_bytes=1048576"];
@@ -16,7 +17,7 @@ fn kill(arguments: &[&str]) -> (Option<i32>, String, serde_json::Value) {
     (status, lines, line)
 }
 
-/// How long fail-overs take is a question of its own.
+/// Disables the failover time limits, which these tests do not check.
 const GENEROUS_LIMITS: [&str; 6] = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
 
 #[test]

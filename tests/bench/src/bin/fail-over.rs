@@ -1,6 +1,7 @@
-//! What callers notice when the leader dies: three processes, of which the leader is killed again and again under load.
+//! Measures failover as callers see it, by repeatedly killing the leader of three members under
+//! load.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program says what came out")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a binary prints its results")]
 #![allow(clippy::disallowed_methods, reason = "real processes, in real time")]
 
 use std::error::Error;
@@ -16,20 +17,20 @@ use jraft_example::cluster::free_ports;
 use jraft_example::logging::to_stderr;
 use serde::{Deserialize, Serialize};
 
-/// Kills the leader of three processes again and again, while 64 callers on the other two members add and read. Prints how long writes paused, how many
-/// calls failed or had an unknown outcome, and whether the sum is exact.
+/// Repeatedly kills the leader of three members while 64 callers write and read on the other two.
+/// Prints the write pauses, the number of rejected and unknown calls, and whether the sum is exact.
 #[derive(Parser)]
 struct Args {
-    /// How often the leader is killed.
+    /// Number of times to kill the leader.
     #[arg(long, default_value_t = 100)]
     rounds: usize,
-    /// Stops the leader for so long instead (SIGSTOP), as a machine that hangs does.
+    /// Suspends the leader (SIGSTOP) for this long instead, to simulate a hung machine.
     #[arg(long, value_name = "MS")]
     stop_ms: Option<u64>,
-    /// Prints what the members log.
+    /// Prints the members' logs.
     #[arg(long)]
     log: bool,
-    /// A member as a process of its own: FOLDER ME PEERS. For this program itself.
+    /// Internal: runs one member as a child process. Takes FOLDER ME PEERS.
     #[arg(long, num_args = 3, hide = true)]
     member: Option<Vec<String>>,
 }
@@ -49,17 +50,18 @@ impl App for Counter {
 
 type Service = RaftGroupService<AppHandle<Counter>>;
 
-/// What callers have seen.
+/// Results of all callers.
 struct CallStats {
     start: Instant,
     stop: AtomicBool,
     acknowledged: AtomicU64,
     rejected: AtomicU64,
     unknown: AtomicU64,
-    /// When the last addition was acknowledged, in microseconds from the start, and the longest time without one.
+    /// Time of the last acknowledgement since `start`. This and `gap`, the longest interval without
+    /// one, are in microseconds.
     last: AtomicU64,
     gap: AtomicU64,
-    /// The longest time that an addition took, in milliseconds.
+    /// Maximum write latency, in milliseconds.
     slowest: AtomicU64,
 }
 
@@ -187,7 +189,7 @@ fn run(args: &Args) -> Result<ExitCode, Box<dyn Error>> {
     }
     stats.stop.store(true, SeqCst);
     for caller in callers {
-        caller.join().map_err(|_| "a caller saw something impossible")?;
+        caller.join().map_err(|_| "a caller panicked")?;
     }
     let sum = block_on(members[0].handle().read(|counter| counter.0))?;
     Ok(report(pauses, &stats, sum))
@@ -199,7 +201,7 @@ async fn call(handle: &AppHandle<Counter>, stats: &CallStats) {
         calls += 1;
         if calls.is_multiple_of(16) {
             match handle.read(|counter| counter.0).await {
-                Ok(sum) => assert!(sum >= last, "{last} was acknowledged, then {sum} was read"),
+                Ok(sum) => assert!(sum >= last, "stale read: expected at least {last}, got {sum}"),
                 Err(reason) => failed(&stats.rejected, &reason),
             }
         }
@@ -215,12 +217,12 @@ async fn call(handle: &AppHandle<Counter>, stats: &CallStats) {
     }
 }
 
-/// Until the victim leads, and its follower knows.
+/// Transfers leadership until all other members recognize the victim as leader.
 fn make_leader(members: &[Service], victim: &PeerId) -> Result<(), Box<dyn Error>> {
     let until = Instant::now() + Duration::from_secs(60);
     while members.iter().any(|member| member.node().leader().as_ref() != Some(victim)) {
         if Instant::now() > until {
-            return Err(format!("{victim} does not become leader").into());
+            return Err(format!("timed out waiting for {victim} to become leader").into());
         }
         if let Some(leader) = members.iter().find(|member| member.node().is_leader()) {
             let to = Some(victim.clone());

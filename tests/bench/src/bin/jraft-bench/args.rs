@@ -1,4 +1,4 @@
-//! What `jraft-bench` can be told.
+//! Command-line arguments of `jraft-bench`.
 
 use std::path::PathBuf;
 
@@ -9,75 +9,75 @@ use jraft_core::{NodeOptions, PeerId};
 use jraft_example::certificates::Certificates;
 use jraft_example::settings::{Settings, SettingsError, member, members};
 
-/// One of the processes of a group under benchmark
+/// Run one member of a benchmark group
 ///
-/// Start one for each peer. The leader keeps proposals open for a while and prints one line of JSON; on SIGTERM each
-/// process prints how many entries it applied and the CRC-32 of their bytes in order.
+/// Start one process per peer. The leader generates load and prints one line of JSON. On SIGTERM,
+/// each process prints the number of applied entries and the CRC-32 of their payloads in order.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "jraft-bench", version, after_help = EXAMPLES)]
 pub(crate) struct BenchArgs {
-    /// This process: host:port
+    /// Address of this process: host:port
     #[arg(long = "self", value_name = "PEER", value_parser = member)]
     pub(crate) me: PeerId,
-    /// All processes, this one included
+    /// All members, including this one
     #[arg(long, value_parser = members)]
     pub(crate) peers: Configuration,
-    /// Where the log goes; each process needs a folder of its own
+    /// Data directory; each process needs its own
     #[arg(long, value_name = "DIR")]
     pub(crate) data: PathBuf,
-    /// Sync the log, only write it, or keep it in memory
+    /// Durability of the log
     #[arg(long, value_enum)]
     pub(crate) sync: Sync,
-    /// Seconds of load before the measurement
+    /// Warm-up before the measurement, in seconds
     #[arg(long, default_value_t = 5)]
     pub(crate) warmup: u64,
-    /// Seconds of measurement; 0: no load at all
+    /// Duration of the measurement, in seconds; 0 disables the load
     #[arg(long, default_value_t = 10)]
     pub(crate) seconds: u64,
-    /// How many proposals and reads the leader keeps open
+    /// Maximum number of proposals and reads in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) inflight: u32,
-    /// So many of 100 operations are linearizable reads without an entry in the log
+    /// Percentage of operations that are linearizable reads (no log entry)
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) reads: u8,
-    /// Bytes of a proposal: its number, 8 bytes big-endian, cut or padded with zeros
+    /// Proposal size in bytes: an 8-byte big-endian sequence number, truncated or zero-padded
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(0..=33_554_432))]
     pub(crate) payload: u32,
-    /// The most proposals per second. Latencies then count from the moment at which a proposal was due
+    /// Maximum proposals per second. Latency is then measured from each proposal's scheduled time
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub(crate) rate: Option<u32>,
-    /// Save a snapshot every so many seconds; 0: only when the log has grown enough. Default: 3600
+    /// Snapshot interval; 0 snapshots only by log size [default: 3600]
     #[arg(long, value_name = "SECONDS")]
     pub(crate) snapshot_secs: Option<u32>,
-    /// Save no snapshot before so many entries were applied since the last one
+    /// Minimum number of applied entries between snapshots
     #[arg(long, value_name = "ENTRIES")]
     pub(crate) snapshot_margin: Option<u32>,
-    /// Make each snapshot larger, by a file of so many MiB
+    /// Add a file of this size to each snapshot
     #[arg(long, value_name = "MIB", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_048_576))]
     pub(crate) state_mib: u32,
-    /// The name of the group
+    /// Group name
     #[arg(long, default_value = "bench")]
     pub(crate) group: GroupId,
-    /// Apply on a thread of its own, or on the loop of the node
+    /// Where the state machine runs
     #[arg(long, value_enum, default_value_t = Apply::Thread)]
     pub(crate) apply: Apply,
-    /// Read and log how many entries are applied, every so many milliseconds; 0: never
+    /// Interval at which to issue a read and log the applied count; 0 disables it
     #[arg(long, value_name = "MS", default_value_t = 0)]
     pub(crate) progress_ms: u64,
-    /// Its certificates.
+    /// TLS arguments.
     #[command(flatten)]
     pub(crate) certificates: Certificates,
-    /// Further options.
+    /// Node options.
     #[command(flatten)]
     pub(crate) settings: Settings,
 }
 
-/// What becomes of the log.
+/// Durability of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Sync {
-    /// On the disk, and synced before it counts.
+    /// On disk, with fsync before acknowledging.
     True,
-    /// On the disk, not synced.
+    /// On disk, without fsync.
     False,
     /// In memory only.
     Memory,
@@ -86,14 +86,14 @@ pub(crate) enum Sync {
 /// Where the state machine runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Apply {
-    /// On a thread of its own.
+    /// On a dedicated thread.
     Thread,
-    /// On the loop of the node.
+    /// On the node's event loop.
     Inline,
 }
 
 impl BenchArgs {
-    /// The options of the node.
+    /// Returns the node options.
     pub(crate) fn options(&self) -> Result<NodeOptions, SettingsError> {
         let mut base = NodeOptions::default();
         base.raft.sync = self.sync != Sync::False;

@@ -1,4 +1,5 @@
-//! The load: one thread submits, as long as fewer than `inflight` proposals are open; their closures measure.
+//! The load generator. One thread keeps up to `inflight` operations in flight, and their callbacks
+//! record the latency.
 
 use std::io;
 use std::sync::Arc;
@@ -19,13 +20,13 @@ use crate::machine::{PEER, SharedState};
 use crate::permits::Permits;
 use crate::schedule::Schedule;
 
-/// Where the load goes.
+/// The target of the load.
 pub(crate) struct Load {
     pub(crate) node: Node,
     pub(crate) machine: Arc<SharedState>,
 }
 
-/// What the leader prints.
+/// The JSON result that the leader prints.
 #[derive(Serialize)]
 pub(crate) struct Line {
     peer: &'static str,
@@ -33,16 +34,16 @@ pub(crate) struct Line {
     p50_us: u64,
     p99_us: u64,
     p999_us: u64,
-    /// Of what was committed while this process saved a snapshot; nothing if it saved none.
+    /// p99 of proposals committed during a snapshot save, or `None` if there were none.
     p99_saving_us: Option<u64>,
-    /// Of the warm-up, too, as in the reference's.
+    /// Includes the warm-up, as in the SOFAJRaft benchmark.
     failed: u64,
     rss_kib: u64,
-    /// The most since the start of the process.
+    /// Peak since the process started.
     peak_rss_kib: u64,
     inflight: u32,
     payload: u32,
-    /// During the measurement.
+    /// Counted during the measurement only.
     fsyncs: u64,
     reads_per_s: u64,
     read_p50_us: u64,
@@ -54,7 +55,7 @@ struct Measured {
     on: AtomicBool,
     stop: AtomicBool,
     failed: AtomicU64,
-    /// Something was refused since the submitter looked last.
+    /// Whether an operation was rejected since the submitter last checked.
     rejected: AtomicBool,
     latency: Histogram,
     latency_saving: Histogram,
@@ -101,14 +102,15 @@ impl Load {
     }
 }
 
-/// What every open operation needs to end, behind one counter of references: each costs as much as a look at the clock.
+/// State that completion callbacks need. It shares one `Arc`, because each reference count update
+/// costs as much as reading the clock.
 struct SubmitContext {
     permits: Permits,
     measured: Arc<Measured>,
     machine: Arc<SharedState>,
 }
 
-/// Until it is stopped. The order of the calls is the order of the numbers.
+/// Submits operations in sequence number order until stopped.
 fn submit(node: &Node, args: &BenchArgs, measured: &Arc<Measured>, machine: &Arc<SharedState>) {
     let permits = Permits::for_current_thread(args.inflight);
     let open = Arc::new(SubmitContext {
@@ -121,7 +123,8 @@ fn submit(node: &Node, args: &BenchArgs, measured: &Arc<Measured>, machine: &Arc
         if !open.permits.take(&measured.stop) {
             break;
         }
-        // Behind the permit, as in the reference's: otherwise the latency would be that of the operation before, too.
+        // Start timing after acquiring the permit, as the SOFAJRaft benchmark does. Otherwise the
+        // latency would include that of the previous operation.
         let submitted = schedule.wait_for(number - 1);
         if measured.rejected.swap(false, Ordering::Relaxed) {
             thread::park_timeout(REJECTION_BACKOFF);
@@ -144,7 +147,7 @@ fn submit(node: &Node, args: &BenchArgs, measured: &Arc<Measured>, machine: &Arc
     }
 }
 
-/// Whether this operation is a read: they are spread evenly.
+/// Returns whether this operation is a read. Reads are spread evenly.
 const fn is_read(number: u64, percent: u8) -> bool {
     number * percent as u64 / 100 > (number - 1) * percent as u64 / 100
 }
@@ -180,10 +183,11 @@ impl Measured {
     }
 }
 
-/// A refusal comes at once: without a pause a node that no longer leads would take the processor from the others.
+/// Rejections are immediate. Without a backoff, a former leader would spin and starve the other
+/// processes.
 const REJECTION_BACKOFF: Duration = Duration::from_millis(10);
 
-/// The number, big-endian, cut or padded with zeros.
+/// Returns `number` in big-endian, truncated or zero-padded to `length` bytes.
 fn payload_of(number: u64, length: u32) -> Vec<u8> {
     let length = length as usize;
     let mut payload = Vec::with_capacity(length.max(8));
@@ -192,7 +196,7 @@ fn payload_of(number: u64, length: u32) -> Vec<u8> {
     payload
 }
 
-/// The memory of this process, under its name in `/proc/self/status`.
+/// Returns the field `name` of `/proc/self/status`, in KiB.
 fn memory_kib(name: &str) -> io::Result<u64> {
     let status = fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find(|line| line.starts_with(name));

@@ -1,7 +1,7 @@
-//! The state machine of the benchmark: counts, and keeps a digest of all payloads in order.
+//! The benchmark's state machine, which counts entries and digests their payloads in order.
 //!
-//! Its snapshots are those of SOFAJRaft's process in `tests/interop/java`: a file `digest` with the text
-//! `APPLIED CRC32HEX`. A second file makes them as large as one likes.
+//! Snapshots are compatible with the SOFAJRaft process in `tests/interop/java`: a file `digest`
+//! containing `APPLIED CRC32HEX`. An optional second file pads them to any size.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,16 +17,16 @@ use tokio::sync::Notify;
 
 use crate::state_file;
 
-/// The `peer` of every line, to tell ours from the reference's.
+/// The `peer` field of every output line, which distinguishes it from SOFAJRaft's output.
 pub(crate) const PEER: &str = "jraft-rs";
 
-/// Counts and digests.
+/// Counts and digests the applied entries.
 pub(crate) struct BenchMachine {
     machine: Arc<SharedState>,
     state_mib: u32,
 }
 
-/// What the process knows of its state machine.
+/// State shared between the state machine and the rest of the process.
 #[derive(Default)]
 pub(crate) struct SharedState {
     is_leader: AtomicBool,
@@ -41,7 +41,7 @@ struct Applied {
     digest: crc32fast::Hasher,
 }
 
-/// What a process prints last.
+/// The JSON line that a process prints on exit.
 #[derive(Serialize)]
 pub(crate) struct LastLine {
     peer: &'static str,
@@ -52,7 +52,7 @@ pub(crate) struct LastLine {
 }
 
 impl BenchMachine {
-    /// `state_mib` is the size of the second file of its snapshots; 0 is none.
+    /// Creates a state machine whose snapshots are padded by `state_mib` MiB.
     pub(crate) fn new(machine: &Arc<SharedState>, state_mib: u32) -> Self {
         Self { machine: Arc::clone(machine), state_mib }
     }
@@ -82,8 +82,9 @@ impl StateMachine for BenchMachine {
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let text = String::from_utf8(snapshot.read(DIGEST)?)?;
-        let applied = Applied::parse(&text)
-            .ok_or_else(|| ApplyError::new(format!("{text:?} is not APPLIED CRC32HEX")))?;
+        let applied = Applied::parse(&text).ok_or_else(|| {
+            ApplyError::new(format!("invalid digest file: expected APPLIED CRC32HEX, got {text:?}"))
+        })?;
         if snapshot.names().any(|name| name == STATE) {
             state_file::check(applied.count, &mut snapshot.open(STATE)?)?;
         }
@@ -106,7 +107,7 @@ impl Applied {
         self.count += 1;
     }
 
-    /// Reads what `to_string` has written, here or in the other process.
+    /// Parses the `Display` format, which the Java process also writes.
     fn parse(text: &str) -> Option<Self> {
         let (count, digest) = text.trim().split_once(' ')?;
         let digest = u32::from_str_radix(digest, 16).ok()?;
@@ -128,14 +129,14 @@ impl SharedState {
         self.is_leader.load(Ordering::SeqCst)
     }
 
-    /// Whether this process saves a snapshot.
+    /// Returns whether a snapshot is being saved.
     pub(crate) fn is_saving(&self) -> bool {
         self.is_saving.load(Ordering::Relaxed)
     }
 
-    /// Takes note when `node` has saved a snapshot. Goes on until it is dropped.
+    /// Clears the saving flag whenever `node` finishes a snapshot. Runs until dropped.
     ///
-    /// A watch of the node would wake this thread for each batch that is applied.
+    /// Polls, because a status watch would wake this thread for every applied batch.
     pub(crate) async fn follow_snapshots(&self, node: &Node) {
         loop {
             self.save_begins.notified().await;
@@ -165,7 +166,7 @@ impl SharedState {
     }
 }
 
-/// The files of a snapshot.
+/// Name of the snapshot file that holds the count and digest.
 const DIGEST: &str = "digest";
 const STATE: &str = "state";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -181,7 +182,7 @@ mod tests {
             machine.lock().add(payload.as_bytes());
         }
         let line = serde_json::to_string(&machine.line(&"a:1".parse().unwrap())).unwrap();
-        // CRC-32 of "123456789", the check value of every table of CRCs.
+        // The standard CRC-32 check value, for "123456789".
         let expected = r#"{"peer":"jraft-rs","self":"a:1","applied":3,"digest":"cbf43926"}"#;
         assert_eq!(line, expected);
     }

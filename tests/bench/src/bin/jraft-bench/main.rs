@@ -1,5 +1,7 @@
-//! `jraft-bench`: one process of a group under benchmark. It has the same life, load and numbering as SOFAJRaft's process in
-//! `tests/interop/java`, so that both can sit in one group.
+//! `jraft-bench`: one member of a benchmark group.
+//!
+//! Its lifecycle, load and payload numbering match the SOFAJRaft process in `tests/interop/java`,
+//! so both can run in one group.
 
 mod args;
 mod load;
@@ -33,7 +35,7 @@ async fn main() -> ExitCode {
     exit_status(run(&BenchArgs::parse()).await)
 }
 
-/// Runs until told to end, or until its time is over.
+/// Runs until a signal arrives, the node fails, or the benchmark's lifetime is over.
 async fn run(args: &BenchArgs) -> Result<ExitCode, Box<dyn Error>> {
     let log = to_stderr(Level::Info);
     let signal = real_time::shutdown_signal()?;
@@ -81,7 +83,8 @@ async fn start(
     Ok(builder.start(BenchMachine::new(machine, args.state_mib)).await?)
 }
 
-/// As the reference's process: waits to lead, loads the group once, and lives on so that the others can catch up.
+/// Waits for leadership, runs the load once, then stays up so that followers can catch up. The
+/// SOFAJRaft process does the same.
 async fn live(
     args: &BenchArgs,
     service: &RaftGroupService,
@@ -106,7 +109,8 @@ async fn live(
     Ok(())
 }
 
-/// Reads each time, too: whoever leads, its followers get an answer. Goes on until it is dropped.
+/// Periodically logs progress and issues a read, which also exercises follower reads. Runs until
+/// dropped.
 async fn log_progress(every_ms: u64, node: &Node, machine: &SharedState, log: &Logger) {
     let reads = Arc::new(AtomicU64::new(0));
     if every_ms == 0 {

@@ -1,9 +1,9 @@
-//! Lets one thread go on while fewer than a number of things are open.
+//! A semaphore that limits the number of operations in flight.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::{self, Thread};
 
-/// Permits of one thread, which is the only one to take them. Any thread gives them back.
+/// A semaphore whose permits are taken by a single thread and released by any thread.
 pub(crate) struct Permits {
     limit: u32,
     open: AtomicU32,
@@ -12,20 +12,20 @@ pub(crate) struct Permits {
 }
 
 impl Permits {
-    /// Permits for the thread that calls this.
+    /// Creates a semaphore whose permits only the calling thread may take.
     pub(crate) fn for_current_thread(limit: u32) -> Self {
         let (open, waits) = (AtomicU32::new(0), AtomicBool::new(false));
         Self { limit, open, waits, taker: thread::current() }
     }
 
-    /// Waits for a permit and takes it. False if `stop` is set.
+    /// Blocks until it can take a permit. Returns `false` if `stop` is set.
     pub(crate) fn take(&self, stop: &AtomicBool) -> bool {
         while self.open.load(Ordering::SeqCst) >= self.limit {
             if stop.load(Ordering::Relaxed) {
                 return false;
             }
             self.waits.store(true, Ordering::SeqCst);
-            // From here on, `release` sees that this thread waits.
+            // Check again: only from here on does `release` see that this thread is waiting.
             if self.open.load(Ordering::SeqCst) >= self.limit {
                 thread::park_timeout(POLL_INTERVAL);
             }
@@ -35,7 +35,7 @@ impl Permits {
         !stop.load(Ordering::Relaxed)
     }
 
-    /// Gives one back.
+    /// Releases a permit.
     pub(crate) fn release(&self) {
         self.open.fetch_sub(1, Ordering::SeqCst);
         if self.waits.load(Ordering::SeqCst) && self.waits.swap(false, Ordering::SeqCst) {
@@ -44,7 +44,7 @@ impl Permits {
     }
 }
 
-/// How long it may take to notice `stop`.
+/// Maximum delay before `stop` is noticed.
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
 #[cfg(test)]

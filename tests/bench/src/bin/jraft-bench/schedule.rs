@@ -1,25 +1,25 @@
-//! When each operation of a load with a limited rate is due.
+//! Scheduling of a rate-limited load.
 
 use std::thread;
 use std::time::Duration;
 
 use jraft_example::real_time::{self, Instant};
 
-/// Spaces operations evenly. One that is late does not delay the ones behind it.
+/// Spaces operations evenly. A late operation does not shift the schedule.
 pub(crate) struct Schedule {
     started: Instant,
-    /// Operations per second; nothing is without limit.
+    /// Operations per second, or `None` for no limit.
     rate: Option<u32>,
 }
 
 impl Schedule {
-    /// The first operation is due now.
+    /// Creates a schedule whose first operation is due now.
     pub(crate) fn new(rate: Option<u32>) -> Self {
         Self { started: real_time::now(), rate }
     }
 
-    /// Waits until operation `number`, counted from 0, is due. Answers the moment from which its latency counts: if the
-    /// group holds up the load, the operations behind have waited, too.
+    /// Blocks until the zero-based operation `number` is due, and returns its scheduled time.
+    /// Measuring latency from that time avoids coordinated omission.
     pub(crate) fn wait_for(&self, number: u64) -> Instant {
         let Some(rate) = self.rate else { return real_time::now() };
         let due = self.started + Duration::from_secs_f64(number as f64 / f64::from(rate));

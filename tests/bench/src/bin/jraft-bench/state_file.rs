@@ -1,8 +1,9 @@
-//! A large file in a snapshot: bytes that follow from the number of applied entries, so that the process that loads them can check them.
+//! A large snapshot file. Its content is derived from the number of applied entries, so it can be
+//! verified on load.
 
 use std::io::{self, Read, Write};
 
-/// Writes `mib` MiB for a snapshot up to the entry `applied`. No two snapshots have a part in common.
+/// Writes `mib` MiB for a snapshot of `applied` entries. No two snapshots share a block.
 pub(crate) fn write(applied: u64, mib: u32, out: &mut impl Write) -> io::Result<()> {
     let mut part = vec![0; PART];
     for number in 0..mib {
@@ -12,10 +13,10 @@ pub(crate) fn write(applied: u64, mib: u32, out: &mut impl Write) -> io::Result<
     Ok(())
 }
 
-/// Reads such a file to its end.
+/// Verifies a file written by [`write`].
 ///
 /// # Errors
-/// It cannot be read, or it belongs to another snapshot.
+/// Returns an error if the file is unreadable, corrupt, or from another snapshot.
 pub(crate) fn check(applied: u64, file: &mut impl Read) -> io::Result<()> {
     let (mut part, mut expected) = (Vec::with_capacity(PART), vec![0; PART]);
     for number in 0.. {
@@ -25,14 +26,14 @@ pub(crate) fn check(applied: u64, file: &mut impl Read) -> io::Result<()> {
         }
         fill(&mut expected, applied, number);
         if part != expected {
-            let text = format!("MiB {number} of the state is not that after {applied} entries");
+            let text = format!("MiB {number} does not match the state after {applied} entries");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
     }
     Ok(())
 }
 
-/// Numbers of the generator `SplitMix64`, which cannot be compressed.
+/// Fills `part` with incompressible `SplitMix64` output.
 fn fill(part: &mut [u8], applied: u64, number: u32) {
     let first = applied.wrapping_shl(24).wrapping_add(number.into()).wrapping_mul(PART as u64);
     for (word, place) in part.chunks_exact_mut(8).zip(first..) {
@@ -55,7 +56,7 @@ mod tests {
         assert_eq!(file.len(), 2 * PART);
         check(7, &mut &file[..]).unwrap();
         let error = check(8, &mut &file[..]).unwrap_err().to_string();
-        assert_eq!(error, "MiB 0 of the state is not that after 8 entries");
+        assert_eq!(error, "MiB 0 does not match the state after 8 entries");
         assert!(check(7, &mut &file[..PART + 8]).is_err(), "a part is missing");
         file.swap(PART, PART + 1);
         assert!(check(7, &mut &file[..]).unwrap_err().to_string().starts_with("MiB 1 "));

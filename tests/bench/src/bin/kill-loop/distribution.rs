@@ -1,9 +1,9 @@
-//! A few hundred durations: their quantiles, and a picture in text.
+//! Quantiles and a text histogram for a small set of durations.
 
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// Durations. Exact, unlike a `Histogram`; meant for as many as a person waits for.
+/// A sorted list of durations. Exact, unlike `Histogram`, but only suited to small samples.
 #[derive(Debug, Default)]
 pub(crate) struct Distribution {
     all: Vec<Duration>,
@@ -19,13 +19,13 @@ impl Distribution {
         self.all.len()
     }
 
-    /// The duration that `part` of all, between 0 and 1, do not exceed; zero if there are none.
+    /// Returns the quantile `part` (0 to 1), or zero if there are no samples.
     pub(crate) fn quantile(&self, part: f64) -> Duration {
         let place = (self.all.len() as f64 * part).ceil() as usize;
         self.all.get(place.saturating_sub(1)).copied().unwrap_or_default()
     }
 
-    /// One line for each step, from the first that has any to the last. Each is twice as long as the one before.
+    /// Writes a histogram with power-of-two buckets, from the first non-empty one to the last.
     pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let steps: Vec<u32> = self
             .all

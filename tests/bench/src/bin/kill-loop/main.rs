@@ -1,4 +1,4 @@
-//! `kill-loop`: takes a node away under load, many times, and reports how the group reacted.
+//! `kill-loop`: repeatedly takes a node down under load and reports the failover times.
 
 mod distribution;
 mod turnover;
@@ -18,46 +18,47 @@ use serde::Serialize;
 use distribution::Distribution;
 use turnover::{Changes, Turnover};
 
-/// Takes a node away under load, again and again, and checks that every acknowledged addition is there once
+/// Repeatedly take a node down under load, and verify that every acknowledged write is applied
+/// exactly once
 #[derive(Parser, Debug)]
 #[command(name = "kill-loop", version, after_help = EXAMPLES)]
 struct Arguments {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// What happens to the node: SIGKILL, or it is told to end, or it only hands leadership over; or members are added, removed and
-    /// replaced at random, with SIGKILL in between
+    /// Fault to inject: SIGKILL, graceful shutdown, leadership transfer, or random membership
+    /// changes mixed with SIGKILL
     #[arg(long, value_enum, default_value = "kill")]
     how: Mode,
-    /// How many times
+    /// Number of rounds
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
-    /// As many times as this many minutes allow
+    /// Run for this many minutes instead of a fixed number of rounds
     #[arg(long, conflicts_with = "rounds", value_parser = clap::value_parser!(u64).range(1..=1440))]
     minutes: Option<u64>,
-    /// Always the leader (the default)
+    /// Always target the leader (the default)
     #[arg(long, conflicts_with = "random")]
     leader: bool,
-    /// Any node; only leaders can hand over
+    /// Target a random node; transfers always target the leader
     #[arg(long)]
     random: bool,
-    /// Choose the same nodes and pauses as another run with this seed
+    /// Seed for the choice of nodes and pauses
     #[arg(long)]
     seed: Option<u64>,
-    /// How many clients add at the same time
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=512))]
     concurrency: u16,
-    /// Fail if any fail-over takes longer
+    /// Fail if any failover takes longer than this
     #[arg(long, default_value_t = 3000)]
     max_ms: u64,
-    /// Fail if half of the fail-overs take longer
+    /// Fail if the median failover time exceeds this
     #[arg(long, default_value_t = 250)]
     p50_ms: u64,
-    /// Fail if more than one of 100 fail-overs takes longer
+    /// Fail if the p99 failover time exceeds this
     #[arg(long, default_value_t = 2000)]
     p99_ms: u64,
 }
 
-/// How a leader loses its place, or a node its process.
+/// The fault that each round injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 enum Mode {
@@ -75,16 +76,21 @@ impl AsRef<ClusterArgs> for Arguments {
 
 const EXAMPLES: &str = "\
 Examples:
-  kill-loop --rounds 50 --leader           how long fail-overs take
-  kill-loop --rounds 50 --random --seed 7  any node; the same ones each time
-  kill-loop --how stop                     as in a rolling restart: no client sees an error
-  kill-loop --how transfer                 how long a planned hand-over takes
-  kill-loop --how members --minutes 10     members come and go, and some are killed meanwhile
+  kill-loop --rounds 50 --leader           measure failover times
+  kill-loop --rounds 50 --random --seed 7  kill random nodes, reproducibly
+  kill-loop --how stop                     rolling restart; clients see no errors
+  kill-loop --how transfer                 measure leadership transfers
+  kill-loop --how members --minutes 10     membership changes with concurrent crashes
 
-Exit status: 0 if every acknowledged addition is there once, 1 if not, if fail-overs took too long, or if something else
-went wrong, 2 if the command line is wrong, 130 if interrupted. No process is left behind in any case.";
+Exit status:
+  0    every acknowledged write was applied exactly once
+  1    verification failed, failovers were too slow, or another error occurred
+  2    invalid command line
+  130  interrupted
 
-/// The line of JSON at the end.
+All server processes are stopped on exit.";
+
+/// The final JSON result.
 #[derive(Serialize)]
 struct Line {
     rounds: u32,
@@ -111,7 +117,8 @@ async fn main() -> ExitCode {
     cluster::run(run).await
 }
 
-/// Prints the distribution and one line of JSON at the end. Whether everything was as demanded.
+/// Runs all rounds, then prints a histogram and one line of JSON. Returns whether all checks
+/// passed.
 async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let seed = args.seed.unwrap_or_else(real_time::random);
     harness.report(&format!("seed {seed}"));
@@ -154,7 +161,7 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     Ok(line.kept && line.in_time)
 }
 
-/// Answers how many rounds there were, how long nobody led in each of them, and how the members have changed.
+/// Returns the number of rounds, the failover times, and the membership changes, if any.
 async fn all_rounds(
     args: &Arguments,
     seed: u64,
@@ -191,8 +198,10 @@ async fn all_rounds(
     Ok((rounds, times, changes))
 }
 
-/// Takes one node away and starts it again. Answers how long nobody led, if it was the leader: from a kill to the next
-/// acknowledgement, or the longest time without one.
+/// Takes one node down and restarts it, or transfers leadership.
+///
+/// If the node was the leader, returns the failover time: from a kill to the next acknowledgement,
+/// or otherwise the longest interval without one.
 async fn one_round(
     harness: &mut Harness,
     args: &Arguments,
@@ -207,7 +216,7 @@ async fn one_round(
         let (from, to) = (harness.name(leader), harness.leader().await?);
         let (to, gap_text) = (harness.name(to), short(gap));
         harness.report(&format!(
-            "round {round}: {from} handed over to {to}, {gap_text} without an answer"
+            "round {round}: transfer from {from} to {to}; writes paused for {gap_text}"
         ));
         return Ok(Some(gap));
     }
@@ -232,5 +241,5 @@ async fn one_round(
     Ok(took)
 }
 
-/// Between two additions of a client: the log must stay short enough to be read again in every round.
+/// Delay between a client's writes. Keeps the log short enough to replay in every round.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -1,4 +1,4 @@
-//! Members come and go under load, while processes are killed: what `--how members` does.
+//! Implements `--how members`: random membership changes under load, with concurrent crashes.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,31 +8,31 @@ use jraft_example::cluster::{Harness, SERVERS, short};
 use jraft_example::real_time;
 use serde::Serialize;
 
-/// Servers, of which at least three are members at any time.
+/// Number of servers. At least three are members at any time.
 const MAX_SERVERS: usize = SERVERS + 2;
 
-/// How many changes were made, and how many processes were killed meanwhile.
+/// Counts of membership changes and injected crashes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct Changes {
     added: u32,
     removed: u32,
     replaced: u32,
-    /// How many of the removed and replaced ones were dead, and did not come back before the change was made.
+    /// Removed or replaced members that were down throughout the change.
     dead: u32,
-    /// How many of them led when the change began.
+    /// Removed or replaced members that were leader when the change started.
     leaders: u32,
-    /// SIGKILLs for others, in the middle of a change. They came back with their data.
+    /// Servers killed during a change and restarted with their data.
     killed_meanwhile: u32,
 }
 
-/// Who belongs to the group.
+/// Generates membership changes and tracks the current members.
 pub(crate) struct Turnover {
     members: BTreeSet<usize>,
     changes: Changes,
     rng: Box<dyn FnMut() -> u64 + Send>,
 }
 
-/// One change, and what goes wrong meanwhile.
+/// One membership change, and the fault to inject during it.
 struct Plan {
     joins: Option<usize>,
     leaves: Option<usize>,
@@ -41,9 +41,9 @@ struct Plan {
 
 enum Fault {
     None,
-    /// The one that leaves is dead, and its disk is lost.
+    /// The departing member crashes and loses its disk.
     Loss,
-    /// This server is killed, and started again.
+    /// This server is killed and restarted.
     Kill(usize),
 }
 
@@ -61,7 +61,8 @@ impl Turnover {
         Ok(Self { members, changes: Changes::default(), rng })
     }
 
-    /// Makes one change. Answers the longest time without an acknowledgement since the last one.
+    /// Runs one change. Returns the longest interval without an acknowledgement since the last
+    /// round.
     pub(crate) async fn round(
         &mut self,
         harness: &mut Harness,
@@ -89,7 +90,7 @@ impl Turnover {
         }
         harness.wait_for_change(change).await?;
         self.members = members;
-        // Only now: as long as it was a member, the others counted on what it had promised.
+        // Wipe it only after its removal: until then, the group relies on its votes and log.
         if let Some(removed) = plan.leaves {
             harness.cluster.wipe_and_restart(removed).await?;
         }
@@ -98,7 +99,7 @@ impl Turnover {
         self.count(&plan, leader);
         let (text, size) = (describe(&plan, leader, harness), self.members.len());
         harness.report(&format!(
-            "round {round}: {text}; {size} members, {} without an answer",
+            "round {round}: {text}; {size} members; writes paused for {}",
             short(gap)
         ));
         let pause = self.up_to(1000);
@@ -106,7 +107,7 @@ impl Turnover {
         Ok(gap)
     }
 
-    /// Makes all servers members, so that all must hold the same in the end. Answers what was done.
+    /// Adds all servers to the group, so that verification covers them. Returns the counts.
     pub(crate) async fn end(self, harness: &mut Harness) -> io::Result<Changes> {
         let all = harness.cluster.change_members(0..MAX_SERVERS);
         harness.wait_for_change(all).await?;

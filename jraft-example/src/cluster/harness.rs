@@ -1,4 +1,4 @@
-//! The steps of a run, each of which is shown on the screen: wait, kill, restart, compare.
+//! The steps of a cluster scenario: wait, kill, restart, replace and verify.
 
 use std::io;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::counter::Stats;
 use crate::load::{InDoubt, Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
 
-/// A cluster under a workload, in front of a screen.
+/// Drives a cluster through a scenario and keeps the display up to date.
 pub struct Harness {
     /// The servers.
     pub cluster: Cluster,
-    /// What clients have seen so far.
+    /// The results that clients have observed so far.
     pub tally: Arc<WorkloadStats>,
     screen: Box<dyn Screen>,
     rate: Rate,
@@ -33,30 +33,34 @@ impl Harness {
         Self { cluster, screen, tally, rate: Rate::default() }
     }
 
-    /// Shows a text, which stays on the screen.
+    /// Prints a message, which stays on screen.
     pub fn report(&mut self, text: &str) {
         self.screen.report(text);
     }
 
-    /// Shows the cluster no longer. Texts can still be shown.
+    /// Removes the live display. Messages can still be printed.
     pub fn close(&mut self) {
         self.screen.close();
     }
 
-    /// Clients that add from now on, each without a pause unless `pace` has one.
+    /// Starts a workload with `clients` concurrent clients.
     pub fn load(&self, clients: u16, options: WorkloadOptions) -> Workload {
         let client = |at: u16| self.client().starting_at(at.into());
         let clients = (0..clients).map(client).collect();
         Workload::start(clients, options, &self.tally)
     }
 
-    /// A client that is patient enough for every fail-over, so that hardly any request ends as unknown.
+    /// Returns a client whose timeout outlasts a failover, so that outcomes are rarely unknown.
     pub fn client(&self) -> CounterClient {
         self.cluster.client(REQUEST_TIMEOUT)
     }
 
-    /// What became of all promises, when the workload has ended. All nodes must agree about it. `before` is the counter from before the
-    /// workload.
+    /// Compares the counter with the acknowledged writes. Call it after the workload has stopped.
+    /// `before` is the value before the workload.
+    ///
+    /// # Errors
+    /// Returns an error if a request fails, or the nodes do not converge on the value that was
+    /// read.
     pub async fn verify(&mut self, before: i64, unresolved: &[InDoubt]) -> io::Result<Verdict> {
         let acked = self.tally.acked_sum.load(Ordering::Relaxed);
         let verdict = verify(&mut self.client(), before, acked, unresolved).await;
@@ -66,42 +70,56 @@ impl Harness {
         match read == on_all {
             true => Ok(verdict),
             false => {
-                Err(io::Error::other(format!("a client read {read}, the nodes have {on_all}")))
+                Err(io::Error::other(format!("a client read {read}, but the nodes have {on_all}")))
             }
         }
     }
 
-    /// Starts the servers that do not run, and waits for a leader. An earlier run may have ended in the middle of a change of members:
-    /// it is made now.
+    /// Starts all stopped servers and returns the index of the leader.
+    ///
+    /// Also resets the membership to the first three servers, because a previous run may have
+    /// exited during a membership change.
+    ///
+    /// # Errors
+    /// Returns an error if a server fails to start, or the election or the change times out.
     pub async fn start(&mut self) -> io::Result<usize> {
         let started = real_time::now();
         self.cluster.start().await?;
         let leader = self.leader().await?;
         let name = self.name(leader);
-        self.report(&format!("{name} leads, {} after the start", short(started.elapsed())));
+        self.report(&format!("{name} elected leader {} after startup", short(started.elapsed())));
         let change = self.cluster.change_members(0..SERVERS);
         self.wait_for_change(change).await?;
         self.cluster.shrink().await?;
         self.leader().await
     }
 
-    /// Waits for a leader.
+    /// Waits for a leader and returns its index.
+    ///
+    /// # Errors
+    /// Returns an error if there is no leader within 30 seconds.
     pub async fn leader(&mut self) -> io::Result<usize> {
         let deadline = real_time::now() + LEADER_TIMEOUT;
         loop {
             if let Some(leader) = leader_of(&self.refresh().await) {
                 return Ok(leader);
             }
-            self.step(deadline, "no leader").await?;
+            self.step(deadline, "a leader").await?;
         }
     }
 
-    /// Shows the cluster for a while.
+    /// Updates the display for `duration`.
+    ///
+    /// # Errors
+    /// Currently never fails.
     pub async fn run_for(&mut self, duration: Duration) -> io::Result<()> {
         self.run_until(real_time::now() + duration).await
     }
 
-    /// Shows the cluster until `end`.
+    /// Updates the display until `end`.
+    ///
+    /// # Errors
+    /// Currently never fails.
     pub async fn run_until(&mut self, end: Instant) -> io::Result<()> {
         while real_time::now() < end {
             self.refresh().await;
@@ -111,13 +129,16 @@ impl Harness {
         Ok(())
     }
 
-    /// Kills server `at`. Answers how long it took until an addition was acknowledged that began afterwards.
+    /// Kills server `at`. Returns the time until a write started after the kill was acknowledged.
+    ///
+    /// # Errors
+    /// Returns an error if the kill fails or no write is acknowledged within 30 seconds.
     pub async fn kill(&mut self, at: usize) -> io::Result<Duration> {
         self.refresh().await;
         let killed = real_time::now();
         self.cluster.kill(at).await?;
         let tally = Arc::clone(&self.tally);
-        // A task of its own: a look at the servers takes longer than some fail-overs.
+        // Measure in a separate task, because polling the servers can outlast a failover.
         let over = real_time::spawn(async move {
             while !tally.has_acked_since(killed) {
                 real_time::sleep(Duration::from_millis(1)).await;
@@ -127,7 +148,7 @@ impl Harness {
         let deadline = real_time::now() + FAILOVER_TIMEOUT;
         while !over.is_finished() {
             self.refresh().await;
-            if let Err(error) = self.step(deadline, "nothing is acknowledged any more").await {
+            if let Err(error) = self.step(deadline, "an acknowledged write").await {
                 over.abort();
                 return Err(error);
             }
@@ -135,20 +156,27 @@ impl Harness {
         over.await.map_err(io::Error::other)
     }
 
-    /// Lets the leader hand over. Answers for how long nothing was acknowledged.
+    /// Transfers leadership. Returns the longest interval without an acknowledged write.
+    ///
+    /// # Errors
+    /// Returns an error if no transfer succeeds within 30 seconds.
     pub async fn transfer(&mut self) -> io::Result<Duration> {
         let deadline = real_time::now() + LEADER_TIMEOUT;
         self.tally.take_longest_gap();
-        // On a busy machine the successor may be too late. Then the old leader leads on.
+        // On a busy machine the transfer can time out, and the old leader stays in place.
         while let Err(reason) = self.cluster.transfer_leader().await {
-            self.report(&format!("not handed over: {reason}"));
-            self.step(deadline, "nobody takes over").await?;
+            self.report(&format!("leadership transfer failed, retrying: {reason}"));
+            self.step(deadline, "a leadership transfer").await?;
         }
         self.run_for(SETTLE_TIME).await?;
         Ok(self.tally.take_longest_gap())
     }
 
-    /// Ends server `at` in good order. Answers for how long nothing was acknowledged.
+    /// Shuts server `at` down gracefully. Returns the longest interval without an acknowledged
+    /// write.
+    ///
+    /// # Errors
+    /// Returns an error if the server cannot be stopped.
     pub async fn stop(&mut self, at: usize) -> io::Result<Duration> {
         self.tally.take_longest_gap();
         self.cluster.stop_one(at).await?;
@@ -156,18 +184,24 @@ impl Harness {
         Ok(self.tally.take_longest_gap())
     }
 
-    /// Waits until one more addition is acknowledged.
+    /// Waits for the next acknowledged write.
+    ///
+    /// # Errors
+    /// Returns an error if there is none within 30 seconds.
     pub async fn wait_for_ack(&mut self) -> io::Result<()> {
         let deadline = real_time::now() + FAILOVER_TIMEOUT;
         let before = self.tally.acked.load(Ordering::Relaxed);
         while self.tally.acked.load(Ordering::Relaxed) == before {
-            self.step(deadline, "nothing is acknowledged any more").await?;
+            self.step(deadline, "an acknowledged write").await?;
         }
         Ok(())
     }
 
-    /// Starts a killed server again, and waits until it has applied all that was committed when it was ready. Answers
-    /// how long both took.
+    /// Restarts a stopped server and waits until it has applied all entries that were committed
+    /// when it became ready.
+    ///
+    /// # Errors
+    /// Returns an error if the server fails to start or to catch up within 60 seconds.
     pub async fn restart(&mut self, at: usize) -> io::Result<Restart> {
         let started = real_time::now();
         self.cluster.server(at).start().await?;
@@ -175,8 +209,12 @@ impl Harness {
         Ok(Restart { has_log: true, ..back })
     }
 
-    /// Puts a new server in the place of a dead one, also in the group, and waits until it has applied all that was committed when it
-    /// was ready. Answers how long both took.
+    /// Replaces a stopped member with an empty server, and waits until that has applied all entries
+    /// that were committed when it became ready.
+    ///
+    /// # Errors
+    /// Returns an error if the server fails to start or to catch up, or the membership change
+    /// fails.
     pub async fn replace(&mut self, at: usize) -> io::Result<Restart> {
         let lost = self.cluster.server(at).peer().clone();
         let started = real_time::now();
@@ -195,14 +233,17 @@ impl Harness {
         let missed = target - applied(&states, at).unwrap_or(0).min(target);
         let deadline = real_time::now() + CATCH_UP_TIMEOUT;
         while applied(&states, at).is_none_or(|applied| applied < target) {
-            self.step(deadline, "the restarted node does not catch up").await?;
+            self.step(deadline, "the node to catch up").await?;
             states = self.refresh().await;
         }
         let caught_up = started.elapsed();
         Ok(Restart { ready, caught_up, has_log: false, missed, installed: installed(&states, at) })
     }
 
-    /// Shows the cluster until a change of its members has ended.
+    /// Updates the display until a membership change completes.
+    ///
+    /// # Errors
+    /// Returns the error of the change.
     pub async fn wait_for_change(&mut self, change: JoinHandle<io::Result<()>>) -> io::Result<()> {
         while !change.is_finished() {
             self.refresh().await;
@@ -211,7 +252,8 @@ impl Harness {
         change.await?
     }
 
-    /// Waits until all nodes have applied the same. The workload must have ended.
+    /// Waits until all nodes have the same state, and returns the value. The workload must have
+    /// stopped.
     async fn wait_for_convergence(&mut self) -> io::Result<i64> {
         let deadline = real_time::now() + CATCH_UP_TIMEOUT;
         loop {
@@ -226,15 +268,18 @@ impl Harness {
             {
                 return Ok(value);
             }
-            self.step(deadline, "the nodes do not agree").await?;
+            self.step(deadline, "the nodes to converge").await?;
         }
     }
 
-    /// Waits until all servers are members and answer the leader. Answers their names.
+    /// Waits until all servers are members and respond to the leader. Returns their addresses.
+    ///
+    /// # Errors
+    /// Returns an error if that takes more than 30 seconds.
     pub async fn all_alive(&mut self) -> io::Result<String> {
         let deadline = real_time::now() + LEADER_TIMEOUT;
         loop {
-            // Without a leader there is no answer for a moment.
+            // The request fails while there is no leader.
             let alive: Vec<String> = self
                 .cluster
                 .alive()
@@ -246,11 +291,11 @@ impl Harness {
             if alive.len() == self.cluster.size() {
                 return Ok(alive.join(", "));
             }
-            self.step(deadline, "not all servers are living members").await?;
+            self.step(deadline, "all servers to be live members").await?;
         }
     }
 
-    /// The address of server `at`.
+    /// Returns the address of server `at`.
     pub fn name(&self, at: usize) -> String {
         self.cluster.members()[at].to_string()
     }
@@ -265,45 +310,45 @@ impl Harness {
 
     async fn step(&mut self, deadline: Instant, description: &str) -> io::Result<()> {
         if real_time::now() >= deadline {
-            return Err(io::Error::other(format!("{description}, after the longest wait")));
+            return Err(io::Error::other(format!("timed out waiting for {description}")));
         }
         real_time::sleep(POLL_INTERVAL).await;
         Ok(())
     }
 }
 
-/// How a server came back.
+/// Measurements of a server's restart or replacement.
 #[derive(Clone, Copy, Debug)]
 pub struct Restart {
-    /// Until it answered.
+    /// Time until the server was ready.
     ready: Duration,
-    /// Until it had applied what it lacked.
+    /// Time until the server had caught up.
     pub caught_up: Duration,
-    /// Whether it had most of the entries on its disk, and had to read them.
+    /// Whether the server started with an existing log to replay.
     has_log: bool,
-    /// How many entries it had not applied when it was ready.
+    /// Number of committed entries that it had not applied when it became ready.
     missed: u64,
-    /// The end of the snapshot with which the leader replaced entries that it no longer had.
+    /// Last index of the snapshot that it installed from the leader, if any.
     installed: Option<u64>,
 }
 
 impl std::fmt::Display for Restart {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let behind = match self.has_log {
-            true => "reading its log".to_owned(),
+            true => "replaying its log".to_owned(),
             false => format!("{} entries behind", grouped(self.missed)),
         };
         let ready = short(self.ready);
         let caught_up = short(self.caught_up);
         write!(f, "ready after {ready}, then {behind}, ")?;
         if let Some(end) = self.installed {
-            write!(f, "installed a snapshot up to entry {}, ", grouped(end))?;
+            write!(f, "installed a snapshot at index {}, ", grouped(end))?;
         }
         write!(f, "caught up after {caught_up}")
     }
 }
 
-/// How fast a number grows, over about the last second.
+/// The rate of a counter over roughly the last second.
 #[derive(Debug, Default)]
 struct Rate {
     samples: std::collections::VecDeque<(Instant, u64)>,
@@ -326,7 +371,8 @@ fn applied(states: &[Option<Stats>], at: usize) -> Option<u64> {
     states[at].as_ref().map(|stats| stats.applied)
 }
 
-/// The end of the newest snapshot of node `at`, if it is one of another node. Under load, no two nodes save at the same entry.
+/// Returns the snapshot index of node `at` if another node has the same one. Under load, nodes
+/// snapshot at different indexes, so a match implies an installed snapshot.
 fn installed(states: &[Option<Stats>], at: usize) -> Option<u64> {
     let snapshot = |stats: &Option<Stats>| stats.as_ref().map(|stats| stats.snapshot);
     let own = snapshot(&states[at]).filter(|end| *end > 0)?;
@@ -335,7 +381,7 @@ fn installed(states: &[Option<Stats>], at: usize) -> Option<u64> {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Until then, all clients have found the new leader.
+/// Time for all clients to find the new leader.
 const SETTLE_TIME: Duration = Duration::from_millis(300);
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
