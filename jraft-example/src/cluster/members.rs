@@ -123,7 +123,7 @@ mod tests {
         let second = peers[1].to_string();
         let held = TcpListener::bind(&second).unwrap();
         let error = load_or_create(folder.path(), 3).unwrap_err().to_string();
-        assert!(error.contains(&format!("the node {second} of")), "{error}");
+        assert!(error.contains(&format!("the port of node {second} ")), "{error}");
         drop(held);
 
         for (text, reason) in [("", "peers: "), ("x", "peers: "), ("a:1,b:1", "at least 3 nodes")] {
