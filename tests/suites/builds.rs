@@ -97,16 +97,16 @@ fn build(folder: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
 /// Three member processes, each with an HTTP API.
 struct Members {
     processes: [Child; 3],
-    doors: [String; 3],
+    http_addresses: [String; 3],
     peers: [String; 3],
     folder: TempDir,
 }
 
 impl Members {
     fn start(folder: TempDir, programs: [&Path; 3]) -> Self {
-        let (doors, peers) = (free_addresses(), free_addresses());
-        let run = |at: usize| run(programs[at], at, &doors, &peers, folder.path());
-        let members = Self { processes: [run(0), run(1), run(2)], doors, peers, folder };
+        let (http_addresses, peers) = (free_addresses(), free_addresses());
+        let run = |at: usize| run(programs[at], at, &http_addresses, &peers, folder.path());
+        let members = Self { processes: [run(0), run(1), run(2)], http_addresses, peers, folder };
         (0..3).for_each(|at| members.answers(at));
         members
     }
@@ -116,22 +116,25 @@ impl Members {
         let pid = self.processes[at].id().to_string();
         assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
         assert!(self.processes[at].wait().unwrap().success());
-        self.processes[at] = run(program, at, &self.doors, &self.peers, self.folder.path());
+        self.processes[at] =
+            run(program, at, &self.http_addresses, &self.peers, self.folder.path());
         self.answers(at);
     }
 
     /// Waits until member `at` responds.
     fn answers(&self, at: usize) {
         let is_free = Some((200, "free".to_owned()));
-        until("it answers", TIMEOUT, || ask(&self.doors[at], "GET /free/nothing", "") == is_free);
+        until("it answers", TIMEOUT, || {
+            ask(&self.http_addresses[at], "GET /free/nothing", "") == is_free
+        });
     }
 
     /// Runs `jraft-admin` and returns whether it succeeded, and its output.
     fn admin(&self, command: &[&str]) -> (bool, String) {
         let group = ["locks", &self.peers.join(",")];
         let ended = Command::new(admin()).args(group).args(command).output().unwrap();
-        let said = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
-        (ended.status.success(), said)
+        let printed = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
+        (ended.status.success(), printed)
     }
 }
 
@@ -143,15 +146,23 @@ impl Drop for Members {
     }
 }
 
-fn run(program: &Path, at: usize, doors: &[String; 3], peers: &[String; 3], data: &Path) -> Child {
+fn run(
+    program: &Path,
+    at: usize,
+    http_addresses: &[String; 3],
+    peers: &[String; 3],
+    data: &Path,
+) -> Child {
     let mut command = Command::new(program);
-    command.args([&doors[at], &peers[at], &peers.join(",")]).arg(data.join(at.to_string()));
+    command
+        .args([&http_addresses[at], &peers[at], &peers.join(",")])
+        .arg(data.join(at.to_string()));
     command.stdout(Stdio::null()).spawn().unwrap()
 }
 
 /// Sends an HTTP request and returns the status and body, or `None` if there is no response.
-fn ask(door: &str, request: &str, key: &str) -> Option<(u16, String)> {
-    let mut socket = TcpStream::connect(door).ok()?;
+fn ask(http_address: &str, request: &str, key: &str) -> Option<(u16, String)> {
+    let mut socket = TcpStream::connect(http_address).ok()?;
     let head = format!("{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{key}\r\n");
     socket.write_all(head.as_bytes()).ok()?;
     let mut answer = String::new();
@@ -183,7 +194,7 @@ struct ClientStats {
 /// token must not change.
 fn client(
     number: usize,
-    doors: &[String; 3],
+    http_addresses: &[String; 3],
     stop: &AtomicBool,
     served: &AtomicUsize,
 ) -> ClientStats {
@@ -194,7 +205,7 @@ fn client(
         let key = new_key(number, seen.answered);
         loop {
             let request = format!("PUT /locks/{number}/{number}/600");
-            match ask(&doors[at % 3], &request, &key) {
+            match ask(&http_addresses[at % 3], &request, &key) {
                 Some((200, answer)) => {
                     assert_eq!(*token.get_or_insert_with(|| answer.clone()), answer);
                     break;
@@ -229,7 +240,7 @@ fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
         until("100 more requests are served", TIMEOUT, || served.load(Ordering::Relaxed) >= goal);
     };
     let seize = |members: &Members, at: usize| {
-        ask(&members.doors[at], "PUT /seize/nothing/all", "").unwrap()
+        ask(&members.http_addresses[at], "PUT /seize/nothing/all", "").unwrap()
     };
     for at in 0..3 {
         serve_more();
@@ -252,10 +263,10 @@ fn rolling_upgrade_adds_a_command_without_client_errors() {
     let folder = tempfile::tempdir().unwrap();
     let [old, new] = build(folder.path(), &UPGRADE);
     let mut members = Members::start(folder, [&old; 3]);
-    let (doors, stop) = (&members.doors.clone(), &AtomicBool::new(false));
+    let (http_addresses, stop) = (&members.http_addresses.clone(), &AtomicBool::new(false));
     let served = &AtomicUsize::new(0);
     let seen = std::thread::scope(|scope| {
-        let client = |number| scope.spawn(move || client(number, doors, stop, served));
+        let client = |number| scope.spawn(move || client(number, http_addresses, stop, served));
         let clients: Vec<_> = (0..7).map(client).collect();
         let end = End(stop);
         upgrade(&mut members, &new, served);
@@ -286,17 +297,17 @@ fn nondeterministic_member_is_identified() {
     let members = Members::start(folder, [&right, &wrong, &right]);
     let compare = || {
         let begun = Instant::now();
-        let (is_equal, said) = members.admin(&["check-hash"]);
-        record(&format!("after {:?}: {said}", begun.elapsed()));
-        (is_equal, said)
+        let (is_equal, printed) = members.admin(&["check-hash"]);
+        record(&format!("after {:?}: {printed}", begun.elapsed()));
+        (is_equal, printed)
     };
-    let (is_equal, said) = compare();
-    assert!(is_equal, "{said}");
-    let taken = ask(&members.doors[0], "PUT /locks/printer/alice/600", "").unwrap();
+    let (is_equal, printed) = compare();
+    assert!(is_equal, "{printed}");
+    let taken = ask(&members.http_addresses[0], "PUT /locks/printer/alice/600", "").unwrap();
     assert_eq!(taken.0, 200, "{taken:?}");
-    let (is_equal, said) = compare();
+    let (is_equal, printed) = compare();
     let [first, odd, last] = &members.peers;
     let text = format!("{odd} diverged from {first} and {last} at index ");
-    assert!(!is_equal && said.contains(&text), "{said}");
-    assert!(said.contains("; all states matched at index "), "{said}");
+    assert!(!is_equal && printed.contains(&text), "{printed}");
+    assert!(printed.contains("; all states matched at index "), "{printed}");
 }

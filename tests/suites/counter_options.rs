@@ -25,8 +25,8 @@ struct PreVoteOnlyPeers {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SentRequest {
-    Whether,
-    ToVote(Term),
+    PreVote,
+    Vote(Term),
 }
 
 struct Factory(Arc<PreVoteOnlyPeers>);
@@ -68,11 +68,8 @@ impl RaftClientService for PreVoteOnlyPeers {
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
         let answer = match request {
             RaftRequest::RequestVote(vote) => {
-                let what = if vote.pre_vote {
-                    SentRequest::Whether
-                } else {
-                    SentRequest::ToVote(vote.term)
-                };
+                let what =
+                    if vote.pre_vote { SentRequest::PreVote } else { SentRequest::Vote(vote.term) };
                 let mut asked = self.asked.lock().unwrap();
                 // Both peers receive the same requests, so recording one of them is enough.
                 if to.port() == 2 {
@@ -113,16 +110,16 @@ fn vote_requests_sent(set: &[&str]) -> Vec<SentRequest> {
     let line = [&["counter-server", data, "counter", "a:1", "a:1,b:2,c:3"], set].concat();
     let args = ServerArgs::parse_from(line);
     let options = args.settings.apply_to(NodeOptions::default()).unwrap();
-    let tease = Arc::new(PreVoteOnlyPeers::default());
+    let peer_stub = Arc::new(PreVoteOnlyPeers::default());
     let builder = server::builder(&args, options, &world.runtime().build().unwrap())
-        .rpc(Arc::new(Factory(Arc::clone(&tease))));
+        .rpc(Arc::new(Factory(Arc::clone(&peer_stub))));
     let service = world.block_on(builder.start_app(Counter::default())).unwrap();
     let votes = |asked: &[SentRequest]| {
-        asked.iter().filter(|asked| **asked != SentRequest::Whether).count()
+        asked.iter().filter(|asked| **asked != SentRequest::PreVote).count()
     };
-    world.until("three votes", || votes(&tease.asked.lock().unwrap()) >= 3);
+    world.until("three votes", || votes(&peer_stub.asked.lock().unwrap()) >= 3);
     world.block_on(service.shutdown());
-    tease.asked.lock().unwrap().clone()
+    peer_stub.asked.lock().unwrap().clone()
 }
 
 const QUICK: [&str; 4] = ["--set", "election_timeout_ms=100", "--set", "max_election_delay_ms=50"];
@@ -130,7 +127,7 @@ const QUICK: [&str; 4] = ["--set", "election_timeout_ms=100", "--set", "max_elec
 #[test]
 fn lost_election_returns_to_pre_vote_by_default() {
     let asked = vote_requests_sent(&QUICK);
-    let in_a_row = asked.windows(2).any(|two| !two.contains(&SentRequest::Whether));
+    let in_a_row = asked.windows(2).any(|two| !two.contains(&SentRequest::PreVote));
     assert!(!in_a_row, "{asked:?}");
 }
 
@@ -138,12 +135,12 @@ fn lost_election_returns_to_pre_vote_by_default() {
 fn lost_election_skips_pre_vote_if_step_down_is_disabled() {
     let set = [&QUICK[..], &["--set", "step_down_when_vote_timedout=false"]].concat();
     let asked = vote_requests_sent(&set);
-    let first = asked.iter().position(|asked| *asked != SentRequest::Whether).unwrap();
-    let SentRequest::ToVote(term) = asked[first] else { unreachable!() };
+    let first = asked.iter().position(|asked| *asked != SentRequest::PreVote).unwrap();
+    let SentRequest::Vote(term) = asked[first] else { unreachable!() };
     let next = [
-        SentRequest::ToVote(term),
-        SentRequest::ToVote(term.next()),
-        SentRequest::ToVote(term.next().next()),
+        SentRequest::Vote(term),
+        SentRequest::Vote(term.next()),
+        SentRequest::Vote(term.next().next()),
     ];
     assert_eq!(asked[first..first + 3], next, "{asked:?}");
 }

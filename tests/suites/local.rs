@@ -79,9 +79,9 @@ fn a_restart_keeps_the_value() {
     assert_eq!(ask(&me, &["get"]), "5");
     assert_eq!(ask(&me, &["add", "2"]), "7");
     server.signal("-TERM");
-    let (status, said) = server.end();
-    assert_eq!(status, Some(0), "{said}");
-    assert!(said.contains("ending: SIGTERM"), "{said}");
+    let (status, printed) = server.end();
+    assert_eq!(status, Some(0), "{printed}");
+    assert!(printed.contains("ending: SIGTERM"), "{printed}");
     let _server = start();
     assert_eq!(ask(&me, &["get"]), "7");
 }
@@ -111,10 +111,10 @@ fn a_data_directory_has_one_owner() {
     let [me, other] = free_addresses();
     let server = Server::start(folder.path(), &me, &me, &[]).ready();
     assert_eq!(ask(&me, &["add", "1"]), "1");
-    let (status, said) = Server::start(folder.path(), &other, &other, &[]).end();
-    assert_eq!(status, Some(1), "{said}");
-    let says_why = said.contains("lock") && said.contains(&*folder.path().to_string_lossy());
-    assert!(says_why, "the output lacks the reason or the path:\n{said}");
+    let (status, printed) = Server::start(folder.path(), &other, &other, &[]).end();
+    assert_eq!(status, Some(1), "{printed}");
+    let says_why = printed.contains("lock") && printed.contains(&*folder.path().to_string_lossy());
+    assert!(says_why, "the output lacks the reason or the path:\n{printed}");
     // The first server is unaffected, and releases the directory when it exits.
     assert_eq!(ask(&me, &["add", "1"]), "2");
     server.kill();
@@ -139,9 +139,9 @@ fn log_without_metadata_is_rejected() {
     let meta = killed_with_three(start, &me, folder.path());
     let bytes = fs::read(&meta).unwrap();
     fs::remove_file(&meta).unwrap();
-    let (status, said) = start().end();
-    assert_eq!(status, Some(1), "{said}");
-    assert!(said.contains("could vote twice"), "{said}");
+    let (status, printed) = start().end();
+    assert_eq!(status, Some(1), "{printed}");
+    assert!(printed.contains("could vote twice"), "{printed}");
     // The failed start modified nothing: restoring the file restores the node.
     assert!(!meta.exists());
     fs::write(&meta, bytes).unwrap();
@@ -160,9 +160,9 @@ fn corrupt_metadata_is_rejected() {
     let last = bytes.len() - 1;
     bytes.truncate(last);
     fs::write(&meta, bytes).unwrap();
-    let (status, said) = start().end();
-    assert_eq!(status, Some(1), "{said}");
-    assert!(said.contains("raft_meta"), "{said}");
+    let (status, printed) = start().end();
+    assert_eq!(status, Some(1), "{printed}");
+    assert!(printed.contains("raft_meta"), "{printed}");
 }
 
 /// Returns the only file named `name` below `folder`.

@@ -68,9 +68,9 @@ fn broken(sim: &Path, plan: &str, bug: Option<&str>) -> Option<String> {
     let mut replay = Command::new(sim);
     replay.args(["replay", plan]);
     let output = start(replay, bug);
-    let said = text(&output);
-    let broken = said.lines().find(|line| line.starts_with("I-"));
-    assert_eq!(output.status.code(), Some(broken.is_some().into()), "{plan}:\n{said}");
+    let printed = text(&output);
+    let broken = printed.lines().find(|line| line.starts_with("I-"));
+    assert_eq!(output.status.code(), Some(broken.is_some().into()), "{plan}:\n{printed}");
     broken.map(str::to_owned)
 }
 
@@ -79,14 +79,14 @@ fn panic_of(program: &Path, test: &str, bug: Option<&str>) -> Option<String> {
     let mut tests = Command::new(program);
     tests.args([test, "--exact", "--include-ignored"]).env("JRAFT_DECISION_SEEDS", SEEDS);
     let output = start(tests, bug);
-    let said = text(&output);
-    assert!(said.contains("running 1 test\n"), "there is no test {test}:\n{said}");
+    let printed = text(&output);
+    assert!(printed.contains("running 1 test\n"), "there is no test {test}:\n{printed}");
     if output.status.success() {
         return None;
     }
     // The first line has only the location.
-    let panic = said.lines().skip_while(|line| !line.contains("panicked at ")).nth(1);
-    let panic = panic.unwrap_or_else(|| panic!("{test} failed without a panic:\n{said}"));
+    let panic = printed.lines().skip_while(|line| !line.contains("panicked at ")).nth(1);
+    let panic = panic.unwrap_or_else(|| panic!("{test} failed without a panic:\n{printed}"));
     let panic = panic.strip_prefix(&format!("{test}: ")).unwrap_or(panic);
     Some(panic.strip_prefix("assertion `left == right` failed: ").unwrap_or(panic).to_owned())
 }
@@ -115,14 +115,14 @@ fn every_mutant_is_detected() {
     let (bugs, programs) = (bugs(), programs());
     let trials = bugs.iter().flat_map(|bug| bug.found_by.iter().map(move |finder| (bug, finder)));
     let trials: Vec<(&Bug, &Finder)> = trials.collect();
-    let said =
+    let printed =
         run_in_parallel(&trials, |(bug, finder)| complaint(programs, finder, Some(&bug.name)));
     let (mut survivors, mut table) = (Vec::new(), String::new());
-    for ((Bug { name, what, .. }, finder), said) in trials.iter().zip(said) {
-        let text: String = said.as_deref().unwrap_or("SURVIVES").chars().take(90).collect();
+    for ((Bug { name, what, .. }, finder), printed) in trials.iter().zip(printed) {
+        let text: String = printed.as_deref().unwrap_or("SURVIVES").chars().take(90).collect();
         let by = finder.to_string();
         writeln!(table, "{name:<4} {what:<48} {by:<42} {text}").unwrap();
-        if !said.is_some_and(|said| said.starts_with(&finder.says)) {
+        if !printed.is_some_and(|printed| printed.starts_with(&finder.says)) {
             survivors.push(format!("{name} by {by}: expected {:?}, got: {text}", finder.says));
         }
     }
@@ -139,9 +139,11 @@ fn detectors_pass_without_a_mutant() {
     let all = bugs().into_iter().flat_map(|bug| bug.found_by);
     let all: BTreeSet<Finder> = all.filter(|finder| finder.kind != Kind::Schedules).collect();
     let all: Vec<Finder> = all.into_iter().collect();
-    let said = run_in_parallel(&all, |finder| complaint(programs, finder, None));
-    let wrong =
-        all.iter().zip(said).filter_map(|(finder, said)| Some(format!("{finder}: {}", said?)));
+    let printed = run_in_parallel(&all, |finder| complaint(programs, finder, None));
+    let wrong = all
+        .iter()
+        .zip(printed)
+        .filter_map(|(finder, printed)| Some(format!("{finder}: {}", printed?)));
     assert_eq!(wrong.collect::<Vec<_>>(), [""; 0]);
 }
 
@@ -158,19 +160,19 @@ fn mutant_failure_is_replayed_and_shrunk() {
     };
     let out = tempfile::tempdir().unwrap();
     let folder = out.path().to_str().unwrap();
-    let (code, said) = sim(&["run", "--seeds", "1..100", "--fail-fast", "--out", folder]);
-    assert_eq!(code, Some(1), "{said}");
-    let line = said.lines().find_map(|line| line.strip_prefix("replay: ")).unwrap();
+    let (code, printed) = sim(&["run", "--seeds", "1..100", "--fail-fast", "--out", folder]);
+    assert_eq!(code, Some(1), "{printed}");
+    let line = printed.lines().find_map(|line| line.strip_prefix("replay: ")).unwrap();
     let plan = line.rsplit(' ').next().unwrap();
-    let (code, said) = sim(&["replay", plan]);
-    assert_eq!(code, Some(1), "{said}");
+    let (code, printed) = sim(&["replay", plan]);
+    assert_eq!(code, Some(1), "{printed}");
     let small = out.path().join("small.plan");
     let small = small.to_str().unwrap();
-    let (code, said) = sim(&["shrink", plan, "-o", small, "--budget", "40"]);
-    assert_eq!(code, Some(0), "{said}");
-    let (code, said) = sim(&["replay", small]);
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("reproduced the expected violation: "), "{said}");
+    let (code, printed) = sim(&["shrink", plan, "-o", small, "--budget", "40"]);
+    assert_eq!(code, Some(0), "{printed}");
+    let (code, printed) = sim(&["replay", small]);
+    assert_eq!(code, Some(1), "{printed}");
+    assert!(printed.contains("reproduced the expected violation: "), "{printed}");
     let (before, after) = (fs::metadata(plan).unwrap().len(), fs::metadata(small).unwrap().len());
     assert!(after < before, "{after} bytes instead of {before}");
 }
