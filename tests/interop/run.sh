@@ -245,7 +245,7 @@ compare() { # compares the final digests of the three processes
   states=$(for port in "${ports[@]}"; do grep digest "$data/$port.out" | tail -1 | grep -o '"applied.*'; done)
   sed 's/^/            /' <<<"$states" >&2
   [ "$(wc -l <<<"$states")" = 3 ] && [ "$(sort -u <<<"$states" | wc -l)" = 1 ] || fail "the digests differ"
-  grep -hE 'panic|contradicts' "$data"/*.err && fail "a process found a broken rule"
+  grep -hE 'panic|log divergence:|conflicts with its committed entries' "$data"/*.err && fail "a process found a broken rule"
   say "  equal on all; ops/s under load: $(grep -ho '"peer":"[a-z-]*","ops_per_s":[0-9]*' "$data"/*.out | tr -d '"' | sed 's/peer://; s/,ops_per_s:/ /' | paste -sd';')"
   rm -rf "$data"
 }
